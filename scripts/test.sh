@@ -26,6 +26,8 @@ objects=$profiles/objects
 said=$profiles/tests.txt
 # Stories that this machine could not play write a line here; their tests pass.
 export REEVE_NOT_PLAYED=$profiles/not-played.txt
+# Each fleet and each PostgreSQL of the agent's tests says here what its files hold in clear (crates/local/src/leak.rs).
+export REEVE_LEAK_REPORT=$profiles/leaks.txt
 instrument() {
     # %4m: four files per binary, shared by its processes; %c: mapped while they run, so that kill -9 loses nothing.
     RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/rustc.sh LLVM_PROFILE_FILE="$profiles/%4m%c.profraw" "$@"
@@ -69,6 +71,15 @@ time_faults() {
             if (took > most) printf "== WARNING: the short set of faults shall take no more than %d s\n", most
         }' "$said"
 }
+judge_leaks() {
+    awk '
+        /^searched / { fleets++; files += $2; bytes += $3 }
+        /^found / { found++; print }
+        END {
+            printf "%d fleets and instances, %d files, %d MB: %d with a secret in clear\n", fleets, files, bytes / 1e6, found
+            exit found > 0 || !files
+        }' "$REEVE_LEAK_REPORT"
+}
 # What only reckons, for minutes and by a clock of its own (the simulation, every flipped bit), runs in the gaps of what
 # waits for processes.
 run_tests() {
@@ -96,6 +107,7 @@ phase "build and lints" build
 take_oldest
 phase tests run_tests
 [ $# -gt 0 ] || phase "tests on the newest PostgreSQL" run_newest
+if [ $# = 0 ] || [ -e "$REEVE_LEAK_REPORT" ]; then phase "secrets in what the tests wrote" judge_leaks; fi
 phase coverage scripts/coverage.sh "$profiles" "$objects" $gate
 
 echo "== $SECONDS s in all; what cargo test said:"

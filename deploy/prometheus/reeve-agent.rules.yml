@@ -38,7 +38,7 @@ groups:
           runbook_url: docs/runbooks/TenantsNotReady.md
 
       - alert: ConnectionsNearLimit
-        expr: reeve_pg_connections / reeve_pg_connections_limit > 0.85
+        expr: sum without (state) (reeve_pg_connections) / reeve_pg_connections_limit > 0.85
         for: 5m
         labels:
           severity: warning

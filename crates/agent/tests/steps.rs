@@ -352,6 +352,11 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     let second = Host::start(settings.clone()).await.unwrap();
     assert_eq!(pid(), before, "it was started twice");
     let health = second.health().await;
+    assert_eq!((health.is_primary, health.timeline), (true, 1));
+    assert!(
+        health.idle + health.idle_in_transaction < health.connections,
+        "who looks is active"
+    );
     assert!(
         health.look == Look::Answered
             && health.version.starts_with("1")

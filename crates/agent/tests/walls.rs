@@ -776,6 +776,11 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
         let left = pair.audit().await;
         assert!(left.is_empty(), "{given}: {left:#?}");
     }
+    // Turned away for anything but want of a right, it has proved nothing.
+    let home = pair.a.tenant.id.as_str();
+    pair.say(home, "ALTER SCHEMA public RENAME TO elsewhere").await;
+    assert_eq!(pair.a.forward("probe").await.unwrap_err().code(), "INCONCLUSIVE");
+    pair.say(home, "ALTER SCHEMA elsewhere RENAME TO public").await;
     // What a tenant set for itself, or made, has no say.
     let mut own = pair
         .host()

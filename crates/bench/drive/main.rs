@@ -30,6 +30,10 @@ use self::etcd::Etcd;
 use self::plan::Plan;
 use self::registry::Registry;
 
+/// The load shares its cores with what it measures, and spent a sixth of its time in the system's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Set a registry beside an etcd of this machine; print ratios, draw plots and flamegraphs.
 #[derive(Debug, Parser)]
 #[command(

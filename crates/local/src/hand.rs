@@ -1,5 +1,6 @@
 //! An agent without a PostgreSQL: it says of every step that it is done, so that tenants are on the roll and resolve.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -7,10 +8,11 @@ use reeve_client::v1::session_request::{Beat, Hello, Message as Up};
 use reeve_client::v1::session_response::Message as Down;
 use reeve_client::v1::step_report::Outcome;
 use reeve_client::v1::{
-    CreateRegionRequest, Endpoint, ListGroupsRequest, MemberFacts, Region, Role, SessionRequest, StepOrder,
-    StepReport, member,
+    CreateRegionRequest, Endpoint, HeldRecord, ListGroupsRequest, MemberFacts, Region, Role, SessionRequest,
+    StepOrder, StepReport, member,
 };
 use reeve_client::{KeyRequest, grpc::Api, join};
+use reeve_proto::identity::record;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -24,6 +26,9 @@ const DIAL_AGAIN: Duration = Duration::from_millis(200);
 const PORT: u32 = 5432;
 
 const READY_PATIENCE: Duration = Duration::from_secs(60);
+
+/// The revision of each record that it was handed, by subject: a real agent is not handed them again either.
+type Held = BTreeMap<String, u64>;
 
 /// A region with so many hands, each of a group of its own. They work until what is given back is dropped.
 pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet<()>> {
@@ -69,16 +74,17 @@ async fn enlist(fleet: &Fleet, name: &str, region: &str) -> Result<Api> {
 
 /// Works until it is aborted.
 async fn work(api: Api) {
+    let mut held = Held::new();
     loop {
         // A session ends with its node; the next node hears the same again.
-        let _ = session(&api).await;
+        let _ = session(&api, &mut held).await;
         tokio::time::sleep(DIAL_AGAIN).await;
     }
 }
 
-async fn session(api: &Api) -> Result<()> {
+async fn session(api: &Api, held: &mut Held) -> Result<()> {
     let (up, outbound) = mpsc::unbounded_channel();
-    up.send(said(Up::Hello(hello())))?;
+    up.send(said(Up::Hello(hello(held))))?;
     let dialled = api
         .agents()
         .session(UnboundedReceiverStream::new(outbound))
@@ -90,6 +96,12 @@ async fn session(api: &Api) -> Result<()> {
         tokio::select! {
             heard = inbound.message() => match heard?.and_then(|heard| heard.message) {
                 Some(Down::Order(order)) => up.send(said(Up::Report(done(order))))?,
+                Some(Down::Records(handed)) => {
+                    for signed in handed.records {
+                        let statement = record::read(&signed.into())?;
+                        held.insert(statement.said.subject().to_string(), statement.revision.0);
+                    }
+                }
                 Some(_) => {}
                 None => return Ok(()),
             },
@@ -107,8 +119,14 @@ fn said(message: Up) -> SessionRequest {
     }
 }
 
-fn hello() -> Hello {
+fn hello(held: &Held) -> Hello {
+    let record = |(subject, revision): (&String, &u64)| HeldRecord {
+        subject: subject.clone(),
+        revision: *revision,
+        gone: false,
+    };
     Hello {
+        held_records: held.iter().map(record).collect(),
         boot_id: reeve_client::request_id(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         facts: Some(facts()),

@@ -1,33 +1,83 @@
-//! Looks for secrets in logs by their shape: each password, and what opens in a token, is 256 bits in base64url, and nothing
-//! else that a fleet logs looks like that. So nobody has to know which ones were drawn.
+//! Looks for secrets in all that a fleet wrote, by their shape: each password, and what opens in a token, is 256 bits in
+//! base64url, and all private keys begin alike. So nobody has to know which ones were drawn.
+//!
+//! Whoever runs all tests names a report in `REEVE_LEAK_REPORT`; each fleet adds to it as it ends, however it ends.
 
-use std::fs;
-use std::path::PathBuf;
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
 use reeve_client::JoinToken;
 
 /// 256 bits in base64url.
 const SECRET_CHARS: usize = 43;
-/// So much of what stands before a secret says who wrote it there.
-const BEFORE: usize = 80;
+/// Letters of either case that all but one in 50 000 secrets have.
+const CASE_MIN: usize = 5;
+/// How a P-256 key begins, as PKCS #8 in base64.
+const KEY: &[u8] = b"MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEH";
+/// Parts of the names of files whose purpose is to hold a secret, or a disk with such files.
+const HOMES: [&str; 4] = [".key", "token", "bootstrap.json", ".ext4"];
 
-/// An error if one of these files holds a secret. One that is gone holds none.
-pub(crate) fn ensure_none(logs: impl IntoIterator<Item = PathBuf>) -> Result<()> {
-    for path in logs {
-        let log = fs::read(&path).unwrap_or_default();
-        if let Some(at) = find(&log) {
-            let before = String::from_utf8_lossy(&log[at.saturating_sub(BEFORE)..at]);
-            bail!("{} holds a secret, behind {before:?}", path.display());
+/// Searches these files and folders, if a report is wanted. `root_key` is the key provider's, which has no shape.
+pub fn report(places: impl IntoIterator<Item = PathBuf>, root_key: Option<&str>) {
+    let Some(report) = std::env::var_os("REEVE_LEAK_REPORT") else {
+        return;
+    };
+    let mut search = Search {
+        root_key,
+        ..Search::default()
+    };
+    places.into_iter().for_each(|place| search.look(&place));
+    let lines = format!("searched {} {}\n{}", search.files, search.bytes, search.found);
+    let report = OpenOptions::new().create(true).append(true).open(report);
+    if let Err(error) = report.and_then(|mut report| report.write_all(lines.as_bytes())) {
+        eprintln!("the report of secrets cannot be written ({error}): {lines}");
+    }
+}
+
+#[derive(Default)]
+struct Search<'a> {
+    root_key: Option<&'a str>,
+    files: usize,
+    bytes: usize,
+    /// A line for each file that holds one.
+    found: String,
+}
+
+impl Search<'_> {
+    /// What is gone holds none.
+    fn look(&mut self, path: &Path) {
+        let Ok(about) = fs::symlink_metadata(path) else {
+            return;
+        };
+        if about.is_dir() {
+            let entries = fs::read_dir(path).into_iter().flatten().flatten();
+            return entries.for_each(|entry| self.look(&entry.path()));
+        }
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if !about.is_file() || HOMES.iter().any(|home| name.contains(home)) {
+            return;
+        }
+        let bytes = fs::read(path).unwrap_or_default();
+        self.files += 1;
+        self.bytes += bytes.len();
+        if let Some(at) = find(&bytes, self.root_key) {
+            let thread = std::thread::current();
+            let test = thread.name().unwrap_or_default();
+            self.found += &format!("found {} at byte {at}, in {test}\n", path.display());
         }
     }
-    Ok(())
 }
 
 /// Where the first one begins.
-fn find(log: &[u8]) -> Option<usize> {
+fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
     let mut at = 0;
     while let Some(next) = log.get(at..at + SECRET_CHARS) {
+        // Half of what databases and logs have room for is empty.
+        if log[at..].starts_with(&[0; 1024]) {
+            at += 1024;
+            continue;
+        }
         // Most words are short: looked at from behind, many are passed at once.
         if let Some(gap) = next.iter().rposition(|byte| !is_letter(*byte)) {
             at += gap + 1;
@@ -35,8 +85,10 @@ fn find(log: &[u8]) -> Option<usize> {
         }
         let letters = log[at..].iter().take_while(|byte| is_letter(**byte)).count();
         let (word, rest) = log[at..].split_at(letters);
-        // What is padded is a certificate's.
-        if is_secret(word) && !rest.starts_with(b"=") {
+        // What is padded is a certificate's or a SCRAM verifier's, also where the end of a page has cut it off.
+        let is_padded = rest.starts_with(b"=") || matches!(log[..at], [.., b'=', b'$' | b':']);
+        let holds = |part: &[u8]| word.windows(part.len()).any(|window| window == part);
+        if is_secret(word) && !is_padded || holds(KEY) || root_key.is_some_and(|key| holds(key.as_bytes())) {
             return Some(at);
         }
         at += letters;
@@ -53,10 +105,10 @@ fn is_secret(word: &[u8]) -> bool {
     if word.len() != SECRET_CHARS {
         return std::str::from_utf8(word).is_ok_and(|word| JoinToken::parse(word).is_ok());
     }
-    let has = |kind: fn(&u8) -> bool| word.iter().any(kind);
-    // A name may be as long, but is not written like that.
-    let is_drawn = has(u8::is_ascii_lowercase) && has(u8::is_ascii_uppercase) && has(u8::is_ascii_digit);
-    is_drawn && !has(|byte| b"+/".contains(byte))
+    let count = |kind: fn(&u8) -> bool| word.iter().filter(|byte| kind(byte)).count();
+    // A name may be as long, or a piece of a checksum, but is not written like that.
+    let is_mixed = count(u8::is_ascii_lowercase).min(count(u8::is_ascii_uppercase)) >= CASE_MIN;
+    is_mixed && count(u8::is_ascii_digit) > 0 && count(|byte| b"+/".contains(byte)) == 0
 }
 
 #[cfg(test)]
@@ -74,8 +126,14 @@ mod tests {
             (format!(r#"{{"password":"{SECRET}"}}"#), 13),
             (format!("postgres://t_01_a:{SECRET}@db"), 18),
             (format!("a new node came with {token}"), 21),
+            (
+                reeve_client::KeyRequest::generate().unwrap().key_pem.to_string(),
+                28,
+            ),
+            (format!("root key {}", "1e".repeat(32)), 9),
+            (format!("{}{SECRET}", "\0".repeat(2_040)), 2_040),
         ] {
-            assert_eq!(find(log.as_bytes()), Some(at), "{log}");
+            assert_eq!(find(log.as_bytes(), Some(&"1e".repeat(32))), Some(at), "{log}");
         }
     }
 
@@ -86,23 +144,33 @@ mod tests {
             "a_name_that_is_as_long_as_a_secret_of_reeve".to_owned(),
             format!("/{}", &SECRET[1..]),
             format!("{SECRET}="),
+            format!("SCRAM-SHA-256$4096:c2FsdA==${SECRET}"),
             format!("{SECRET}+{SECRET}"),
             SECRET[1..].to_owned(),
             "0f".repeat(32),
         ] {
-            assert_eq!(find(log.as_bytes()), None, "{log}");
+            assert_eq!(find(log.as_bytes(), Some(&"1e".repeat(32))), None, "{log}");
         }
     }
 
     #[test]
-    fn who_wrote_it_is_told_and_the_secret_is_not() {
+    fn every_file_is_searched_but_a_secrets_home_and_the_secret_is_not_repeated() {
         let folder = tempfile::tempdir().unwrap();
-        let (log, gone) = (folder.path().join("n1.log"), folder.path().join("n2.log"));
-        fs::write(&log, "the node starts\n").unwrap();
-        ensure_none([gone.clone(), log.clone()]).unwrap();
-        fs::write(&log, format!("the node starts\nlogin t_01_a {SECRET}\n")).unwrap();
-        let told = ensure_none([gone, log]).unwrap_err().to_string();
-        assert!(told.contains("n1.log") && told.contains("login t_01_a"), "{told}");
-        assert!(!told.contains(SECRET), "{told}");
+        fs::create_dir(folder.path().join("wal")).unwrap();
+        for (name, text) in [
+            ("n1.log", "it starts"),
+            ("token", SECRET),
+            ("wal/000.wal", SECRET),
+        ] {
+            fs::write(folder.path().join(name), text).unwrap();
+        }
+        let mut search = Search::default();
+        search.look(folder.path());
+        let Search { files, found, .. } = search;
+        assert_eq!((files, found.lines().count()), (2, 1), "{found}");
+        assert!(
+            found.contains("wal/000.wal at byte 0") && !found.contains(SECRET),
+            "{found}"
+        );
     }
 }

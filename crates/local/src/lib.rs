@@ -16,7 +16,7 @@ mod fleet;
 pub mod hand;
 mod hop;
 pub mod init;
-mod leak;
+pub mod leak;
 mod ledger;
 mod node;
 mod os;

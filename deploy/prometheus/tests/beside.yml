@@ -84,11 +84,11 @@ tests:
   # One instance fills up; another one is half full.
   - interval: 1m
     input_series:
-      - series: 'reeve_pg_connections{job="reeve-agent", instance="vn-1:7413"}'
+      - series: 'reeve_pg_connections{job="reeve-agent", instance="vn-1:7413", state="idle"}'
         values: '100x9 270x20'
       - series: 'reeve_pg_connections_limit{job="reeve-agent", instance="vn-1:7413"}'
         values: '300x30'
-      - series: 'reeve_pg_connections{job="reeve-agent", instance="vn-2:7413"}'
+      - series: 'reeve_pg_connections{job="reeve-agent", instance="vn-2:7413", state="idle"}'
         values: '255x30'
       - series: 'reeve_pg_connections_limit{job="reeve-agent", instance="vn-2:7413"}'
         values: '300x30'

@@ -117,7 +117,14 @@ pub struct Health {
     pub look: Look,
     pub version: String,
     pub system_identifier: String,
+    /// It takes writes, and replays nobody's.
+    pub is_primary: bool,
+    /// Of its last checkpoint.
+    pub timeline: u32,
     pub connections: u32,
+    /// Those of them that wait for their client outside a transaction, and inside one.
+    pub idle: u32,
+    pub idle_in_transaction: u32,
     /// How many it takes at the most.
     pub connections_limit: u32,
     /// How far back the oldest row of any database goes that is not frozen, in transactions.
@@ -226,8 +233,10 @@ impl Host {
         let mut session = self.control("postgres").await?;
         let row = sqlx::query(
             "SELECT current_setting('server_version'), (SELECT system_identifier::text FROM pg_control_system()), \
-             (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'), \
-             current_setting('max_connections')::bigint, (SELECT max(age(datfrozenxid))::bigint FROM pg_database)",
+             count(*), current_setting('max_connections')::bigint, (SELECT max(age(datfrozenxid))::bigint FROM pg_database), \
+             count(*) FILTER (WHERE state = 'idle'), count(*) FILTER (WHERE state LIKE 'idle in%'), \
+             NOT pg_is_in_recovery(), (SELECT timeline_id::bigint FROM pg_control_checkpoint()) \
+             FROM pg_stat_activity WHERE backend_type = 'client backend'",
         )
         .fetch_one(&mut session)
         .await?;
@@ -243,6 +252,10 @@ impl Host {
             connections: few(connections),
             connections_limit: few(row.try_get(3)?),
             xid_age: few(row.try_get(4)?),
+            idle: few(row.try_get(5)?),
+            idle_in_transaction: few(row.try_get(6)?),
+            is_primary: row.try_get(7)?,
+            timeline: few(row.try_get(8)?),
         })
     }
 

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use axum::http::StatusCode;
 use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
@@ -15,10 +16,15 @@ use crate::host::{Host, Look};
 use crate::link::Link;
 use crate::senses::isolation::Round;
 
+const STATES: [&str; 3] = ["active", "idle", "idle_in_transaction"];
+
 pub(super) struct Metrics {
     registry: Registry,
     pg_up: Gauge<i64, AtomicI64>,
-    connections: Gauge<i64, AtomicI64>,
+    is_primary: Gauge<i64, AtomicI64>,
+    timeline: Gauge<i64, AtomicI64>,
+    /// In the order of [`STATES`].
+    connections: [Gauge<i64, AtomicI64>; 3],
     connections_limit: Gauge<i64, AtomicI64>,
     starts: Gauge<i64, AtomicI64>,
     xid_age: Gauge<i64, AtomicI64>,
@@ -37,13 +43,17 @@ impl Metrics {
         let mut registry = Registry::with_prefix("reeve");
         let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
         registry.register("build", "This program", build);
+        let by_state = Family::<[(&str, &str); 1], Gauge<i64, AtomicI64>>::default();
+        let connections = STATES.map(|state| by_state.get_or_create(&[("state", state)]).clone());
+        registry.register("pg_connections", "Client connections to PostgreSQL", by_state);
         let mut gauge = |name: &str, help: &str| {
             let gauge = Gauge::<i64, AtomicI64>::default();
             registry.register(name, help, gauge.clone());
             gauge
         };
         let pg_up = gauge("pg_up", "PostgreSQL answers");
-        let connections = gauge("pg_connections", "Client connections to PostgreSQL");
+        let is_primary = gauge("pg_is_primary", "PostgreSQL answers and is not in recovery");
+        let timeline = gauge("pg_timeline", "Timeline of its last checkpoint");
         let connections_limit = gauge(
             "pg_connections_limit",
             "Connections that PostgreSQL takes at the most",
@@ -97,6 +107,8 @@ impl Metrics {
             tenants,
             registry,
             pg_up,
+            is_primary,
+            timeline,
             connections,
             connections_limit,
             starts,
@@ -119,7 +131,13 @@ impl Metrics {
         let health = host.health().await;
         let (steps, reports) = link.load();
         self.pg_up.set(i64::from(health.look == Look::Answered));
-        self.connections.set(i64::from(health.connections));
+        self.is_primary.set(i64::from(health.is_primary));
+        self.timeline.set(i64::from(health.timeline));
+        let active = health.connections - health.idle - health.idle_in_transaction;
+        let by_state = [active, health.idle, health.idle_in_transaction];
+        for (gauge, value) in self.connections.iter().zip(by_state) {
+            gauge.set(i64::from(value));
+        }
         self.connections_limit.set(i64::from(health.connections_limit));
         self.starts.set(i64::from(host.starts()));
         self.xid_age.set(i64::from(health.xid_age));
@@ -280,6 +298,7 @@ mod tests {
             kind if name.starts_with("reeve_pg_replication_") => {
                 format!("| `{name}` | {kind} | `standby` | {what} |")
             }
+            kind if name == "reeve_pg_connections" => format!("| `{name}` | {kind} | `state` | {what} |"),
             kind => format!("| `{name}` | {kind} |  | {what} |"),
         };
         let shown: BTreeSet<String> = help.iter().map(row).collect();

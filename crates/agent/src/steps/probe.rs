@@ -79,23 +79,24 @@ pub(super) async fn probe(context: &Context<'_>) -> Result_ {
         ));
     }
     for (what, knock) in tries {
-        match knock.go().await? {
-            Said::Refused(code) if REFUSED.contains(&code.as_str()) => {
-                proof.lines.push(format!("refused ({code}): {what}"));
-            }
-            Said::Refused(code) => {
-                return Err(Error::retry(
-                    "INCONCLUSIVE",
-                    format!("{what}: turned away with {code}, which proves nothing"),
-                ));
-            }
-            Said::AsksForPassword | Said::LetIn => {
-                return Err(Error::permanent("LEAK", format!("{what}: the door is open")));
-            }
-        }
+        proof.lines.push(judge(what, knock.go().await?)?);
     }
     proof.lines.push(inside(context).await?);
     Ok(Outcome::Done(proof))
+}
+
+/// Only a refusal by rule or by right is a proof.
+fn judge(what: &str, said: Said) -> Result<String, Error> {
+    match said {
+        Said::Refused(code) if REFUSED.contains(&code.as_str()) => Ok(format!("refused ({code}): {what}")),
+        Said::Refused(code) => Err(Error::retry(
+            "INCONCLUSIVE",
+            format!("{what}: turned away with {code}, which proves nothing"),
+        )),
+        Said::AsksForPassword | Said::LetIn => {
+            Err(Error::permanent("LEAK", format!("{what}: the door is open")))
+        }
+    }
 }
 
 /// From inside nothing leads out.
@@ -147,4 +148,17 @@ async fn neighbour(context: &Context<'_>) -> Result<Option<String>, Error> {
     .fetch_optional(context.host)
     .await?;
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_house_is_no_closed_door() {
+        let judged = |said| judge("a door", said).unwrap_or_else(|error| error.code().to_owned());
+        assert_eq!(judged(Said::Refused("28000".into())), "refused (28000): a door");
+        assert_eq!(judged(Said::Refused("53300".into())), "INCONCLUSIVE");
+        assert_eq!(judged(Said::AsksForPassword), "LEAK");
+    }
 }

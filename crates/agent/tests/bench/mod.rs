@@ -221,6 +221,10 @@ impl Bench {
 impl Drop for Bench {
     fn drop(&mut self) {
         quit(&self.settings.data_dir);
+        let Settings {
+            data_dir, state_dir, ..
+        } = self.settings.clone();
+        reeve_local::leak::report([data_dir, state_dir], None);
     }
 }
 

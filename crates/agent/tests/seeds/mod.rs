@@ -24,7 +24,7 @@ impl Seed {
     }
 }
 
-pub const SEEDS: [Seed; 48] = [
+pub const SEEDS: [Seed; 49] = [
     Seed {
         rule: Rule::Grant,
         database: "postgres",
@@ -323,6 +323,14 @@ pub const SEEDS: [Seed; 48] = [
         subject: "{a}: publication everything",
         breaks: 'a',
         undone: "DROP PUBLICATION everything",
+    },
+    Seed {
+        rule: Rule::Object,
+        database: "{a}",
+        does: "ALTER DEFAULT PRIVILEGES FOR ROLE {a}_ddl GRANT SELECT ON TABLES TO PUBLIC",
+        subject: "{a}: default rights of {a}_ddl are everybody's",
+        breaks: 'a',
+        undone: "ALTER DEFAULT PRIVILEGES FOR ROLE {a}_ddl REVOKE SELECT ON TABLES FROM PUBLIC",
     },
     Seed {
         rule: Rule::Unknown,

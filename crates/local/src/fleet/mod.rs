@@ -195,8 +195,7 @@ impl Fleet {
             .build()?)
     }
 
-    /// Lets everybody leave in order; a fleet with a folder of its own can come back from there. An error if anybody has
-    /// logged a secret.
+    /// Lets everybody leave in order; a fleet with a folder of its own can come back from there.
     pub async fn shutdown(mut self) -> Result<()> {
         self.retire();
         for ended in join_all(self.agents.iter().map(|agent| agent.stop())).await {
@@ -212,19 +211,21 @@ impl Fleet {
         for stopped in join_all(stopping).await {
             stopped.context("stopping PostgreSQL")?;
         }
-        leak::ensure_none(self.logs())
+        Ok(())
     }
 
-    /// What every program has logged, and every PostgreSQL.
-    fn logs(&self) -> Vec<PathBuf> {
-        let files = |folder: PathBuf| {
-            let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-            entries.map(|entry| entry.path())
-        };
-        let own = files(self.dir.clone()).filter(|path| path.extension().is_some_and(|end| end == "log"));
-        let instances = self.agents.iter().map(|agent| agent.postgres().data_dir());
-        own.chain(instances.flat_map(|data| files(data.join("log"))))
-            .collect()
+    /// Searches the log and the folder of every program, and of every PostgreSQL.
+    fn report_leaks(&self) {
+        let nodes = self.nodes.iter().map(|node| (node.log(), node.config()));
+        let agents = self.agents.iter().map(|agent| (agent.log(), agent.config()));
+        let places = nodes
+            .chain(agents)
+            .flat_map(|(log, config)| [Some(log), config.parent()]);
+        let root_key = fs::read_to_string(self.dir.join("root.key")).unwrap_or_default();
+        leak::report(
+            places.flatten().map(Path::to_owned),
+            root_key.split_whitespace().next(),
+        );
     }
 
     /// From here on nobody is started again.
@@ -245,6 +246,7 @@ impl Drop for Fleet {
         for error in nodes.chain(agents).filter_map(Result::err) {
             tracing::warn!(%error, "a process could not be ended");
         }
+        self.report_leaks();
         // A test that failed leaves its logs to whoever looks into it; REEVE_KEEP asks for them anyhow.
         let is_kept = std::thread::panicking() || std::env::var_os("REEVE_KEEP").is_some();
         if is_kept {

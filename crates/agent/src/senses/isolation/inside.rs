@@ -25,6 +25,8 @@ const LOOK: &str = "
             'pg_catalog.lo_from_bytea(oid, bytea)'::regprocedure) AND a.grantee = 0
     UNION ALL SELECT format('schema %s: everybody may make objects', n.nspname) FROM pg_namespace n
         CROSS JOIN LATERAL aclexplode(n.nspacl) a WHERE a.grantee = 0 AND a.privilege_type = 'CREATE'
+    UNION ALL SELECT DISTINCT format('default rights of %s are everybody''s', d.defaclrole::regrole) FROM pg_default_acl d
+        CROSS JOIN LATERAL aclexplode(d.defaclacl) a WHERE a.grantee = 0 AND d.defaclobjtype IN ('r', 'S', 'n')
     UNION ALL SELECT format('function %s runs as %s', p.oid::regprocedure, r.rolname) FROM pg_proc p
         JOIN pg_roles r ON r.oid = p.proowner
         WHERE p.prosecdef AND p.oid >= 16384 AND left(r.rolname, 14) <> current_database()

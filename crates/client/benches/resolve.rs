@@ -4,7 +4,7 @@
 //! cargo bench -p reeve-client --bench resolve                 # means by criterion, then percentiles of single calls
 //! cargo bench -p reeve-client --bench resolve -- percentiles  # the latter alone
 //! ```
-//! Each selector is cloned right before its call, outside of what is timed: a service has just read it from its request.
+//! Each selector is made right before its call, outside of what is timed: a service has just read it from its request.
 //! A single call is timed by two readings of the clock; what the two cost without a call between them is in the table,
 //! and taken off nothing.
 
@@ -146,30 +146,41 @@ enum Whom {
 
 const ALL: [(Whom, &str); 2] = [(Whom::Busiest, "zipf"), (Whom::Anybody, "uniform")];
 
-struct Selectors(Vec<(Selector, String)>);
+/// Draws who is asked for, and names them as a request does: anew each time.
+struct Requests {
+    tenants: u64,
+    whom: Whom,
+    chance: u64,
+}
 
-impl Selectors {
-    fn new(tenants: u64) -> Selectors {
-        let selector = |number| {
-            let domain = stand::domain(number);
-            (Selector::domain(&domain).unwrap(), domain)
-        };
-        Selectors((0..tenants).map(selector).collect())
+impl Requests {
+    fn of(worker: u64, tenants: u64, whom: Whom) -> Requests {
+        let chance = 0x9e37_79b9_7f4a_7c15 ^ (worker + 1);
+        Requests {
+            tenants,
+            whom,
+            chance,
+        }
     }
 
-    fn draw(&self, whom: Whom, chance: &mut u64) -> (Selector, String) {
-        *chance ^= *chance << 13;
-        *chance ^= *chance >> 7;
-        *chance ^= *chance << 17;
-        let share = (*chance >> 11) as f64 / (1_u64 << 53) as f64;
-        let tenants = self.0.len() as f64;
-        let rank = match whom {
+    fn next(&mut self) -> (Selector, String) {
+        self.chance ^= self.chance << 13;
+        self.chance ^= self.chance >> 7;
+        self.chance ^= self.chance << 17;
+        let share = (self.chance >> 11) as f64 / (1_u64 << 53) as f64;
+        let tenants = self.tenants as f64;
+        let rank = match self.whom {
             Whom::Busiest => tenants.powf(share) - 1.0,
             Whom::Anybody => tenants * share,
         };
         // Those who are busy lie anywhere.
-        self.0[rank as usize * 7919 % self.0.len()].clone()
+        named(rank as u64 * 7919 % self.tenants)
     }
+}
+
+fn named(number: u64) -> (Selector, String) {
+    let domain = stand::domain(number);
+    (Selector::domain(&domain).unwrap(), domain)
 }
 
 /// Changes one tenant after the other while it lives.
@@ -206,23 +217,17 @@ impl Changes {
 }
 
 /// Times `calls` single calls in each of `threads`.
-fn times(
-    subject: &Arc<dyn Subject>,
-    selectors: &Arc<Selectors>,
-    whom: Whom,
-    threads: usize,
-    calls: u64,
-) -> Histogram<u64> {
+fn times(subject: &Arc<dyn Subject>, tenants: u64, whom: Whom, threads: usize, calls: u64) -> Histogram<u64> {
     let start = Arc::new(Barrier::new(threads));
     let workers: Vec<_> = (0..threads as u64)
         .map(|worker| {
-            let (subject, selectors, start) = (subject.clone(), selectors.clone(), start.clone());
+            let (subject, start) = (subject.clone(), start.clone());
             thread::spawn(move || {
                 let mut times = Histogram::<u64>::new(3).unwrap();
-                let mut chance = 0x9e37_79b9_7f4a_7c15 ^ (worker + 1);
+                let mut requests = Requests::of(worker, tenants, whom);
                 start.wait();
                 for _ in 0..calls {
-                    let (selector, key) = selectors.draw(whom, &mut chance);
+                    let (selector, key) = requests.next();
                     let from = Instant::now();
                     let found = black_box(subject.find(&selector, &key));
                     times.record(from.elapsed().as_nanos() as u64).unwrap();
@@ -239,8 +244,7 @@ fn times(
     all
 }
 
-fn percentiles(subjects: &[Arc<dyn Subject>], selectors: &Arc<Selectors>, calls: u64) {
-    let tenants = selectors.0.len() as u64;
+fn percentiles(subjects: &[Arc<dyn Subject>], tenants: u64, calls: u64) {
     println!("\n{tenants} tenants, one change each {CHANGE_EVERY:?}, {calls} calls in all; nanoseconds\n");
     println!(
         "| {:<26} | tenants | threads | p50 | p90 | p99 | p99.9 | changes |",
@@ -252,8 +256,8 @@ fn percentiles(subjects: &[Arc<dyn Subject>], selectors: &Arc<Selectors>, calls:
         for (whom, named) in ALL {
             for threads in THREADS {
                 let changes = Changes::of(subject, tenants);
-                times(subject, selectors, whom, threads, calls / 10 / threads as u64);
-                let times = times(subject, selectors, whom, threads, calls / threads as u64);
+                times(subject, tenants, whom, threads, calls / 10 / threads as u64);
+                let times = times(subject, tenants, whom, threads, calls / threads as u64);
                 let [p50, p90, p99, p999] = [0.5, 0.9, 0.99, 0.999].map(|q| times.value_at_quantile(q));
                 println!(
                     "| {:<26} | {named} | {threads} | {p50} | {p90} | {p99} | {p999} | {} |",
@@ -265,15 +269,15 @@ fn percentiles(subjects: &[Arc<dyn Subject>], selectors: &Arc<Selectors>, calls:
     }
 }
 
-fn means(criterion: &mut Criterion, subjects: &[Arc<dyn Subject>], selectors: &Arc<Selectors>) {
+fn means(criterion: &mut Criterion, subjects: &[Arc<dyn Subject>], tenants: u64) {
     let mut group = criterion.benchmark_group("cached resolve");
     for subject in subjects {
         for threads in THREADS {
             let id = BenchmarkId::new(subject.name(), threads);
-            let changes = Changes::of(subject, selectors.0.len() as u64);
+            let changes = Changes::of(subject, tenants);
             group.bench_function(id, |bencher| {
                 bencher.iter_custom(|calls| {
-                    let of_all: u64 = together(subject, selectors, Whom::Busiest, threads, calls);
+                    let of_all: u64 = together(subject, tenants, Whom::Busiest, threads, calls);
                     Duration::from_nanos(of_all)
                 });
             });
@@ -283,24 +287,18 @@ fn means(criterion: &mut Criterion, subjects: &[Arc<dyn Subject>], selectors: &A
     group.finish();
 }
 
-/// Nanoseconds that `calls` calls in each of `threads` took a thread, on average; drawing and cloning is in them.
-fn together(
-    subject: &Arc<dyn Subject>,
-    selectors: &Arc<Selectors>,
-    whom: Whom,
-    threads: usize,
-    calls: u64,
-) -> u64 {
+/// Nanoseconds that `calls` calls in each of `threads` took a thread, on average; making the requests is in them.
+fn together(subject: &Arc<dyn Subject>, tenants: u64, whom: Whom, threads: usize, calls: u64) -> u64 {
     let start = Arc::new(Barrier::new(threads));
     let workers: Vec<_> = (0..threads as u64)
         .map(|worker| {
-            let (subject, selectors, start) = (subject.clone(), selectors.clone(), start.clone());
+            let (subject, start) = (subject.clone(), start.clone());
             thread::spawn(move || {
-                let mut chance = 0x9e37_79b9_7f4a_7c15 ^ (worker + 1);
+                let mut requests = Requests::of(worker, tenants, whom);
                 start.wait();
                 let from = Instant::now();
                 for _ in 0..calls {
-                    let (selector, key) = selectors.draw(whom, &mut chance);
+                    let (selector, key) = requests.next();
                     black_box(subject.find(&selector, &key));
                 }
                 from.elapsed().as_nanos() as u64
@@ -321,17 +319,17 @@ fn main() {
     } else {
         (TENANTS, 4_000_000)
     };
-    let (subjects, selectors) = (subjects(tenants), Arc::new(Selectors::new(tenants)));
+    let subjects = subjects(tenants);
     for subject in &subjects {
         subject.change(0);
-        let (selector, key) = &selectors.0[7];
-        let found = subject.find(selector, key).expect("a tenant that is there");
+        let (selector, key) = named(7);
+        let found = subject.find(&selector, &key).expect("a tenant that is there");
         assert_eq!(found.tenant.as_str(), "t_000000000007", "{}", subject.name());
     }
     if !says("percentiles") && !is_test {
         let mut criterion = Criterion::default().configure_from_args();
-        means(&mut criterion, &subjects, &selectors);
+        means(&mut criterion, &subjects, tenants);
         criterion.final_summary();
     }
-    percentiles(&subjects, &selectors, calls);
+    percentiles(&subjects, tenants, calls);
 }

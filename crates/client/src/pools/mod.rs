@@ -55,7 +55,7 @@ pub enum Access {
     Write,
 }
 
-/// How many pools and connections this process may hold.
+/// How many pools and connections a fleet may hold, with all its clones: a process builds one.
 #[derive(Clone, Debug)]
 pub struct Limits {
     pub pools_max: usize,

@@ -2,7 +2,7 @@
 
 use http::Request;
 use reeve_domain::TenantId;
-use tracing::{Instrument, debug_span, field, info_span};
+use tracing::{Instrument, debug_span, field, info_span, level_filters::LevelFilter};
 pub(crate) use tracing::{debug, error, info, warn};
 
 use crate::{Access, counts::Source, grpc::refused::is_grpc};
@@ -15,7 +15,12 @@ pub(crate) struct Span(tracing::Span);
 
 impl Span {
     /// A tenant is looked for; the rest is told when it is `found`.
+    #[inline]
     pub(crate) fn resolve() -> Span {
+        // One that is merely disabled still asks the `log` crate each time it is made, entered, left and dropped.
+        if LevelFilter::current() < LevelFilter::DEBUG {
+            return Span(tracing::Span::none());
+        }
         Span(debug_span!(target: TARGET, "resolve", tenant = field::Empty, source = field::Empty))
     }
 

@@ -18,18 +18,21 @@ pub(super) struct Block {
 /// Packs changes in ascending order of their revisions.
 pub(super) fn pack<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Result<Vec<Block>, ArchiveError> {
     let mut blocks: Vec<Block> = Vec::new();
+    let mut encoded = Vec::new();
     for change in changes {
         let revision = change.revision.0;
-        let encoded = rmp_serde::to_vec_named(change).map_err(|e| ArchiveError::Seal(e.to_string()))?;
+        encoded.clear();
+        rmp_serde::encode::write_named(&mut encoded, change)
+            .map_err(|e| ArchiveError::Seal(e.to_string()))?;
         match blocks.last_mut() {
             Some(block) if block.last + 1 == revision && block.bytes.len() + encoded.len() <= BYTES_MAX => {
                 block.last = revision;
-                block.bytes.extend(encoded);
+                block.bytes.extend(&encoded);
             }
             _ => blocks.push(Block {
                 first: revision,
                 last: revision,
-                bytes: encoded,
+                bytes: encoded.clone(),
             }),
         }
     }

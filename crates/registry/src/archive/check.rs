@@ -3,22 +3,22 @@
 //!
 //! What is gone is missing from then on and fetched from a peer; an index entry is made again from its block.
 
-use std::collections::BTreeMap;
-
+use imbl::OrdMap;
 use reeve_domain::digest::Hash;
 
 use super::store::{Store, audit_key};
 use super::{ArchiveError, Change};
 
 /// Blocks in one step: the archive's writer waits for no more than this.
-const BLOCKS_AT_ONCE: usize = 32;
+const BLOCKS_AT_ONCE: usize = 8;
 
 /// Where a check stands. It begins with the default, and goes on until it is done.
 #[derive(Clone, Debug, Default)]
 pub struct Reading {
     next: u64,
-    /// The last record of each shard, as far as the revisions were read without a hole.
-    chains: BTreeMap<String, (u64, Hash)>,
+    /// The last record of each shard, as far as the revisions were read without a hole. Each step works on a copy, and
+    /// there is a shard for each tenant.
+    chains: OrdMap<String, (u64, Hash)>,
     pub bytes: u64,
     pub is_done: bool,
 }

@@ -47,7 +47,7 @@ async fn round(rooms: &Rooms, led: &mut Option<Term>) {
     };
     // Most looks find nothing new, and ask nobody whether this node leads.
     let mut memory = term.memory.clone();
-    if news(rooms, &mut memory).is_none() {
+    if news(rooms, &mut memory).await.is_none() {
         term.memory = memory;
         return;
     }
@@ -56,7 +56,7 @@ async fn round(rooms: &Rooms, led: &mut Option<Term>) {
         Err(error) => return warn!(%error, "leadership is not confirmed; the pilot waits"),
     };
     // Looked at again behind the confirmation: all that an earlier leader has written is in it.
-    let Some(order) = news(rooms, &mut term.memory) else {
+    let Some(order) = news(rooms, &mut term.memory).await else {
         return;
     };
     info!(told = %order.told(), "alerts");
@@ -71,7 +71,7 @@ async fn round(rooms: &Rooms, led: &mut Option<Term>) {
 }
 
 /// What the State does not know yet.
-fn news(rooms: &Rooms, memory: &mut Memory) -> Option<ReportAlerts> {
+async fn news(rooms: &Rooms, memory: &mut Memory) -> Option<ReportAlerts> {
     let published = rooms.consensus.published();
     let state = &published.state;
     if state.cluster.id.is_empty() || state.cluster.version < version::TURNS {
@@ -79,12 +79,16 @@ fn news(rooms: &Rooms, memory: &mut Memory) -> Option<ReportAlerts> {
     }
     let now = pilot::now(state);
     let sightings = rooms.sightings.own();
-    let look = rooms.vitals.look(|vitals| {
-        let seen = Seen {
-            sightings: &sightings,
-            vitals,
-        };
-        look(state, seen, rooms.terms, now)
+    let (board, terms, all) = (rooms.vitals.clone(), rooms.terms, published.clone());
+    // It reads every tenant, so it has a thread of its own; but not behind the others, for it holds the board's lock.
+    let look = tokio::task::spawn_blocking(move || {
+        board.look(|vitals| {
+            let seen = Seen {
+                sightings: &sightings,
+                vitals,
+            };
+            look(&all.state, seen, terms, now)
+        })
     });
-    delta(state, &look, memory, now)
+    delta(state, &look.await.ok()?, memory, now)
 }

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::config::Rotation;
-use crate::{Rooms, pilot, policy};
+use crate::{Rooms, pilot, policy, threads};
 
 const EVERY: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -43,7 +43,10 @@ async fn round(rooms: &Rooms, settings: Rotation) {
         every_ms: settings.every_ms,
         at_once_max: settings.at_once,
     };
-    let due = due(state, &rooms.sightings.own(), pilot::now(state), schedule);
+    // It reads every tenant, and no call shall wait for that. Without a thread the next round looks again.
+    let (seen, sightings) = (published.clone(), rooms.sightings.own());
+    let due = threads::in_background(move || due(&seen.state, &sightings, pilot::now(&seen.state), schedule));
+    let due = due.await.unwrap_or_default();
     if due.is_empty() {
         return;
     }

@@ -20,7 +20,7 @@ use super::{Metrics, seconds};
 use crate::consensus::{NodeRole, Status};
 use crate::damage::Part;
 use crate::http::STALENESS_MAX;
-use crate::{Rooms, pilot};
+use crate::{Rooms, pilot, threads};
 
 const EVERY: Duration = Duration::from_secs(1);
 const TENANT_STATES: [&str; 5] = ["provisioning", "active", "suspended", "deleting", "failed"];
@@ -53,6 +53,9 @@ pub(super) async fn run(rooms: Rooms, credentials: Credentials) {
         let differed = differed.and_then(|age| SystemTime::now().checked_sub(age));
         rooms.metrics.state_differed_last.set(differed.map_or(0, seconds));
         rooms.metrics.watch_streams.set(rooms.hub.streams() as i64);
+        let metrics = rooms.metrics.clone();
+        // Without a thread they stay as they were, until the next look.
+        let _ = threads::in_background(move || count_tenants(&metrics, &published.state)).await;
     }
 }
 
@@ -171,15 +174,19 @@ fn offsets(clocks: BTreeMap<u64, i64>) -> Rows<1> {
     clocks.into_iter().map(row).collect()
 }
 
+/// Reads every tenant: tens of milliseconds where there are many, for which no call shall wait.
+fn count_tenants(metrics: &Metrics, state: &State) {
+    metrics.tenants.show(tenants(state));
+    metrics.credential_oldest.set(oldest_credential(state));
+}
+
 fn count(rooms: &Rooms, state: &State, now: Stamp, leads_since: Option<Stamp>) {
     let metrics = &rooms.metrics;
-    metrics.tenants.show(tenants(state));
     metrics.agents.show(agents(state));
     metrics.isolation_findings.show(findings(state));
     metrics.alerts.show(alerts(state));
     let untold = state.alerts_told.map_or(0, |_| alert::untold(state).len());
     metrics.alerts_untold.set(untold as i64);
-    metrics.credential_oldest.set(oldest_credential(state));
     let (operations, oldest) = operations(state, now);
     metrics.operations.show(operations);
     metrics.operation_oldest_running_seconds.show(oldest);

@@ -112,7 +112,7 @@ impl SnapshotStore {
         before_rename: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<SnapshotFile> {
         let mut writer = self.writer(meta)?;
-        rmp_serde::encode::write_named(&mut writer, state).map_err(io::Error::other)?;
+        writer.write_state(state)?;
         let draft = writer.finish()?;
         before_rename()?;
         let taken = self.take_in(&draft, meta)?;

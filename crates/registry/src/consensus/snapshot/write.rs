@@ -7,6 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, SHA256};
+use reeve_domain::State;
+use rmp_serde::config::BytesMode;
+use serde::Serialize;
 
 use super::layout::{BLOCK_BYTES_MAX, FORMAT, Header, MAGIC};
 use super::spare::end_here;
@@ -16,6 +19,8 @@ use crate::vault::Sealer;
 
 /// After so many bytes the disk is given a rest: the log's flushes share it, and wait behind what it was given.
 const BYTES_AT_ONCE: usize = 256 << 10;
+/// About a tenth of a millisecond of encoding.
+const PIECE_BYTES: usize = 32 << 10;
 /// The rest is so many times as long as the disk took, and no longer than this.
 const REST: u32 = 2;
 const REST_MAX: Duration = Duration::from_millis(50);
@@ -59,6 +64,22 @@ pub(super) fn rest(since: Instant) {
     std::thread::sleep((since.elapsed() * REST).min(REST_MAX));
 }
 
+/// Lets go of the processor after each piece. A thread keeps it for milliseconds once it has it, however nice it is, and
+/// a write needs it some twenty times on its way.
+struct GivingWay<W>(W);
+
+impl<W: Write> Write for GivingWay<W> {
+    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
+        self.0.write_all(piece)?;
+        std::thread::sleep(Duration::from_micros(1));
+        Ok(piece.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 struct Hashing {
     to: BufWriter<File>,
     sum: Context,
@@ -83,6 +104,17 @@ pub(in crate::consensus) struct Writer {
 }
 
 impl Writer {
+    pub(super) fn write_state(&mut self, state: &State) -> io::Result<()> {
+        let mut pieces = BufWriter::with_capacity(PIECE_BYTES, GivingWay(self));
+        // Sealed secrets as bytes, not as lists of numbers: every release reads both, and these faster.
+        let to = rmp_serde::Serializer::new(&mut pieces).with_struct_map();
+        let encoded = state.serialize(&mut to.with_bytes(BytesMode::ForceIterables));
+        let written = encoded.map_err(io::Error::other).and_then(|()| pieces.flush());
+        // Dropped whole, it would try once more what has failed.
+        drop(pieces.into_parts());
+        written
+    }
+
     fn flush_block(&mut self) -> io::Result<()> {
         if self.block.is_empty() {
             return Ok(());

@@ -40,6 +40,17 @@ fn a_snapshot_holds_a_state_and_not_a_byte_more_or_less() {
 }
 
 #[test]
+fn a_state_with_every_noun_in_it_comes_back_as_it_was() {
+    let golden = include_str!("../../../../domain/tests/golden/state.v4/busy.hex");
+    let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
+    let state: State = rmp_serde::from_slice(&bytes).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let file = store.write(&SnapshotMeta::default(), &state, || Ok(())).unwrap();
+    assert_eq!(store.load(&file).unwrap().1, state);
+}
+
+#[test]
 fn any_flipped_byte_of_a_snapshot_is_found() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();

@@ -95,6 +95,27 @@ pub fn next_step(reason: Reason) -> Option<&'static str> {
     })
 }
 
+/// The field that a reason is about, where every call has the same name for it.
+fn usual_field(reason: Reason) -> Option<&'static str> {
+    Some(match reason {
+        Reason::RequestIdReused => "request_id",
+        Reason::ConfirmationMissing => "confirm",
+        Reason::TokenInvalid | Reason::TokenExpired | Reason::TokenUsed => "token_id",
+        _ => return None,
+    })
+}
+
+/// The same status, naming the field that it is about.
+pub fn about(status: &Status, field: &str) -> Status {
+    let Info {
+        reason, mut metadata, ..
+    } = info(status);
+    metadata.insert("field".to_owned(), field.to_owned());
+    let mut details = status.get_error_details();
+    details.set_error_info(word(reason), DOMAIN, metadata);
+    Status::with_error_details(status.code(), status.message(), details)
+}
+
 /// A status with its reason and whatever names the thing at hand.
 pub fn status(reason: Reason, message: impl Into<String>, metadata: &[(&str, &str)]) -> Status {
     said(reason, message, pause(reason), metadata)
@@ -139,7 +160,9 @@ fn said(
     after: Option<Duration>,
     metadata: &[(&str, &str)],
 ) -> Status {
-    let mut details = ErrorDetails::with_error_info(word(reason), DOMAIN, owned(metadata));
+    let mut metadata = owned(metadata);
+    metadata.extend(usual_field(reason).map(|field| ("field".to_owned(), field.to_owned())));
+    let mut details = ErrorDetails::with_error_info(word(reason), DOMAIN, metadata);
     if after.is_some() {
         details.set_retry_info(after);
     }

@@ -45,6 +45,9 @@ pub struct JoinToken {
     pub expires: Stamp,
     /// The CSR it was spent on, and what it brought: the same CSR may ask again after a lost reply.
     pub spent: Option<Spent>,
+    /// As in the order that made it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former: Option<NodeId>,
 }
 
 /// What a token was spent on.
@@ -73,6 +76,9 @@ pub struct MintToken {
     pub group: Option<Name>,
     pub tenants: BTreeSet<TenantId>,
     pub ttl_ms: u64,
+    /// The node that drew it for itself, to come back as a new one. It is good for as long as that one's word is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former: Option<NodeId>,
 }
 
 impl MintToken {
@@ -87,6 +93,7 @@ impl MintToken {
             tenants: self.tenants,
             expires: at.plus_millis(self.ttl_ms),
             spent: None,
+            former: self.former,
         }
     }
 }
@@ -107,10 +114,14 @@ pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Re
     if let Some(missing) = order.tenants.iter().find(|t| !state.tenants.contains_key(*t)) {
         return Err(Refusal::TenantNotFound(missing.to_string()));
     }
+    // A node lays in no stock: its next token takes the place of the one that it has not spent.
+    let is_replaced = |t: &JoinToken| {
+        t.former.is_some() && t.former == order.former && t.spent.is_none() && t.id != order.id
+    };
     state.tokens = state
         .tokens
         .iter()
-        .filter(|(_, t)| t.expires > at)
+        .filter(|(_, t)| t.expires > at && !is_replaced(t))
         .map(|(k, v)| (k.clone(), v.clone()))
         .collect();
     let id = order.id.clone();
@@ -204,6 +215,9 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
         (Role::Node, None) => return Err(Refusal::field("peer_address", "a node must say where it is")),
         _ => None,
     };
+    if let Some((former, successor)) = token.former.zip(node) {
+        succeed(state, former, successor)?;
+    }
     let redeemed = redeemed(state, &token, node);
     if let Some(known) = state.principals.get(&redeemed.principal)
         && known.role != token.role
@@ -260,6 +274,18 @@ fn redeemed(state: &State, token: &JoinToken, node: Option<NodeId>) -> Redeemed 
     }
 }
 
+/// A node's word lets in one successor, and none once it has left the roll. That one's own word counts when the former
+/// id is gone: a stolen certificate begins no chain of nodes.
+fn succeed(state: &mut State, former: NodeId, successor: NodeId) -> Result<(), Refusal> {
+    let is_beside_its_own = state.nodes.values().any(|node| node.successor == Some(former));
+    let former = state.nodes.get_mut(&former).ok_or(Refusal::TokenInvalid)?;
+    if former.successor.is_some() || is_beside_its_own {
+        return Err(Refusal::TokenUsed);
+    }
+    former.successor = Some(successor);
+    Ok(())
+}
+
 fn add_node(state: &mut State, addresses: NodeAddresses) -> Result<NodeId, Refusal> {
     let (known, is) = (addresses.known, state.cluster.version);
     if !known.holds(is) {
@@ -274,6 +300,7 @@ fn add_node(state: &mut State, addresses: NodeAddresses) -> Result<NodeId, Refus
             api: addresses.api,
             peer: addresses.peer,
             joined: state.clock,
+            successor: None,
         },
     );
     Ok(id)

@@ -293,6 +293,7 @@ fn found(state: &mut State, at: Stamp, order: Found) -> Result<Change, Refusal> 
         api: order.api_address,
         peer: order.peer_address,
         joined: at,
+        successor: None,
     };
     state.next_node = order.node.next();
     let principal = format!("spiffe://{}/node/{}", state.cluster.name, order.node);

@@ -110,6 +110,9 @@ pub struct Node {
     pub api: String,
     pub peer: String,
     pub joined: Stamp,
+    /// As whom it has come back, while the others still need this id's vote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<NodeId>,
 }
 
 /// Ended operations that stay in State.
@@ -174,6 +177,16 @@ impl State {
     /// The same on every node that has applied the same log.
     pub fn hash(&self) -> Hash {
         digest::of(self)
+    }
+
+    /// The same without what a refused entry moves, too: the clock, and the memory of having answered.
+    pub fn content_hash(&self) -> Hash {
+        let content = State {
+            clock: Stamp::default(),
+            requests: Default::default(),
+            ..self.clone()
+        };
+        content.hash()
     }
 
     /// A tenant by its id.

@@ -12,6 +12,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::MintToken;
 use crate::command::Command;
 use crate::ids::{NodeId, Stamp};
 use crate::operation::{Allow, Rotate, Scan};
@@ -77,7 +78,8 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
-        Command::SetAllowlist(Allow { ends_all: true, .. }) => TURNS,
+        Command::SetAllowlist(Allow { ends_all: true, .. })
+        | Command::MintToken(MintToken { former: Some(_), .. }) => TURNS,
         Command::CreateTenant(Create { turn, .. })
         | Command::DeleteTenant(Delete { turn, .. })
         | Command::ScanTenant(Scan { turn, .. })

@@ -90,6 +90,7 @@ fn commands() -> Vec<Command> {
             group: Some(name("vn-1")),
             tenants: BTreeSet::from([tenant.clone()]),
             ttl_ms: 600_000,
+            former: None,
         }),
         Command::RedeemToken(RedeemToken {
             id: token,
@@ -300,7 +301,15 @@ fn grown() -> Vec<(&'static str, Command)> {
         })),
         _ => None,
     });
+    let former = commands().into_iter().find_map(|command| match command {
+        Command::MintToken(order) => Some(Command::MintToken(MintToken {
+            former: Some(NodeId(2)),
+            ..order
+        })),
+        _ => None,
+    });
     let mut grown: Vec<_> = turned.collect();
+    grown.push(("MintToken.former", former.unwrap()));
     grown.push(("Found.version", found.unwrap()));
     grown.push(("SetAllowlist.ends_all", ends_all.unwrap()));
     grown

@@ -9,13 +9,17 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
+use reeve_domain::version;
 use reeve_proto::identity::{
     Connector, Credentials, Expect, JoinToken, KeyRequest, Tuning, ca, channel, connector, pinned,
 };
-use reeve_proto::v1::JoinNodeRequest;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use reeve_proto::v1::read_level::Level;
+use reeve_proto::v1::{GetClusterRequest, JoinNodeRequest, ReadLevel};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateSigningRequestDer, PrivatePkcs8KeyDer};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
 use zeroize::Zeroizing;
 
 use crate::config::Config;
@@ -59,6 +63,25 @@ pub fn check_seeds(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A quorum must be there without this node, still know it, and take its word.
+pub async fn check_quorum(config: &Config, former: &Credentials) -> anyhow::Result<()> {
+    let asked = GetClusterRequest {
+        read: Some(ReadLevel {
+            level: Some(Level::Linearizable(Default::default())),
+        }),
+        ..Default::default()
+    };
+    let dial = connector(former, Expect::AnyNode)?;
+    let cluster = ask(config, &dial, async |mut seed| seed.get_cluster(asked).await).await?;
+    if cluster.cluster_version < version::TURNS {
+        bail!(
+            "below cluster version {} a node comes back with a token only",
+            version::TURNS
+        );
+    }
+    Ok(())
+}
+
 /// Joins, and says under which id.
 pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<Joined> {
     join_if(config, token_file, None, |_| Ok(())).await
@@ -90,7 +113,10 @@ pub async fn join_if(
         Some(former) => connector(former, Expect::AnyNode)?,
         None => pinned(token.pin())?,
     };
-    let answer = ask(config, &dial, order).await?;
+    let answer = ask(config, &dial, async |mut seed| {
+        seed.join_node(order.clone()).await
+    })
+    .await?;
     if answer.cluster != config.cluster {
         bail!(
             "cluster: the token is of cluster {}, the configuration says {}",
@@ -193,15 +219,15 @@ fn is_of(csr_pem: &str, key_pem: &str) -> anyhow::Result<bool> {
 }
 
 /// Asks each seed in turn until one answers; a clear no ends it.
-async fn ask(
+async fn ask<T>(
     config: &Config,
     dial: &Connector,
-    order: JoinNodeRequest,
-) -> anyhow::Result<reeve_proto::v1::JoinNodeResponse> {
+    call: impl AsyncFn(ClusterServiceClient<Channel>) -> Result<Response<T>, Status>,
+) -> anyhow::Result<T> {
     let mut last = None;
     for seed in &config.seeds.api {
-        let mut client = ClusterServiceClient::new(channel(seed, dial.clone(), &Tuning::default())?);
-        match tokio::time::timeout(PATIENCE, client.join_node(order.clone())).await {
+        let client = ClusterServiceClient::new(channel(seed, dial.clone(), &Tuning::default())?);
+        match tokio::time::timeout(PATIENCE, call(client)).await {
             Ok(Ok(answer)) => return Ok(answer.into_inner()),
             Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
                 last = Some(format!("{seed}: {}", status.message()));

@@ -167,7 +167,7 @@ fn tell_rejoined(done: &rejoin::Rejoined) {
         .unwrap_or_default();
     println!("joined as node {}{was}", done.id);
     println!("what it had before is kept in {}", done.quarantine.display());
-    if let Some(was) = done.was.filter(|_| done.is_listed) {
+    for was in &done.listed {
         println!("node {was} is still on the roll; an admin takes it off: reeve cluster remove-node {was}");
     }
     println!("start it as before");

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
+use crate::authority::renew;
 use crate::config::Config;
 use crate::consensus::Consensus;
 use crate::{files, join};
@@ -94,8 +95,8 @@ pub struct Rejoined {
     pub id: u64,
     /// Which node it was, if that can still be read.
     pub was: Option<u64>,
-    /// Whether that one is still on the roll.
-    pub is_listed: bool,
+    /// Its earlier ids that may still be on the roll: that one, and one that a try was given which was cut off.
+    pub listed: Vec<u64>,
     pub quarantine: PathBuf,
 }
 
@@ -111,6 +112,11 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
     let _alone = Consensus::lock_folder(data_dir).context("data_dir")?;
     let begun = read_note(data_dir)?;
     // Whatever can be wrong with what was given is told before anything is moved.
+    check_keys_apart(config)?;
+    if begun.is_none() {
+        renew::finish(&config.identity)
+            .context("identity: a renewal that was cut short cannot be finished")?;
+    }
     let former = match token_file {
         Some(file) => {
             join::check(config, file)?;
@@ -118,6 +124,15 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
         }
         None => Some(former_identity(config, begun.as_ref())?),
     };
+    // Without a quorum this folder may be what the cluster is recovered from. Whoever has a token has just seen one.
+    if let (None, Some(former)) = (&begun, &former) {
+        join::check_quorum(config, former).await.with_context(|| {
+            format!(
+                "no quorum takes the old certificate, and nothing was moved; bring the other nodes back if they are \
+                 away, or else {MAKE_TOKEN}"
+            )
+        })?;
+    }
     let (note, is_new) = match begun {
         Some(note) => (note, false),
         None => (begin(config)?, true),
@@ -127,7 +142,9 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
         // It had joined already, and was cut off then.
         Ok(Some(id)) if note.joined == Some(id) => {
             join::wipe_request(data_dir)?;
-            join::Joined { id, roll: Vec::new() }
+            // Nobody is asked again, so the old id counts as listed.
+            let roll = note.was.into_iter().collect();
+            join::Joined { id, roll }
         }
         _ => {
             set_aside(data_dir, &aside, is_new)?;
@@ -156,10 +173,12 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
             warn!(%error, path = %spent.display(), "it is of no use any more, and left over; remove it");
         }
     }
+    let earlier = note.was.into_iter().chain(note.joined);
+    let is_listed = |id: &u64| *id != joined.id && joined.roll.contains(id);
     Ok(Rejoined {
         id: joined.id,
         was: note.was,
-        is_listed: note.was.is_some_and(|was| joined.roll.contains(&was)),
+        listed: earlier.filter(is_listed).collect(),
         quarantine: aside,
     })
 }
@@ -180,6 +199,19 @@ pub fn check(data_dir: &Path) -> anyhow::Result<()> {
         bail!(
             "data_dir: a rejoin was cut off ({}); run the same `rejoin` again",
             data_dir.join(NOTE).display()
+        );
+    }
+    Ok(())
+}
+
+/// All that is in the data folder is set aside, to be deleted one day.
+fn check_keys_apart(config: &Config) -> anyhow::Result<()> {
+    let identity = &config.identity;
+    let needed = [&identity.cert, &identity.key, &identity.ca, &config.keys.path];
+    if let Some(inside) = needed.iter().find(|file| file.starts_with(&config.data_dir)) {
+        bail!(
+            "{} lies in data_dir, all of which is set aside; move it elsewhere first, and say so in the configuration",
+            inside.display()
         );
     }
     Ok(())
@@ -290,7 +322,11 @@ fn set_aside(data_dir: &Path, aside: &Path, is_new: bool) -> anyhow::Result<()> 
             fs::remove_file(entry.path())?;
             continue;
         }
-        let to = aside.join(&name);
+        // What a try left that was cut off must not take the place of what the old node left.
+        let mut to = aside.join(&name);
+        while to.exists() {
+            to.as_mut_os_string().push(".later");
+        }
         fs::rename(entry.path(), &to)
             .with_context(|| format!("cannot move {} to {}", entry.path().display(), to.display()))?;
         moved += 1;
@@ -446,6 +482,9 @@ mod tests {
         let held = Consensus::lock_folder(folder.path()).unwrap();
         assert!(said(&config).contains("another process uses"));
         drop(held);
+        let mut keys_inside = config.clone();
+        keys_inside.keys.path = folder.path().join("root.key");
+        assert!(said(&keys_inside).contains("root.key lies in data_dir"));
         let gone = Config {
             data_dir: folder.path().join("gone"),
             ..config

@@ -10,6 +10,19 @@ use crate::hostile::Expect;
 /// A message is for a person's screen.
 const MESSAGE_BYTES_MAX: usize = 600;
 
+/// Refusals of a field that could be read.
+const OF_A_FIELD: [Reason; 9] = [
+    Reason::ClaimTaken,
+    Reason::RegionUnknown,
+    Reason::NoCapacity,
+    Reason::EtagMismatch,
+    Reason::RequestIdReused,
+    Reason::ConfirmationMissing,
+    Reason::TokenInvalid,
+    Reason::TokenExpired,
+    Reason::TokenUsed,
+];
+
 /// What the request comes to as it is, without anything bad in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ends {
@@ -75,6 +88,9 @@ pub fn manners(status: &Status) -> Vec<String> {
     }
     if status.code() == Code::ResourceExhausted && error::info(status).retry_after.is_none() {
         faults.push("it does not say when to come back".to_owned());
+    }
+    if OF_A_FIELD.contains(&reason) && named(status).is_empty() {
+        faults.push("it names no field".to_owned());
     }
     match reason {
         Reason::BadField | Reason::UnknownField => faults.extend(violations(status)),
@@ -199,6 +215,8 @@ mod tests {
     fn a_legal_value_changes_nothing_about_how_it_ends() {
         let ends = Ends::Refused(Reason::EtagMismatch);
         let status = error::status(Reason::EtagMismatch, "it changed meanwhile; read it again", &[]);
+        assert_eq!(manners(&status), ["it names no field"]);
+        let status = error::about(&status, "etag");
         assert!(faults(&Expect::Legal, &ends, &refused(status)).is_empty());
         assert!(!faults(&Expect::Legal, &ends, &Outcome::Done).is_empty());
         assert!(faults(&Expect::Legal, &Ends::Done, &Outcome::Done).is_empty());
@@ -206,7 +224,7 @@ mod tests {
 
     #[test]
     fn whoever_is_refused_must_learn_how_to_go_on() {
-        let faults = |message: &str| manners(&error::status(Reason::EtagMismatch, message, &[]));
+        let faults = |message: &str| manners(&error::status(Reason::WrongState, message, &[]));
         assert!(faults("it changed meanwhile; read it again").is_empty());
         for bad in ["it changed meanwhile", "it changed; sorry", "it changed; "] {
             assert_eq!(faults(bad), ["it does not say what to do"], "{bad}");

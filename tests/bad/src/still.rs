@@ -1,9 +1,8 @@
 //! Whether anything changed: the revision, the audit log's heads, and the hash of all that the registry knows.
 //!
 //! A refusal by the state machine is an entry of its log: with it the State's clock goes on, and that the request was
-//! answered is remembered. The hash covers both. So it is compared while no entry was applied, and where one was, that
-//! nothing else moved is told by the revision and the audit log: there is no change without a number and a record. What
-//! would be written past both shows in the listings of everything, which are compared as long as the revision stands.
+//! answered is remembered. The hash leaves out these two and nothing else. Where the leader or the agent changed something
+//! by itself meanwhile, the audit log must say so of every revision.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +10,8 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::grpc::Api;
 use reeve_client::v1::read_level::Level;
 use reeve_client::v1::{
-    Alert, Credential, Finding, GetClusterRequest, Group, ListAlertsRequest, ListCredentialsRequest,
-    ListFindingsRequest, ListGroupsRequest, ListOperationsRequest, ListPrincipalsRequest, ListRegionsRequest,
-    ListShardsRequest, ListTenantsRequest, Operation, Principal, ReadLevel, Region, TailRecordsRequest,
-    Tenant,
+    Credential, GetClusterRequest, ListCredentialsRequest, ListShardsRequest, ListTenantsRequest, ReadLevel,
+    TailRecordsRequest, Tenant,
 };
 use reeve_domain::audit;
 
@@ -25,101 +22,29 @@ const OTHERS: [&str; 2] = ["pilot", "spiffe://hospital/agent/vn-1"];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
     revision: u64,
-    applied: u64,
     hash: String,
     heads: BTreeMap<String, u64>,
 }
 
-/// Everything that can be listed, at a revision; without what goes on by itself, as the time since a heartbeat does.
+/// What an operation that was undone must leave as it was.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Listed {
-    revision: u64,
     tenants: Vec<Tenant>,
-    regions: Vec<Region>,
-    groups: Vec<Group>,
-    operations: Vec<Operation>,
-    principals: Vec<Principal>,
     credentials: Vec<Credential>,
-    findings: Vec<Finding>,
-    alerts: Vec<Alert>,
 }
 
-/// Lists everything, once nothing changes meanwhile.
+/// Lists tenants and their credentials.
 pub async fn list(api: &Api) -> Result<Listed> {
-    loop {
-        let before = look(api).await?.revision;
-        let listed = list_at(api, before).await?;
-        if look(api).await?.revision == before {
-            return Ok(listed);
-        }
-    }
-}
-
-async fn list_at(api: &Api, revision: u64) -> Result<Listed> {
     let with_clients = ListCredentialsRequest {
         include_clients: true,
         ..Default::default()
     };
-    let with_closed = ListFindingsRequest {
-        include_closed: true,
-        ..Default::default()
-    };
-    let with_resolved = ListAlertsRequest {
-        include_resolved: true,
-        ..Default::default()
-    };
-    let (mut groups, mut databases, mut tenants) = (api.groups(), api.databases(), api.tenants());
-    let mut listed = Listed {
-        revision,
-        tenants: tenants
-            .list_tenants(ListTenantsRequest::default())
-            .await?
-            .into_inner()
-            .tenants,
-        regions: groups
-            .list_regions(ListRegionsRequest::default())
-            .await?
-            .into_inner()
-            .regions,
-        groups: groups
-            .list_groups(ListGroupsRequest::default())
-            .await?
-            .into_inner()
-            .groups,
-        operations: (api
-            .operations()
-            .list_operations(ListOperationsRequest::default())
-            .await?)
-            .into_inner()
-            .operations,
-        principals: (api
-            .access()
-            .list_principals(ListPrincipalsRequest::default())
-            .await?)
-            .into_inner()
-            .principals,
-        credentials: databases
-            .list_credentials(with_clients)
-            .await?
-            .into_inner()
-            .credentials,
-        findings: databases.list_findings(with_closed).await?.into_inner().findings,
-        alerts: api.alerts().list_alerts(with_resolved).await?.into_inner().alerts,
-    };
-    for member in listed.groups.iter_mut().flat_map(|group| &mut group.members) {
-        member.last_seen = None;
-        member.lag_bytes = 0;
-    }
-    Ok(listed)
-}
-
-/// Holds that the listings are as they were, if no change was numbered since.
-pub fn hold_listed(before: &Listed, after: &Listed) -> Result<()> {
-    ensure!(
-        before.revision != after.revision || before == after,
-        "something changed without a number: {before:?} {after:?}"
-    );
-    Ok(())
+    let tenants = api.tenants().list_tenants(ListTenantsRequest::default()).await?;
+    let credentials = api.databases().list_credentials(with_clients).await?;
+    Ok(Listed {
+        tenants: tenants.into_inner().tenants,
+        credentials: credentials.into_inner().credentials,
+    })
 }
 
 /// Holds that there are the same tenants with the same credentials, whatever operations came and went.
@@ -142,6 +67,7 @@ pub async fn look(api: &Api) -> Result<Seen> {
         let asked = GetClusterRequest {
             read: read(),
             with_state_hash: true,
+            content_only: true,
         };
         let cluster = api.cluster().get_cluster(asked).await?.into_inner();
         let listed = api
@@ -154,7 +80,6 @@ pub async fn look(api: &Api) -> Result<Seen> {
             let shards = listed.shards.into_iter();
             return Ok(Seen {
                 revision,
-                applied: cluster.applied_index,
                 hash: cluster.state_hash,
                 heads: shards.map(|shard| (shard.name, shard.last_sequence)).collect(),
             });
@@ -164,10 +89,10 @@ pub async fn look(api: &Api) -> Result<Seen> {
 
 /// Holds that nothing changed since, but by others.
 pub async fn hold(api: &Api, before: &Seen, after: &Seen) -> Result<()> {
-    if before.applied == after.applied {
+    if before.revision == after.revision {
         ensure!(
             before == after,
-            "it changed without an entry: {before:?} {after:?}"
+            "it changed without a number: {before:?} {after:?}"
         );
     }
     let mut changes = Vec::new();

@@ -49,6 +49,7 @@ pub async fn cluster(node: &Node) -> Result<GetClusterResponse> {
     let asked = GetClusterRequest {
         read: Some(ReadLevel { level }),
         with_state_hash: true,
+        content_only: false,
     };
     Ok(node.api().cluster().get_cluster(asked).await?.into_inner())
 }

@@ -327,6 +327,7 @@ async fn a_node_that_was_away_catches_up(fleet: &Fleet) -> Result<()> {
             let asked = GetClusterRequest {
                 read: stale(),
                 with_state_hash: true,
+                content_only: false,
             };
             let cluster = node.api().cluster().get_cluster(asked).await?.into_inner();
             views.push((cluster.freshness.unwrap_or_default().revision, cluster.state_hash));

@@ -62,6 +62,11 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
     );
     ensure!(told.trim_end().ends_with("demo: ok"), "{told}");
     ensure!(told.contains("visits through the web service"), "{told}");
+    let mut shown = output.stdout.iter().chain(&output.stderr);
+    ensure!(
+        !shown.any(|byte| b"\x1b\r".contains(byte)),
+        "a spinner or a colour off a terminal: {told:?}"
+    );
     let left = running_in(&home.path().display().to_string())?;
     ensure!(left.is_empty(), "still running: {left:?}");
 

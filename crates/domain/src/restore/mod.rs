@@ -186,6 +186,7 @@ fn change_nodes(state: &mut State, at: Stamp, leap: u64, api: String, peer: Stri
         api,
         peer,
         joined: at,
+        successor: None,
     };
     state.nodes.insert(id, node);
     let principal = format!("spiffe://{}/node/{id}", state.cluster.name);

@@ -90,6 +90,7 @@ pub fn joins(world: &mut World) {
             group: None,
             tenants: BTreeSet::new(),
             ttl_ms: 600_000,
+            former: None,
         };
         change(&mut order);
         Command::MintToken(order)

@@ -181,6 +181,7 @@ impl World {
             group: None,
             tenants: Default::default(),
             ttl_ms: 600_000,
+            former: None,
         }))
     }
 

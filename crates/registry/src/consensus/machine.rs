@@ -47,6 +47,8 @@ pub(super) struct Board {
 pub(super) struct Reached {
     pub(super) index: Progress,
     pub(super) revision: Progress,
+    /// The last revision that may mean work for an agent.
+    pub(super) work: Progress,
 }
 
 impl Board {
@@ -58,13 +60,23 @@ impl Board {
     }
 
     fn publish(&self, state: &State, applied_index: u64) {
-        self.published.store(Arc::new(Published {
+        let before = self.published.swap(Arc::new(Published {
             state: state.clone(),
             applied_index,
         }));
         self.reached.index.reach(applied_index);
         self.reached.revision.reach(state.revision.0);
+        if !is_same_work(&before.state, state) {
+            self.reached.work.reach(state.revision.0);
+        }
     }
+}
+
+/// Whether all is untouched that orders follow from, and the right to hear them.
+fn is_same_work(before: &State, after: &State) -> bool {
+    before.operations.ptr_eq(&after.operations)
+        && before.groups.ptr_eq(&after.groups)
+        && before.principals.ptr_eq(&after.principals)
 }
 
 /// openraft's state machine over the domain's State.

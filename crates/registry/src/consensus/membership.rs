@@ -358,6 +358,7 @@ mod tests {
                 api: String::new(),
                 peer: format!("n{id}"),
                 joined: Default::default(),
+                successor: None,
             };
             state.nodes.insert(NodeId(*id), node);
         }

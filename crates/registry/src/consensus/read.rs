@@ -230,6 +230,11 @@ impl Consensus {
     pub async fn wait_for_revision(&self, revision: Revision) {
         self.board().reached.revision.wait(revision.0).await;
     }
+
+    /// Returns when an operation, a group or somebody's rights have changed since a revision.
+    pub async fn wait_for_work(&self, since: Revision) {
+        self.board().reached.work.wait(since.next().0).await;
+    }
 }
 
 #[cfg(test)]

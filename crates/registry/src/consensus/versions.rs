@@ -190,6 +190,7 @@ mod tests {
             api: String::new(),
             peer: String::new(),
             joined: Default::default(),
+            successor: None,
         };
         State {
             nodes: [(NodeId(2), node)].into_iter().collect(),

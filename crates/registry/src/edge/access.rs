@@ -139,7 +139,12 @@ impl AccessService for Access {
         let (call, wire) = self.desk.admit(request)?;
         let key = self.desk.key(&call, &wire)?;
         let reason = parse::reason(wire.reason)?;
-        parse::principal("principal_id", &wire.principal_id)?;
+        if let Kind::Node(id) = parse::principal("principal_id", &wire.principal_id)?.kind() {
+            let why = format!(
+                "is a node, which would keep its vote; `reeve cluster remove-node {id}` takes all from it"
+            );
+            return Err(BadField::new("principal_id", why).into());
+        }
         let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
         parse::confirmed(&wire.confirm, &wire.principal_id, "the principal")?;
         let command = Command::RevokePrincipal {
@@ -215,6 +220,7 @@ fn order(
         group: parse::name_or_none("group", &wire.group)?,
         tenants: bounded(tenants)?,
         ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(access::TOKEN_TTL_MS_MAX),
+        former: None,
     })
 }
 

@@ -36,7 +36,7 @@ impl ClusterService for Cluster {
         let (told, state_hash) = match wire.with_state_hash {
             true => self
                 .desk
-                .hash(&reading.state)
+                .hash(&reading.state, wire.content_only)
                 .await
                 .map(|(of, hash)| (of, hex::encode(hash)))?,
             false => (reading.state.published(), String::new()),

@@ -11,6 +11,7 @@ use reeve_domain::{Answer, NodeId, Operation, OperationId, Revision, Stamp, Stat
 use reeve_proto::convert::BadField;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::{convert, v1};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
@@ -45,7 +46,10 @@ pub(super) struct Desk {
     pub room: Arc<Room>,
     /// Turns to send a whole listing.
     pub listings: Turns,
+    /// The turn to sign records for an agent.
+    pub signing: Arc<Mutex<()>>,
     pub hashes: Hashes,
+    pub content_hashes: Hashes,
     pub newest: Newest,
     /// This node is about to stop.
     pub leaving: CancellationToken,
@@ -111,7 +115,9 @@ impl Desk {
             pace: Arc::new(Pace::new(limits.rates)),
             room: Arc::new(Room::new(limits)),
             listings: Turns::new(limits.listings, limits.listings_per_principal),
-            hashes: Hashes::default(),
+            signing: Arc::default(),
+            hashes: Hashes::by(State::hash),
+            content_hashes: Hashes::by(State::content_hash),
             newest: Newest::default(),
             leaving,
         }
@@ -235,7 +241,9 @@ impl Desk {
             .await
             .map_err(unavailable)?;
         let state = self.state();
-        let answer = committed.outcome.map_err(|refusal| refused(&refusal, &state))?;
+        let answer = committed
+            .outcome
+            .map_err(|refusal| refused(call.rpc, &refusal, &state))?;
         Ok(Answered {
             answer,
             revision: committed.revision,
@@ -279,7 +287,9 @@ impl Desk {
         }
         let reading = self.read(call, Level::Linearizable).await?;
         let (state, applied) = policy::rehearse(permit, intent, &reading.state);
-        let answer = applied.outcome.map_err(|refusal| refused(&refusal, &state))?;
+        let answer = applied
+            .outcome
+            .map_err(|refusal| refused(call.rpc, &refusal, &state))?;
         let published = Published {
             state,
             applied_index: 0,
@@ -336,8 +346,16 @@ impl Desk {
     }
 
     /// The hash of a State that is no older than this one, and that State.
-    pub(super) async fn hash(&self, state: &Snapshot) -> Result<(Arc<Published>, [u8; 32]), Status> {
-        let known = self.hashes.of(&state.0, || self.rooms.consensus.published());
+    pub(super) async fn hash(
+        &self,
+        state: &Snapshot,
+        content_only: bool,
+    ) -> Result<(Arc<Published>, [u8; 32]), Status> {
+        let hashes = match content_only {
+            true => &self.content_hashes,
+            false => &self.hashes,
+        };
+        let known = hashes.of(&state.0, || self.rooms.consensus.published());
         let known = known
             .await
             .map_err(|error| status::internal("hashing the state", &error))?;

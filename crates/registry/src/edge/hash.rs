@@ -29,14 +29,8 @@ pub(super) struct Known {
     pub hash: [u8; 32],
 }
 
-impl Default for Hashes {
-    fn default() -> Hashes {
-        Hashes::by(State::hash)
-    }
-}
-
 impl Hashes {
-    fn by(reckon: impl Fn(&State) -> [u8; 32] + Send + Sync + 'static) -> Hashes {
+    pub(super) fn by(reckon: impl Fn(&State) -> [u8; 32] + Send + Sync + 'static) -> Hashes {
         Hashes {
             known: Arc::default(),
             reckon: Arc::new(reckon),

@@ -79,6 +79,7 @@ pub(super) async fn vouch(desk: &Desk, call: &Call, shown: &Shown) -> Result<Opt
         tenants: BTreeSet::new(),
         // It is spent at once, and a lost answer can be asked for as long.
         ttl_ms: TOKEN_TTL_MS_MAX,
+        former: Some(former),
     };
     desk.propose(call, permit, Intent::new(Command::MintToken(order)))
         .await?;

@@ -148,8 +148,8 @@ pub(super) fn confirmed(given: &str, wanted: &str, what: &str) -> Result<(), Sta
 }
 
 /// A principal's id.
-pub(super) fn principal(field: &str, text: &str) -> Result<(), BadField> {
-    let read = SpiffeId::parse(text).map(drop);
+pub(super) fn principal(field: &str, text: &str) -> Result<SpiffeId, BadField> {
+    let read = SpiffeId::parse(text);
     read.map_err(|error| BadField::new(field, format!("reads spiffe://<cluster>/<kind>/<name>: {error}")))
 }
 

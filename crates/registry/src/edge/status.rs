@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use reeve_domain::group::{obstacles, place};
 use reeve_domain::tenant::Class;
-use reeve_domain::words::Name;
+use reeve_domain::words::{Claim, Name};
 use reeve_domain::{Refusal, Revision, State};
+use reeve_proto::Rpc;
 use reeve_proto::error::{self, Reason};
 use tonic::{Code, Status};
 
@@ -33,8 +34,8 @@ impl From<Denied> for Status {
 }
 
 /// A refusal of the state machine, and what State can say of its cause.
-pub(super) fn refused(refusal: &Refusal, state: &State) -> Status {
-    match refusal {
+pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
+    let status = match refusal {
         Refusal::NoCapacity { region, class } => {
             let class = match class == Class::Dedicated.word() {
                 true => Class::Dedicated,
@@ -44,7 +45,26 @@ pub(super) fn refused(refusal: &Refusal, state: &State) -> Status {
             error::status(Reason::NoCapacity, why, &[("region", region.as_str())])
         }
         other => error::refusal(other),
+    };
+    match field_of(rpc, refusal) {
+        Some(field) => error::about(&status, field),
+        None => status,
     }
+}
+
+/// The field of a call that a refusal is about.
+fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
+    Some(match (rpc, refusal) {
+        (Rpc::TenantCreateTenant, Refusal::ClaimTaken(Claim::Slug(_))) => "slug",
+        (Rpc::TenantCreateTenant, Refusal::ClaimTaken(_)) => "claims",
+        (Rpc::TenantCreateTenant, Refusal::RegionUnknown(_)) => "region_policy",
+        (Rpc::TenantCreateTenant, Refusal::NoCapacity { .. }) => "region_policy.home",
+        (Rpc::AccessCreateJoinToken, Refusal::RegionUnknown(_)) => "region",
+        (Rpc::TenantUpdateTenant, Refusal::EtagMismatch(_)) => "tenant.etag",
+        (Rpc::OperationSetOperationLimits, Refusal::EtagMismatch(_)) => "instead_of",
+        (_, Refusal::EtagMismatch(_)) => "etag",
+        _ => return None,
+    })
 }
 
 /// Why no group of a region takes a new database, group by group, and what to do about it.

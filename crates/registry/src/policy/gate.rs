@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 
+use reeve_domain::access::MintToken;
 use reeve_domain::command::Witness;
 use reeve_domain::policy::{Action, Role};
 use reeve_domain::words::Name;
@@ -89,8 +90,8 @@ enum Needs<'a> {
     Action(Action, Option<&'a TenantId>),
     /// The leader's own loops as well as who may do this.
     PilotOr(Action, Option<&'a TenantId>),
-    /// Who may do this, or a node that comes back as a new one; where a node is named, that one alone.
-    ActionOrNode(Action, Option<NodeId>),
+    /// Who may do this, or this node, when it comes back as a new one.
+    ActionOrNode(Action, NodeId),
     /// An agent that speaks of itself.
     Agent(&'a Name),
     /// A certificate of the caller's own; whose it may be was decided where it was signed.
@@ -136,9 +137,8 @@ impl Gate {
     }
 }
 
-fn is_node(caller: &Caller, node: Option<NodeId>) -> bool {
-    let id = caller.node().map(NodeId);
-    id.is_some() && (node.is_none() || node == id)
+fn is_node(caller: &Caller, node: NodeId) -> bool {
+    caller.node() == Some(node.0)
 }
 
 fn needs(command: &Command) -> Needs<'_> {
@@ -153,11 +153,13 @@ fn needs(command: &Command) -> Needs<'_> {
         Command::CreateRegion(_) | Command::FenceGroup { .. } | Command::UnfenceGroup { .. } => {
             Needs::Action(Action::ChangeGroup, None)
         }
-        Command::MintToken(order) if order.role == Role::Node => {
-            Needs::ActionOrNode(Action::ChangeAccess, None)
-        }
+        Command::MintToken(MintToken {
+            role: Role::Node,
+            former: Some(former),
+            ..
+        }) => Needs::ActionOrNode(Action::ChangeAccess, *former),
         Command::MintToken(_) | Command::RevokePrincipal { .. } => Needs::Action(Action::ChangeAccess, None),
-        Command::RemoveNode { node } => Needs::ActionOrNode(Action::ChangeCluster, Some(*node)),
+        Command::RemoveNode { node } => Needs::ActionOrNode(Action::ChangeCluster, *node),
         Command::SetOperationLimits(_) => Needs::Action(Action::ChangeCluster, None),
         Command::CreateTenant(_) => Needs::Action(Action::CreateTenant, None),
         Command::UpdateTenant(order) => Needs::Action(Action::ChangeTenant, Some(&order.tenant)),

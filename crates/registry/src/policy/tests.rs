@@ -295,11 +295,11 @@ fn an_agent_speaks_for_itself_alone() {
 }
 
 #[test]
-fn a_node_gives_up_its_own_place_and_lets_in_nodes_alone() {
+fn a_node_gives_up_its_own_place_and_lets_in_its_successor_alone() {
     let state = state();
     let node = permit(&state, Role::Node, Action::KnowSelf);
     let strike = |id| Command::RemoveNode { node: NodeId(id) };
-    let invite = |role| {
+    let invite = |role, former: Option<u64>| {
         Command::MintToken(MintToken {
             id: TokenId::from_random(1),
             secret_hash: [7; 32],
@@ -309,13 +309,16 @@ fn a_node_gives_up_its_own_place_and_lets_in_nodes_alone() {
             group: None,
             tenants: BTreeSet::new(),
             ttl_ms: 1,
+            former: former.map(NodeId),
         })
     };
     for (command, may) in [
         (strike(1), true),
         (strike(2), false),
-        (invite(Role::Node), true),
-        (invite(Role::Admin), false),
+        (invite(Role::Node, Some(1)), true),
+        (invite(Role::Node, Some(2)), false),
+        (invite(Role::Node, None), false),
+        (invite(Role::Admin, Some(1)), false),
     ] {
         assert_eq!(gate::covers(&node, &command), may, "{command:?}");
         let admitted = Gate.admit(&state, &proposal(&node, command.clone()));

@@ -20,7 +20,7 @@ fn nodes(csr: &str) -> Vec<Door> {
             who: Who::Admin,
             base: json!({}),
             ends: Ends::Done,
-            fields: all([read(), vec![("with_state_hash", ANY)]]),
+            fields: all([read(), vec![("with_state_hash", ANY), ("content_only", ANY)]]),
         },
         Door {
             call: "ClusterService/RemoveNode",

@@ -80,10 +80,7 @@ impl Asking<'_> {
         }
         self.unknown(&base).await?;
         self.whole(&base).await?;
-        self.fields(&unnamed, paths).await?;
-        let faults = self.watch.listed().await?;
-        self.tally.note(self.door.call, faults, "");
-        Ok(())
+        self.fields(&unnamed, paths).await
     }
 
     /// Changes can be tried, and no other call.

@@ -12,7 +12,7 @@ use std::future::Future;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use reeve_bad::still::{self, Listed, Seen};
+use reeve_bad::still::{self, Seen};
 use reeve_bad::world::World;
 
 /// What was asked, and all that was not as it must be.
@@ -51,29 +51,19 @@ pub async fn note(
 pub struct Watch {
     api: reeve_client::grpc::Api,
     before: Seen,
-    listed: Listed,
 }
 
 impl Watch {
     async fn begin(world: &World) -> Result<Watch> {
         let api = world.api()?;
         let before = still::look(&api).await?;
-        let listed = still::list(&api).await?;
-        Ok(Watch { api, before, listed })
+        Ok(Watch { api, before })
     }
 
     /// What was prepared meanwhile is no fault.
     pub async fn forget(&mut self) -> Result<()> {
         self.before = still::look(&self.api).await?;
         Ok(())
-    }
-
-    /// What changed, in all that can be listed, since that was done last.
-    pub async fn listed(&mut self) -> Result<Vec<String>> {
-        let after = still::list(&self.api).await?;
-        let held = still::hold_listed(&self.listed, &after);
-        self.listed = after;
-        Ok(held.err().map(|error| format!("{error:#}")).into_iter().collect())
     }
 
     /// What changed since the last look.

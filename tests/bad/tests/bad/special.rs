@@ -1,12 +1,14 @@
 //! What has a story: something taken, stale, spent, of another query, or too much of it.
 
 use std::future::Future;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use reeve_bad::call::Outcome;
 use reeve_bad::hostile::Expect;
 use reeve_bad::judge::{self, Ends};
-use reeve_bad::world::{Who, World};
+use reeve_bad::still;
+use reeve_bad::world::{Who, World, spoilt};
 use reeve_client::grpc::v1::access_service_client::AccessServiceClient;
 use reeve_client::grpc::v1::agent_service_client::AgentServiceClient;
 use reeve_client::grpc::v1::cluster_service_client::ClusterServiceClient;
@@ -24,6 +26,7 @@ use crate::{Tally, Watch};
 const BATCH: usize = 10_000;
 /// A moment of the year 2024.
 const OLD_ID: &str = "018cc251-f400-7000-8000-000000000000";
+const UNDO_PATIENCE: Duration = Duration::from_secs(120);
 
 pub struct Special<'a> {
     world: &'a World,
@@ -39,6 +42,7 @@ pub async fn play(world: &World, watch: &mut Watch, tally: &mut Tally) -> Result
     special.pages().await?;
     special.much().await?;
     special.tokens().await?;
+    special.folders().await?;
     special.rights().await
 }
 
@@ -213,7 +217,7 @@ impl Special<'_> {
         let mut tenants = self.world.api()?.tenants();
         let stale = v1::SuspendTenantRequest {
             request_id: reeve_client::request_id(),
-            tenant: "bach-mai".to_owned(),
+            tenant: "cho-ray".to_owned(),
             etag: format!("{}.1", self.world.tenant),
             ..Default::default()
         };
@@ -425,7 +429,7 @@ impl Special<'_> {
             .into_inner();
         let expires = minted.expire_time.context("no time")?;
         let expires = (expires.seconds, expires.nanos);
-        let patience = std::time::Duration::from_secs(10);
+        let patience = Duration::from_secs(10);
         until("its time to be over", patience, async || {
             let asked = v1::GetClusterRequest::default();
             let cluster = self
@@ -441,6 +445,25 @@ impl Special<'_> {
         })
         .await?;
         Ok(JoinToken::parse(&minted.token)?)
+    }
+
+    /// Only the agent sees a schema's folder: the order is taken, and undone.
+    async fn folders(&mut self) -> Result<()> {
+        let api = self.world.api()?;
+        let before = still::list(&api).await?;
+        for (channel, _) in spoilt() {
+            let order = reeve_local::tenants::order("da-nang", "da-nang.example", "vn", channel);
+            let begun = reeve_local::tenants::create(&api, order).await?;
+            let ended = reeve_local::tenants::ended(&api, &begun.id, UNDO_PATIENCE).await?;
+            let held = still::hold_tenants(&before, &still::list(&api).await?);
+            let mut faults = Vec::from_iter(held.err().map(|error| format!("{error:#}")));
+            if (ended.state(), ended.reason.as_str()) != (v1::operation::State::Undone, "SCHEMA_FOLDER") {
+                faults.push("it was not undone for its folder".to_owned());
+            }
+            self.tally
+                .note(&format!("schema folder {channel}"), faults, &format!("{ended:?}"));
+        }
+        self.watch.forget().await
     }
 
     async fn rights(&mut self) -> Result<()> {

@@ -131,6 +131,7 @@ async fn agreed(fleet: &Fleet) -> Result<Vec<String>> {
                 .get_cluster(GetClusterRequest {
                     read: Some(level),
                     with_state_hash: true,
+                    content_only: false,
                 })
                 .await?;
             let cluster = cluster.into_inner();

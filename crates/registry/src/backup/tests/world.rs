@@ -68,6 +68,7 @@ impl World {
                 group: None,
                 tenants: Default::default(),
                 ttl_ms: 1_000,
+                former: None,
             }));
         }
         world.ask(Command::Witness(Witness {

@@ -268,6 +268,7 @@ impl Cluster {
             group: None,
             tenants: Default::default(),
             ttl_ms: 60_000,
+            former: None,
         });
         self.say(1, entry(Actor::Pilot, None, mint))
             .await

@@ -95,6 +95,7 @@ mod tests {
             api: format!("{host}:7400"),
             peer: format!("{host}:7401"),
             joined: Default::default(),
+            successor: None,
         };
         state.nodes.insert(NodeId(1), node(1, "n1.example"));
         state.nodes.insert(NodeId(2), node(2, "127.0.0.1"));

@@ -85,6 +85,11 @@ impl Told {
             all.extend(record::of_group(state, group));
         }
         for id in self.candidates(state, group) {
+            // Nearly all, when an agent dials again; and a record is a copy of its tenant.
+            let known = self.tenants.get(&id).zip(state.tenants.get(&id));
+            if known.is_some_and(|(known, tenant)| *known >= tenant.modified) {
+                continue;
+            }
             let Some((revision, said)) = record::of_tenant(state, &group.name, &id) else {
                 continue;
             };

@@ -3,7 +3,7 @@
 //! ```text
 //! agent ── Hello, Beat, StepReport ──► uplink ──► sightings (leader's memory) | commands (log)
 //!                  Findings, Health ──────┴─► lanes, so that no beat waits ──────────┘
-//!       ◄── Welcome, BeatAck, ReportAck, StepOrder ── outbox ◄── orders ◄── State, whenever it changes
+//!       ◄── Welcome, BeatAck, ReportAck, StepOrder ── outbox ◄── orders ◄── State, whenever work changes
 //! ```
 //! Orders are State: whichever node an agent dials, it hears the steps that are open for it.
 
@@ -15,13 +15,14 @@ use futures::stream::BoxStream;
 use reeve_domain::group::{Group, Member, MemberStatus, ReportMember};
 use reeve_domain::operation::Direction;
 use reeve_domain::plan::operations;
+use reeve_domain::record::Said;
 use reeve_domain::words::Name;
-use reeve_domain::{Command, OperationId, Refusal, State, health, isolation, version};
+use reeve_domain::{Command, OperationId, Refusal, Revision, State, health, isolation, version};
 use reeve_proto::convert::{self, Told as Fares};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::{BeatAck, FindingsAck, Message as Down, ReportAck, Welcome};
-use reeve_proto::v1::{MemberFacts, SessionRequest, SessionResponse, StepReport};
+use reeve_proto::v1::{MemberFacts, Records, SessionRequest, SessionResponse, StepReport};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,7 +31,7 @@ use tonic::{Code, Status, Streaming};
 use crate::edge::admit::Call;
 use crate::edge::agent::lane::{Lane, lane};
 use crate::edge::agent::records::{self, Told};
-use crate::edge::desk::Desk;
+use crate::edge::desk::{Desk, Snapshot};
 use crate::edge::{parse, status};
 use crate::pilot::{self, Measured};
 use crate::policy::{self, Intent};
@@ -138,7 +139,7 @@ impl Session {
         self.transition(hello.facts.as_ref()).await
     }
 
-    /// Sends each try at an open step once, whenever State changes.
+    /// Sends each try at an open step once. Most changes are no work for anybody, and wake no session.
     async fn orders(&self, outbox: &Outbox) -> Result<(), Status> {
         let mut sent: BTreeSet<Try> = BTreeSet::new();
         loop {
@@ -165,7 +166,10 @@ impl Session {
             }
             // What is closed is never opened again under the same key, so only open ones are remembered.
             sent = open;
-            let _ = tokio::time::timeout(LOOK_AGAIN, self.desk.newer_than(state.revision)).await;
+            let work = self.desk.rooms.consensus.wait_for_work(state.revision);
+            // An old State keeps alive all that has changed since.
+            drop(state);
+            let _ = tokio::time::timeout(LOOK_AGAIN, work).await;
         }
     }
 
@@ -177,14 +181,31 @@ impl Session {
             let group = self.group(&state)?;
             let mut signing = Duration::ZERO;
             for batch in told.lacking(&state, group, &self.agent) {
-                let began = Instant::now();
-                let signed = records::sign(&state, &self.agent, batch, &self.desk.rooms.signer)?;
-                signing += began.elapsed();
+                let (signed, took) = self.sign(state.clone(), batch).await?;
+                signing += took;
                 put(outbox, Down::Records(signed)).await?;
             }
             tokio::time::sleep(records::pause(signing)).await;
             let _ = tokio::time::timeout(LOOK_AGAIN, self.desk.newer_than(state.revision)).await;
         }
+    }
+
+    /// Signs off the threads that answer, one piece at a time for the whole node, and says how long that took. Agents that
+    /// lack all their records at once would keep every caller out for seconds.
+    async fn sign(
+        &self,
+        state: Snapshot,
+        batch: Vec<(Revision, Said)>,
+    ) -> Result<(Records, Duration), Status> {
+        let turn = self.desk.signing.clone().lock_owned().await;
+        let (agent, signer) = (self.agent.clone(), self.desk.rooms.signer.clone());
+        let signed = tokio::task::spawn_blocking(move || {
+            let (_turn, began) = (turn, Instant::now());
+            Ok((records::sign(&state, &agent, batch, &signer)?, began.elapsed()))
+        });
+        signed
+            .await
+            .map_err(|error| status::internal("signing records", &error))?
     }
 
     /// Takes what the agent says. What it says again by itself waits for the log beside, so that no beat does.

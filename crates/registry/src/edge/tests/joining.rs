@@ -10,6 +10,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use super::*;
 use crate::config::{Config, Identity, Seeds};
+use crate::consensus::Consensus;
 use crate::{join, rejoin};
 
 #[tokio::test]
@@ -135,13 +136,21 @@ async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll
     assert_eq!(roll(), [1, 2]);
     let stolen = ["node.crt", "node.pem"].map(|name| std::fs::read(path(name)).unwrap());
 
+    // Where nobody answers, its folder may be all that is left of the cluster.
+    let mut alone = config.clone();
+    alone.seeds.api = vec!["127.0.0.1:1".into()];
+    rejoin::rejoin(&alone, None).await.unwrap_err();
+    rejoin::check(&config.data_dir).unwrap();
+    assert_eq!(Consensus::owner_of(&config.data_dir).unwrap(), 2);
+
     // It is cut off between the answer and its new certificate. The same command asks again, and brings no third id.
     std::fs::create_dir(path("ca.crt.tmp")).unwrap();
     rejoin::rejoin(&config, None).await.unwrap_err();
     assert_eq!(roll(), [1, 3]);
     std::fs::remove_dir(path("ca.crt.tmp")).unwrap();
     let done = rejoin::rejoin(&config, None).await.unwrap();
-    assert_eq!((done.id, done.was, done.is_listed), (3, Some(2), false));
+    assert_eq!((done.id, done.was, done.listed), (3, Some(2), vec![]));
+    assert_eq!(Consensus::owner_of(&done.quarantine).unwrap(), 2);
     assert_eq!(roll(), [1, 3]);
     let left = [
         config.data_dir.join("rejoin.token"),
@@ -156,6 +165,94 @@ async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll
     let refused = format!("{:#}", rejoin::rejoin(&config, None).await.unwrap_err());
     assert!(refused.contains("--token-file"), "{refused}");
     assert_eq!(roll(), [1, 3]);
+}
+
+/// What a node asks with a token that it drew itself.
+fn comeback() -> v1::JoinNodeRequest {
+    let token = reeve_proto::identity::JoinToken::mint([0; 32]).unwrap();
+    v1::JoinNodeRequest {
+        token_id: token.id().to_owned(),
+        token_secret: token.secret_text().to_string(),
+        csr_pem: request().csr_pem,
+        api_address: "127.0.0.1:1".into(),
+        peer_address: "127.0.0.1:2".into(),
+        version_min: 1,
+        version_max: u32::MAX,
+    }
+}
+
+#[tokio::test]
+async fn a_node_whose_vote_is_still_needed_lets_in_one_successor() {
+    let world = World::founded().await;
+    let mut thief = ClusterServiceClient::new(world.channel_as("spiffe://hospital/node/1"));
+    let first = comeback();
+    for _ in 0..2 {
+        let joined = thief.join_node(first.clone()).await.unwrap();
+        assert_eq!(joined.into_inner().node_id, 2);
+    }
+    let successor = ClusterServiceClient::new(world.channel_as("spiffe://hospital/node/2"));
+    for mut thief in [thief, successor] {
+        let refused = thief.join_node(comeback()).await.unwrap_err();
+        assert_eq!(reason(&refused), "TOKEN_USED");
+    }
+    assert_eq!(world.state().nodes.len(), 2);
+}
+
+#[tokio::test]
+async fn a_removed_node_has_no_token_to_come_back_with() {
+    const STOLEN: &str = "spiffe://hospital/node/2";
+    let world = World::founded().await;
+    let folder = tempfile::tempdir().unwrap();
+    let token = node_token(&world, folder.path().join("token")).await;
+    join::join(&second_node(&world, folder.path()), &token)
+        .await
+        .unwrap();
+
+    // A program that is unfit leaves its token written down, and not spent.
+    let mut thief = ClusterServiceClient::new(world.channel_as(STOLEN));
+    let stock = [comeback(), comeback(), comeback()];
+    for mut unfit in stock.clone() {
+        unfit.version_max = 1;
+        let refused = thief.join_node(unfit).await.unwrap_err();
+        assert_eq!(reason(&refused), "PROGRAM_VERSION_UNFIT");
+    }
+    let state = world.state();
+    assert_eq!(
+        state
+            .tokens
+            .values()
+            .filter(|token| token.spent.is_none())
+            .count(),
+        1
+    );
+
+    // Revoking would leave it its vote, and the door for peers.
+    let revoke = v1::RevokePrincipalRequest {
+        request_id: "revoke".into(),
+        principal_id: STOLEN.into(),
+        confirm: STOLEN.into(),
+        ..Default::default()
+    };
+    let mut admin = AccessServiceClient::new(world.channel_as(ADMIN));
+    let refused = admin.revoke_principal(revoke).await.unwrap_err();
+    assert!(refused.message().contains("remove-node 2"), "{refused}");
+    let remove = v1::RemoveNodeRequest {
+        request_id: "remove".into(),
+        node_id: 2,
+        confirm: "hospital/2".into(),
+        ..Default::default()
+    };
+    let mut admin = ClusterServiceClient::new(world.channel_as(ADMIN));
+    admin.remove_node(remove).await.unwrap();
+
+    let mut nobody = ClusterServiceClient::new(world.channel_as_nobody());
+    for kept in stock {
+        assert_eq!(
+            reason(&nobody.join_node(kept).await.unwrap_err()),
+            "TOKEN_INVALID"
+        );
+    }
+    assert_eq!(world.state().nodes.len(), 1);
 }
 
 /// A token that is spent is answered as it was the first time. A rejoin that was cut off, beside a request that the old
@@ -196,7 +293,7 @@ async fn a_rejoin_never_takes_an_id_that_the_node_had() {
     std::fs::write(data.join("rejoin.json"), note).unwrap();
     leave_request();
     let done = rejoin::rejoin(&config, Some(&second)).await.unwrap();
-    assert_eq!((done.id, done.was), (3, Some(2)));
+    assert_eq!((done.id, done.was, done.listed), (3, Some(2), vec![2]));
     assert!(!data.join("join.key").exists() && !data.join("rejoin.json").exists());
     assert!(data.join("owner.json").exists());
 }

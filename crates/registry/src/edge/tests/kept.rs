@@ -1,5 +1,6 @@
 //! What an agent is told to keep, and what it is not told again.
 
+use futures::FutureExt;
 use reeve_domain::record::Said;
 use reeve_domain::words::Name;
 use reeve_domain::{Revision, State, TenantId};
@@ -64,4 +65,33 @@ async fn a_host_is_told_again_only_of_what_its_record_holds() {
     tenants.suspend_tenant(suspended).await.unwrap();
     let now = world.state().tenants[&id].modified;
     assert_eq!(look(&mut told, &world.state()), [(id.clone(), now)]);
+}
+
+#[tokio::test]
+async fn sessions_are_woken_by_work_and_by_nothing_else() {
+    let (world, mut hand, created) = onboarding("cho-ray").await;
+    let wakes = |since| {
+        world
+            .rooms
+            .consensus
+            .wait_for_work(since)
+            .now_or_never()
+            .is_some()
+    };
+    let before = world.state().revision;
+    hand.carry_out(&ONBOARD).await;
+    assert!(wakes(before), "steps have ended");
+
+    let before = world.state().revision;
+    let suspended = v1::SuspendTenantRequest {
+        request_id: super::id(),
+        tenant: created.tenant.unwrap().id,
+        ..Default::default()
+    };
+    let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
+    tenants.suspend_tenant(suspended).await.unwrap();
+    assert!(world.state().revision > before && !wakes(before));
+
+    enrol(&world, v1::Role::Auditor, "minh", &[]).await;
+    assert!(wakes(before), "rights have changed");
 }

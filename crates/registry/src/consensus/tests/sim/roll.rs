@@ -71,6 +71,7 @@ pub async fn join(world: &World) {
         group: None,
         tenants: Default::default(),
         ttl_ms: 20 * 3_600_000,
+        former: None,
     });
     let redeem = Command::RedeemToken(RedeemToken {
         id,

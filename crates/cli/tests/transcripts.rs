@@ -33,6 +33,11 @@ async fn what_is_said_stays_as_it_was() -> Result<()> {
         Ok((code == 0).then_some(()))
     })
     .await?;
+    until("a round of health", PATIENCE, async || {
+        let (status, _, _) = shell.ran("reeve tenant status cho-ray -o json")?;
+        Ok(status.contains("xid_age").then_some(()))
+    })
+    .await?;
 
     let mut odd = Vec::new();
     for file in transcripts()? {

@@ -18,16 +18,19 @@ const KEY: &[u8] = b"MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEH";
 /// Parts of the names of files whose purpose is to hold a secret, or a disk with such files.
 const HOMES: [&str; 4] = [".key", "token", "bootstrap.json", ".ext4"];
 
-/// Searches these files and folders, if a report is wanted. `root_key` is the key provider's, which has no shape.
-pub fn report(places: impl IntoIterator<Item = PathBuf>, root_key: Option<&str>) {
+/// Searches these files and folders. `root_key` is the key provider's, which has no shape.
+pub fn search(places: impl IntoIterator<Item = PathBuf>, root_key: Option<&str>) -> Search {
+    let mut search = Search::default();
+    places.into_iter().for_each(|place| search.look(&place, root_key));
+    search
+}
+
+/// Adds a search to the report. It is made only if a report is wanted.
+pub fn report(search: impl FnOnce() -> Search) {
     let Some(report) = std::env::var_os("REEVE_LEAK_REPORT") else {
         return;
     };
-    let mut search = Search {
-        root_key,
-        ..Search::default()
-    };
-    places.into_iter().for_each(|place| search.look(&place));
+    let search = search();
     let lines = format!("searched {} {}\n{}", search.files, search.bytes, search.found);
     let report = OpenOptions::new().create(true).append(true).open(report);
     if let Err(error) = report.and_then(|mut report| report.write_all(lines.as_bytes())) {
@@ -35,24 +38,24 @@ pub fn report(places: impl IntoIterator<Item = PathBuf>, root_key: Option<&str>)
     }
 }
 
-#[derive(Default)]
-struct Search<'a> {
-    root_key: Option<&'a str>,
+/// How much was read, and what came of it.
+#[derive(Debug, Default)]
+pub struct Search {
     files: usize,
     bytes: usize,
     /// A line for each file that holds one.
-    found: String,
+    pub found: String,
 }
 
-impl Search<'_> {
+impl Search {
     /// What is gone holds none.
-    fn look(&mut self, path: &Path) {
+    fn look(&mut self, path: &Path, root_key: Option<&str>) {
         let Ok(about) = fs::symlink_metadata(path) else {
             return;
         };
         if about.is_dir() {
             let entries = fs::read_dir(path).into_iter().flatten().flatten();
-            return entries.for_each(|entry| self.look(&entry.path()));
+            return entries.for_each(|entry| self.look(&entry.path(), root_key));
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if !about.is_file() || HOMES.iter().any(|home| name.contains(home)) {
@@ -61,7 +64,7 @@ impl Search<'_> {
         let bytes = fs::read(path).unwrap_or_default();
         self.files += 1;
         self.bytes += bytes.len();
-        if let Some(at) = find(&bytes, self.root_key) {
+        if let Some(at) = find(&bytes, root_key) {
             let thread = std::thread::current();
             let test = thread.name().unwrap_or_default();
             self.found += &format!("found {} at byte {at}, in {test}\n", path.display());
@@ -164,9 +167,7 @@ mod tests {
         ] {
             fs::write(folder.path().join(name), text).unwrap();
         }
-        let mut search = Search::default();
-        search.look(folder.path());
-        let Search { files, found, .. } = search;
+        let Search { files, found, .. } = search([folder.path().to_owned()], None);
         assert_eq!((files, found.lines().count()), (2, 1), "{found}");
         assert!(
             found.contains("wal/000.wal at byte 0") && !found.contains(SECRET),

@@ -3,7 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use reeve_client::v1::Role;
 use reeve_local::{Fleet, Mode};
 
@@ -94,10 +94,16 @@ async fn a_fleet_grows_and_shrinks_and_comes_back_as_it_was_left() -> Result<()>
     // What is in a log and looks like a secret does not go unseen.
     let token = fleet.token(Role::Service, "logged", "", &[]).await?;
     let mut log = OpenOptions::new().append(true).open(fleet.node(2)?.log())?;
+    let honest = log.metadata()?.len();
     writeln!(log, "it came with {token}")?;
-    let told = fleet.shutdown().await.err().context("nobody saw the token")?;
-    ensure!(told.to_string().contains("n2.log"), "{told:?}");
-    Ok(())
+    let found = fleet.leaks().found;
+    // The report of all tests shall hold what programs wrote, not what was planted.
+    log.set_len(honest)?;
+    ensure!(
+        found.lines().count() == 1 && found.contains("n2.log"),
+        "{found:?}"
+    );
+    fleet.shutdown().await
 }
 
 async fn identity(fleet: &Fleet) -> Result<(String, Vec<String>)> {

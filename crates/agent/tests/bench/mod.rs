@@ -224,7 +224,7 @@ impl Drop for Bench {
         let Settings {
             data_dir, state_dir, ..
         } = self.settings.clone();
-        reeve_local::leak::report([data_dir, state_dir], None);
+        reeve_local::leak::report(|| reeve_local::leak::search([data_dir, state_dir], None));
     }
 }
 

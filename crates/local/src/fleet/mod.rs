@@ -214,18 +214,18 @@ impl Fleet {
         Ok(())
     }
 
-    /// Searches the log and the folder of every program, and of every PostgreSQL.
-    fn report_leaks(&self) {
+    /// Searches the log and the folder of every program, and of every PostgreSQL, for secrets in clear.
+    pub fn leaks(&self) -> leak::Search {
         let nodes = self.nodes.iter().map(|node| (node.log(), node.config()));
         let agents = self.agents.iter().map(|agent| (agent.log(), agent.config()));
         let places = nodes
             .chain(agents)
             .flat_map(|(log, config)| [Some(log), config.parent()]);
         let root_key = fs::read_to_string(self.dir.join("root.key")).unwrap_or_default();
-        leak::report(
+        leak::search(
             places.flatten().map(Path::to_owned),
             root_key.split_whitespace().next(),
-        );
+        )
     }
 
     /// From here on nobody is started again.
@@ -246,7 +246,7 @@ impl Drop for Fleet {
         for error in nodes.chain(agents).filter_map(Result::err) {
             tracing::warn!(%error, "a process could not be ended");
         }
-        self.report_leaks();
+        leak::report(|| self.leaks());
         // A test that failed leaves its logs to whoever looks into it; REEVE_KEEP asks for them anyhow.
         let is_kept = std::thread::panicking() || std::env::var_os("REEVE_KEEP").is_some();
         if is_kept {

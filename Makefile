@@ -3,11 +3,11 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build demo dev test chaos sim coverage bench alerts deny buf docs
+.PHONY: help setup build demo dev test chaos sim coverage bench bench-databases alerts deny buf docs
 .DEFAULT_GOAL := help
 
 help: ## what can be made
-	@awk -F ":.*## " "/^[a-z]+:.*## /{printf \"make %-10s %s\\n\", \$$1, \$$2}" $(MAKEFILE_LIST)
+	@awk -F ":.*## " "/^[a-z-]+:.*## /{printf \"make %-15s %s\\n\", \$$1, \$$2}" $(MAKEFILE_LIST)
 
 setup: ## install the missing Debian packages, or name them
 	@scripts/setup.sh demo
@@ -32,6 +32,10 @@ coverage: test ## the same, then every line as HTML
 bench: ## the registry beside an etcd of this machine, as ratios, plots and flamegraphs; ARGS=--quick only looks whether it works
 	@scripts/setup.sh bench
 	@scripts/bench.sh $(ARGS)
+
+bench-databases: setup ## onboarding, connecting and the audit, with up to 1 000 tenants on one PostgreSQL
+	@scripts/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
 
 chaos: ## faults at random for MINUTES (10) from SEED; a round that fails says how to play it again
 	@scripts/setup.sh test

@@ -57,7 +57,7 @@ if [ "${1-}" = --write-docs ]; then
     exit 0
 fi
 
-cargo build --locked --release --bins -p reeve-registry -p reeve-bench --features reeve-bench/peer
+scripts/bench-build.sh reeve-registry reeve-bench
 case " $* " in
 *" --plot"[\ =]*)
     "$CARGO_TARGET_DIR/release/reeve-bench" "$@"

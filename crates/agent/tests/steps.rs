@@ -379,6 +379,11 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     assert_eq!(second.health().await.look, Look::Silent);
     signal(rustix::process::Signal::CONT);
     assert_eq!(second.health().await.look, Look::Answered);
+    // Until this one goes on and ends, it holds the memory, and every try to start another postmaster fails.
+    let straggler = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'";
+    let straggler: i32 = sqlx::query_scalar(straggler).fetch_one(&second).await.unwrap();
+    let straggler = rustix::process::Pid::from_raw(straggler).unwrap();
+    rustix::process::kill_process(straggler, rustix::process::Signal::STOP).unwrap();
     signal(rustix::process::Signal::KILL);
     let gone = || {
         !std::path::Path::new(&format!("/proc/{raw}/stat")).exists()
@@ -387,9 +392,19 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     while !gone() {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-    second.ensure_running().await.unwrap();
+    let log = || std::fs::read_to_string(settings.state_dir.join("postgres.log")).unwrap();
+    let let_go = async {
+        while !log().contains("is still in use") {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        rustix::process::kill_process(straggler, rustix::process::Signal::CONT).unwrap();
+    };
+    let let_go = tokio::time::timeout(std::time::Duration::from_secs(60), let_go);
+    let (started, let_go) = tokio::join!(second.ensure_running(), let_go);
+    let_go.expect("no try has failed");
+    started.unwrap();
     assert_ne!(pid(), before);
-    assert_eq!(second.starts(), 1);
+    assert_eq!(second.starts(), 1, "one death, and one start");
     second.stop().await.unwrap();
     assert_eq!(second.health().await.look, Look::Refused);
     second.ensure_running().await.unwrap();

@@ -101,10 +101,7 @@ impl Host {
         if self.inner.stopping.load(Ordering::SeqCst) {
             return Ok(());
         }
-        if self.postmaster().is_none() {
-            self.spawn()?;
-        }
-        self.wait_until_up().await
+        self.bring_up().await
     }
 
     fn spawn(&self) -> Result<(), Error> {
@@ -120,7 +117,6 @@ impl Host {
         command.process_group(0);
         let child = command.spawn()?;
         *self.inner.child.lock() = Some(child);
-        self.inner.starts.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
@@ -172,16 +168,26 @@ impl Host {
         }
     }
 
-    /// Waits until it answers. One that ends at once is started again: what a killed postmaster left behind holds
-    /// its memory for a moment.
-    async fn wait_until_up(&self) -> Result<(), Error> {
+    /// One that ends at once is tried again, and all tries are one start: what a killed postmaster left behind holds its
+    /// memory for a moment.
+    async fn bring_up(&self) -> Result<(), Error> {
+        let mut is_counted = false;
+        let mut try_start = || {
+            if !std::mem::replace(&mut is_counted, true) {
+                self.inner.starts.fetch_add(1, Ordering::Relaxed);
+            }
+            self.spawn()
+        };
+        if self.postmaster().is_none() {
+            try_start()?;
+        }
         let look = async {
             loop {
                 if self.control("postgres").await.is_ok() {
                     return Ok(());
                 }
                 if self.postmaster().is_none() && self.has_ended() {
-                    self.spawn()?;
+                    try_start()?;
                 }
                 tokio::time::sleep(LOOK_EVERY).await;
             }

@@ -253,7 +253,7 @@ fn change(step: &v1::Step) -> Change {
     }
     let is_over = matches!(state, step::State::Done | step::State::Undone);
     if let Some(proof) = step.proof.last().filter(|_| is_over && step.error.is_empty()) {
-        told.push_str(&format!("  {proof}"));
+        told = format!("{told:<6}  {proof}");
     }
     let text = format!("{:<18} {:<16} {told}", step.name, step.addressee);
     Change {
@@ -300,6 +300,21 @@ mod tests {
         assert_eq!(fitted(text, Some(80)), text);
         let below = "\n                                       owner, two logins";
         assert_eq!(fitted(text, Some(60)), text.replace(" owner, two logins", below));
+    }
+
+    #[test]
+    fn proofs_line_up_however_long_their_steps_took() {
+        let column = |ms| {
+            let step = v1::Step {
+                state: step::State::Done.into(),
+                start_time: Some(std::time::UNIX_EPOCH.into()),
+                end_time: Some((std::time::UNIX_EPOCH + Duration::from_millis(ms)).into()),
+                proof: vec!["proved".into()],
+                ..Default::default()
+            };
+            change(&step).text.find("proved").unwrap()
+        };
+        assert_eq!([9, 32, 3_000].map(column), [column(781); 3]);
     }
 
     #[test]

@@ -40,6 +40,10 @@ trait Subject: Send + Sync {
     fn name(&self) -> &'static str;
     fn find(&self, selector: &Selector, key: &str) -> Found;
     fn change(&self, number: u64);
+    /// To find nothing is quick, and must not pass for a result.
+    fn knows_all(&self) -> bool {
+        true
+    }
 }
 
 struct Reeve {
@@ -111,6 +115,10 @@ impl Subject for Nothing {
     }
 
     fn change(&self, _number: u64) {}
+
+    fn knows_all(&self) -> bool {
+        false
+    }
 }
 
 fn read(number: u64) -> Arc<Resolution> {
@@ -231,7 +239,7 @@ fn times(subject: &Arc<dyn Subject>, tenants: u64, whom: Whom, threads: usize, c
                     let from = Instant::now();
                     let found = black_box(subject.find(&selector, &key));
                     times.record(from.elapsed().as_nanos() as u64).unwrap();
-                    drop(found);
+                    assert_eq!(found.is_some(), subject.knows_all(), "{key}");
                 }
                 times
             })

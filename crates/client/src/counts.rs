@@ -40,6 +40,7 @@ pub(crate) struct Counts {
 struct Lane([[AtomicU64; 4]; 3]);
 
 impl Counts {
+    #[inline]
     pub(crate) fn resolved(&self, source: Source, outcome: Outcome) {
         self.resolves[lane()].0[source as usize][outcome as usize].fetch_add(1, Ordering::Relaxed);
     }
@@ -71,6 +72,7 @@ impl Counts {
 }
 
 /// The lane of this thread.
+#[inline]
 fn lane() -> usize {
     static THREADS: AtomicUsize = AtomicUsize::new(0);
     thread_local! {

@@ -1,9 +1,13 @@
 //! How a request says which tenant it means.
 
+use std::fmt::Write;
+
 use reeve_domain::words::{Claim, Domain, Slug};
 use reeve_proto::{convert, v1};
 
 use crate::Error;
+
+const KEY_BYTES_USUAL: usize = 64;
 
 /// A parsed claim with the key it is cached under.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -92,10 +96,10 @@ impl Selector {
     }
 
     pub(crate) fn of(claim: Claim) -> Selector {
-        Selector {
-            key: claim.to_string(),
-            claim,
-        }
+        // One is made for each request, and a text that grows takes a lock of the allocator's, which threads wait for.
+        let mut key = String::with_capacity(KEY_BYTES_USUAL);
+        let _never_fails = write!(key, "{claim}");
+        Selector { claim, key }
     }
 }
 

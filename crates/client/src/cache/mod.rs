@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! watch  ─► listed, changed, heard ─┐
-//! answers ─► learn, learn_nobody ───┴─► maps by claim ─► look_up (a lock of one in 256, no allocation)
+//! answers ─► learn, learn_nobody ───┴─► maps by claim ─► look_up (a lock of the thread's own, no allocation)
 //! ```
 //! Writers take turns. A reader meets one only in the same of many shards, and touches two places in memory: the slot of
 //! the claim, and the tenant with its names. No text is held twice.
@@ -11,6 +11,7 @@
 
 mod homes;
 mod rules;
+mod shard;
 #[cfg(test)]
 mod tests;
 
@@ -32,13 +33,14 @@ pub use self::rules::{GRACE, LEASE, Lookup};
 use self::{
     homes::{ByTenant, Homes},
     rules::{Moment, Stamp},
+    shard::Shard,
 };
 use crate::{Error, Resolution, Selector, v1};
 
 /// Claims of nobody are remembered up to this many: a Host header costs an attacker nothing.
 const NOBODIES_MAX: usize = 10_000;
-/// So many that readers in all threads of a process hardly ever meet in one.
-const SHARDS: usize = 256;
+/// So many that a table which grows keeps few readers waiting, and so few that a thread's locks stay in its core's cache.
+const SHARDS: usize = 32;
 /// Of a watch that vouches for nothing.
 const UNHEARD: i64 = i64::MIN;
 
@@ -54,11 +56,6 @@ pub struct Cache {
     heard: AtomicI64,
     writing: Mutex<Writing>,
 }
-
-/// Claims of one part of all hashes, on a line of the processor's cache of their own.
-#[derive(Default)]
-#[repr(align(64))]
-struct Shard(RwLock<HashTable<Entry>>);
 
 /// A claim of a tenant's.
 #[derive(Clone)]
@@ -255,7 +252,7 @@ impl Cache {
     /// How many claims are remembered, those of nobody among them.
     #[cfg(feature = "metrics")]
     pub fn len(&self) -> usize {
-        let claims: usize = self.shards.iter().map(|shard| shard.0.read().len()).sum();
+        let claims: usize = self.shards.iter().map(|shard| shard.read().len()).sum();
         claims + self.nobodies.read().len()
     }
 
@@ -394,9 +391,9 @@ impl Cache {
         }
     }
 
-    fn shard(&self, hash: u64) -> &RwLock<HashTable<Entry>> {
+    fn shard(&self, hash: u64) -> &Shard {
         // The table goes by the bits at both ends.
-        &self.shards[(hash >> 32) as usize % SHARDS].0
+        &self.shards[(hash >> 32) as usize % SHARDS]
     }
 
     fn hash(&self, key: &str) -> u64 {

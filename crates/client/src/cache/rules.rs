@@ -45,6 +45,7 @@ pub enum Lookup {
 }
 
 impl Moment {
+    #[inline]
     pub(super) fn of(instant: Instant, began: Instant) -> Moment {
         let nanos = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
         match instant.checked_duration_since(began) {
@@ -99,6 +100,7 @@ impl Stamp {
 
     /// Judges what is known under a claim, a tenant or nobody; `heard` is the moment up to which the watch vouches for
     /// what it guards.
+    #[inline]
     pub(super) fn judge(self, known: Option<&Arc<Resolution>>, heard: Option<Moment>, now: Moment) -> Lookup {
         let as_of = match heard {
             Some(heard) if self.is_guarded() => heard.max(self.as_of),

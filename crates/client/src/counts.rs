@@ -1,8 +1,8 @@
 //! What a fleet counts, whether or not anybody reads it.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::{Error, times::Times};
+use crate::{Error, lane::Lanes, times::Times};
 
 /// Where an answer came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,27 +22,20 @@ pub(crate) enum Outcome {
     Failed,
 }
 
-/// Threads that resolve at once rarely share one of so many.
-const LANES: usize = 16;
-
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
-    resolves: [Lane; LANES],
+    /// By source and outcome.
+    resolves: Lanes<[[AtomicU64; 4]; 3]>,
     /// Of those that went to a node.
     pub(crate) asked: Times,
     mismatches: AtomicU64,
     watching: AtomicBool,
 }
 
-/// What some threads have counted, on lines of the processor's cache of their own.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-struct Lane([[AtomicU64; 4]; 3]);
-
 impl Counts {
     #[inline]
     pub(crate) fn resolved(&self, source: Source, outcome: Outcome) {
-        self.resolves[lane()].0[source as usize][outcome as usize].fetch_add(1, Ordering::Relaxed);
+        self.resolves.own()[source as usize][outcome as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn mismatched(&self) {
@@ -62,23 +55,17 @@ impl Counts {
 #[cfg(feature = "metrics")]
 impl Counts {
     pub(crate) fn resolves(&self, source: Source, outcome: Outcome) -> u64 {
-        let of = |lane: &Lane| lane.0[source as usize][outcome as usize].load(Ordering::Relaxed);
-        self.resolves.iter().map(of).sum()
+        let counts = self
+            .resolves
+            .all()
+            .iter()
+            .map(|lane| &lane[source as usize][outcome as usize]);
+        counts.map(|count| count.load(Ordering::Relaxed)).sum()
     }
 
     pub(crate) fn is_watching(&self) -> bool {
         self.watching.load(Ordering::Relaxed)
     }
-}
-
-/// The lane of this thread.
-#[inline]
-fn lane() -> usize {
-    static THREADS: AtomicUsize = AtomicUsize::new(0);
-    thread_local! {
-        static OWN: usize = THREADS.fetch_add(1, Ordering::Relaxed) % LANES;
-    }
-    OWN.try_with(|own| *own).unwrap_or_default()
 }
 
 impl Outcome {

@@ -92,6 +92,7 @@ mod flight;
 pub mod grpc;
 mod identity;
 pub mod join;
+mod lane;
 pub mod layer;
 #[cfg(feature = "metrics")]
 mod metrics;

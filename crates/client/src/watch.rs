@@ -1,7 +1,7 @@
 //! Keeps the cache true: one stream of changes, resumed over any node.
 //!
 //! ```text
-//! list (INITIAL*, INITIAL_DONE) ─► follow (DELTA | BOOKMARK) ─┬─ silent, broken, LAGGED ─► resume after the last revision
+//! list (INITIAL*, INITIAL_DONE) ─► follow (DELTA | BOOKMARK) ─┬─ silent, cut off, broken, LAGGED ─► resume after the last revision
 //!                                                             └─ COMPACTED ─► list again, some time later
 //! ```
 //! A node that comes back loses its watchers and their place in its history all at once. So whoever can resume does so
@@ -35,6 +35,8 @@ use crate::{
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
 /// A stream that says nothing for so long is given up; bookmarks come three times as often.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// A node that has heard no quorum for so long is left, before leases are over. An election takes less.
+const STALENESS_MAX: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Those who must list again spread over this. Meanwhile what is remembered holds for its lease.
@@ -101,6 +103,7 @@ impl Watch {
             self.cache.listing_begins();
         }
         let mut stream = response.into_inner();
+        let mut abreast = Instant::now();
         loop {
             let message = match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
                 Ok(Ok(Some(message))) => message,
@@ -112,18 +115,28 @@ impl Watch {
                     }
                     return Ended::Pause(status.into());
                 }
-                Err(_) => {
-                    if let Some(node) = node {
-                        warn!(node = self.channel.addr(node), "the watch fell silent");
-                        self.channel.blame(node);
-                    }
-                    return Ended::Resume;
-                }
+                Err(_) => return self.leave(node, "it fell silent"),
             };
-            if let Some(ended) = self.take(message, Instant::now()) {
+            let now = Instant::now();
+            abreast = abreast.max(abreast_at(&message, now).unwrap_or(abreast));
+            if let Some(ended) = self.take(message, now) {
                 return ended;
             }
+            // Who waits for its turn to list would only stand at the end of another line.
+            if now - abreast > STALENESS_MAX && self.cache.watched() > 0 {
+                return self.leave(node, "it has not heard the others for too long");
+            }
         }
+    }
+
+    /// Goes on at another node, if there is one.
+    fn leave(&self, node: Option<AnsweredBy>, why: &str) -> Ended {
+        if let Some(node) = node {
+            warn!(node = self.channel.addr(node), why, "the watch leaves a node");
+            self.channel.pass_over(node);
+            self.channel.blame(node);
+        }
+        Ended::Resume
     }
 
     /// Carries one message into the cache; Some ends the stream.
@@ -183,6 +196,14 @@ fn away(ended: &Ended, lists_again: bool, backoff: Duration, chance: f64) -> Dur
         false => backoff,
     };
     asked + most.mul_f64(chance)
+}
+
+/// When its node last knew what the others do, as far as a message shows it: one that is cut off has nothing but bookmarks.
+fn abreast_at(message: &WatchResponse, now: Instant) -> Option<Instant> {
+    match &message.event {
+        Some(Event::Bookmark(bookmark)) => Some(vouched(bookmark.freshness.as_ref()?, now)?.1),
+        _ => Some(now),
+    }
 }
 
 /// Up to when a node's word reaches: its own clock minus how far behind it may be. None: it does not know.

@@ -496,8 +496,8 @@ async fn a_watch_shows_that_it_lives_and_how_old_its_word_is() {
     .await;
 }
 
-#[tokio::test]
-async fn a_silent_watch_is_resumed_over_another_node() {
+/// Two nodes, of which the one that is asked first lists nobody, and then does this: the watch resumes at the other one.
+async fn is_resumed_elsewhere_after(then: impl AsyncFnOnce(&mpsc::UnboundedSender<Event>)) {
     let cluster = Cluster::new();
     let ((one, mut at_one), (two, mut at_two)) = (watched(&cluster, 1).await, watched(&cluster, 2).await);
     let _fleet = fleet(&cluster, &[&one, &two], true);
@@ -508,10 +508,31 @@ async fn a_silent_watch_is_resumed_over_another_node() {
     events
         .send(Event::InitialDone(event::InitialDone { revision: 9 }))
         .unwrap();
-    // From here on it says nothing, although its connection stays.
-    let (after, _events) = tokio::time::timeout(Duration::from_secs(8), other.recv())
-        .await
-        .unwrap()
-        .unwrap();
-    assert_eq!(after, 9);
+    let resumed = async { tokio::join!(other.recv(), then(&events)).0 };
+    let resumed = tokio::time::timeout(Duration::from_secs(60), resumed).await;
+    assert_eq!(resumed.expect("it stays").unwrap().0, 9);
+}
+
+#[tokio::test]
+async fn a_silent_watch_is_resumed_over_another_node() {
+    is_resumed_elsewhere_after(async |_| {}).await;
+}
+
+#[tokio::test]
+async fn a_watch_leaves_a_node_that_is_cut_off_from_the_others_and_says_so() {
+    is_resumed_elsewhere_after(async |events| {
+        let cut = Instant::now();
+        let bookmark = || event::Bookmark {
+            freshness: Some(v1::Freshness {
+                revision: 9,
+                staleness: cut.elapsed().try_into().ok(),
+                ..Default::default()
+            }),
+        };
+        let mut beat = tokio::time::interval(Duration::from_millis(100));
+        while events.send(Event::Bookmark(bookmark())).is_ok() {
+            beat.tick().await;
+        }
+    })
+    .await;
 }

@@ -37,6 +37,8 @@ static ALLOCATOR: Counting = Counting;
 
 const TENANTS: u64 = 100_000;
 const BYTES_MAX: usize = 300;
+/// For each core, however many tenants there are.
+const COPIES_BYTES_MAX: usize = 550_000;
 
 /// The only test of its process, so that nobody else's memory is counted.
 #[test]
@@ -66,4 +68,14 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
             assert_eq!(found.changed.0, 10 + number);
         }
     }
+
+    let before = HELD.load(Ordering::Relaxed);
+    for number in 0..TENANTS {
+        let name = Selector::domain(&stand::domain(number)).unwrap();
+        (0..10).for_each(|_| drop(fleet.resolve(&name).now_or_never()));
+    }
+    let copies = HELD.load(Ordering::Relaxed) - before;
+    let cores = rustix::thread::sched_getaffinity(None).unwrap().count() as usize;
+    println!("{copies} bytes more on {cores} cores that have been busy with each");
+    assert!(copies <= cores * COPIES_BYTES_MAX, "{copies}");
 }

@@ -5,11 +5,11 @@
 mod support;
 
 use anyhow::{Result, ensure};
-use reeve_client::Limits;
+use reeve_client::{Access, Limits, Selector, stand};
 use support::{
     Cluster,
     crowd::{Crowd, Size},
-    postgres::Server,
+    postgres::{PASSWORD, Server, slug},
 };
 
 const SIZE: Size = Size {
@@ -58,6 +58,35 @@ async fn ten_times_as_many_tenants_as_connections_are_each_served_by_their_own()
 
     crowd.fleet.close().await;
     ensure!(server.open_sessions()? == 0, "something was left open");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_that_is_kept_for_long_keeps_nobody_from_the_room_that_others_have_left() -> Result<()> {
+    let server = Server::start(&Cluster::new(), 20).await?;
+    server.populate(3, 1).await?;
+    let limits = Limits {
+        connections_max: 2,
+        connections_per_pool_max: 1,
+        ..Limits::default()
+    };
+    let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
+    feed.list((0..3).map(|number| server.tenant(number, 1)), 9);
+    let pool = async |number| {
+        let tenant = fleet.resolve(&Selector::slug(&slug(number))?).await?;
+        anyhow::Ok(fleet.pool(&tenant, Access::Write).await?)
+    };
+    let oldest = pool(0).await?;
+    let kept = oldest.acquire().await?;
+    let brief = pool(1).await?.acquire().await?;
+    // The other one is idle only when the oldest has been told to go.
+    let given_back = async {
+        oldest.close_event().await;
+        drop(brief);
+    };
+    let (third, ()) = tokio::join!(pool(2), given_back);
+    drop((third?.acquire().await?, kept));
+    fleet.close().await;
     Ok(())
 }
 

@@ -10,9 +10,9 @@ async function follow(resolver, hear, after = "0") {
     const silence = setTimeout(() => stream.cancel(), SILENCE_MAX_MS);
     try {
       for await (const message of stream) {
+        const kind = Object.keys(message).find((name) => message[name]), event = message[kind];
+        if (event.freshness?.staleness?.seconds >= 5) stream.cancel(); // its node is cut off
         silence.refresh();
-        const kind = Object.keys(message).find((name) => message[name]);
-        const event = message[kind];
         hear(kind, event);
         if (kind === "initial_done" || kind === "delta") after = event.revision;
         // A bookmark of revision 0 says that our turn to list has not come.

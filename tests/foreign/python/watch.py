@@ -21,7 +21,8 @@ def follow(resolver, hear, after=0):
                 hear(kind, event)
                 stands = event.freshness if kind == "bookmark" else event
                 after = 0 if kind == "compacted" else max(after, getattr(stands, "revision", 0))
-                silence = threading.Timer(SILENCE_MAX_S, stream.cancel)
+                is_cut_off = kind == "bookmark" and stands.staleness.seconds >= 5
+                silence = threading.Timer(0 if is_cut_off else SILENCE_MAX_S, stream.cancel)
                 silence.start()
         except grpc.RpcError as error:
             hear("broken", error)

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! watch  ─► listed, changed, heard ─┐
-//! answers ─► learn, learn_nobody ───┴─► maps by claim ─► look_up (a lock of the thread's own, no allocation)
+//! answers ─► learn, learn_nobody ───┴─► maps by claim ─► a core's copies of the busiest ─► look_up
 //! ```
 //! Writers take turns. A reader meets one only in the same of many shards, and touches two places in memory: the slot of
 //! the claim, and the tenant with its names. No text is held twice.
@@ -10,6 +10,7 @@
 //! Correctness never rests on it: a fenced PostgreSQL refuses by itself.
 
 mod homes;
+mod near;
 mod rules;
 mod shard;
 #[cfg(test)]
@@ -25,13 +26,14 @@ use std::{
     time::Instant,
 };
 
-use hashbrown::{DefaultHashBuilder, HashTable, hash_table};
+use hashbrown::{DefaultHashBuilder, hash_table};
 use parking_lot::{Mutex, RwLock};
 use reeve_domain::TenantId;
 
 pub use self::rules::{GRACE, LEASE, Lookup};
 use self::{
     homes::{ByTenant, Homes},
+    near::Near,
     rules::{Moment, Stamp},
     shard::Shard,
 };
@@ -41,12 +43,13 @@ use crate::{Error, Resolution, Selector, v1};
 const NOBODIES_MAX: usize = 10_000;
 /// So many that a table which grows keeps few readers waiting, and so few that a thread's locks stay in its core's cache.
 const SHARDS: usize = 32;
-/// Of a watch that vouches for nothing.
+/// Of a watch that never vouched for anything.
 const UNHEARD: i64 = i64::MIN;
 
 /// Answers by claim, safe to read from any task.
 pub struct Cache {
     shards: Box<[Shard]>,
+    near: Near,
     nobodies: RwLock<HashMap<Box<str>, Stamp>>,
     /// Quick, and enough for names that the registry has let in; those of nobody, which anybody makes up, have the standard
     /// library's own.
@@ -88,6 +91,7 @@ impl Default for Cache {
     fn default() -> Cache {
         Cache {
             shards: (0..SHARDS).map(|_| Shard::default()).collect(),
+            near: Near::default(),
             nobodies: RwLock::default(),
             hasher: DefaultHashBuilder::default(),
             began: Instant::now(),
@@ -104,8 +108,8 @@ impl Cache {
         let heard = self.vouched();
         let now = self.moment(now);
         let (key, hash) = (selector.key(), self.hash(selector.key()));
-        if let Some(entry) = find(&self.shard(hash).read(), hash, key) {
-            return entry.stamp.judge(Some(&entry.known), heard, now);
+        if let Some(Entry { known, stamp }) = self.near.entry(key, hash, || self.shared(key, hash)) {
+            return stamp.judge(Some(known), heard, now);
         }
         match self.nobodies.read().get(key) {
             Some(stamp) => stamp.judge(None, heard, now),
@@ -187,12 +191,11 @@ impl Cache {
         true
     }
 
-    /// The watch sends everything from the start.
+    /// The watch sends everything from the start. Until that is whole it vouches for no later moment than it has.
     pub fn listing_begins(&self) {
         let mut writing = self.writing.lock();
         writing.watched = 0;
         writing.listing = Some(HashSet::new());
-        self.heard.store(UNHEARD, Ordering::Release);
     }
 
     /// One tenant of a listing.
@@ -353,8 +356,16 @@ impl Cache {
     }
 
     fn entry(&self, key: &str) -> Option<Entry> {
-        let hash = self.hash(key);
-        find(&self.shard(hash).read(), hash, key).cloned()
+        self.shared(key, self.hash(key))
+    }
+
+    #[inline]
+    fn shared(&self, key: &str, hash: u64) -> Option<Entry> {
+        let shard = self.shard(hash).read();
+        let entry = shard.find(hash, |held| held.is_of(key))?;
+        // Looked at before it is cloned, it is waited for together with its name: a clone lets no other memory come in.
+        std::hint::black_box(entry.known.state);
+        Some(entry.clone())
     }
 
     fn put_nobody(&self, key: &str, stamp: Stamp) {
@@ -371,24 +382,28 @@ impl Cache {
 
     /// What the key led to before.
     fn put_in(&self, key: &str, entry: Entry) -> Option<Entry> {
-        let hash = self.hash(key);
-        let mut shard = self.shard(hash).write();
-        let slot = shard.entry(hash, |held| held.is_of(key), |held| self.hash(held.key()));
-        match slot {
+        self.change(key, |slot| match slot {
             hash_table::Entry::Occupied(mut slot) => Some(std::mem::replace(slot.get_mut(), entry)),
             hash_table::Entry::Vacant(slot) => {
                 slot.insert(entry);
                 None
             }
-        }
+        })
     }
 
     fn take_out(&self, key: &str) {
+        self.change(key, |slot| {
+            if let hash_table::Entry::Occupied(slot) = slot {
+                slot.remove();
+            }
+        });
+    }
+
+    fn change<T>(&self, key: &str, change: impl FnOnce(hash_table::Entry<'_, Entry>) -> T) -> T {
         let hash = self.hash(key);
         let mut shard = self.shard(hash).write();
-        if let Ok(slot) = shard.find_entry(hash, |held| held.is_of(key)) {
-            slot.remove();
-        }
+        self.near.changes(hash);
+        change(shard.entry(hash, |held| held.is_of(key), |held| self.hash(held.key())))
     }
 
     fn shard(&self, hash: u64) -> &Shard {
@@ -409,10 +424,6 @@ impl Entry {
     fn is_of(&self, key: &str) -> bool {
         self.known.words.is_name(self.stamp.name_at(), key)
     }
-}
-
-fn find<'a>(shard: &'a HashTable<Entry>, hash: u64, key: &str) -> Option<&'a Entry> {
-    shard.find(hash, |held| held.is_of(key))
 }
 
 impl Writing {

@@ -101,20 +101,19 @@ impl Stamp {
     /// Judges what is known under a claim, a tenant or nobody; `heard` is the moment up to which the watch vouches for
     /// what it guards.
     #[inline]
-    pub(super) fn judge(self, known: Option<&Arc<Resolution>>, heard: Option<Moment>, now: Moment) -> Lookup {
+    pub(super) fn judge(self, known: Option<Arc<Resolution>>, heard: Option<Moment>, now: Moment) -> Lookup {
         let as_of = match heard {
             Some(heard) if self.is_guarded() => heard.max(self.as_of),
             _ => self.as_of,
         };
         let age = now.since(as_of);
         match known {
-            // Looked at before it is cloned, it is waited for together with its name: a clone lets no other memory come in.
             Some(known) if age <= LEASE => match known.serves() {
-                true => Lookup::Fresh(known.clone()),
-                false => Lookup::Closed(known.clone()),
+                true => Lookup::Fresh(known),
+                false => Lookup::Closed(known),
             },
             Some(known) if age <= GRACE && known.serves() => Lookup::Ask {
-                fallback: Some(known.clone()),
+                fallback: Some(known),
             },
             None if age <= self.unknown_lease() => Lookup::Nobody,
             _ => Lookup::Ask { fallback: None },

@@ -166,6 +166,24 @@ fn who_is_missing_from_a_new_listing_is_gone() {
 }
 
 #[test]
+fn a_new_listing_takes_neither_lease_nor_grace_from_who_has_not_changed_for_long() {
+    let (cache, now) = (Cache::default(), Instant::now());
+    let active = resolution(1, State::Active, 3);
+    cache.listing_begins();
+    cache.listed(active.clone(), now);
+    cache.listing_ends(10, now);
+    let later = now + 4 * GRACE;
+    cache.heard(20, later);
+    cache.listing_begins();
+    assert!(is_fresh(&cache, 1, later + LEASE));
+    // What a stream says that has not listed everything renews nothing.
+    cache.heard(30, later + GRACE);
+    let fallback = Some(active);
+    assert_eq!(cache.look_up(&slug(1), later + GRACE), Lookup::Ask { fallback });
+    assert_eq!(cache.look_up(&slug(1), later + GRACE + LEASE), ASK);
+}
+
+#[test]
 fn nobody_is_remembered_shortly_and_knows_its_revision() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.learn_nobody(&slug(1), 5, now);
@@ -295,4 +313,50 @@ fn a_claim_leads_to_whoever_has_it_now_and_who_has_none_is_forgotten() {
         cache.writing.lock().tenants.is_empty(),
         "who has no name is remembered"
     );
+}
+
+#[test]
+fn who_is_asked_for_often_is_a_copy_that_no_change_leaves_behind() {
+    let (cache, now) = (Cache::default(), Instant::now());
+    let often = |at| (0..10).map(|_| cache.look_up(&slug(1), at)).last().unwrap();
+    let active = resolution(1, State::Active, 3);
+    cache.learn(&slug(1), active.clone(), 3, now);
+    let is_copy =
+        |found| matches!(found, Lookup::Fresh(held) if held == active && !Arc::ptr_eq(&held, &active));
+    // On whichever cores.
+    assert!((0..100).any(|_| is_copy(often(now))));
+    assert!(matches!(often(now + 2 * LEASE), Lookup::Ask { .. }), "it ages");
+    cache.learn(&slug(1), active.clone(), 4, now + 2 * LEASE);
+    assert!(is_fresh(&cache, 1, now + 2 * LEASE), "and is renewed");
+    cache.changed(5, &[resolution(1, State::Suspended, 5)], &[], now);
+    assert!(matches!(cache.look_up(&slug(1), now), Lookup::Closed(_)));
+    cache.changed(6, &[], std::slice::from_ref(&active.tenant), now);
+    assert_eq!(cache.look_up(&slug(1), now), ASK);
+}
+
+#[test]
+fn no_thread_is_given_what_is_older_than_a_change_that_has_ended() {
+    const LAST: u64 = 20_000;
+    let (cache, now) = (Cache::default(), Instant::now());
+    let ended = std::sync::atomic::AtomicU64::new(0);
+    let change = |revision| {
+        cache.changed(revision, &[resolution(1, State::Active, revision)], &[], now);
+        ended.store(revision, Ordering::Release);
+    };
+    let read = || loop {
+        let at_least = ended.load(Ordering::Acquire);
+        let Lookup::Fresh(held) = cache.look_up(&slug(1), now) else {
+            panic!("nothing held")
+        };
+        assert!(held.changed.0 >= at_least, "{} after {at_least}", held.changed);
+        if at_least == LAST {
+            return;
+        }
+    };
+    change(1);
+    std::thread::scope(|threads| {
+        threads.spawn(read);
+        threads.spawn(read);
+        (2..=LAST).for_each(change);
+    });
 }

@@ -3,10 +3,7 @@
 //! A version is held from before it is asked for until the last connection of its pools is closed. Pure: what is to be
 //! said goes into a channel.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 use reeve_domain::TenantId;
@@ -32,7 +29,8 @@ pub(super) struct Held {
 /// Ordered by rank: after a registry came back from a copy, a later placement may have an earlier version.
 #[derive(Default)]
 struct Versions {
-    leases: BTreeMap<Rank, usize>,
+    /// The rank of each lease: one or two, and mostly none.
+    leases: Vec<Rank>,
     /// The highest that was heard of.
     newest: Rank,
     /// The version that was acknowledged last, or begun with.
@@ -66,7 +64,7 @@ impl Held {
             return None;
         }
         versions.newest = rank;
-        *versions.leases.entry(rank).or_default() += 1;
+        versions.leases.push(rank);
         self.say(tenant, versions);
         Some(Lease {
             held: self.clone(),
@@ -110,7 +108,7 @@ impl Held {
     }
 
     fn say(&self, tenant: &TenantId, versions: &mut Versions) {
-        let oldest = versions.leases.keys().next();
+        let oldest = versions.leases.iter().min();
         let is_free = oldest.is_none_or(|oldest| *oldest >= versions.newest);
         if is_free && versions.said != versions.newest.2 {
             versions.said = versions.newest.2;
@@ -137,11 +135,9 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let mut tenants = self.held.tenants.lock();
         if let Some(versions) = tenants.get_mut(&self.tenant) {
-            if let Some(count) = versions.leases.get_mut(&self.rank) {
-                *count -= 1;
-                if *count == 0 {
-                    versions.leases.remove(&self.rank);
-                }
+            if let Some(at) = versions.leases.iter().position(|rank| *rank == self.rank) {
+                versions.leases.swap_remove(at);
+                versions.leases.shrink_to_fit();
             }
             self.held.say(&self.tenant, versions);
         }

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use futures::future::OptionFuture;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Open, Pools, shelf::LENT, shut};
@@ -16,7 +17,8 @@ impl Pools {
         }
         self.tally.waits_for_room();
         // However many wait before this one: where nothing is ever idle, that alone must not use up their patience.
-        let until = Instant::now() + self.limits.patience / 10;
+        let a_while = self.limits.patience / 10;
+        let mut until = Some(Instant::now() + a_while);
         let taking = async {
             loop {
                 if let Ok(share) = self.budget.clone().try_acquire_many_owned(wanted) {
@@ -24,7 +26,11 @@ impl Pools {
                 }
                 if let Some(pool) = self.dispensable(wanted, until).await {
                     // On its own: what a caller gives up must not let go of what is in use.
-                    drop(tokio::spawn(shut(pool)).await);
+                    let shutting = tokio::spawn(shut(pool));
+                    if tokio::time::timeout(a_while, shutting).await.is_err() {
+                        // A session of it is in use for long. Others may be idle by now, and no second one goes that is not.
+                        until = None;
+                    }
                 }
             }
         };
@@ -37,9 +43,10 @@ impl Pools {
     }
 
     /// The pool that makes room for another: one that nobody needs; when there is none until then, the one that was lent
-    /// longest ago. None when there is room by now. One caller at a time looks for it.
-    async fn dispensable(&self, wanted: u32, until: Instant) -> Option<Open> {
-        let _turn = self.making_room.lock().await;
+    /// longest ago. None when there is room by now. One caller at a time looks for it; who waits for an idle one without
+    /// an end keeps nobody waiting.
+    async fn dispensable(&self, wanted: u32, until: Option<Instant>) -> Option<Open> {
+        let _turn = OptionFuture::from(until.map(|_| self.making_room.lock())).await;
         loop {
             if self.budget.available_permits() >= wanted as usize {
                 return None;
@@ -47,7 +54,7 @@ impl Pools {
             let going = {
                 let (mut shelf, now) = (self.shelf.lock(), Instant::now());
                 let idle = shelf.take_idle(now);
-                idle.or_else(|| (now >= until).then(|| shelf.take_oldest())?)
+                idle.or_else(|| (now >= until?).then(|| shelf.take_oldest())?)
             };
             if let Some(retired) = going {
                 self.tally.evicts();

@@ -48,16 +48,18 @@ fn pools(pools_max: usize, connections_max: u32) -> Pools {
     Pools::new(limits, "test".into(), tokio::sync::mpsc::unbounded_channel().0)
 }
 
-async fn get(pools: &Pools, resolution: &Resolution) -> Result<PgPool, Error> {
-    let credential = GetCredentialResponse {
+fn credential(resolution: &Resolution) -> GetCredentialResponse {
+    GetCredentialResponse {
         role: resolution.role().to_owned(),
         password: "secret".into(),
         version: resolution.credential_version,
         server_ca_sha256: Vec::new(),
-    };
-    pools
-        .get(resolution, Access::Write, || async { Ok(credential.clone()) })
-        .await
+    }
+}
+
+async fn get(pools: &Pools, resolution: &Resolution) -> Result<PgPool, Error> {
+    let unseal = async || Ok(credential(resolution));
+    pools.get(resolution, Access::Write, unseal).await
 }
 
 #[tokio::test]
@@ -174,8 +176,16 @@ async fn a_crowd_before_a_pool_that_cannot_be_opened_is_sent_away_together() {
 async fn a_pool_is_opened_once_however_many_ask() {
     let pools = pools(10, 100);
     let tenant = resolution(1, 1);
-    let all = futures::future::join_all((0..20).map(|_| get(&pools, &tenant))).await;
-    assert!(all.iter().all(Result::is_ok));
+    let unsealed = Cell::new(0);
+    let unseal = async || {
+        unsealed.set(unsealed.get() + 1);
+        // All others come while the first waits for its answer.
+        tokio::task::yield_now().await;
+        Ok(credential(&tenant))
+    };
+    let all = (0..20).map(|_| pools.get(&tenant, Access::Write, unseal));
+    assert!(futures::future::join_all(all).await.iter().all(Result::is_ok));
+    assert_eq!(unsealed.get(), 1);
     assert_eq!(pools.budget.available_permits(), 96);
 }
 

@@ -1,0 +1,38 @@
+//! What is written to all the time is there once for each core: a line of the processor's cache that another core has
+//! written to takes as long to come as memory does.
+
+use crossbeam_utils::CachePadded;
+
+/// Further cores share them.
+const LANES: usize = 32;
+
+#[derive(Debug, Default)]
+pub(crate) struct Lanes<T>([CachePadded<T>; LANES]);
+
+impl<T> Lanes<T> {
+    /// The one that others use least: a thread may be on another core the next moment.
+    #[inline]
+    pub(crate) fn own(&self) -> &T {
+        &self.0[core() % LANES]
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn all(&self) -> &[CachePadded<T>] {
+        &self.0
+    }
+}
+
+#[cfg(target_os = "linux")]
+use rustix::thread::sched_getcpu as core;
+
+/// Where nobody says which core it is, each thread counts as one.
+#[cfg(not(target_os = "linux"))]
+fn core() -> usize {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    static THREADS: AtomicUsize = AtomicUsize::new(0);
+    thread_local! {
+        static OWN: usize = THREADS.fetch_add(1, Ordering::Relaxed);
+    }
+    OWN.try_with(|own| *own).unwrap_or_default()
+}

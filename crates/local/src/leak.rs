@@ -15,6 +15,8 @@ const SECRET_CHARS: usize = 43;
 const CASE_MIN: usize = 5;
 /// How a P-256 key begins, as PKCS #8 in base64.
 const KEY: &[u8] = b"MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEH";
+/// MessagePack's `str 8`.
+const SHORT_TEXT: u8 = 0xd9;
 /// Parts of the names of files whose purpose is to hold a secret, or a disk with such files.
 const HOMES: [&str; 4] = [".key", "token", "bootstrap.json", ".ext4"];
 
@@ -91,7 +93,8 @@ fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
         // What is padded is a certificate's or a SCRAM verifier's, also where the end of a page has cut it off.
         let is_padded = rest.starts_with(b"=") || matches!(log[..at], [.., b'=', b'$' | b':']);
         let holds = |part: &[u8]| word.windows(part.len()).any(|window| window == part);
-        if is_secret(word) && !is_padded || holds(KEY) || root_key.is_some_and(|key| holds(key.as_bytes())) {
+        let is_clear = (is_secret(word) || is_packed(word, log[..at].last())) && !is_padded;
+        if is_clear || holds(KEY) || root_key.is_some_and(|key| holds(key.as_bytes())) {
             return Some(at);
         }
         at += letters;
@@ -102,6 +105,14 @@ fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
 /// Of any base64: a part of a certificate's line is no word.
 fn is_letter(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_+/".contains(&byte)
+}
+
+/// MessagePack and protobuf write a text behind its length, which is a letter for a password: `+`. Before that stands the
+/// mark of a short text, or a field's tag. Whatever follows may begin with letters, too.
+fn is_packed(word: &[u8], before: Option<&u8>) -> bool {
+    let is_tag = |byte: &u8| byte & 7 == 2 && *byte > b'\n' && !byte.is_ascii_graphic();
+    let text = word.strip_prefix(b"+").and_then(|text| text.get(..SECRET_CHARS));
+    before.is_some_and(|byte| *byte == SHORT_TEXT || is_tag(byte)) && text.is_some_and(is_secret)
 }
 
 fn is_secret(word: &[u8]) -> bool {
@@ -137,6 +148,15 @@ mod tests {
             (format!("{}{SECRET}", "\0".repeat(2_040)), 2_040),
         ] {
             assert_eq!(find(log.as_bytes(), Some(&"1e".repeat(32))), Some(at), "{log}");
+        }
+    }
+
+    #[test]
+    fn a_secret_is_found_behind_its_length() {
+        // A credential in protobuf; a list of a password and the number 97 in MessagePack.
+        for (before, behind) in [(&b"\x12"[..], &b"\x18\x01"[..]), (b"\x92\xd9", b"a")] {
+            let packed = [before, &[SECRET.len() as u8], SECRET.as_bytes(), behind].concat();
+            assert_eq!(find(&packed, None), Some(before.len()));
         }
     }
 

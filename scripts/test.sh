@@ -57,7 +57,7 @@ run_newest() {
     [ $status = 0 ] || return $status
     "$bin/postgres" --version
     REEVE_TEST_PG_BIN=$bin instrument cargo test --locked --no-fail-fast "${packages[@]}" \
-        --test steps --test walls --test allowlist --test logins --test second_wall --test readiness --test leavings 2>&1 | tee -a "$said"
+        --test steps --test walls --test allowlist --test logins --test second_wall --test readiness --test leavings --test neighbours 2>&1 | tee -a "$said"
 }
 run_cargo() { instrument cargo test --locked --no-fail-fast "${packages[@]}" "$@" 2>&1; }
 # How long the short set of faults took (docs/testing.md), as its tests say themselves. One that is slow is told of, and has

@@ -315,9 +315,12 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
     assert_eq!(roles_of(&bench, &case).await, 5);
 
     // The same when every seat is taken, the agent's own among them.
-    let mut seats = Vec::new();
-    while seats.len() < 20 {
+    let mut seats = vec![bench.host.control("postgres").await.unwrap()];
+    let kept = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pid FROM pg_lock_status()%'";
+    let mut wardens = 0_i64;
+    while seats.len() as i64 + wardens < 20 {
         seats.extend(bench.host.control("postgres").await);
+        wardens = sqlx::query_scalar(kept).fetch_one(&mut seats[0]).await.unwrap();
     }
     let full = "PostgreSQL has no free connection: close some, or raise the limit (SQLSTATE 53300)";
     is_waited_for_in_vain(&performer, &case, database, ("53300", full)).await;

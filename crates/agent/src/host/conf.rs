@@ -5,7 +5,7 @@ use super::{Error, Host, ident};
 const SUPERUSER: &str = "ctl_agent";
 
 /// What `conf` writes, and what it leaves out, in the words that `pg_settings` has for it.
-const SHOWN: [(&str, &str); 22] = [
+const SHOWN: [(&str, &str); 23] = [
     ("ssl", "on"),
     ("ssl_min_protocol_version", "TLSv1.2"),
     ("ssl_cert_file", "reeve_server.crt"),
@@ -28,6 +28,7 @@ const SHOWN: [(&str, &str); 22] = [
     ("session_preload_libraries", ""),
     ("local_preload_libraries", ""),
     ("allow_system_table_mods", "off"),
+    ("update_process_title", "on"),
 ];
 
 impl Host {

@@ -140,6 +140,12 @@ impl Host {
     /// Every process that the postmaster has begun, but its logger: whoever comes in is one of them, long before a catalog
     /// shows it.
     pub fn processes(&self) -> Result<Vec<i32>, Error> {
+        // No catalog ever shows the logger.
+        let all = self.children()?.into_iter();
+        Ok(all.filter(|pid| !is(*pid, "logger")).collect())
+    }
+
+    pub(super) fn children(&self) -> Result<BTreeSet<i32>, Error> {
         let Some(pid) = self.postmaster() else {
             return Err(Error::retry("CONNECTION", "PostgreSQL is down"));
         };
@@ -147,10 +153,10 @@ impl Host {
         let list = || fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
         // Whoever ends while they are listed may take another one off the list: hardly twice.
         let begun = list()? + &list()?;
-        let begun = begun.split_whitespace().filter_map(|pid| pid.parse::<i32>().ok());
-        let begun: BTreeSet<i32> = begun.collect();
-        // No catalog ever shows the logger.
-        Ok(begun.into_iter().filter(|pid| !is(*pid, "logger")).collect())
+        Ok(begun
+            .split_whitespace()
+            .filter_map(|pid| pid.parse().ok())
+            .collect())
     }
 
     /// Those of them that are, or want to become, sessions of these roles.

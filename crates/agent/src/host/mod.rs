@@ -5,6 +5,7 @@
 //! doors (which tenant may come from where) ─► pg_hba.conf: written, checked, reloaded, in force or put back
 //! ```
 
+mod backend;
 mod conf;
 mod doors;
 mod error;
@@ -20,6 +21,8 @@ mod rested;
 mod scram;
 mod session;
 mod standby;
+mod title;
+mod warden;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -153,6 +156,7 @@ struct Inner {
     stopping: std::sync::atomic::AtomicBool,
     /// How often this life has started it.
     starts: std::sync::atomic::AtomicU32,
+    warden: warden::Warden,
     /// Version and system identifier, once known.
     facts: Mutex<Option<(String, String)>>,
 }
@@ -183,11 +187,14 @@ impl Host {
                 turn: tokio::sync::Mutex::new(()),
                 stopping: std::sync::atomic::AtomicBool::new(false),
                 starts: std::sync::atomic::AtomicU32::new(0),
+                warden: warden::Warden::default(),
                 facts: Mutex::new(None),
             }),
         };
         host.make_if_empty().await?;
         host.configure()?;
+        // First: one that is adopted may let nobody in.
+        host.keep_catalogs_open();
         host.ensure_running().await?;
         host.end_former_sessions().await?;
         host.make_control_roles().await?;

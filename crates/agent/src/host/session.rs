@@ -9,13 +9,14 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, PgConnection};
 
 use super::ident::{self, Ending, Ident};
-use super::{Error, Host};
+use super::{Error, Host, sqlstate_of};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Between two looks at who is in the way: what is in it by chance is out of it by then.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// PostgreSQL needs a moment to give a closed session's seat to the next.
 const SEAT_FREE_AFTER: Duration = Duration::from_millis(100);
+const STARTS_OR_STOPS: &str = "57P03";
 /// Ends whoever the session `$1` waits for: also one that is coming in and has nobody's name yet. The agent's own are let
 /// be, and so is what PostgreSQL does by itself.
 const CLEAR: &str = "SELECT pg_terminate_backend(b.pid) FROM unnest(pg_blocking_pids($1)) AS b (pid) \
@@ -55,6 +56,14 @@ impl Host {
             ])
             .ssl_mode(PgSslMode::Disable);
         let opened = connect(&options).await;
+        if opened
+            .as_ref()
+            .err()
+            .and_then(sqlstate_of)
+            .is_some_and(|code| code == STARTS_OR_STOPS)
+        {
+            self.inner.warden.close_session();
+        }
         if opened.is_ok() || !self.inner.rested.close_all() {
             return opened;
         }

@@ -27,6 +27,7 @@ pub(super) struct Metrics {
     connections: [Gauge<i64, AtomicI64>; 3],
     connections_limit: Gauge<i64, AtomicI64>,
     starts: Gauge<i64, AtomicI64>,
+    lockers_ended: Gauge<i64, AtomicI64>,
     xid_age: Gauge<i64, AtomicI64>,
     connected: Gauge<i64, AtomicI64>,
     steps: Gauge<i64, AtomicI64>,
@@ -61,6 +62,10 @@ impl Metrics {
         let starts = gauge(
             "pg_starts",
             "How often the agent has started PostgreSQL since it started itself",
+        );
+        let lockers_ended = gauge(
+            "pg_catalog_lockers_ended",
+            "Tenants' sessions that were ended for locking a catalog since the agent started",
         );
         let xid_age = gauge(
             "pg_xid_age",
@@ -112,6 +117,7 @@ impl Metrics {
             connections,
             connections_limit,
             starts,
+            lockers_ended,
             xid_age,
             connected,
             steps,
@@ -140,6 +146,7 @@ impl Metrics {
         }
         self.connections_limit.set(i64::from(health.connections_limit));
         self.starts.set(i64::from(host.starts()));
+        self.lockers_ended.set(i64::from(host.lockers_ended()));
         self.xid_age.set(i64::from(health.xid_age));
         self.lags.show(match health.look == Look::Answered {
             // Where PostgreSQL went away meanwhile, nobody streams.

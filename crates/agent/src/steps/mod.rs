@@ -10,6 +10,7 @@ mod absence;
 mod audit;
 mod database;
 mod doors;
+mod grants;
 mod manifest;
 mod migrate;
 mod probe;

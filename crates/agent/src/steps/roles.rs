@@ -3,11 +3,14 @@
 use reeve_domain::TenantId;
 use sqlx::Row;
 
-use super::{Context, Outcome, Proof, Result_};
-use crate::host::ident::{Ending, Ident, literal};
+use super::{Context, Outcome, Proof, Result_, grants};
+use crate::host::ident::{Ending, Ident, literal, quoted};
 use crate::host::{Error, Host, Statement, verifier};
 
 const PLAIN: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS";
+/// Something depends on a role, uses it, or was changed while it was taken back ("tuple concurrently updated").
+const IN_USE: [&str; 3] = ["2BP01", "55006", "XX000"];
+const DROPS_MAX: usize = 5;
 
 /// Makes the roles in one transaction, with verifiers instead of passwords.
 pub(super) async fn create(context: &Context<'_>) -> Result_ {
@@ -79,22 +82,59 @@ pub(super) async fn drop(context: &Context<'_>) -> Result_ {
     }
     // Somebody may have kept its data under another name: what would be dropped with its owner waits for a person.
     own_nothing_elsewhere(host, &tenant.id).await?;
-    forget_grants(host, &tenant.id, &roles).await?;
-    let statements: Vec<Statement> = own(&tenant.id)
-        .into_iter()
-        .map(|role| format!("DROP ROLE IF EXISTS {}", role.quoted()))
-        .collect();
-    host.insist("postgres", &statements)
-        .await
-        .map_err(|error| match error.code() {
-            // Something still depends on them, a session perhaps: it may be gone the next time.
-            "2BP01" | "55006" => Error::retry(error.code(), "a role is still in use"),
-            _ => error,
-        })?;
-    Ok(Outcome::Done(Proof::of(format!(
-        "roles: {} dropped",
-        roles.len()
-    ))))
+    let ordered = own(&tenant.id).into_iter().map(|role| role.as_str().to_owned());
+    let ordered: Vec<String> = ordered.filter(|role| roles.contains(role)).collect();
+    // What is in its own database is no neighbour's.
+    let is_alone = !super::database::exists(host, &tenant.id).await?;
+    let mut naming = Vec::new();
+    for tried in 0..DROPS_MAX {
+        if is_alone {
+            // Who named them at the last try and does not now may do so again at any moment.
+            let now = grants::databases(host, &ordered).await?;
+            naming = if now.is_empty() { naming } else { now };
+            // Of one that does not stop and one that did it once, each is the last in turn.
+            let turn = tried % naming.len().max(1);
+            naming.rotate_left(turn);
+        }
+        match drop_with_grants(host, &ordered, &naming, tried > 0).await {
+            // A neighbour has named them anew, or a session is there still.
+            Err(error) if IN_USE.contains(&error.code()) => {}
+            dropped => {
+                let proof = Proof::of(format!("roles: {} dropped", roles.len()));
+                return dropped.map(|()| Outcome::Done(proof));
+            }
+        }
+    }
+    let named = naming
+        .iter()
+        .map(|database| format!("; database {database} names it"));
+    let why = format!("a role is still in use{}", named.collect::<String>());
+    Err(Error::retry(IN_USE[0], why))
+}
+
+/// The roles go in the transaction that takes back the last of what they were given: nothing comes in between.
+async fn drop_with_grants(
+    host: &Host,
+    roles: &[String],
+    naming: &[String],
+    is_again: bool,
+) -> Result<(), Error> {
+    let drops = roles
+        .iter()
+        .map(|role| format!("DROP ROLE IF EXISTS {}", quoted(role)));
+    let Some((last, others)) = naming.split_last() else {
+        return host.insist("postgres", &drops.collect::<Vec<_>>()).await;
+    };
+    let mut statements = Vec::new();
+    if is_again {
+        statements.extend(grants::HELD_STILL.map(str::to_owned));
+    }
+    statements.extend(grants::taken_back(roles));
+    for database in others {
+        host.insist(database, &statements).await?;
+    }
+    statements.extend(drops);
+    host.insist(last, &statements).await
 }
 
 /// Refuses as long as the tenant's roles own anything outside its own database: a database of another name, or objects in
@@ -120,33 +160,6 @@ pub(crate) async fn own_nothing_elsewhere(host: &Host, tenant: &TenantId) -> Res
             format!("its roles own what is elsewhere: {}", owned.join(", ")),
         )),
     }
-}
-
-/// Takes back what other tenants granted to these roles, or wrote into policies about them: it would hold the roles
-/// for ever. Nothing is dropped by it, for they own nothing outside their own database, which is gone.
-async fn forget_grants(host: &Host, tenant: &TenantId, roles: &[String]) -> Result<(), Error> {
-    if super::database::exists(host, tenant).await? {
-        return Ok(());
-    }
-    let rows = sqlx::query(
-        "SELECT DISTINCT d.datname::text FROM pg_shdepend s JOIN pg_database d ON d.oid = s.dbid \
-         WHERE s.refclassid = 'pg_authid'::regclass AND d.datallowconn \
-         AND s.refobjid IN (SELECT oid FROM pg_roles WHERE rolname::text = ANY ($1))",
-    )
-    .bind(roles)
-    .fetch_all(host)
-    .await?;
-    // One by one: a right of one role on what another one gave by default is changed by both.
-    let held: Vec<Statement> = own(tenant)
-        .iter()
-        .filter(|role| roles.iter().any(|r| r == role.as_str()))
-        .map(|role| format!("DROP OWNED BY {}", role.quoted()))
-        .collect();
-    for row in rows {
-        let database: String = row.try_get(0)?;
-        host.insist(&database, &held).await?;
-    }
-    Ok(())
 }
 
 /// Roles of the tenant, most dependent first.

@@ -23,6 +23,7 @@ use crate::names::Names;
 use crate::perform::Performer;
 use crate::records::{Keeper, Store};
 use crate::rounds::{self, Hosted};
+use crate::senses::channels;
 use crate::senses::health::Checker;
 use crate::senses::isolation::Auditor;
 
@@ -105,6 +106,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         keeper,
         auditor.clone(),
         checker.clone(),
+        channels::watch(config.schemas.clone()).context("the schemas' folders cannot be watched")?,
     );
 
     let http = http::serve(

@@ -16,9 +16,9 @@ use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as
 use reeve_proto::v1::session_response::Message as Down;
 use reeve_proto::v1::{
     HeldEpoch, MemberFacts, NotReady, SessionRequest, SessionResponse, StepKey, StepOrder, StepReport,
-    TenantHealth,
+    TenantHealth, UnusableChannel,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::{debug, info, warn};
@@ -49,6 +49,7 @@ pub struct Link {
     records: Keeper,
     auditor: Auditor,
     checker: Checker,
+    unusable: watch::Receiver<Vec<UnusableChannel>>,
     boot_id: String,
     /// Reports that no node has acknowledged.
     unsaid: Arc<Mutex<BTreeMap<Key, StepReport>>>,
@@ -76,6 +77,7 @@ impl Link {
         records: Keeper,
         auditor: Auditor,
         checker: Checker,
+        unusable: watch::Receiver<Vec<UnusableChannel>>,
     ) -> Link {
         Link {
             api,
@@ -84,6 +86,7 @@ impl Link {
             records,
             auditor,
             checker,
+            unusable,
             boot_id: uuid::Uuid::new_v4().to_string(),
             unsaid: Arc::default(),
             at_work: Arc::default(),
@@ -226,9 +229,18 @@ impl Link {
         let looked = self.auditor.looked();
         let told = board.iter().map(|(id, fares)| told(id, fares, looked.get(id)));
         let tenants: Vec<TenantHealth> = told.collect();
+        // An agent serves one group.
+        let epoch = self
+            .performer
+            .fence
+            .held()
+            .into_values()
+            .max()
+            .unwrap_or_default();
         tenants.chunks(convert::TENANTS_MAX).all(|part| {
             let message = Some(Up::Health(Health {
                 tenants: part.to_vec(),
+                epoch,
             }));
             up.try_send(SessionRequest { message }).is_ok()
         })
@@ -303,6 +315,7 @@ impl Link {
             postgres_version: health.version,
             postgres_up: self.pulse.lock().feel(health.look),
             system_identifier: health.system_identifier,
+            unusable_channels: self.unusable.borrow().clone(),
         };
         (facts, health.connections)
     }

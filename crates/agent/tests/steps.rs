@@ -322,7 +322,7 @@ async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs() {
         manifest.replace("number = 2", "number = 1"),
     )
     .unwrap();
-    refused("missing, twice or out of order").await;
+    refused("version 1 is listed twice").await;
     std::fs::write(
         folder.join("versions.toml"),
         manifest.replace("V002__b.sql", "../V002__b.sql"),

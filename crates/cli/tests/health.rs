@@ -177,6 +177,18 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     for answer in resolve(&fleet, true).await? {
         ensure!(answer?.not_ready.is_none());
     }
+    // An instance that has obeyed an epoch which this registry never gave.
+    let agent = fleet.agent("vn-1")?;
+    agent.kill9()?;
+    std::fs::write(
+        agent.config().with_file_name("agent/fence.json"),
+        r#"{"vn-1":99}"#,
+    )?;
+    agent.start()?;
+    page(&admin, "the later epoch to be noticed", |status| {
+        condition(status, "ready").is_some_and(|(grade, told)| grade == "bad" && told.contains("epoch 99"))
+    })
+    .await?;
     // Only transitions are written down: never the same twice in a row.
     let records = admin.json("audit tail --limit 200", 0)?;
     let all = records["records"].as_array().cloned().unwrap_or_default();

@@ -2,6 +2,7 @@
 
 mod place;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use place::{Obstacle, obstacles, place};
@@ -64,6 +65,9 @@ pub struct Facts {
     pub postgres_version: String,
     pub postgres_up: bool,
     pub system_identifier: String,
+    /// Schema channels whose folders there are not as their lists say, and what is wrong. Left out while there is none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unusable_channels: BTreeMap<Name, String>,
 }
 
 /// Where an instance can be reached from one network.

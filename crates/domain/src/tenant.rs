@@ -215,7 +215,9 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
     let Some(home) = order.regions.first().cloned() else {
         return Err(Refusal::field("region_policy.home", "is required"));
     };
-    let group = group::place(state, &home, order.class)?.name.clone();
+    let group = group::place(state, &home, order.class, &order.channel)?
+        .name
+        .clone();
 
     let mut claims = vec![Claim::Slug(order.slug.clone())];
     claims.extend(order.claims);

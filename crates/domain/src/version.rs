@@ -80,6 +80,7 @@ pub fn since(command: &Command) -> u32 {
         Command::Found(order) => order.version,
         Command::SetAllowlist(Allow { ends_all: true, .. })
         | Command::MintToken(MintToken { former: Some(_), .. }) => TURNS,
+        Command::ReportMember(order) if !order.facts.unusable_channels.is_empty() => TURNS,
         Command::CreateTenant(Create { turn, .. })
         | Command::DeleteTenant(Delete { turn, .. })
         | Command::ScanTenant(Scan { turn, .. })

@@ -58,6 +58,7 @@ fn commands() -> Vec<Command> {
         postgres_version: "15.18".into(),
         postgres_up: true,
         system_identifier: "7301".into(),
+        ..Facts::default()
     };
     vec![
         Command::Found(Founding {
@@ -308,7 +309,15 @@ fn grown() -> Vec<(&'static str, Command)> {
         })),
         _ => None,
     });
+    let unusable = commands().into_iter().find_map(|command| match command {
+        Command::ReportMember(mut order) => {
+            order.facts.unusable_channels = [(name("ehr"), "version 2 is missing".to_owned())].into();
+            Some(Command::ReportMember(order))
+        }
+        _ => None,
+    });
     let mut grown: Vec<_> = turned.collect();
+    grown.push(("ReportMember.unusable_channels", unusable.unwrap()));
     grown.push(("MintToken.former", former.unwrap()));
     grown.push(("Found.version", found.unwrap()));
     grown.push(("SetAllowlist.ends_all", ends_all.unwrap()));

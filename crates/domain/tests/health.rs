@@ -31,7 +31,11 @@ fn not(cause: Cause) -> Tried {
 }
 
 fn tell(world: &mut World, agent: &str, tried: Vec<(TenantId, Tried)>) -> Option<Applied> {
-    let order = delta(&world.state, &name(agent), tried)?;
+    tell_at(world, agent, Epoch::default(), tried)
+}
+
+fn tell_at(world: &mut World, agent: &str, held: Epoch, tried: Vec<(TenantId, Tried)>) -> Option<Applied> {
+    let order = delta(&world.state, &name(agent), held, tried)?;
     world.now += 1;
     let actor = Actor::Principal(format!("spiffe://hospital/agent/{agent}"));
     Some(world.say_as(actor, Command::ReportReadiness(order)))
@@ -143,6 +147,20 @@ fn another_schema_than_the_registrys_is_not_ready_and_an_unknown_one_is_no_verdi
     let unready = world.state.tenants[&tenant(1)].unready.clone().unwrap();
     assert_eq!(unready.cause, Cause::Schema);
     assert_eq!(unready.detail, "version 5 is in the database, 6 in the registry");
+}
+
+#[test]
+fn an_instance_at_a_later_epoch_than_the_registrys_is_not_ready_until_the_registry_is_there_too() {
+    let mut world = World::hospital();
+    let epoch = world.state.groups[&name("vn-1")].epoch;
+    let comes_in = || vec![(tenant(1), inside())];
+    assert!(tell_at(&mut world, "vn-1", epoch, comes_in()).is_none());
+    tell_at(&mut world, "vn-1", epoch.next(), comes_in()).unwrap();
+    assert_eq!(unready(&world, 1).unwrap().0, Cause::Epoch);
+    world.say(Command::FenceGroup { group: name("vn-1") });
+    world.say(Command::UnfenceGroup { group: name("vn-1") });
+    tell_at(&mut world, "vn-1", epoch.next(), comes_in()).unwrap();
+    assert_eq!(unready(&world, 1), None);
 }
 
 #[test]

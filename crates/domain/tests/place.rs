@@ -2,7 +2,7 @@
 
 mod world;
 
-use reeve_domain::group::obstacles;
+use reeve_domain::group::{ReportMember, obstacles};
 use reeve_domain::tenant::Class;
 use reeve_domain::{Command, Refusal};
 use world::{World, name};
@@ -91,4 +91,30 @@ fn what_keeps_a_tenant_out_of_each_group_is_said() {
         create(&mut world, 5, Class::Shared).is_err(),
         "placed on one that is fenced"
     );
+}
+
+#[test]
+fn nobody_is_placed_where_the_folder_of_its_schema_cannot_be_used() {
+    let mut world = World::with_regions(&["vn"]);
+    world.enrol("vn-2", "vn");
+    world.up("vn-2", true);
+    let spoil = |world: &mut World, agent, channel| {
+        let agent = name(agent);
+        let mut facts = world.state.groups[&agent].members[0].facts.clone();
+        facts.unusable_channels = [(name(channel), "version 2 is missing".to_owned())].into();
+        world.say(Command::ReportMember(ReportMember { agent, facts }));
+    };
+    spoil(&mut world, "vn-1", "ehr");
+    spoil(&mut world, "vn-2", "lab");
+    for (serial, slug) in [(1, "one"), (2, "two")] {
+        world.create(serial, slug, "vn", None).outcome.unwrap();
+    }
+    assert_eq!(world.state.databases_in(&name("vn-2")), 2);
+
+    spoil(&mut world, "vn-2", "ehr");
+    let refused = world.create(3, "three", "vn", None).outcome.unwrap_err();
+    let why = "the folder of ehr at agent vn-1: version 2 is missing";
+    assert_eq!(refused, Refusal::field("schema.channel", why));
+    world.up("vn-1", true);
+    world.create(3, "three", "vn", None).outcome.unwrap();
 }

@@ -144,6 +144,7 @@ fn facts() -> MemberFacts {
         postgres_version: "16.4".to_owned(),
         postgres_up: true,
         system_identifier: "1".to_owned(),
+        ..Default::default()
     }
 }
 

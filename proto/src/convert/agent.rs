@@ -20,6 +20,8 @@ const HOST_BYTES_MAX: usize = 253;
 const NETWORK_BYTES_MAX: usize = 63;
 /// The longest word about a PostgreSQL.
 const FACT_BYTES_MAX: usize = 64;
+const UNUSABLE_MAX: usize = 16;
+const WHY_CHARS_MAX: usize = 300;
 
 /// Names one try at one step.
 pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Direction) -> v1::StepKey {
@@ -110,11 +112,16 @@ pub fn report(agent: &Name, wire: v1::StepReport) -> Result<Report, BadField> {
 
 /// Facts as the wire writes them.
 pub fn facts(from: &Facts) -> v1::MemberFacts {
+    let unusable = |(channel, why): (&Name, &String)| v1::UnusableChannel {
+        channel: channel.to_string(),
+        why: why.clone(),
+    };
     v1::MemberFacts {
         endpoints: from.endpoints.iter().map(endpoint).collect(),
         postgres_version: from.postgres_version.clone(),
         postgres_up: from.postgres_up,
         system_identifier: from.system_identifier.clone(),
+        unusable_channels: from.unusable_channels.iter().map(unusable).collect(),
     }
 }
 
@@ -137,7 +144,13 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
     }
     line("facts.postgres_version", &wire.postgres_version, FACT_BYTES_MAX)?;
     line("facts.system_identifier", &wire.system_identifier, FACT_BYTES_MAX)?;
+    // No session ends for a folder: what is no name is no tenant's channel, and a step finds what is left out here.
+    let unusable = wire.unusable_channels.iter().filter_map(|one| {
+        let why: String = one.why.chars().take(WHY_CHARS_MAX).collect();
+        Some((Name::parse(&one.channel).ok()?, plain(&why)))
+    });
     Ok(Facts {
+        unusable_channels: unusable.take(UNUSABLE_MAX).collect(),
         endpoints: endpoints.into(),
         postgres_version: wire.postgres_version.clone(),
         postgres_up: wire.postgres_up,

@@ -28,6 +28,7 @@ pub fn cause(from: Cause) -> v1::not_ready::Cause {
         Cause::TurnedAway => v1::not_ready::Cause::TurnedAway,
         Cause::Full => v1::not_ready::Cause::Full,
         Cause::Schema => v1::not_ready::Cause::Schema,
+        Cause::Epoch => v1::not_ready::Cause::Epoch,
     }
 }
 
@@ -38,6 +39,7 @@ fn cause_from_wire(wire: i32) -> Option<Cause> {
         v1::not_ready::Cause::TurnedAway => Some(Cause::TurnedAway),
         v1::not_ready::Cause::Full => Some(Cause::Full),
         v1::not_ready::Cause::Schema => Some(Cause::Schema),
+        v1::not_ready::Cause::Epoch => Some(Cause::Epoch),
         v1::not_ready::Cause::Unspecified => None,
     }
 }
@@ -162,7 +164,7 @@ mod tests {
             ..Default::default()
         };
         let tenants = vec![told];
-        let read = told_from_wire(v1::session_request::Health { tenants }).unwrap();
+        let read = told_from_wire(v1::session_request::Health { tenants, epoch: 1 }).unwrap();
         let shown = Tried::Not(Cause::Schema, "at relation ?[2J".to_owned());
         assert_eq!(read[0].tried, Some(shown));
     }

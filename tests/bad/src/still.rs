@@ -9,10 +9,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, ensure};
 use reeve_client::grpc::Api;
 use reeve_client::v1::read_level::Level;
-use reeve_client::v1::{
-    Credential, GetClusterRequest, ListCredentialsRequest, ListShardsRequest, ListTenantsRequest, ReadLevel,
-    TailRecordsRequest, Tenant,
-};
+use reeve_client::v1::{GetClusterRequest, ListShardsRequest, ReadLevel, TailRecordsRequest};
 use reeve_domain::audit;
 
 /// Who changes something by itself: the leader's own loops, and the agent that is at work.
@@ -24,36 +21,6 @@ pub struct Seen {
     revision: u64,
     hash: String,
     heads: BTreeMap<String, u64>,
-}
-
-/// What an operation that was undone must leave as it was.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Listed {
-    tenants: Vec<Tenant>,
-    credentials: Vec<Credential>,
-}
-
-/// Lists tenants and their credentials.
-pub async fn list(api: &Api) -> Result<Listed> {
-    let with_clients = ListCredentialsRequest {
-        include_clients: true,
-        ..Default::default()
-    };
-    let tenants = api.tenants().list_tenants(ListTenantsRequest::default()).await?;
-    let credentials = api.databases().list_credentials(with_clients).await?;
-    Ok(Listed {
-        tenants: tenants.into_inner().tenants,
-        credentials: credentials.into_inner().credentials,
-    })
-}
-
-/// Holds that there are the same tenants with the same credentials, whatever operations came and went.
-pub fn hold_tenants(before: &Listed, after: &Listed) -> Result<()> {
-    let (was, is) = (&before.tenants, &after.tenants);
-    ensure!(was == is, "tenants changed: {was:?} {is:?}");
-    let (was, is) = (&before.credentials, &after.credentials);
-    ensure!(was == is, "credentials changed: {was:?} {is:?}");
-    Ok(())
 }
 
 /// Looks. Asked twice when something changed between the two questions.

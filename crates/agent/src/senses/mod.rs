@@ -1,6 +1,7 @@
 //! Senses: they look, and never act.
 
 mod around;
+pub mod channels;
 pub mod health;
 pub mod isolation;
 pub mod prober;

@@ -84,6 +84,13 @@ impl Manifest {
     }
 }
 
+/// Why a folder cannot be used, if it cannot.
+pub(crate) fn flaw(folder: &Path, channel: &str) -> Option<String> {
+    Channel::read(folder, channel)
+        .err()
+        .map(|error| error.to_string())
+}
+
 /// The newest version that a folder lists; its files are not looked at.
 pub(crate) fn newest_version(folder: &Path, channel: &str) -> Result<u32, Error> {
     let listed = Manifest::read(folder, channel)?.version;
@@ -91,19 +98,20 @@ pub(crate) fn newest_version(folder: &Path, channel: &str) -> Result<u32, Error>
 }
 
 fn scripts(folder: &Path, listed: Vec<Listed>, kind: &str) -> Result<Vec<Script>, Error> {
+    let numbers: Vec<u32> = listed.iter().map(|listed| listed.number).collect();
+    if let Some(why) = misnumbered(&numbers) {
+        return Err(wrong(format!(
+            "versions.toml: {kind} {why}; number them 1, 2, 3 and so on, each once"
+        )));
+    }
     let mut scripts = Vec::new();
     for (listed, expected) in listed.into_iter().zip(1..) {
-        if listed.number != expected {
-            return Err(wrong(format!(
-                "{kind} {expected} is missing, twice or out of order"
-            )));
-        }
         let inside = Path::new(&listed.file)
             .components()
             .all(|c| matches!(c, std::path::Component::Normal(_)));
         if !inside {
             return Err(wrong(format!(
-                "{kind} {expected}: {} leads out of the folder",
+                "versions.toml: {kind} {expected}: {} leads out of the folder; put it inside",
                 listed.file
             )));
         }
@@ -121,7 +129,7 @@ fn scripts(folder: &Path, listed: Vec<Listed>, kind: &str) -> Result<Vec<Script>
         let sum = hex::encode(Sha256::digest(&bytes));
         if sum != listed.sha256 {
             return Err(wrong(format!(
-                "{} was changed after it was listed (its SHA-256 is another one)",
+                "versions.toml: {} was changed after it was listed; put it back, and list what is new as a {kind} of its own",
                 listed.file
             )));
         }
@@ -135,4 +143,38 @@ fn scripts(folder: &Path, listed: Vec<Listed>, kind: &str) -> Result<Vec<Script>
         });
     }
     Ok(scripts)
+}
+
+/// What is wrong with numbers that do not count up from one.
+fn misnumbered(numbers: &[u32]) -> Option<String> {
+    let (at, (found, expected)) = numbers
+        .iter()
+        .zip(1..)
+        .enumerate()
+        .find(|(_, (found, expected))| *found != expected)?;
+    Some(if numbers[..at].contains(found) {
+        format!("{found} is listed twice")
+    } else if numbers.contains(&expected) {
+        format!("{found} is listed before {expected}")
+    } else {
+        format!("{expected} is missing")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_missing_twice_or_out_of_order_is_told_apart() {
+        assert_eq!(misnumbered(&[1, 2, 3]), None);
+        for (numbers, told) in [
+            ([1, 3, 4], "2 is missing"),
+            ([1, 1, 2], "1 is listed twice"),
+            ([1, 3, 2], "3 is listed before 2"),
+            ([0, 1, 2], "0 is listed before 1"),
+        ] {
+            assert_eq!(misnumbered(&numbers).unwrap(), told);
+        }
+    }
 }

@@ -21,7 +21,7 @@ mod sessions;
 mod standbys;
 
 pub(crate) use database::outside as rights_on_database;
-pub(crate) use manifest::newest_version;
+pub(crate) use manifest::{flaw, newest_version};
 pub(crate) use migrate::close_role;
 pub(crate) use roles::{acts_as_owner, own_nothing_elsewhere};
 

@@ -8,14 +8,34 @@ use crate::state::State;
 use crate::tenant::Class;
 use crate::words::Name;
 
-/// Chooses where a new database goes: in its home region, ready, unfenced, with room, the emptiest first.
-pub fn place<'a>(state: &'a State, region: &'a Name, class: Class) -> Result<&'a Group, Refusal> {
+/// Chooses where a new database goes: in its home region, ready, unfenced, with room, with a folder of its schema that can
+/// be used, the emptiest first.
+pub fn place<'a>(
+    state: &'a State,
+    region: &'a Name,
+    class: Class,
+    channel: &Name,
+) -> Result<&'a Group, Refusal> {
+    let flaw = |group: &'a Group| group.primary_member()?.facts.unusable_channels.get(channel);
     let fit = of_region(state, region).filter(|group| obstacle(state, group, class).is_none());
-    fit.min_by_key(|group| (state.databases_in(&group.name), group.name.clone()))
-        .ok_or_else(|| Refusal::NoCapacity {
-            region: region.clone(),
-            class: class.word().to_owned(),
-        })
+    let best = fit.min_by_key(|group| {
+        (
+            flaw(group).is_some(),
+            state.databases_in(&group.name),
+            &group.name,
+        )
+    });
+    let best = best.ok_or_else(|| Refusal::NoCapacity {
+        region: region.clone(),
+        class: class.word().to_owned(),
+    })?;
+    match flaw(best) {
+        Some(why) => Err(Refusal::field(
+            "schema.channel",
+            format!("the folder of {channel} at agent {}: {why}", best.primary),
+        )),
+        None => Ok(best),
+    }
 }
 
 /// What keeps a new database out of a group.

@@ -27,6 +27,8 @@ pub enum Cause {
     Full,
     /// The database has another schema version than the registry says.
     Schema,
+    /// The instance has obeyed a later epoch than the registry's: it was led elsewhere, or the registry has forgotten.
+    Epoch,
 }
 
 impl Cause {
@@ -37,6 +39,7 @@ impl Cause {
             Cause::TurnedAway => "turned away",
             Cause::Full => "full",
             Cause::Schema => "another schema version",
+            Cause::Epoch => "a later epoch",
         }
     }
 }
@@ -114,7 +117,15 @@ impl ReportReadiness {
 }
 
 /// What of an agent's tries State does not know yet; none when it knows all. Only transitions are written down.
-pub fn delta(state: &State, agent: &Name, tried: Vec<(TenantId, Tried)>) -> Option<ReportReadiness> {
+///
+/// `held`: the latest epoch that the agent has obeyed. An earlier one than its group's is usual: it hears the next one
+/// with its next order.
+pub fn delta(
+    state: &State,
+    agent: &Name,
+    held: Epoch,
+    tried: Vec<(TenantId, Tried)>,
+) -> Option<ReportReadiness> {
     let group = state.group_of_agent(agent)?;
     let turned = tried.into_iter().filter_map(|(id, tried)| {
         let tenant = state.tenants.get(&id)?;
@@ -124,6 +135,10 @@ pub fn delta(state: &State, agent: &Name, tried: Vec<(TenantId, Tried)>) -> Opti
             return None;
         }
         let (cause, detail) = match tried {
+            Tried::In { .. } if held > group.epoch => {
+                let why = format!("epoch {held} is on the instance, {} in the registry", group.epoch);
+                (Some(Cause::Epoch), why)
+            }
             Tried::In { schema_version } => {
                 match schema_version.filter(|found| *found != tenant.schema.applied) {
                     None => (None, String::new()),

@@ -213,6 +213,7 @@ impl World {
             postgres_version: "15.18".into(),
             postgres_up: up,
             system_identifier: "1".into(),
+            ..Facts::default()
         };
         self.say(Command::ReportMember(ReportMember {
             agent: name(agent),

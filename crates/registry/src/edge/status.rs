@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reeve_domain::group::{obstacles, place};
+use reeve_domain::group::obstacles;
 use reeve_domain::tenant::Class;
 use reeve_domain::words::{Claim, Name};
 use reeve_domain::{Refusal, Revision, State};
@@ -71,7 +71,8 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
 fn no_room(state: &State, region: &Name, class: Class) -> String {
     let word = class.word();
     // The refusal may be an answer that was remembered.
-    if place(state, region, class).is_ok() {
+    let there = state.groups.values().filter(|group| &group.region == region);
+    if there.count() > obstacles(state, region, class).count() {
         return format!(
             "region {region} had no room for a {word} tenant and has by now; ask with a new request_id"
         );

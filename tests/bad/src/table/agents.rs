@@ -35,6 +35,8 @@ fn facts(part: &str) -> Fields {
         (path("facts.postgres_version"), TOLD),
         (path("facts.postgres_up"), ANY),
         (path("facts.system_identifier"), TOLD),
+        // Nothing of it is refused: it is left out, or cut.
+        (path("facts.unusable_channels.*"), ANY),
     ]
 }
 
@@ -145,6 +147,7 @@ fn health() -> Door {
         ends: Ends::Done,
         fields: vec![
             ("health", Kind::Part(Some("message"))),
+            ("health.epoch", ANY),
             ("health.tenants", Kind::Many(1000)),
             ("health.tenants[].tenant_id", NEVER),
             ("health.tenants[].tried", ANY),

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, bail};
-use reeve_bad::still;
 use reeve_bad::world::{World, spoilt};
 use reeve_client::v1::Role;
 use reeve_client::{KeyRequest, join};
@@ -18,7 +17,6 @@ const NOT_FOUND: i32 = 3;
 pub const CONFLICT: i32 = 4;
 const NOT_ALLOWED: i32 = 5;
 const UNAVAILABLE: i32 = 6;
-const UNDONE: i32 = 8;
 
 /// What is said, how it ends, and what must be told.
 pub struct Row {
@@ -34,6 +32,7 @@ pub async fn play(world: &World, watch: &mut Watch, tally: &mut Tally) -> Result
     std::fs::write(&garbage, "jt_of_nobody")?;
     watch.forget().await?;
     let mut rows = table(world);
+    rows.extend(folders());
     rows.push(row(
         &["cluster", "enroll", "--token-file", text(&spent), "--name", "x"],
         NOT_ALLOWED,
@@ -63,44 +62,36 @@ pub async fn play(world: &World, watch: &mut Watch, tally: &mut Tally) -> Result
         tally.note(&format!("reeve {}", row.words.join(" ")), faults, &shown(&ran));
     }
     verbs::play(&program, watch, tally).await?;
-    folders(&program, tally).await?;
     watch.forget().await
 }
 
-/// A schema's folder that is not as its list says: the tenant is taken back with its credential, and its name is free.
-async fn folders(program: &Program<'_>, tally: &mut Tally) -> Result<()> {
-    let api = program.world.api()?;
-    let before = still::list(&api).await?;
+/// A schema's folder that is not as its list says.
+fn folders() -> impl Iterator<Item = Row> {
     let told = [
-        "version 2 is missing, twice",
-        "version 2 is missing, twice",
-        "V001__people.sql was changed",
-        "leads out",
+        ["version 2 is missing", "number them"],
+        ["version 1 is listed twice", "number them"],
+        ["V001__people.sql was changed", "put it back"],
+        ["leads out", "put it inside"],
     ];
-    for ((channel, _), told) in spoilt().into_iter().zip(told) {
-        let slug = format!("of-{channel}");
-        let create = ["tenant", "create", &slug, "--region", "vn", "--channel", channel];
-        let undone = row(&create, UNDONE, &["SCHEMA_FOLDER", told]);
-        let ran = program.run(&undone.words)?;
-        let mut faults = undone.faults(&ran);
-        let held = still::hold_tenants(&before, &still::list(&api).await?);
-        faults.extend(held.err().map(|error| format!("{error:#}")));
-        let gone = row(&["tenant", "get", &slug], NOT_FOUND, &["TENANT_NOT_FOUND"]);
-        faults.extend(gone.faults(&program.run(&gone.words)?));
-        let free = program.run(&words(&[
-            "tenant",
-            "create",
-            &slug,
-            "--region",
-            "vn",
-            "--dry-run",
-        ]))?;
-        if free.status.code() != Some(0) {
-            faults.push(format!("its name is not free: {}", shown(&free)));
-        }
-        tally.note(&format!("a schema folder: {channel}"), faults, &shown(&ran));
-    }
-    Ok(())
+    spoilt()
+        .into_iter()
+        .zip(told)
+        .map(|((channel, _), [what, next])| {
+            let create = [
+                "tenant",
+                "create",
+                "da-nang",
+                "--region",
+                "vn",
+                "--channel",
+                channel,
+            ];
+            row(
+                &create,
+                USAGE,
+                &["BAD_FIELD", "schema.channel", "versions.toml", what, next],
+            )
+        })
 }
 
 fn table(world: &World) -> Vec<Row> {
@@ -311,8 +302,7 @@ impl Row {
                 self.code
             ));
         }
-        // What was undone is the result of an operation that was begun.
-        if !ran.stdout.is_empty() && self.code != UNDONE {
+        if !ran.stdout.is_empty() {
             faults.push("it has a result".to_owned());
         }
         if !said.lines().any(|line| line.starts_with("error: ")) {

@@ -7,7 +7,6 @@ use anyhow::{Context, Result};
 use reeve_bad::call::Outcome;
 use reeve_bad::hostile::Expect;
 use reeve_bad::judge::{self, Ends};
-use reeve_bad::still;
 use reeve_bad::world::{Who, World, spoilt};
 use reeve_client::grpc::v1::access_service_client::AccessServiceClient;
 use reeve_client::grpc::v1::agent_service_client::AgentServiceClient;
@@ -26,7 +25,6 @@ use crate::{Tally, Watch};
 const BATCH: usize = 10_000;
 /// A moment of the year 2024.
 const OLD_ID: &str = "018cc251-f400-7000-8000-000000000000";
-const UNDO_PATIENCE: Duration = Duration::from_secs(120);
 
 pub struct Special<'a> {
     world: &'a World,
@@ -447,23 +445,16 @@ impl Special<'_> {
         Ok(JoinToken::parse(&minted.token)?)
     }
 
-    /// Only the agent sees a schema's folder: the order is taken, and undone.
+    /// The agent has said which of its folders cannot be used.
     async fn folders(&mut self) -> Result<()> {
-        let api = self.world.api()?;
-        let before = still::list(&api).await?;
         for (channel, _) in spoilt() {
-            let order = reeve_local::tenants::order("da-nang", "da-nang.example", "vn", channel);
-            let begun = reeve_local::tenants::create(&api, order).await?;
-            let ended = reeve_local::tenants::ended(&api, &begun.id, UNDO_PATIENCE).await?;
-            let held = still::hold_tenants(&before, &still::list(&api).await?);
-            let mut faults = Vec::from_iter(held.err().map(|error| format!("{error:#}")));
-            if (ended.state(), ended.reason.as_str()) != (v1::operation::State::Undone, "SCHEMA_FOLDER") {
-                faults.push("it was not undone for its folder".to_owned());
-            }
-            self.tally
-                .note(&format!("schema folder {channel}"), faults, &format!("{ended:?}"));
+            let name = format!("schema folder {channel}");
+            self.create(&name, field("schema.channel"), |order| {
+                order.schema.get_or_insert_default().channel = channel.to_owned();
+            })
+            .await?;
         }
-        self.watch.forget().await
+        Ok(())
     }
 
     async fn rights(&mut self) -> Result<()> {

@@ -17,7 +17,7 @@ use reeve_domain::operation::Direction;
 use reeve_domain::plan::operations;
 use reeve_domain::record::Said;
 use reeve_domain::words::Name;
-use reeve_domain::{Command, OperationId, Refusal, Revision, State, health, isolation, version};
+use reeve_domain::{Command, Epoch, OperationId, Refusal, Revision, State, health, isolation, version};
 use reeve_proto::convert::{self, Told as Fares};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
@@ -274,8 +274,11 @@ impl Session {
         let Some(facts) = facts else {
             return Ok(());
         };
-        let facts = convert::facts_from_wire(facts)?;
+        let mut facts = convert::facts_from_wire(facts)?;
         let state = self.desk.state();
+        if state.cluster.version < version::TURNS {
+            facts.unusable_channels.clear();
+        }
         let group = self.group(&state)?;
         let status = match facts.postgres_up {
             true => MemberStatus::Ready,
@@ -353,6 +356,7 @@ impl Session {
     /// Proposes who became ready, or is not any more, and passes on what was measured. All of it is said again in the next
     /// round, so nothing is acknowledged.
     async fn health(&self, wire: Health) -> Result<(), Status> {
+        let held = Epoch(wire.epoch);
         let told = convert::told_from_wire(wire)?;
         let state = self.desk.state();
         if state.cluster.version < version::TURNS {
@@ -374,7 +378,7 @@ impl Session {
             });
         }
         self.desk.rooms.vitals.report(measured).await;
-        let Some(order) = health::delta(&state, &self.agent, tried) else {
+        let Some(order) = health::delta(&state, &self.agent, held, tried) else {
             return Ok(());
         };
         tracing::info!(agent = %self.agent, turned = order.told(), "readiness");

@@ -47,6 +47,7 @@ async fn turned_away(world: &World, hand: &mut Hand, tenant: &str) {
     };
     let health = Health {
         tenants: vec![health],
+        ..Default::default()
     };
     hand.up.send(said(Up::Health(health))).await.unwrap();
     wait_for(world, |state| {

@@ -37,6 +37,9 @@ static ALLOCATOR: Counting = Counting;
 
 const TENANTS: u64 = 100_000;
 const BYTES_MAX: usize = 300;
+/// So many that the tables are as empty as they ever are.
+const DOUBLED: u64 = 30_000;
+const DOUBLED_BYTES_MAX: usize = 360;
 /// For each core, however many tenants there are.
 const COPIES_BYTES_MAX: usize = 550_000;
 
@@ -78,4 +81,11 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
     let cores = rustix::thread::sched_getaffinity(None).unwrap().count() as usize;
     println!("{copies} bytes more on {cores} cores that have been busy with each");
     assert!(copies <= cores * COPIES_BYTES_MAX, "{copies}");
+
+    let (_fleet, feed) = stand::fleet();
+    let before = HELD.load(Ordering::Relaxed);
+    feed.list((0..DOUBLED).map(|number| stand::hospital(number, 5)), 9);
+    let bytes = (HELD.load(Ordering::Relaxed) - before) / DOUBLED as usize;
+    println!("{bytes} bytes a tenant when the tables have just doubled");
+    assert!(bytes <= DOUBLED_BYTES_MAX, "{bytes}");
 }

@@ -43,7 +43,7 @@ use self::{
     shelf::{Found, Lent, Retired, Shelf},
     standby::Standbys,
 };
-use crate::{Error, Host, Resolution, answer::unanswered, flight::Flights};
+use crate::{Error, Host, Resolution, flight::Flights};
 
 /// What the connections are for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -225,7 +225,7 @@ impl Pools {
         let asked_at = Instant::now();
         // Whoever waits for another's try waits as long as for a session, and no longer.
         let turn = tokio::time::timeout(self.limits.patience, self.flights.enter(key.clone()));
-        let _turn = turn.await.map_err(|_| unanswered())?;
+        let _turn = turn.await.map_err(|_| self.waited_in_vain())?;
         // Whoever went before may have been turned away, or have opened it.
         if is_standby && !self.standbys.answers(&key.host).await {
             return Ok(None);

@@ -6,7 +6,7 @@ use futures::future::OptionFuture;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Open, Pools, shelf::LENT, shut};
-use crate::Error;
+use crate::{Error, answer::unanswered};
 
 impl Pools {
     /// Takes a pool's worth of the budget, closing other pools until it is there.
@@ -36,9 +36,21 @@ impl Pools {
         };
         match tokio::time::timeout(self.limits.patience, taking).await {
             Ok(share) => Ok(share),
-            Err(_) => Err(Error::Exhausted {
-                connections_max: self.limits.connections_max,
-            }),
+            Err(_) => Err(self.exhausted()),
+        }
+    }
+
+    /// What somebody hears who stood behind another's try at the same pool: that waits for room, or for the registry.
+    pub(super) fn waited_in_vain(&self) -> Error {
+        match self.budget.available_permits() < self.share_size() as usize {
+            true => self.exhausted(),
+            false => unanswered(),
+        }
+    }
+
+    fn exhausted(&self) -> Error {
+        Error::Exhausted {
+            connections_max: self.limits.connections_max,
         }
     }
 

@@ -6,7 +6,7 @@ use super::*;
 use reeve_proto::v1::{self, tenant::State};
 
 use super::shelf::LENT;
-use crate::resolution::Words;
+use crate::{answer::unanswered, resolution::Words};
 
 fn resolution(tenant: u8, placement: u64) -> Resolution {
     placed(tenant.into(), placement)
@@ -170,6 +170,15 @@ async fn a_crowd_before_a_pool_that_cannot_be_opened_is_sent_away_together() {
     let all = futures::future::join_all(all).await;
     assert!(all.iter().all(Result::is_err));
     assert!(tries.get() <= 3, "{} tries, one after the other", tries.get());
+}
+
+#[tokio::test]
+async fn who_stands_behind_one_that_finds_no_room_does_not_blame_the_registry() {
+    let (pools, tenant) = (pools(10, 4), resolution(1, 1));
+    let _all = pools.budget.acquire_many(4).await.unwrap();
+    for heard in futures::future::join_all((0..5).map(|_| get(&pools, &tenant))).await {
+        assert!(matches!(heard, Err(Error::Exhausted { .. })), "{heard:?}");
+    }
 }
 
 #[tokio::test]

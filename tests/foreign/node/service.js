@@ -12,8 +12,8 @@ const resolver = new ResolverService(`ipv4:${nodes}`, grpc.credentials.createSsl
 const call = (method, request) =>
   new Promise((done, failed) => resolver[method](request, (error, answer) => (error ? failed(error) : done(answer))));
 
-async function connect({ tenant_id, credential_version: version, database, write: { host, port } }) {
-  const { role: user, password } = await call("GetCredential", { tenant_id, version });
+async function connect({ tenant_id, database, write: { host, port } }) {
+  const { role: user, password, version } = await call("GetCredential", { tenant_id }); // the one in force
   const connection = new pg.Client({ host, port, database, user, password, ssl: { ca, host } }); // verified in full
   await connection.connect();
   return call("AcknowledgeCredential", { tenant_id, version }).then(() => connection); // no earlier one is held
@@ -24,7 +24,7 @@ call("Resolve", { claim: { kind: "KIND_DOMAIN", key: domain } }).then(async ({ r
   for await (const { initial, delta } of resolver.Watch({}))
     for (const news of [initial, ...(delta?.changed ?? [])]) {
       if (news?.tenant_id !== tenant.tenant_id || news.mod_revision <= tenant.mod_revision) continue;
-      await connection.end();
-      connection = await connect((tenant = news));
+      if (["placement_number", "epoch", "credential_version"].every((what) => news[what] === tenant[what])) continue;
+      connection = await connection.end().then(() => connect((tenant = news)));
     }
 });

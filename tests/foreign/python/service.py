@@ -12,19 +12,19 @@ resolver = services.ResolverServiceStub(channel)
 
 
 def connect(tenant):
-    held = {"tenant_id": tenant.tenant_id, "version": tenant.credential_version}
-    given = resolver.GetCredential(wire.GetCredentialRequest(**held))
+    given = resolver.GetCredential(wire.GetCredentialRequest(tenant_id=tenant.tenant_id))  # the one in force
     place = {"host": tenant.write.host, "port": tenant.write.port, "dbname": tenant.database}
     verified = {"sslmode": "verify-full", "sslrootcert": identity / "root.crt"}
     connection = psycopg.connect(user=given.role, password=given.password, **place, **verified)
-    resolver.AcknowledgeCredential(wire.AcknowledgeCredentialRequest(**held))  # no earlier one is held any more
+    resolver.AcknowledgeCredential(wire.AcknowledgeCredentialRequest(tenant_id=tenant.tenant_id, version=given.version))
     return connection
 
 
+rank = lambda tenant: (tenant.placement_number, tenant.epoch, tenant.credential_version)
 tenant = resolver.Resolve(wire.ResolveRequest(claim={"kind": "KIND_DOMAIN", "key": domain})).resolution
 connection = connect(tenant)
 for event in resolver.Watch(wire.WatchRequest()):
     for news in [event.initial, *event.delta.changed]:
-        if news.tenant_id == tenant.tenant_id and news.mod_revision > tenant.mod_revision:
+        if news.tenant_id == tenant.tenant_id and rank(news) > rank(tenant):
             connection.close()
             tenant, connection = news, connect(news)

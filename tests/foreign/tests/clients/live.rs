@@ -19,10 +19,7 @@ const TENANT: &str = "cho-ray";
 
 /// A service at work, through a bad day.
 pub(super) async fn lives(world: &World, tools: &Tools, language: Language) -> Result<()> {
-    let mut command = tools.command(language, "live");
-    command.args(places(world, language, &world.identity("ehr"), &service_config()));
-    command.arg(DOMAIN);
-    let mut service = Program::start(command)?;
+    let mut service = start(world, tools, language)?;
     let version = service
         .until("a connection", |said| connected(said).last().copied())
         .await?;
@@ -65,6 +62,38 @@ pub(super) async fn lives(world: &World, tools: &Tools, language: Language) -> R
         "it left, and still counts as one who holds a credential"
     );
     Ok(())
+}
+
+/// A node without a majority goes on with its bookmarks, which say how old its word is: the watch must not stay there.
+pub(super) async fn leaves_a_node_that_is_alone(
+    world: &World,
+    tools: &Tools,
+    language: Language,
+) -> Result<()> {
+    let mut service = start(world, tools, language)?;
+    let alone = service.until("a watch", watched_node).await?;
+    let others = || world.fleet.nodes().iter().filter(|node| node.id() != alone);
+    let from = service.said()?.len();
+    others().for_each(|node| node.pause());
+    let left = service.until("its watch to be given up", |said| {
+        let mut all = said[from..].iter();
+        all.any(|line| line["kind"] == "broken" && line["code"] == "CANCELLED")
+            .then_some(())
+    });
+    let left = left.await;
+    others().for_each(|node| node.resume());
+    left?;
+    let change = world.change(TENANT, &format!("{language:?} is back")).await?;
+    service
+        .until("the next change to be heard", |said| heard(said, change))
+        .await
+}
+
+fn start(world: &World, tools: &Tools, language: Language) -> Result<Program> {
+    let mut command = tools.command(language, "live");
+    command.args(places(world, language, &world.identity("ehr"), &service_config()));
+    command.arg(DOMAIN);
+    Program::start(command)
 }
 
 /// It takes the service's watch along. Who died, and the changes that were acknowledged before and after.

@@ -36,6 +36,12 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
             .await
             .with_context(|| format!("{language:?}"))?;
     }
+    // Last: these do not say that they leave.
+    for language in LANGUAGES {
+        live::leaves_a_node_that_is_alone(&world, &tools, language)
+            .await
+            .with_context(|| format!("{language:?}, at a node that is alone"))?;
+    }
     world.fleet.shutdown().await
 }
 

@@ -196,8 +196,11 @@ impl Fleet {
             Err(fallback) => return (Source::Fallback, Ok(fallback)),
         };
         // Whoever waits for another's answer waits as long as one who asks, and no longer.
-        let turn = self.rooms.flights.enter(selector.key().to_owned());
-        let Ok(_turn) = timeout(RESOLVE_PATIENCE, turn).await else {
+        let turn = self
+            .rooms
+            .flights
+            .enter(selector.key().to_owned(), RESOLVE_PATIENCE);
+        let Ok(_turn) = turn.await else {
             return self.without_answer(selector, unanswered());
         };
         // Whoever went before may have found that nobody answers.

@@ -1,54 +1,79 @@
 //! One at a time per key: the first comer works, the others wait and then look again.
 
-use std::{collections::HashMap, hash::Hash, sync::Arc};
+use std::{collections::HashMap, hash::Hash, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 
-/// Turns by key. A key costs memory only while somebody is at it.
-pub(crate) struct Flights<K: Eq + Hash> {
-    turns: Mutex<HashMap<K, Arc<Turn<()>>>>,
+/// Turns by key, with a note `N` from who works to those who wait. A key costs memory only while somebody is at it.
+pub(crate) struct Flights<K, N = ()> {
+    lines: Mutex<HashMap<K, Line<N>>>,
+}
+
+#[derive(Default)]
+struct Line<N> {
+    turn: Arc<Turn<()>>,
+    /// Who works, and who waits.
+    people: usize,
+    note: N,
 }
 
 /// The right to work on one key; ends when dropped.
-pub(crate) struct Flight<'a, K: Eq + Hash> {
-    flights: &'a Flights<K>,
+pub(crate) struct Flight<'a, K: Eq + Hash, N> {
+    flights: &'a Flights<K, N>,
     key: K,
     turn: Option<OwnedMutexGuard<()>>,
 }
 
-impl<K: Eq + Hash> Default for Flights<K> {
-    fn default() -> Flights<K> {
+impl<K, N> Default for Flights<K, N> {
+    fn default() -> Flights<K, N> {
         Flights {
-            turns: Mutex::default(),
+            lines: Mutex::default(),
         }
     }
 }
 
-impl<K: Eq + Hash + Clone> Flights<K> {
-    /// Waits for the key's turn.
-    pub(crate) async fn enter(&self, key: K) -> Flight<'_, K> {
-        let turn = self.turns.lock().entry(key.clone()).or_default().clone();
+impl<K: Eq + Hash + Clone, N: Copy + Default> Flights<K, N> {
+    /// Waits for the key's turn; when it does not come in time, the last note of those ahead.
+    pub(crate) async fn enter(&self, key: K, patience: Duration) -> Result<Flight<'_, K, N>, N> {
+        let turn = {
+            let mut lines = self.lines.lock();
+            let line = lines.entry(key.clone()).or_default();
+            line.people += 1;
+            line.turn.clone()
+        };
         let mut flight = Flight {
             flights: self,
             key,
             turn: None,
         };
-        flight.turn = Some(turn.lock_owned().await);
-        flight
+        flight.turn = tokio::time::timeout(patience, turn.lock_owned()).await.ok();
+        if flight.turn.is_some() {
+            return Ok(flight);
+        }
+        let note = self.lines.lock().get(&flight.key).map(|line| line.note);
+        Err(note.unwrap_or_default())
     }
 }
 
-impl<K: Eq + Hash> Drop for Flight<'_, K> {
+impl<K: Eq + Hash, N> Flight<'_, K, N> {
+    /// Says what keeps the line waiting. It stands until the next note, or until all are gone.
+    pub(crate) fn note(&self, note: N) {
+        if let Some(line) = self.flights.lines.lock().get_mut(&self.key) {
+            line.note = note;
+        }
+    }
+}
+
+impl<K: Eq + Hash, N> Drop for Flight<'_, K, N> {
     fn drop(&mut self) {
-        let mut turns = self.flights.turns.lock();
+        let mut lines = self.flights.lines.lock();
         self.turn.take();
-        // Ours was the last hand on it when only the map still holds it.
-        if turns
-            .get(&self.key)
-            .is_some_and(|turn| Arc::strong_count(turn) == 1)
-        {
-            turns.remove(&self.key);
+        if let Some(line) = lines.get_mut(&self.key) {
+            line.people -= 1;
+            if line.people == 0 {
+                lines.remove(&self.key);
+            }
         }
     }
 }
@@ -66,7 +91,7 @@ mod tests {
             .map(|_| {
                 let (flights, inside, most) = (flights.clone(), inside.clone(), most.clone());
                 tokio::spawn(async move {
-                    let _turn = flights.enter(1).await;
+                    let _turn = flights.enter(1, Duration::MAX).await.unwrap();
                     most.fetch_max(inside.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                     tokio::task::yield_now().await;
                     inside.fetch_sub(1, Ordering::SeqCst);
@@ -77,6 +102,17 @@ mod tests {
             task.await.unwrap();
         }
         assert_eq!(most.load(Ordering::SeqCst), 1);
-        assert!(flights.turns.lock().is_empty());
+        assert!(flights.lines.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn who_gives_up_reads_the_note_and_it_goes_with_the_last() {
+        let flights = Flights::<u8, u8>::default();
+        let first = flights.enter(1, Duration::MAX).await.unwrap();
+        first.note(7);
+        assert_eq!(flights.enter(1, Duration::ZERO).await.err(), Some(7));
+        drop(first);
+        let _next = flights.enter(1, Duration::MAX).await.unwrap();
+        assert_eq!(flights.enter(1, Duration::ZERO).await.err(), Some(0));
     }
 }

@@ -1,13 +1,15 @@
 //! How a request says which tenant it means.
 
-use std::fmt::Write;
-
 use reeve_domain::words::{Claim, Domain, Slug};
 use reeve_proto::{convert, v1};
 
 use crate::Error;
 
-const KEY_BYTES_USUAL: usize = 64;
+// A key is one of these and the claim's text: each tenant that is remembered holds its keys.
+const DOMAIN: &str = "D";
+const SLUG: &str = "S";
+const HEADER: &str = "H";
+const SUBJECT: &str = "T";
 
 /// A parsed claim with the key it is cached under.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -84,12 +86,12 @@ impl Selector {
 
     /// The selector of a key.
     pub(crate) fn of_key(key: &str) -> Option<Selector> {
-        let (kind, text) = key.split_once(' ')?;
+        let (kind, text) = key.split_at_checked(1)?;
         let claim = match kind {
-            "domain" => Claim::Domain(Domain::parse(text).ok()?),
-            "slug" => Claim::Slug(Slug::parse(text).ok()?),
-            "header" => Claim::header(text).ok()?,
-            "subject" => Claim::subject(text).ok()?,
+            DOMAIN => Claim::Domain(Domain::parse(text).ok()?),
+            SLUG => Claim::Slug(Slug::parse(text).ok()?),
+            HEADER => Claim::header(text).ok()?,
+            SUBJECT => Claim::subject(text).ok()?,
             _ => return None,
         };
         Some(Selector::of(claim))
@@ -97,15 +99,19 @@ impl Selector {
 
     pub(crate) fn of(claim: Claim) -> Selector {
         // One is made for each request, and a text that grows takes a lock of the allocator's, which threads wait for.
-        let mut key = String::with_capacity(KEY_BYTES_USUAL);
-        let _never_fails = write!(key, "{claim}");
+        let key = match &claim {
+            Claim::Domain(domain) => [DOMAIN, domain.as_str()].concat(),
+            Claim::Slug(slug) => [SLUG, slug.as_str()].concat(),
+            Claim::Header(_) => [HEADER, &claim.key()].concat(),
+            Claim::Subject(_) => [SUBJECT, &claim.key()].concat(),
+        };
         Selector { claim, key }
     }
 }
 
 impl std::fmt::Display for Selector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.key)
+        self.claim.fmt(f)
     }
 }
 

@@ -37,9 +37,8 @@ static ALLOCATOR: Counting = Counting;
 
 const TENANTS: u64 = 100_000;
 const BYTES_MAX: usize = 300;
-/// So many that the tables are as empty as they ever are.
-const DOUBLED: u64 = 30_000;
-const DOUBLED_BYTES_MAX: usize = 360;
+/// From so many on, what their fifty groups take is a small part.
+const FEW: u64 = 10_000;
 /// For each core, however many tenants there are.
 const COPIES_BYTES_MAX: usize = 550_000;
 
@@ -84,8 +83,15 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
 
     let (_fleet, feed) = stand::fleet();
     let before = HELD.load(Ordering::Relaxed);
-    feed.list((0..DOUBLED).map(|number| stand::hospital(number, 5)), 9);
-    let bytes = (HELD.load(Ordering::Relaxed) - before) / DOUBLED as usize;
-    println!("{bytes} bytes a tenant when the tables have just doubled");
-    assert!(bytes <= DOUBLED_BYTES_MAX, "{bytes}");
+    let each = (0..TENANTS).map(|number| {
+        feed.change(stand::hospital(number, 10 + number), 10 + number);
+        let tenants = number + 1;
+        (
+            (HELD.load(Ordering::Relaxed) - before) / tenants as usize,
+            tenants,
+        )
+    });
+    let (bytes, tenants) = each.filter(|(_, tenants)| *tenants >= FEW).max().unwrap();
+    println!("{bytes} bytes a tenant at the most while they come one by one: at {tenants}");
+    assert!(bytes <= BYTES_MAX, "{bytes} bytes a tenant at {tenants}");
 }

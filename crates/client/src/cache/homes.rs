@@ -1,15 +1,8 @@
-//! What keeps the memory small: groups held once, and tenants that hold their own key.
+//! What a group's tenants have in common is held once.
 
-use std::{
-    borrow::Borrow,
-    collections::HashSet,
-    hash::{Hash, Hasher},
-    sync::Arc,
-};
+use std::{collections::HashSet, sync::Arc};
 
-use reeve_domain::TenantId;
-
-use crate::{Resolution, resolution::Home};
+use crate::resolution::Home;
 
 /// Groups as they are described by answers that are remembered.
 #[derive(Default)]
@@ -33,30 +26,6 @@ impl Homes {
         home
     }
 }
-
-/// A resolution, found by its tenant.
-#[derive(Clone)]
-pub(super) struct ByTenant(pub(super) Arc<Resolution>);
-
-impl Borrow<TenantId> for ByTenant {
-    fn borrow(&self) -> &TenantId {
-        &self.0.tenant
-    }
-}
-
-impl Hash for ByTenant {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.0.tenant.hash(state);
-    }
-}
-
-impl PartialEq for ByTenant {
-    fn eq(&self, other: &ByTenant) -> bool {
-        self.0.tenant == other.0.tenant
-    }
-}
-
-impl Eq for ByTenant {}
 
 #[cfg(test)]
 mod tests {

@@ -13,6 +13,7 @@ mod homes;
 mod near;
 mod rules;
 mod shard;
+mod tenants;
 #[cfg(test)]
 mod tests;
 
@@ -32,17 +33,16 @@ use reeve_domain::TenantId;
 
 pub use self::rules::{GRACE, LEASE, Lookup};
 use self::{
-    homes::{ByTenant, Homes},
+    homes::Homes,
     near::Near,
     rules::{Moment, Stamp},
-    shard::Shard,
+    shard::{SHARDS, Shard, part_of},
+    tenants::Tenants,
 };
 use crate::{Error, Resolution, Selector, v1};
 
 /// Claims of nobody are remembered up to this many: a Host header costs an attacker nothing.
 const NOBODIES_MAX: usize = 10_000;
-/// So many that a table which grows keeps few readers waiting, and so few that a thread's locks stay in its core's cache.
-const SHARDS: usize = 32;
 /// Of a watch that never vouched for anything.
 const UNHEARD: i64 = i64::MIN;
 
@@ -78,8 +78,7 @@ pub enum Learnt {
 /// What only writers need; holding it orders all changes.
 #[derive(Default)]
 struct Writing {
-    /// All that are remembered under any claim.
-    tenants: HashSet<ByTenant>,
+    tenants: Tenants,
     homes: Homes,
     /// Where the watch stands. Zero: it never finished a listing.
     watched: u64,
@@ -215,8 +214,7 @@ impl Cache {
         let listed = writing.listing.take().unwrap_or_default();
         let missing: Vec<TenantId> = writing
             .tenants
-            .iter()
-            .map(|held| &held.0.tenant)
+            .ids()
             .filter(|tenant| !listed.contains(*tenant))
             .cloned()
             .collect();
@@ -289,7 +287,7 @@ impl Cache {
         if self.is_overtaken(writing, &resolution, stamp.revision()) {
             return false;
         }
-        let before = writing.tenants.replace(ByTenant(resolution.clone()));
+        let before = writing.tenants.replace(resolution.clone());
         for (at, name) in resolution.words.names() {
             let (known, stamp) = (resolution.clone(), stamp.at(at));
             let former = self.put_in(name, Entry { known, stamp });
@@ -302,7 +300,7 @@ impl Cache {
                 self.leave(writing, &other);
             }
         }
-        if let Some(ByTenant(before)) = before {
+        if let Some(before) = before {
             let names = before.words.names().map(|(_, name)| name);
             let gone = names.filter(|name| !resolution.words.has_name(name));
             for name in gone.filter(|name| self.leads(name, &resolution.tenant)) {
@@ -326,7 +324,7 @@ impl Cache {
     }
 
     fn remove(&self, writing: &mut Writing, tenant: &TenantId, revision: u64) {
-        let Some(ByTenant(known)) = writing.tenants.get(tenant).cloned() else {
+        let Some(known) = writing.tenants.get(tenant).cloned() else {
             return;
         };
         for (_, name) in known.words.names() {
@@ -340,7 +338,7 @@ impl Cache {
 
     /// Forgets a tenant that no claim leads to any more.
     fn leave(&self, writing: &mut Writing, known: &Resolution) {
-        if let Some(ByTenant(known)) = writing.tenants.get(&known.tenant)
+        if let Some(known) = writing.tenants.get(&known.tenant)
             && !known
                 .words
                 .names()
@@ -407,8 +405,7 @@ impl Cache {
     }
 
     fn shard(&self, hash: u64) -> &Shard {
-        // The table goes by the bits at both ends.
-        &self.shards[(hash >> 32) as usize % SHARDS]
+        &self.shards[part_of(hash)]
     }
 
     fn hash(&self, key: &str) -> u64 {

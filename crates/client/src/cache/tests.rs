@@ -310,7 +310,7 @@ fn a_claim_leads_to_whoever_has_it_now_and_who_has_none_is_forgotten() {
     cache.learn_nobody(&domain, 16, now);
     cache.learn_nobody(&slug(3), 16, now);
     assert!(
-        cache.writing.lock().tenants.is_empty(),
+        cache.writing.lock().tenants.ids().next().is_none(),
         "who has no name is remembered"
     );
 }

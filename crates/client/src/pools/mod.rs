@@ -40,6 +40,7 @@ pub(crate) use self::reset::RESET;
 pub(crate) use self::tally::Tally;
 use self::{
     held::{Held, Lease},
+    room::Lack,
     shelf::{Found, Lent, Retired, Shelf},
     standby::Standbys,
 };
@@ -137,7 +138,7 @@ pub(crate) struct Pools {
     application_name: String,
     budget: Arc<Semaphore>,
     shelf: Mutex<Shelf<Open>>,
-    flights: Flights<Key>,
+    flights: Flights<Key, Lack>,
     held: Held,
     standbys: Standbys,
     /// Shares of pools of a former credential that are closing: their successors go on with them. For a moment both may
@@ -224,8 +225,8 @@ impl Pools {
         }
         let asked_at = Instant::now();
         // Whoever waits for another's try waits as long as for a session, and no longer.
-        let turn = tokio::time::timeout(self.limits.patience, self.flights.enter(key.clone()));
-        let _turn = turn.await.map_err(|_| self.waited_in_vain())?;
+        let turn = self.flights.enter(key.clone(), self.limits.patience);
+        let turn = turn.await.map_err(|lack| self.waited_in_vain(lack))?;
         // Whoever went before may have been turned away, or have opened it.
         if is_standby && !self.standbys.answers(&key.host).await {
             return Ok(None);
@@ -235,10 +236,11 @@ impl Pools {
         }
         let lease = self.held.lease(&resolution.tenant, key.rank);
         let lease = lease.ok_or_else(|| superseded(key))?;
-        let options = self.options(resolution, key, unseal().await?)?;
+        let credential = unseal().await.inspect_err(|_| turn.note(Lack::Credential))?;
+        let options = self.options(resolution, key, credential)?;
         let share = match self.inherited(key) {
             Some(share) => share,
-            None => Arc::new(self.share().await?),
+            None => Arc::new(self.share(|| turn.note(Lack::Room)).await?),
         };
         let pool = self.lazy(options);
         let open = Open {
@@ -462,8 +464,8 @@ fn is_pinned(pem: &str, pin: &[u8]) -> bool {
     pin.is_empty() || certs.any(|cert| Sha256::digest(&cert)[..] == *pin)
 }
 
-/// Lets connections in use finish, then gives the share of the budget back.
-async fn shut(open: Open) {
+/// Lets connections in use finish; then its share of the budget is free, unless a successor goes on with it.
+async fn shut(open: Open) -> Option<OwnedSemaphorePermit> {
     open.pool.close().await;
-    drop((open.share, open.lease));
+    Arc::into_inner(open.share)
 }

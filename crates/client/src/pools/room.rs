@@ -2,65 +2,84 @@
 
 use std::time::Instant;
 
-use futures::future::OptionFuture;
-use tokio::sync::OwnedSemaphorePermit;
+use futures::{StreamExt, future::OptionFuture, stream::FuturesUnordered};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{sleep, timeout},
+};
 
 use super::{Open, Pools, shelf::LENT, shut};
 use crate::{Error, answer::unanswered};
 
+/// What keeps a pool from being opened, as told to those who stand behind another's try.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Lack {
+    #[default]
+    Credential,
+    Room,
+}
+
 impl Pools {
-    /// Takes a pool's worth of the budget, closing other pools until it is there.
-    pub(super) async fn share(&self) -> Result<OwnedSemaphorePermit, Error> {
-        let wanted = self.share_size();
-        if let Ok(share) = self.budget.clone().try_acquire_many_owned(wanted) {
+    /// Takes a pool's worth of the budget, closing other pools until it is there; `waits` is called when it is not at once.
+    pub(super) async fn share(&self, waits: impl FnOnce()) -> Result<OwnedSemaphorePermit, Error> {
+        if let Some(share) = self.free_share() {
             return Ok(share);
         }
+        waits();
         self.tally.waits_for_room();
+        let made = timeout(self.limits.patience, self.make_room()).await;
+        made.map_err(|_| self.waited_in_vain(Lack::Room))
+    }
+
+    pub(super) fn waited_in_vain(&self, lack: Lack) -> Error {
+        match lack {
+            Lack::Credential => unanswered(),
+            Lack::Room => Error::Exhausted {
+                connections_max: self.limits.connections_max,
+            },
+        }
+    }
+
+    fn free_share(&self) -> Option<OwnedSemaphorePermit> {
+        self.budget.clone().try_acquire_many_owned(self.share_size()).ok()
+    }
+
+    /// The share of a pool goes to who had it closed: in the budget, whoever comes last would find it first.
+    async fn make_room(&self) -> OwnedSemaphorePermit {
         // However many wait before this one: where nothing is ever idle, that alone must not use up their patience.
         let a_while = self.limits.patience / 10;
-        let mut until = Some(Instant::now() + a_while);
-        let taking = async {
-            loop {
-                if let Ok(share) = self.budget.clone().try_acquire_many_owned(wanted) {
-                    return share;
-                }
-                if let Some(pool) = self.dispensable(wanted, until).await {
-                    // On its own: what a caller gives up must not let go of what is in use.
-                    let shutting = tokio::spawn(shut(pool));
-                    if tokio::time::timeout(a_while, shutting).await.is_err() {
-                        // A session of it is in use for long. Others may be idle by now, and no second one goes that is not.
-                        until = None;
-                    }
-                }
+        let until = Instant::now() + a_while;
+        let mut shutting = FuturesUnordered::new();
+        loop {
+            if let Some(share) = self.free_share() {
+                return share;
             }
-        };
-        match tokio::time::timeout(self.limits.patience, taking).await {
-            Ok(share) => Ok(share),
-            Err(_) => Err(self.exhausted()),
-        }
-    }
-
-    /// What somebody hears who stood behind another's try at the same pool: that waits for room, or for the registry.
-    pub(super) fn waited_in_vain(&self) -> Error {
-        match self.budget.available_permits() < self.share_size() as usize {
-            true => self.exhausted(),
-            false => unanswered(),
-        }
-    }
-
-    fn exhausted(&self) -> Error {
-        Error::Exhausted {
-            connections_max: self.limits.connections_max,
+            let is_first = shutting.is_empty();
+            let next = async {
+                if !is_first {
+                    sleep(a_while).await;
+                }
+                // While a session of the first is in use for long, others may become idle; no second goes that is not.
+                self.dispensable(is_first.then_some(until)).await
+            };
+            tokio::select! {
+                biased;
+                Some(closed) = shutting.next() => if let Ok(Some(share)) = closed {
+                    return share;
+                },
+                // On its own: what a caller gives up must not let go of what is in use.
+                going = next => shutting.extend(going.map(|pool| tokio::spawn(shut(pool)))),
+            }
         }
     }
 
     /// The pool that makes room for another: one that nobody needs; when there is none until then, the one that was lent
     /// longest ago. None when there is room by now. One caller at a time looks for it; who waits for an idle one without
     /// an end keeps nobody waiting.
-    async fn dispensable(&self, wanted: u32, until: Option<Instant>) -> Option<Open> {
+    async fn dispensable(&self, until: Option<Instant>) -> Option<Open> {
         let _turn = OptionFuture::from(until.map(|_| self.making_room.lock())).await;
         loop {
-            if self.budget.available_permits() >= wanted as usize {
+            if self.budget.available_permits() >= self.share_size() as usize {
                 return None;
             }
             let going = {
@@ -72,7 +91,7 @@ impl Pools {
                 self.tally.evicts();
                 return Some(retired.pool);
             }
-            tokio::time::sleep(LENT / 4).await;
+            sleep(LENT / 4).await;
         }
     }
 }

@@ -182,6 +182,38 @@ async fn who_stands_behind_one_that_finds_no_room_does_not_blame_the_registry() 
 }
 
 #[tokio::test]
+async fn who_stands_behind_another_hears_what_that_one_lacks_whatever_the_budget_holds_by_then() {
+    let (pools, tenant) = (pools(10, 4), resolution(1, 1));
+    let all = pools.budget.acquire_many(4).await.unwrap();
+    // Neither of those ahead is ever looked after again.
+    let mut ahead = Box::pin(get(&pools, &tenant));
+    assert!(futures::poll!(&mut ahead).is_pending());
+    drop(all);
+    let heard = get(&pools, &tenant).await;
+    assert!(matches!(heard, Err(Error::Exhausted { .. })), "{heard:?}");
+    drop(ahead);
+
+    let _all = pools.budget.acquire_many(4).await.unwrap();
+    let mut ahead = Box::pin(pools.get(&tenant, Access::Write, std::future::pending));
+    assert!(futures::poll!(&mut ahead).is_pending());
+    let heard = get(&pools, &tenant).await.unwrap_err();
+    assert_eq!(heard.to_string(), unanswered().to_string());
+}
+
+#[tokio::test]
+async fn room_is_for_who_has_made_it() {
+    let (pools, first, second) = (pools(10, 4), resolution(1, 1), resolution(2, 1));
+    let former = get(&pools, &first).await.unwrap();
+    tokio::time::sleep(LENT).await;
+    let mut maker = Box::pin(get(&pools, &second));
+    assert!(futures::poll!(&mut maker).is_pending());
+    former.close_event().await;
+    tokio::task::yield_now().await;
+    assert_eq!(pools.budget.available_permits(), 0, "whoever comes now takes it");
+    maker.await.unwrap();
+}
+
+#[tokio::test]
 async fn a_pool_is_opened_once_however_many_ask() {
     let pools = pools(10, 100);
     let tenant = resolution(1, 1);

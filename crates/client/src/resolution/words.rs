@@ -1,8 +1,8 @@
 //! A tenant's own texts, beside its numbers in one piece of memory.
 //!
 //! ```text
-//! t_0123456789ab_a slug cho-ray⏎domain cho-ray.example⏎
-//! └ database ──┘        └ slug
+//! t_0123456789ab_aScho-ray⏎Dcho-ray.example⏎
+//! └ database ──┘   └ slug
 //! ```
 //! What is a part of another text already is held with it, as database and slug nearly always are.
 
@@ -13,31 +13,30 @@ use arrayvec::ArrayString;
 use crate::Selector;
 
 /// Texts up to this length need no memory elsewhere; those of most tenants do not.
-const INLINE_BYTES: usize = 92;
+const INLINE_BYTES: usize = 76;
 /// Ends each name; no claim has one in it.
 const END: char = '\n';
 
 /// Slug, role, database, and the claims that lead here.
 #[derive(Clone, PartialEq)]
-pub(crate) struct Words {
-    text: Text,
-    role: Span,
-    database: Span,
-    slug: Span,
-    names_at: u16,
+pub(crate) enum Words {
+    Inline {
+        text: ArrayString<INLINE_BYTES>,
+        marks: Marks<u8>,
+    },
+    Elsewhere {
+        text: Box<str>,
+        marks: Marks<u16>,
+    },
 }
 
-#[derive(Clone, PartialEq)]
-enum Text {
-    Inline(ArrayString<INLINE_BYTES>),
-    Elsewhere(Box<str>),
-}
+/// Places in the text: where role, database and slug begin and end, and where the names begin.
+type Marks<T> = [T; 7];
 
-#[derive(Clone, Copy, PartialEq)]
-struct Span {
-    at: u16,
-    bytes: u16,
-}
+const ROLE: usize = 0;
+const DATABASE: usize = 2;
+const SLUG: usize = 4;
+const NAMES: usize = 6;
 
 impl Words {
     /// None when it is more than any registry would say.
@@ -60,31 +59,26 @@ impl Words {
             text.push(END);
         }
         let slug = put(&mut text, slug)?;
-        Some(Words {
-            text: Text::of(text),
-            role,
-            database,
-            slug,
-            names_at,
-        })
+        let marks = [role.0, role.1, database.0, database.1, slug.0, slug.1, names_at];
+        Some(Words::of(text, marks))
     }
 
     pub(crate) fn slug(&self) -> &str {
-        self.within(self.slug)
+        self.within(SLUG)
     }
 
     pub(crate) fn role(&self) -> &str {
-        self.within(self.role)
+        self.within(ROLE)
     }
 
     pub(crate) fn database(&self) -> &str {
-        self.within(self.database)
+        self.within(DATABASE)
     }
 
     /// The keys of the claims that lead here, and where each begins.
     pub(crate) fn names(&self) -> impl Iterator<Item = (u16, &str)> {
-        let mut at = usize::from(self.names_at);
-        let names = self.text.as_str()[at..].split_terminator(END);
+        let mut at = usize::from(self.marks()[NAMES]);
+        let names = self.text()[at..].split_terminator(END);
         names.filter_map(move |name| {
             let begins = u16::try_from(at).ok()?;
             at += name.len() + END.len_utf8();
@@ -98,60 +92,64 @@ impl Words {
 
     /// The name that begins there.
     pub(crate) fn name(&self, at: u16) -> &str {
-        let rest = self.text.as_str().get(at.into()..).unwrap_or_default();
+        let rest = self.text().get(at.into()..).unwrap_or_default();
         rest.split_once(END).map_or(rest, |(name, _)| name)
     }
 
     /// Whether the name that begins there is this one.
     pub(crate) fn is_name(&self, at: u16, key: &str) -> bool {
-        let rest = self.text.as_str().as_bytes().get(at.into()..);
+        let rest = self.text().as_bytes().get(at.into()..);
         rest.and_then(|rest| rest.strip_prefix(key.as_bytes()))
             .is_some_and(|rest| rest.first() == Some(&(END as u8)))
     }
 
     /// The same with one name more.
     pub(crate) fn with(&self, name: &Selector) -> Words {
-        Words {
-            text: Text::of(format!("{}{}{END}", self.text.as_str(), name.key())),
-            ..*self
+        Words::of(format!("{}{}{END}", self.text(), name.key()), self.marks())
+    }
+
+    fn of(text: String, marks: Marks<u16>) -> Words {
+        match ArrayString::from(&text) {
+            // No mark lies behind the text.
+            Ok(text) => Words::Inline {
+                text,
+                marks: marks.map(|mark| mark as u8),
+            },
+            Err(_) => Words::Elsewhere {
+                text: text.into_boxed_str(),
+                marks,
+            },
         }
     }
 
-    fn within(&self, span: Span) -> &str {
-        let from = usize::from(span.at);
-        self.text
-            .as_str()
-            .get(from..from + usize::from(span.bytes))
-            .unwrap_or_default()
+    fn text(&self) -> &str {
+        match self {
+            Words::Inline { text, .. } => text,
+            Words::Elsewhere { text, .. } => text,
+        }
+    }
+
+    fn marks(&self) -> Marks<u16> {
+        match self {
+            Words::Inline { marks, .. } => marks.map(u16::from),
+            Words::Elsewhere { marks, .. } => *marks,
+        }
+    }
+
+    fn within(&self, word: usize) -> &str {
+        let marks = self.marks();
+        let span = usize::from(marks[word])..usize::from(marks[word + 1]);
+        self.text().get(span).unwrap_or_default()
     }
 }
 
-/// Where a word is in the text, which grows by it if it is not there.
-fn put(text: &mut String, word: &str) -> Option<Span> {
+/// Where a word begins and ends in the text, which grows by it if it is not there.
+fn put(text: &mut String, word: &str) -> Option<(u16, u16)> {
     let at = text.find(word).unwrap_or(text.len());
     if at == text.len() {
         text.push_str(word);
     }
-    Some(Span {
-        at: u16::try_from(at).ok()?,
-        bytes: u16::try_from(word.len()).ok()?,
-    })
-}
-
-impl Text {
-    fn of(text: String) -> Text {
-        match ArrayString::from(&text) {
-            Ok(inline) => Text::Inline(inline),
-            Err(_) => Text::Elsewhere(text.into_boxed_str()),
-        }
-    }
-
-    fn as_str(&self) -> &str {
-        match self {
-            Text::Inline(text) => text,
-            Text::Elsewhere(text) => text,
-        }
-    }
+    Some((u16::try_from(at).ok()?, u16::try_from(at + word.len()).ok()?))
 }
 
 impl fmt::Debug for Words {
@@ -198,8 +196,9 @@ mod tests {
                     assert!(words.is_name(at, name) && !words.is_name(at, &name[1..]));
                     assert!(!words.is_name(at, &name[..3]) && !words.is_name(at + 1, name));
                 }
-                let more = words.with(&Selector::slug("ray").unwrap());
-                assert!(more.has_name("slug ray") && !words.has_name("slug ray"));
+                let ray = Selector::slug("ray").unwrap();
+                let more = words.with(&ray);
+                assert!(more.has_name(ray.key()) && !words.has_name(ray.key()));
                 assert_eq!((more.slug(), more.database()), ("cho-ray", database));
             }
         }

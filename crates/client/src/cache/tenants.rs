@@ -1,0 +1,45 @@
+//! All tenants that are remembered under any claim, by their ids.
+
+use std::{hash::BuildHasher, sync::Arc};
+
+use hashbrown::{DefaultHashBuilder, HashTable};
+use reeve_domain::TenantId;
+
+use super::shard::{SHARDS, part_of};
+use crate::Resolution;
+
+/// In parts, as the claims are, so that they do not grow all at once.
+#[derive(Default)]
+pub(super) struct Tenants {
+    parts: [HashTable<Arc<Resolution>>; SHARDS],
+    hasher: DefaultHashBuilder,
+}
+
+impl Tenants {
+    pub(super) fn get(&self, tenant: &TenantId) -> Option<&Arc<Resolution>> {
+        let hash = self.hasher.hash_one(tenant);
+        self.parts[part_of(hash)].find(hash, |held| held.tenant == *tenant)
+    }
+
+    /// What was held of the same tenant before.
+    pub(super) fn replace(&mut self, resolution: Arc<Resolution>) -> Option<Arc<Resolution>> {
+        let hash = self.hasher.hash_one(&resolution.tenant);
+        let part = &mut self.parts[part_of(hash)];
+        if let Some(held) = part.find_mut(hash, |held| held.tenant == resolution.tenant) {
+            return Some(std::mem::replace(held, resolution));
+        }
+        part.insert_unique(hash, resolution, |held| self.hasher.hash_one(&held.tenant));
+        None
+    }
+
+    pub(super) fn remove(&mut self, tenant: &TenantId) {
+        let hash = self.hasher.hash_one(tenant);
+        if let Ok(held) = self.parts[part_of(hash)].find_entry(hash, |held| held.tenant == *tenant) {
+            held.remove();
+        }
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = &TenantId> {
+        self.parts.iter().flatten().map(|held| &held.tenant)
+    }
+}

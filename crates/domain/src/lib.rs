@@ -10,6 +10,7 @@ pub mod access;
 pub mod alert;
 pub mod apply;
 pub mod audit;
+pub mod census;
 pub mod command;
 pub mod credential;
 pub mod digest;

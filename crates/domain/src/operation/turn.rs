@@ -335,8 +335,19 @@ impl<'a> Load<'a> {
 
     /// What an operation that holds its tenant has to wait for; none: nothing.
     pub(crate) fn full(&self, state: &'a State, operation: &Operation) -> Option<Full> {
-        let limits = state.cluster.operation_limits();
         let (server, region) = place(state, operation)?;
+        self.full_at(state, server, region)
+    }
+
+    /// Whether anything could begin anywhere.
+    fn has_room(&self, state: &'a State) -> bool {
+        let mut groups = state.groups.values();
+        state.groups.is_empty()
+            || groups.any(|group| self.full_at(state, &group.primary, &group.region).is_none())
+    }
+
+    fn full_at(&self, state: &State, server: &'a Name, region: &'a Name) -> Option<Full> {
+        let limits = state.cluster.operation_limits();
         let of = |load: &BTreeMap<&Name, u32>, name| load.get(name).copied().unwrap_or_default();
         if of(&self.servers, server) >= limits.per_server {
             return Some(Full::Server(server.clone()));
@@ -374,10 +385,16 @@ pub(crate) fn holds_its_tenant(state: &State, operation: &Operation) -> bool {
 fn begin_ready(state: &mut State, at: Stamp) {
     let mut load = Load::of(state, |_| true);
     let mut ready = Vec::new();
+    let mut has_room = load.has_room(state);
     for operation in state.queued_operations() {
+        // Thousands may wait, and this is asked whenever one has ended.
+        if !has_room {
+            break;
+        }
         if holds_its_tenant(state, operation) && load.full(state, operation).is_none() {
             load.add(state, operation, |_| true);
             ready.push(operation.clone());
+            has_room = load.has_room(state);
         }
     }
     for operation in ready {

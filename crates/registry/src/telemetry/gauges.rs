@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use reeve_domain::census::Census;
 use reeve_domain::group::MemberStatus;
 use reeve_domain::isolation::{Rule, Severity};
 use reeve_domain::operation::Operation;
 use reeve_domain::plan::Sightings;
 use reeve_domain::words::Name;
-use reeve_domain::{Revision, Stamp, State, alert, operation, tenant};
+use reeve_domain::{Revision, Stamp, State, alert, operation};
 use reeve_proto::identity::{Certificate, Credentials};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -32,7 +33,7 @@ type Rows<const N: usize> = BTreeMap<Labels<N>, i64>;
 
 /// Looks once a second.
 pub(super) async fn run(rooms: Rooms, credentials: Credentials) {
-    let mut seen = Seen::default();
+    let (mut seen, mut census) = (Seen::default(), Census::default());
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -54,8 +55,9 @@ pub(super) async fn run(rooms: Rooms, credentials: Credentials) {
         rooms.metrics.state_differed_last.set(differed.map_or(0, seconds));
         rooms.metrics.watch_streams.set(rooms.hub.streams() as i64);
         let metrics = rooms.metrics.clone();
+        let counted = threads::in_background(move || count_tenants(&metrics, &published.state, census));
         // Without a thread they stay as they were, until the next look.
-        let _ = threads::in_background(move || count_tenants(&metrics, &published.state)).await;
+        census = counted.await.unwrap_or_default();
     }
 }
 
@@ -174,10 +176,18 @@ fn offsets(clocks: BTreeMap<u64, i64>) -> Rows<1> {
     clocks.into_iter().map(row).collect()
 }
 
-/// Reads every tenant: tens of milliseconds where there are many, for which no call shall wait.
-fn count_tenants(metrics: &Metrics, state: &State) {
-    metrics.tenants.show(tenants(state));
-    metrics.credential_oldest.set(oldest_credential(state));
+/// Now and then it reads every tenant, for which no call shall wait.
+fn count_tenants(metrics: &Metrics, state: &State, mut census: Census) -> Census {
+    census.take(state);
+    let mut rows = by_region(state, &TENANT_STATES);
+    for (status, home, count) in census.counts() {
+        let home = home.map(ToString::to_string).unwrap_or_default();
+        rows.insert(in_region(status.word(), home), count as i64);
+    }
+    metrics.tenants.show(rows);
+    let oldest = census.oldest_credential().map_or(0, |at| at.0 / 1_000);
+    metrics.credential_oldest.set(oldest as i64);
+    census
 }
 
 fn count(rooms: &Rooms, state: &State, now: Stamp, leads_since: Option<Stamp>) {
@@ -217,26 +227,6 @@ fn alerts(state: &State) -> Rows<2> {
             .or_default() += 1;
     }
     rows
-}
-
-fn tenants(state: &State) -> Rows<2> {
-    let mut rows = by_region(state, &TENANT_STATES);
-    for tenant in state.tenants.values() {
-        let home = tenant.regions.first().map(ToString::to_string);
-        let labels = in_region(tenant.status.word(), home.unwrap_or_default());
-        *rows.entry(labels).or_default() += 1;
-    }
-    rows
-}
-
-/// When the oldest credential of an active tenant was published; 0 without one.
-fn oldest_credential(state: &State) -> i64 {
-    let active = state
-        .tenants
-        .values()
-        .filter(|tenant| tenant.status == tenant::Status::Active);
-    let oldest = active.map(|tenant| tenant.credential_published()).min();
-    oldest.map_or(0, |at| (at.0 / 1_000) as i64)
 }
 
 fn agents(state: &State) -> Rows<2> {

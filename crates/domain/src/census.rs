@@ -1,0 +1,102 @@
+//! How many tenants there are of which kind, kept true by what has changed: to look at each of a hundred thousand takes a
+//! tenth of a second.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+
+use crate::ids::{Stamp, TenantId};
+use crate::state::State;
+use crate::tenant::{Status, Tenant};
+use crate::words::Name;
+
+/// The tenants of one State, counted.
+#[derive(Default)]
+pub struct Census {
+    counted: OrdMap<TenantId, Arc<Tenant>>,
+    counts: BTreeMap<(Status, Option<Name>), usize>,
+    oldest: Option<Oldest>,
+}
+
+/// When the oldest credential was published, and of how many tenants that is so.
+#[derive(Clone, Copy)]
+struct Oldest {
+    published: Stamp,
+    tenants: usize,
+}
+
+impl Census {
+    /// Counts another State. All of it is looked at only when the last of the oldest credentials is gone.
+    pub fn take(&mut self, state: &State) {
+        let before = std::mem::replace(&mut self.counted, state.tenants.clone());
+        for change in before.diff(&state.tenants) {
+            match change {
+                DiffItem::Add(_, tenant) => self.add(tenant),
+                DiffItem::Remove(_, tenant) => self.remove(tenant),
+                DiffItem::Update { old, new } => {
+                    self.remove(old.1);
+                    self.add(new.1);
+                }
+            }
+        }
+        if self.oldest.is_some_and(|oldest| oldest.tenants == 0) {
+            self.oldest = None;
+            state.tenants.values().for_each(|tenant| self.compare(tenant));
+        }
+    }
+
+    /// How many there are of each status and home region; none is zero.
+    pub fn counts(&self) -> impl Iterator<Item = (Status, Option<&Name>, usize)> {
+        let all = self.counts.iter();
+        all.map(|((status, home), count)| (*status, home.as_ref(), *count))
+    }
+
+    /// When the oldest credential of an active tenant was published.
+    pub fn oldest_credential(&self) -> Option<Stamp> {
+        self.oldest.map(|oldest| oldest.published)
+    }
+
+    fn add(&mut self, tenant: &Tenant) {
+        *self.counts.entry(kind(tenant)).or_default() += 1;
+        self.compare(tenant);
+    }
+
+    fn remove(&mut self, tenant: &Tenant) {
+        let kind = kind(tenant);
+        match self.counts.get_mut(&kind) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.counts.remove(&kind)),
+        }
+        if let Some(oldest) = &mut self.oldest
+            && published(tenant) == Some(oldest.published)
+        {
+            oldest.tenants -= 1;
+        }
+    }
+
+    fn compare(&mut self, tenant: &Tenant) {
+        let Some(published) = published(tenant) else {
+            return;
+        };
+        match &mut self.oldest {
+            Some(oldest) if oldest.published < published => {}
+            Some(oldest) if oldest.published == published => oldest.tenants += 1,
+            _ => {
+                self.oldest = Some(Oldest {
+                    published,
+                    tenants: 1,
+                })
+            }
+        }
+    }
+}
+
+fn kind(tenant: &Tenant) -> (Status, Option<Name>) {
+    (tenant.status, tenant.regions.first().cloned())
+}
+
+fn published(tenant: &Tenant) -> Option<Stamp> {
+    (tenant.status == Status::Active).then(|| tenant.credential_published())
+}

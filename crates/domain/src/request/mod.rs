@@ -74,7 +74,8 @@ impl Eq for Requests {}
 impl Requests {
     /// The answer given before to this very request, if there is one. Another request under its id is refused.
     pub fn recall(&self, principal: &str, key: &Key) -> Option<Result<&Remembered, Refusal>> {
-        let asked: &dyn Asked = &(principal, key.id.as_str());
+        let (principal, _) = self.counts.get_key_value(principal)?;
+        let asked: &dyn Asked = &(&**principal, key.id.as_str());
         let known = &self.answers.get(asked)?.0.remembered;
         Some(if known.hash == key.hash {
             Ok(known)

@@ -14,6 +14,14 @@ pub(super) struct ByOwner(pub(super) Arc<Answered>);
 #[derive(Clone, Debug)]
 pub(super) struct ByTime(pub(super) Arc<Answered>);
 
+/// The order of principal and request id. Neighbours are mostly of one principal, whose name is long and held once.
+pub(super) fn by_owner(one: (&str, &str), other: (&str, &str)) -> Ordering {
+    match std::ptr::eq(one.0, other.0) {
+        true => one.1.cmp(other.1),
+        false => one.cmp(&other),
+    }
+}
+
 /// What an answer is looked for by, without making one.
 pub(super) trait Asked {
     fn owner(&self) -> (&str, &str);
@@ -45,7 +53,7 @@ impl<'a> Borrow<dyn Asked + 'a> for ByOwner {
 
 impl Ord for dyn Asked + '_ {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.owner().cmp(&other.owner())
+        by_owner(self.owner(), other.owner())
     }
 }
 
@@ -65,14 +73,14 @@ impl Eq for dyn Asked + '_ {}
 
 impl Ord for ByOwner {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.owner().cmp(&other.owner())
+        by_owner(self.owner(), other.owner())
     }
 }
 
 impl Ord for ByTime {
     fn cmp(&self, other: &Self) -> Ordering {
         let by_time = self.0.at.cmp(&other.0.at);
-        by_time.then_with(|| self.0.owner().cmp(&other.0.owner()))
+        by_time.then_with(|| by_owner(self.0.owner(), other.0.owner()))
     }
 }
 

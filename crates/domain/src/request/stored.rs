@@ -8,7 +8,7 @@ use serde::de::Error;
 use serde::ser::{SerializeMap, SerializeSeq, SerializeStruct};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::order::{ByOwner, ByTime};
+use super::order::{ByOwner, ByTime, by_owner};
 use super::{Answered, Remembered, Requests};
 use crate::ids::{RequestId, Stamp};
 use crate::packed;
@@ -77,12 +77,20 @@ impl<'de> Deserialize<'de> for Requests {
             by_time,
             counts,
         } = Stored::deserialize(from)?;
+        // One text for all that a principal has asked.
+        let shared = |principal: &str| {
+            let known = counts.get_key_value(principal).map(|(known, _)| known);
+            known.ok_or_else(|| D::Error::custom("a request is remembered of a principal who has none"))
+        };
+        let mut owners = Vec::with_capacity(answers.len());
+        for (Owner(principal, id), _) in &answers {
+            owners.push((&**shared(principal)?, id.as_str()));
+        }
         let mut times = vec![None; answers.len()];
         let mut places = Vec::with_capacity(by_time.len());
         for Time(at, principal, id) in &by_time {
-            let asked = (&**principal, &**id);
-            let place = answers.binary_search_by(|(Owner(by, id), _)| (&**by, id.as_str()).cmp(&asked));
-            match place {
+            let asked = (&**shared(principal)?, &**id);
+            match owners.binary_search_by(|owner| by_owner(*owner, asked)) {
                 Ok(place) if times[place].is_none() => {
                     times[place] = Some(*at);
                     places.push(place);
@@ -90,20 +98,15 @@ impl<'de> Deserialize<'de> for Requests {
                 _ => return Err(D::Error::custom("a request is remembered without its answer")),
             }
         }
-        let answered = answers.into_iter().zip(times).map(|((owner, remembered), at)| {
-            let Owner(principal, id) = owner;
-            // One text for all that a principal has asked.
-            let known = counts.get_key_value(&*principal);
-            Some(Arc::new(Answered {
-                principal: known.map_or_else(|| Arc::from(&*principal), |(known, _)| known.clone()),
+        let mut answered = Vec::with_capacity(answers.len());
+        for ((Owner(principal, id), remembered), at) in answers.into_iter().zip(times) {
+            answered.push(Arc::new(Answered {
+                principal: shared(&principal)?.clone(),
                 id,
-                at: at?,
+                at: at.ok_or_else(|| D::Error::custom("an answer is remembered without its time"))?,
                 remembered,
-            }))
-        });
-        let Some(answered) = answered.collect::<Option<Vec<_>>>() else {
-            return Err(D::Error::custom("an answer is remembered without its time"));
-        };
+            }));
+        }
         Ok(Requests {
             by_time: packed::fill(places.into_iter().map(|place| ByTime(answered[place].clone()))),
             answers: packed::fill(answered.into_iter().map(ByOwner)),

@@ -1,7 +1,7 @@
 //! Many tenants: what each takes in memory, how soon a node is back, and whether anybody waits for a snapshot.
 //!
 //! ```text
-//! a registry of its own ─► load (API, hands) ─► lists ─► writes without and with snapshots ─► one away ─► all restarted
+//! a registry of its own ─► load (API, hands) ─► lists ─► all restarted ─► writes without and with snapshots ─► one away ─► all restarted
 //! ```
 //! The tenants come in by the API, each with all its steps: nothing here is made by hand.
 
@@ -67,6 +67,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     let loaded = resident(&fleet)?;
     let resolves_of_all = resolves(&fleet, plan, count).await?;
     let listed = list(&fleet, count).await?;
+    let first_start = start_all(&fleet, count).await?;
     let stall = stall(&fleet, plan, &listed.first).await?;
     let catch_up = catch_up(&fleet, &listed.first).await?;
     let start = cold_start(&fleet, &listed.first, count).await?;
@@ -127,6 +128,10 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
         (
             "tenants_100k_cold_start_s",
             row(start.as_secs_f64(), Unit::Seconds),
+        ),
+        (
+            "tenants_100k_first_start_s",
+            row(first_start.as_secs_f64(), Unit::Seconds),
         ),
         ("tenants_100k_snapshot_s", row(stall.snapshot_s, Unit::Seconds)),
         (
@@ -385,11 +390,15 @@ async fn change(fleet: &Fleet, who: &str, tenants: &[Tenant], doors: Vec<String>
     Ok(())
 }
 
-/// From starting all nodes to a linearizable answer of each, ready by its own word; behind a snapshot lies a log as
-/// long as the product's own settings let it grow.
+/// A start with a log behind the snapshot that is as long as the product's own settings let it grow.
 async fn cold_start(fleet: &Fleet, tenants: &[Tenant], count: usize) -> Result<Duration> {
     restart_all(fleet, USUAL).await?;
     change(fleet, "before", tenants, fleet.addresses()).await?;
+    start_all(fleet, count).await
+}
+
+/// Stops all nodes; from starting them to a linearizable answer of each, ready by its own word.
+async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
     for node in fleet.nodes() {
         node.stop().await?;
     }

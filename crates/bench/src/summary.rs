@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 use crate::pairing::{Pairing, Rounds};
 
 /// Every row, in the order of the table. docs/benchmarks.md says what each means.
-pub const KEYS: [&str; 44] = [
+pub const KEYS: [&str; 45] = [
     "resolve_bounded_vs_empty",
     "resolve_linearizable_vs_empty",
     "resolve_bounded_vs_etcd",
@@ -50,6 +50,7 @@ pub const KEYS: [&str; 44] = [
     "tenants_100k_bytes_per_tenant",
     "tenants_100k_restarted_bytes_per_tenant",
     "tenants_100k_cold_start_s",
+    "tenants_100k_first_start_s",
     "tenants_100k_snapshot_s",
     "tenants_100k_snapshot_write_stall_max_ms",
     "tenants_100k_list_all_s",

@@ -225,6 +225,10 @@ impl Handlers for Answers {
         self.archive.seems_whole()
     }
 
+    fn archive_is_open(&self) -> bool {
+        self.archive.is_open()
+    }
+
     async fn fetch_archive(&self, range: Bytes) -> Result<Vec<Bytes>, String> {
         let range: Range = unpack(&range).map_err(|error| error.to_string())?;
         let archive = self.archive.clone();

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Server};
 use tracing::{info, warn};
 
-use crate::archive::{Archive, Cipher};
+use crate::archive::{Archive, ArchiveError, Cipher};
 use crate::asks::{Answers, Asked};
 use crate::authority::{Authority, renew};
 use crate::config::{Config, RaftProfile};
@@ -195,7 +195,10 @@ async fn build(
     let (archive, recalled) = thread::scope(|side| {
         let recalled = side.spawn(|| Consensus::recall(&settings, &sealer, &fatal));
         let cipher = Arc::new(ArchiveCipher::new(sealer.clone()));
-        let archive = Archive::open(config.data_dir.join("archive"), cipher);
+        let fatal = fatal.clone();
+        let failed =
+            move |error: ArchiveError| fatal.raise_for("the archive cannot be opened", &error.into());
+        let archive = Archive::open_soon(config.data_dir.join("archive"), cipher, failed);
         (
             archive,
             recalled.join().unwrap_or_else(|panic| resume_unwind(panic)),

@@ -21,6 +21,7 @@ const DOUBT_PAUSE: Duration = Duration::from_secs(1);
 pub async fn run(rooms: Rooms, settings: Scrub, stop: CancellationToken) {
     let bytes_per_second = settings.mb_per_s << 20;
     let rounds = async {
+        rooms.archive.opened().await;
         loop {
             let archive = check_archive(&rooms, bytes_per_second).await;
             let log = rooms.consensus.check_log(bytes_per_second).await;

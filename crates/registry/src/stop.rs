@@ -55,8 +55,11 @@ pub(crate) async fn in_order(rooms: &Rooms, parts: Parts, drain: Duration) -> an
     if !parts.loops.ended(limit).await {
         warn!("stopping: a loop did not end in time");
     }
-    let flushed = rooms.archive.flush_durable();
-    flushed.context("the archive was not flushed")?;
+    // What waits for it to be opened is in the log: no snapshot is made before the archive has it.
+    if rooms.archive.is_open() {
+        let flushed = rooms.archive.flush_durable();
+        flushed.context("the archive was not flushed")?;
+    }
     info!("stopped");
     Ok(())
 }

@@ -193,6 +193,36 @@ async fn a_damaged_archive_is_whole_again_by_the_others() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_archives_are_opened_beside_everything_else_and_lack_nothing() -> Result<()> {
+    let fleet = registry().start().await?;
+    write(&fleet, "before", 30).await?;
+    for node in fleet.nodes() {
+        node.stop().await?;
+    }
+    for node in fleet.nodes() {
+        // Room that nothing was written to.
+        let db = node.data_dir().join("archive/sled/db");
+        std::fs::File::options()
+            .write(true)
+            .open(db)?
+            .set_len(129 << 20)?;
+        node.start()?;
+    }
+    fleet.wait_whole().await?;
+    write(&fleet, "after", 30).await?;
+    audit_chain_whole::hold(&fleet).await?;
+    for node in fleet.nodes() {
+        let told = log(node)?;
+        ensure!(
+            told.contains("the archive is open") && !told.contains(DAMAGE),
+            "{told}"
+        );
+    }
+    same_everywhere(&fleet).await?;
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_snapshot_is_set_aside_before_it_is_needed_and_when_it_is() -> Result<()> {
     let fleet = registry().start().await?;
     write(&fleet, "w", 60).await?;

@@ -333,13 +333,13 @@ impl Found {
 
     fn history(&mut self, id: u64, vitals: &v1::Vitals, now: SystemTime) {
         if !vitals.archive_whole {
-            let what = "has a hole in its archive and is filling it".to_owned();
+            let what = "has a hole in its archive and is filling it, or is still opening it".to_owned();
             self.add(
                 Level::Warning,
                 "archive_hole",
                 id,
                 what,
-                "it asks the others by itself; its log names what is missing",
+                "it asks the others by itself; its log names what is missing, and says when the archive is open",
             );
         }
         if !vitals.audit_chains_whole {

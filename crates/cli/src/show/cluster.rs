@@ -156,7 +156,7 @@ impl Own {
                 .map(|us| format!("{:.1} ms", us as f64 / 1_000.0))
                 .unwrap_or_default(),
             bytes(self.log_bytes),
-            if self.archive_whole { "whole" } else { "has a hole" }.to_owned(),
+            if self.archive_whole { "whole" } else { "not whole" }.to_owned(),
             self.program_version.clone(),
             bytes(self.disk_total_bytes),
             bytes(self.snapshots_bytes),

@@ -5,7 +5,7 @@ use std::io;
 use crate::damage::chain;
 use crate::files;
 
-/// What went wrong. Only `Incomplete` passes by itself.
+/// What went wrong.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// Something is missing here and being fetched; another node may have it.
@@ -35,6 +35,9 @@ pub enum ArchiveError {
     /// It was not read whole yet since the node started: what is not found may have been lost.
     #[error("this node has not read its whole archive since it started; ask another node or later")]
     Unchecked,
+    /// The node has started a moment ago.
+    #[error("this node is still opening its archive; ask another node or later")]
+    Opening,
     /// The node is stopping.
     #[error("archive has stopped")]
     Stopped,
@@ -43,6 +46,17 @@ pub enum ArchiveError {
 impl ArchiveError {
     pub(super) fn disk(what: &'static str) -> impl FnOnce(io::Error) -> ArchiveError {
         move |source| ArchiveError::Disk { what, source }
+    }
+
+    /// Whether another node may answer, or this one later.
+    pub fn passes(&self) -> bool {
+        matches!(
+            self,
+            ArchiveError::Incomplete { .. }
+                | ArchiveError::Damaged { .. }
+                | ArchiveError::Unchecked
+                | ArchiveError::Opening
+        )
     }
 
     /// Whether the store as a whole cannot be trusted any more; a new one is begun.
@@ -57,6 +71,7 @@ impl ArchiveError {
             | ArchiveError::Disk { .. }
             | ArchiveError::Seal(_)
             | ArchiveError::Unchecked
+            | ArchiveError::Opening
             | ArchiveError::Stopped => false,
         }
     }

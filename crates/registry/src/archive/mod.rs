@@ -8,6 +8,8 @@
 //! All of it follows from the log, so the store never holds the only copy of an acknowledged change. What is
 //! missing is known as a gap and fetched from a peer; a hole is never served. A `check` reads all of it after each
 //! opening and now and then, and finds the holes that nobody knew of.
+//!
+//! To open the store reads all that was written since it was last opened: a node does not wait for a large one.
 
 mod block;
 mod check;
@@ -26,27 +28,31 @@ mod golden;
 mod tests;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::RwLock;
 use reeve_domain::{Applied, Event, Operation, OperationId, Revision, State, audit::Record};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
 
 pub use check::Reading;
 pub use error::ArchiveError;
 pub use store::Cipher;
 
 use store::Store;
-use worker::{Job, Jobs};
+use worker::{Job, Jobs, Worker};
 
 use crate::damage::{Damages, chain};
 
 /// Times that something was applied, and may wait to be written; a full queue slows applying down.
 const QUEUE_MAX: usize = 8_192;
+/// A store up to this size is open in about a second at the most.
+const SMALL_BYTES_MAX: u64 = 128 << 20;
 /// Most records or changes in one answer.
 pub const LIMIT_MAX: usize = 1_000;
 
@@ -88,7 +94,9 @@ pub struct Archive {
 struct Shared {
     dir: PathBuf,
     cipher: Arc<dyn Cipher>,
-    store: ArcSwap<Store>,
+    /// Once it is open.
+    store: OnceLock<ArcSwap<Store>>,
+    opened: CancellationToken,
     /// How many changes were handed in, and how many of them the store knows of.
     queued: AtomicU64,
     written: AtomicU64,
@@ -102,27 +110,93 @@ struct Shared {
     damages: Damages,
 }
 
-impl Archive {
-    /// Opens the archive in a folder of its own. One that cannot be trusted is set aside and begun anew.
-    pub fn open(dir: PathBuf, cipher: Arc<dyn Cipher>) -> Result<Archive, ArchiveError> {
-        let damages = Damages::default();
-        let store = open::open_or_set_aside(&dir, &cipher, &damages)?;
-        let (queue, inbox) = sync_channel(QUEUE_MAX);
-        let shared = Arc::new(Shared {
+impl Shared {
+    fn closed(dir: PathBuf, cipher: Arc<dyn Cipher>) -> Arc<Shared> {
+        Arc::new(Shared {
             dir,
             cipher,
-            store: ArcSwap::from_pointee(store),
+            store: OnceLock::new(),
+            opened: CancellationToken::new(),
             queued: AtomicU64::new(0),
             written: AtomicU64::new(0),
             reaching: AtomicU64::new(0),
             heads: RwLock::new(None),
             missing: Notify::new(),
             doubted: Notify::new(),
-            damages,
-        });
-        let thread = worker::spawn(shared.clone(), inbox)?;
+            damages: Damages::default(),
+        })
+    }
+
+    fn open(&self) -> Result<(), ArchiveError> {
+        let store = open::open_or_set_aside(&self.dir, &self.cipher, &self.damages)?;
+        self.store.get_or_init(|| ArcSwap::from_pointee(store));
+        Ok(())
+    }
+
+    fn store(&self) -> Result<Arc<Store>, ArchiveError> {
+        self.store
+            .get()
+            .map(ArcSwap::load_full)
+            .ok_or(ArchiveError::Opening)
+    }
+}
+
+impl Archive {
+    /// Opens the archive in a folder of its own. One that cannot be trusted is set aside and begun anew.
+    pub fn open(dir: PathBuf, cipher: Arc<dyn Cipher>) -> Result<Archive, ArchiveError> {
+        let shared = Shared::closed(dir, cipher);
+        shared.open()?;
+        shared.opened.cancel();
+        Archive::start(shared, Worker::run)
+    }
+
+    /// The same, without waiting for one that is large: that is opened once `follow` was called. Until it is open changes
+    /// wait in memory, and readers hear `Opening`; `failed` hears why it never will be.
+    pub fn open_soon(
+        dir: PathBuf,
+        cipher: Arc<dyn Cipher>,
+        failed: impl FnOnce(ArchiveError) + Send + 'static,
+    ) -> Result<Archive, ArchiveError> {
+        match store::bytes_in(&dir) <= SMALL_BYTES_MAX {
+            true => Archive::open(dir, cipher),
+            false => Archive::open_behind(dir, cipher, failed),
+        }
+    }
+
+    fn open_behind(
+        dir: PathBuf,
+        cipher: Arc<dyn Cipher>,
+        failed: impl FnOnce(ArchiveError) + Send + 'static,
+    ) -> Result<Archive, ArchiveError> {
+        info!("the archive is large, and is opened beside everything else");
+        Archive::start(Shared::closed(dir, cipher), |worker| {
+            match worker.open() {
+                Ok(worker) => worker.run(),
+                // Nobody needs it any more.
+                Err(ArchiveError::Stopped) => {}
+                Err(error) => failed(error),
+            }
+        })
+    }
+
+    fn start(
+        shared: Arc<Shared>,
+        work: impl FnOnce(Worker) + Send + 'static,
+    ) -> Result<Archive, ArchiveError> {
+        let (queue, inbox) = sync_channel(QUEUE_MAX);
+        let thread = worker::spawn(shared.clone(), inbox, work)?;
         let jobs = Arc::new(Jobs::new(queue, thread));
         Ok(Archive { shared, jobs })
+    }
+
+    /// Whether the store is open, and has what came meanwhile.
+    pub fn is_open(&self) -> bool {
+        self.shared.opened.is_cancelled()
+    }
+
+    /// Returns when it is.
+    pub async fn opened(&self) {
+        self.shared.opened.cancelled().await;
     }
 
     /// Tells where the published State is; from now on what it names and this archive lacks counts as missing.
@@ -189,7 +263,7 @@ impl Archive {
         self.settle()?;
         match self.read(|store| store.operation(id))? {
             Some(operation) => Ok(Some(operation)),
-            None if self.shared.store.load().is_checked() => self.whole().map(|()| None),
+            None if self.shared.store()?.is_checked() => self.whole().map(|()| None),
             None => Err(ArchiveError::Unchecked),
         }
     }
@@ -211,7 +285,7 @@ impl Archive {
         let limit = limit.min(LIMIT_MAX);
         let found = self.read(|store| store.changes(from, limit))?;
         let next = found.last().map_or(from, |change| change.revision.next());
-        let next = Revision(self.shared.store.load().real(next.0));
+        let next = Revision(self.shared.store()?.real(next.0));
         if let Some(head) = head
             && found.len() < limit
             && next <= head
@@ -229,7 +303,7 @@ impl Archive {
     /// The first revisions that are missing, if any are.
     pub fn gap(&self) -> Result<Option<(Revision, Revision)>, ArchiveError> {
         self.settle()?;
-        Ok(self.shared.store.load().gap())
+        Ok(self.shared.store()?.gap())
     }
 
     /// Whether nothing is missing: only then does this node count as caught up.
@@ -239,7 +313,8 @@ impl Archive {
 
     /// The same as far as it is known, without waiting for what is being written.
     pub fn seems_whole(&self) -> bool {
-        self.shared.reaching.load(Ordering::SeqCst) == 0 && self.shared.store.load().gap().is_none()
+        self.shared.reaching.load(Ordering::SeqCst) == 0
+            && self.shared.store().is_ok_and(|store| store.gap().is_none())
     }
 
     /// Returns when something was found to be missing since the last time.
@@ -265,7 +340,7 @@ impl Archive {
     }
 
     fn met_a_hole(&self) {
-        match self.shared.store.load().gap() {
+        match self.shared.store().ok().and_then(|store| store.gap()) {
             Some(_) => self.shared.missing.notify_one(),
             None => self.shared.doubted.notify_one(),
         }
@@ -287,8 +362,11 @@ impl Archive {
         self.shared.heads.read().as_ref().map(|state| state())
     }
 
-    /// Waits until everything that was handed in before is in the store.
+    /// Waits until everything that was handed in before is in the store, but not for that to be opened.
     fn settle(&self) -> Result<(), ArchiveError> {
+        if !self.is_open() {
+            return Err(ArchiveError::Opening);
+        }
         if self.shared.written.load(Ordering::SeqCst) >= self.shared.queued.load(Ordering::SeqCst) {
             return Ok(());
         }
@@ -299,7 +377,7 @@ impl Archive {
 
     /// Reads with an eye on the store: one that breaks is replaced, and damage is looked into.
     fn read<T>(&self, look: impl FnOnce(&Store) -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
-        let store = self.shared.store.load_full();
+        let store = self.shared.store()?;
         let looked = open::guarded(|| look(&store));
         match &looked {
             Err(error) if error.is_broken_store() => {

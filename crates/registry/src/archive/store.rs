@@ -476,6 +476,11 @@ impl<'a> Blocks<'a> {
     }
 }
 
+/// How large the store in this folder is; nothing where none can be seen.
+pub(super) fn bytes_in(dir: &Path) -> u64 {
+    fs::metadata(dir.join("sled").join("db")).map_or(0, |file| file.len())
+}
+
 fn revision(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }

@@ -1,5 +1,6 @@
 //! The one thread that writes to the store, in the order of the log.
 
+use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError};
@@ -7,7 +8,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use reeve_domain::Revision;
-use tracing::error;
+use tracing::{error, info};
 
 use super::check::Reading;
 use super::open::{guarded, open, set_aside};
@@ -21,6 +22,8 @@ const BATCH_MAX: usize = 512;
 /// How long the first of them waits for others: what is written together fills whole blocks, and whoever asks for it
 /// meanwhile is not kept waiting. Those others wake nobody: who applies them has callers that wait for an answer.
 const LINGER: Duration = Duration::from_millis(50);
+/// Changes that wait for the store to be opened, some 300 MB; beyond them the queue fills, and then applying waits.
+const EARLY_MAX: usize = 200_000;
 
 pub(super) enum Job {
     Write(Vec<Change>),
@@ -71,7 +74,11 @@ impl Jobs {
     }
 }
 
-pub(super) fn spawn(shared: Arc<Shared>, inbox: Receiver<Job>) -> Result<Thread, ArchiveError> {
+pub(super) fn spawn(
+    shared: Arc<Shared>,
+    inbox: Receiver<Job>,
+    work: impl FnOnce(Worker) + Send + 'static,
+) -> Result<Thread, ArchiveError> {
     let worker = Worker {
         shared,
         inbox,
@@ -79,12 +86,12 @@ pub(super) fn spawn(shared: Arc<Shared>, inbox: Receiver<Job>) -> Result<Thread,
     };
     let thread = thread::Builder::new().name("archive".to_owned());
     let running = thread
-        .spawn(move || worker.run())
+        .spawn(move || work(worker))
         .map_err(ArchiveError::disk("starting a thread"))?;
     Ok(running.thread().clone())
 }
 
-struct Worker {
+pub(super) struct Worker {
     shared: Arc<Shared>,
     inbox: Receiver<Job>,
     /// Taken and not in the store yet; kept while the store fails, and tried again with the next job.
@@ -92,8 +99,43 @@ struct Worker {
 }
 
 impl Worker {
+    /// Opens the store, and does what has come meanwhile. That is taken off the queue: a node that votes must go on applying.
+    pub(super) fn open(mut self) -> Result<Worker, ArchiveError> {
+        let (mut early, shared) = (Early::default(), &self.shared);
+        // The State is read first: callers wait for that, and both need the disk and the processor.
+        while shared.heads.read().is_none() && !early.keeps_waiting() {
+            early.take(&self.inbox)?;
+        }
+        thread::scope(|side| {
+            let opening = side.spawn(|| shared.open());
+            while !opening.is_finished() {
+                early.take(&self.inbox)?;
+            }
+            opening.join().unwrap_or_else(|panic| resume_unwind(panic))
+        })?;
+        let Early { jobs, changes } = early;
+        for job in jobs {
+            match job {
+                Job::Write(changes) => {
+                    self.batch.extend(changes);
+                    if self.batch.len() >= BATCH_MAX {
+                        self.write().unwrap_or_else(told);
+                    }
+                }
+                other => {
+                    let written = self.write();
+                    self.work(other, written);
+                }
+            }
+        }
+        self.write().unwrap_or_else(told);
+        self.shared.opened.cancel();
+        info!(changes, "the archive is open, and has what came meanwhile");
+        Ok(self)
+    }
+
     /// Ends when the last handle is gone.
-    fn run(mut self) {
+    pub(super) fn run(mut self) {
         while let Ok(first) = self.inbox.recv() {
             let until = Instant::now() + LINGER;
             let mut next = Some(first);
@@ -154,7 +196,7 @@ impl Worker {
             }
             Job::Replace(broken, cause) => self.replace(&broken, &cause).unwrap_or_else(told),
         }
-        if self.shared.store.load().gap().is_some() {
+        if self.shared.store().is_ok_and(|store| store.gap().is_some()) {
             self.shared.missing.notify_one();
         }
     }
@@ -170,18 +212,18 @@ impl Worker {
         }
         self.on_store(|store| store.miss(&found.missing))?;
         if found.reading.is_done {
-            self.shared.store.load().set_checked();
+            self.shared.store()?.set_checked();
         }
         Ok(found.reading)
     }
 
     /// Works on the store; one that breaks is replaced, and the work is done on the new one.
     fn on_store<T>(&self, work: impl Fn(&Store) -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
-        let store = self.shared.store.load_full();
+        let store = self.shared.store()?;
         match guarded(|| work(&store)) {
             Err(error) if error.is_broken_store() => {
                 self.replace(&store, &chain(&error))?;
-                let store = self.shared.store.load_full();
+                let store = self.shared.store()?;
                 guarded(|| work(&store))
             }
             done => done,
@@ -191,7 +233,7 @@ impl Worker {
     /// Sets the folder aside and begins a new one in which everything so far is missing. Several may have met the same
     /// damage: only the first of them counts.
     fn replace(&self, broken: &Arc<Store>, cause: &str) -> Result<(), ArchiveError> {
-        let before = self.shared.store.load_full();
+        let before = self.shared.store()?;
         if !Arc::ptr_eq(&before, broken) {
             return Ok(());
         }
@@ -203,7 +245,44 @@ impl Worker {
         set_aside(&self.shared.dir)?;
         let store = open(&self.shared.dir, &self.shared.cipher)?;
         store.reach(before.last(), &before.leaps())?;
-        self.shared.store.store(Arc::new(store));
+        self.shared
+            .store
+            .get()
+            .ok_or(ArchiveError::Opening)?
+            .store(Arc::new(store));
+        Ok(())
+    }
+}
+
+/// What came before the store was open.
+#[derive(Default)]
+struct Early {
+    jobs: Vec<Job>,
+    changes: usize,
+}
+
+impl Early {
+    fn is_full(&self) -> bool {
+        self.changes >= EARLY_MAX
+    }
+
+    /// Whether somebody cannot go on before the store is open.
+    fn keeps_waiting(&self) -> bool {
+        self.is_full() || matches!(self.jobs.last(), Some(Job::Flush(_)))
+    }
+
+    /// Takes the next job, or waits a moment.
+    fn take(&mut self, inbox: &Receiver<Job>) -> Result<(), ArchiveError> {
+        match (!self.is_full()).then(|| inbox.try_recv()) {
+            Some(Ok(job)) => {
+                if let Job::Write(changes) = &job {
+                    self.changes += changes.len();
+                }
+                self.jobs.push(job);
+            }
+            Some(Err(TryRecvError::Disconnected)) => return Err(ArchiveError::Stopped),
+            Some(Err(TryRecvError::Empty)) | None => thread::park_timeout(LINGER),
+        }
         Ok(())
     }
 }

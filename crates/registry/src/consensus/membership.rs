@@ -288,7 +288,9 @@ impl Consensus {
                 continue;
             }
             let mut group = self.group();
-            let is_any = self.voters().iter().any(|id| group.whole.contains_key(id));
+            // After all have started at once, nobody knows yet.
+            let is_any = !self.handlers().archive_is_open()
+                || self.voters().iter().any(|id| group.whole.contains_key(id));
             group.nobody_is_whole =
                 nobody.is_whole(is_any, time::now()) && !Mutant::WaitForWhole.is_planted();
             let published = self.published();

@@ -63,6 +63,11 @@ pub trait Handlers: Send + Sync {
     async fn fetch_archive(&self, range: Bytes) -> Result<Vec<Bytes>, String>;
     /// Whether nothing is missing in this node's archive; it must not wait.
     fn archive_is_whole(&self) -> bool;
+
+    /// Whether that is known yet: a large one is opened while the node takes part.
+    fn archive_is_open(&self) -> bool {
+        true
+    }
 }
 
 /// Opens channels to peers; TLS and proxies are its business.

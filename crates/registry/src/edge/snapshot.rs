@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::archive::{ArchiveError, LIMIT_MAX};
+use crate::archive::LIMIT_MAX;
 use crate::backup::{BackupError, Copy, Header, Pieces, header, save};
 use crate::edge::admit::Call;
 use crate::edge::desk::Desk;
@@ -95,10 +95,7 @@ fn about(header: &Header) -> v1::save_snapshot_response::About {
 
 fn told(error: BackupError) -> Status {
     match error {
-        BackupError::Archive(
-            error
-            @ (ArchiveError::Incomplete { .. } | ArchiveError::Damaged { .. } | ArchiveError::Unchecked),
-        ) => error::retry(
+        BackupError::Archive(error) if error.passes() => error::retry(
             Reason::ArchiveIncomplete,
             error.to_string(),
             super::desk::ARCHIVE_PAUSE,

@@ -283,7 +283,7 @@ fn a_check_finds_what_vanished_and_nothing_else() {
     assert!(archive.damages().places().is_empty());
 
     // As sled loses them: without a word.
-    let store = archive.shared.store.load_full();
+    let store = archive.shared.store().unwrap();
     let keys = store.keys_within(100, 200).unwrap();
     store.forget_block(&keys[1]).unwrap();
     assert_eq!(archive.gap().unwrap(), None, "nobody knows yet");
@@ -317,13 +317,13 @@ fn a_block_that_a_power_cut_left_behind_makes_room_for_what_is_written_over_it()
         events: Arc::default(),
         ..changes[7].clone()
     };
-    archive.shared.store.load().leave_behind(&other);
+    archive.shared.store().unwrap().leave_behind(&other);
     close(archive);
 
     let archive = open(dir.path());
     archive.write_all(changes[4..].to_vec()).unwrap();
     archive.flush_durable().unwrap();
-    let store = archive.shared.store.load_full();
+    let store = archive.shared.store().unwrap();
     assert_eq!(store.keys_within(1, 4).unwrap().len(), 1);
     assert_eq!(
         store.keys_within(5, 12).unwrap().len(),

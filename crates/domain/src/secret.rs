@@ -34,19 +34,17 @@ pub struct Parts<'a> {
     pub ciphertext: &'a [u8],
 }
 
-/// The parts as they are read; bytes come as a list of numbers or in one piece.
+/// The parts as they are read.
 #[derive(Deserialize)]
 #[serde(rename = "Sealed", deny_unknown_fields)]
 struct Read<'a> {
     #[serde(borrow)]
     kid: Cow<'a, str>,
     version: u32,
-    #[serde(borrow, with = "serde_bytes")]
-    nonce: Cow<'a, [u8]>,
+    nonce: Vec<u8>,
     #[serde(borrow)]
     aad: Cow<'a, str>,
-    #[serde(borrow, with = "serde_bytes")]
-    ciphertext: Cow<'a, [u8]>,
+    ciphertext: Vec<u8>,
 }
 
 impl Sealed {
@@ -146,28 +144,13 @@ mod tests {
     }
 
     /// As each release has written it.
-    #[derive(Serialize, Deserialize)]
+    #[derive(Serialize)]
     struct Written {
         kid: String,
         version: u32,
         nonce: Vec<u8>,
         aad: String,
         ciphertext: Vec<u8>,
-    }
-
-    #[test]
-    fn bytes_in_one_piece_are_read_also_as_each_release_has_read_them() {
-        let (sealed, mut bytes) = (Sealed::new(PARTS).unwrap(), Vec::new());
-        let to = rmp_serde::Serializer::new(&mut bytes).with_struct_map();
-        let mut to = to.with_bytes(rmp_serde::config::BytesMode::ForceIterables);
-        sealed.serialize(&mut to).unwrap();
-        assert!(bytes.ends_with(PARTS.ciphertext));
-        assert_eq!(rmp_serde::from_slice::<Sealed>(&bytes).unwrap(), sealed);
-        let before: Written = rmp_serde::from_slice(&bytes).unwrap();
-        assert_eq!(
-            (&*before.nonce, &*before.ciphertext),
-            (PARTS.nonce, PARTS.ciphertext)
-        );
     }
 
     #[test]

@@ -8,8 +8,6 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use reeve_domain::State;
-use rmp_serde::config::BytesMode;
-use serde::Serialize;
 
 use super::layout::{BLOCK_BYTES_MAX, FORMAT, Header, MAGIC};
 use super::spare::end_here;
@@ -106,9 +104,7 @@ pub(in crate::consensus) struct Writer {
 impl Writer {
     pub(super) fn write_state(&mut self, state: &State) -> io::Result<()> {
         let mut pieces = BufWriter::with_capacity(PIECE_BYTES, GivingWay(self));
-        // Sealed secrets in one piece, not number by number: every release reads both.
-        let to = rmp_serde::Serializer::new(&mut pieces).with_struct_map();
-        let encoded = state.serialize(&mut to.with_bytes(BytesMode::ForceIterables));
+        let encoded = rmp_serde::encode::write_named(&mut pieces, state);
         let written = encoded.map_err(io::Error::other).and_then(|()| pieces.flush());
         // Dropped whole, it would try once more what has failed.
         drop(pieces.into_parts());

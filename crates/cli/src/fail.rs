@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use reeve_client::v1::ErrorReason;
-use reeve_proto::error::{next_step, word};
+use reeve_proto::error::{info, next_step, word};
 use tonic::{Code, Status};
 
 use crate::audit::export::ExportError;
@@ -48,6 +48,8 @@ pub struct Failure {
     pub fix: String,
     /// The stable reason, when the registry gave one.
     pub reason: Option<ErrorReason>,
+    /// The field of the request that was refused, where the words do not begin with it.
+    pub field: Option<Box<str>>,
     /// When the registry would like to be asked again.
     pub pause: Option<Duration>,
 }
@@ -60,6 +62,7 @@ impl Failure {
             why: why.into(),
             fix: String::new(),
             reason: None,
+            field: None,
             pause: None,
         }
     }
@@ -91,7 +94,8 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.what)?;
-        for (label, text) in [("why", &self.why), ("fix", &self.fix)] {
+        let field = self.field.as_deref().unwrap_or_default();
+        for (label, text) in [("why", &*self.why), ("field", field), ("fix", &self.fix)] {
             if !text.is_empty() {
                 write!(f, "\n  {label}: {text}")?;
             }
@@ -147,8 +151,16 @@ impl From<reeve_client::Error> for Failure {
             _ => None,
         };
         let said = error.to_string();
+        let field = match &error {
+            Error::Conflict(by) | Error::Denied(by) | Error::Refused(by) => {
+                info(by.status()).metadata.remove("field")
+            }
+            _ => None,
+        };
+        let field = field.filter(|field| !said.starts_with(&format!("{field}: ")));
         Failure {
             reason,
+            field: field.map(Box::from),
             pause,
             ..Failure::new(exit, happened(&said, reason), why).fix(fix)
         }

@@ -36,7 +36,7 @@ pub async fn play(world: &World, watch: &mut Watch, tally: &mut Tally) -> Result
     rows.push(row(
         &["cluster", "enroll", "--token-file", text(&spent), "--name", "x"],
         NOT_ALLOWED,
-        &["TOKEN_USED"],
+        &["field: token", "TOKEN_USED"],
     ));
     rows.push(row(
         &["cluster", "enroll", "--token-file", text(&garbage), "--name", "x"],
@@ -110,17 +110,17 @@ fn table(world: &World) -> Vec<Row> {
         row(
             &["tenant", "create", "cho-ray", "--region", "vn"],
             CONFLICT,
-            &["slug cho-ray", "CLAIM_TAKEN"],
+            &["slug cho-ray", "field: slug", "CLAIM_TAKEN"],
         ),
         row(
             &["tenant", "create", "da-nang", "--region", "mars"],
             NOT_FOUND,
-            &["mars", "REGION_UNKNOWN"],
+            &["mars", "field: region_policy", "REGION_UNKNOWN"],
         ),
         row(
             &["tenant", "create", "da-nang", "--region", "eu"],
             CONFLICT,
-            &["eu", "NO_CAPACITY"],
+            &["eu", "field: region_policy.home", "NO_CAPACITY"],
         ),
         row(
             &["tenant", "create", "da-nang", "--region", "A!"],
@@ -130,7 +130,7 @@ fn table(world: &World) -> Vec<Row> {
         create(
             &["--domain", "cho-ray.example"],
             CONFLICT,
-            &["domain cho-ray.example", "CLAIM_TAKEN"],
+            &["domain cho-ray.example", "field: claims", "CLAIM_TAKEN"],
         ),
         create(&["--domain", "a b"], USAGE, &["domain"]),
         create(&["--domain", "10.0.0.1"], USAGE, &["domain"]),
@@ -151,7 +151,11 @@ fn table(world: &World) -> Vec<Row> {
             &["labels"],
         ),
         create(&["--display-name", "a\nb"], USAGE, &["display_name"]),
-        create(&["--request-id", World::USED_ID], USAGE, &["REQUEST_ID_REUSED"]),
+        create(
+            &["--request-id", World::USED_ID],
+            USAGE,
+            &["field: request_id", "REQUEST_ID_REUSED"],
+        ),
         create(&["--request-id", "a b"], USAGE, &["request_id"]),
         create(&["--nonsense"], USAGE, &["--nonsense"]),
         row(

@@ -174,7 +174,11 @@ async fn unsaid(world: &World) -> Result<[(&'static str, Row, More); 4]> {
         ),
         (
             "an etag of another tenant",
-            row(&suspend, CONFLICT, &["was not suspended", "ETAG_MISMATCH"]),
+            row(
+                &suspend,
+                CONFLICT,
+                &["was not suspended", "field: etag", "ETAG_MISMATCH"],
+            ),
             more(SUSPEND, SUSPEND, other.encode_to_vec()),
         ),
         (
@@ -210,7 +214,7 @@ async fn stale(program: &Program<'_>, watch: &mut Watch) -> Result<(Row, Output)
     let row = row(
         &["tenant", "delete", "bach-mai"],
         CONFLICT,
-        &["ETAG_MISMATCH", "bach-mai was not deleted"],
+        &["field: etag", "ETAG_MISMATCH", "bach-mai was not deleted"],
     );
     let line = program.line(&row.words);
     let mut typing = Command::new("script")

@@ -3,42 +3,50 @@
 use std::time::Duration;
 
 use reeve_proto::v1::AcknowledgeCredentialRequest;
-use tokio::sync::mpsc::UnboundedReceiver;
-use tonic::Request;
+use tokio::{sync::mpsc::UnboundedReceiver, time::sleep};
+use tonic::{Code, Request};
 
-use crate::{Error, grpc::Api, pools::Acknowledgement, trace::debug};
+use crate::{
+    Error,
+    grpc::{Api, Said},
+    pools::{Acknowledgement, Held},
+    trace::debug,
+};
 
 const PATIENCE: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Farewells draw on the rate that credentials are given at: so they take a tenth of it.
+const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Carries them out in their order.
-pub(crate) async fn run(api: Api, instance: String, mut due: UnboundedReceiver<Acknowledgement>) {
-    while let Some(one) = due.recv().await {
+/// Carries them out in their order; a farewell when none is due, for a rotation may be waiting for those.
+pub(crate) async fn run(api: Api, held: Held, mut due: UnboundedReceiver<Acknowledgement>) {
+    loop {
+        let one = tokio::select! {
+            biased;
+            Some(one) = due.recv() => one,
+            one = async { sleep(FAREWELL_PAUSE).await; held.farewell().await } => one,
+        };
         let mut pause = PAUSE_MIN;
-        while let Err(error) = say(&api, &instance, &one, PATIENCE).await {
+        while let Err(error) = say(&api, &one, PATIENCE).await {
             // What was refused for what it says would be refused again; all else may be mended meanwhile.
-            if matches!(error, Error::Refused(_)) {
+            let is_nodes_fault = |said: &Said| said.status().code() == Code::Internal && pause < PAUSE_MAX;
+            if matches!(&error, Error::Refused(said) if !is_nodes_fault(said)) {
                 debug!(tenant = %one.tenant, %error, "an acknowledgement is not wanted");
                 break;
             }
-            tokio::time::sleep(pause.mul_f64(0.5 + 0.5 * rand::random::<f64>())).await;
+            sleep(pause.mul_f64(0.5 + 0.5 * rand::random::<f64>())).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 }
 
 /// Says one.
-pub(crate) async fn say(
-    api: &Api,
-    instance: &str,
-    one: &Acknowledgement,
-    patience: Duration,
-) -> Result<(), Error> {
+pub(crate) async fn say(api: &Api, one: &Acknowledgement, patience: Duration) -> Result<(), Error> {
     let mut request = Request::new(AcknowledgeCredentialRequest {
         tenant_id: one.tenant.to_string(),
         version: one.version,
-        instance: instance.to_owned(),
+        instance: one.instance.clone(),
     });
     request.set_timeout(patience);
     api.resolver().acknowledge_credential(request).await?;

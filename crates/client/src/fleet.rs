@@ -60,8 +60,6 @@ pub(crate) struct Rooms {
     away: Away,
     ready: watch::Receiver<bool>,
     counts: Arc<Counts>,
-    /// Names this process to the registry, and its sessions to PostgreSQL.
-    instance: String,
     tasks: Vec<JoinHandle<()>>,
     /// Answers in the registry's stead.
     #[cfg(feature = "mock")]
@@ -80,13 +78,12 @@ impl Rooms {
             api: Api::nowhere(),
             network: String::new(),
             cache: Arc::default(),
-            pools: Arc::new(Pools::new(limits, instance.clone(), said)),
+            pools: Arc::new(Pools::new(limits, Arc::default(), instance, said)),
             flights: Flights::default(),
             asking: Semaphore::new(ASKING_MAX),
             away: Away::default(),
             ready,
             counts: Arc::default(),
-            instance,
             tasks: Vec::new(),
             script: None,
             #[cfg(feature = "stand")]
@@ -321,7 +318,7 @@ impl Fleet {
         let held = self.rooms.pools.close().await;
         let told = held.iter().map(|one| {
             // It is a courtesy: who is not told waits for the grace of the next change.
-            acknowledge::say(&self.rooms.api, &self.rooms.instance, one, FAREWELL_PATIENCE)
+            acknowledge::say(&self.rooms.api, one, FAREWELL_PATIENCE)
         });
         futures::future::join_all(told).await;
     }
@@ -397,7 +394,7 @@ impl Fleet {
             tenant_id: tenant.to_string(),
             version,
             slot: String::new(),
-            instance: self.rooms.instance.clone(),
+            instance: self.rooms.pools.held().instance(tenant),
         };
         let mut request = Request::new(wanted);
         request.set_timeout(CREDENTIAL_PATIENCE);

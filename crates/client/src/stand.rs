@@ -5,6 +5,7 @@
 
 use std::time::Instant;
 
+use futures::FutureExt;
 use reeve_proto::v1::{
     Endpoint, Freshness, Resolution, WatchResponse,
     claim::Kind,
@@ -60,6 +61,11 @@ impl Feed {
         self.say(Event::Bookmark(Bookmark {
             freshness: Some(freshness),
         }));
+    }
+
+    /// Hears all farewells that are due, as a registry would.
+    pub fn hear_farewells(&self) {
+        while self.0.pools.held().farewell().now_or_never().is_some() {}
     }
 
     fn say(&self, event: Event) {

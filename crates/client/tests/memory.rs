@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures::FutureExt;
-use reeve_client::{Selector, stand};
+use reeve_client::{Access, Fleet, Limits, Selector, stand};
 
 /// Bytes that are allocated now.
 static HELD: AtomicUsize = AtomicUsize::new(0);
@@ -39,13 +39,20 @@ const TENANTS: u64 = 100_000;
 const BYTES_MAX: usize = 300;
 /// From so many on, what their fifty groups take is a small part.
 const FEW: u64 = 10_000;
+/// More than may have a pool, or are remembered to have had one.
+const SOME: u64 = 2_000;
 /// For each core, however many tenants there are.
 const COPIES_BYTES_MAX: usize = 550_000;
 
 /// The only test of its process, so that nobody else's memory is counted.
 #[test]
 fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_have_changed() {
-    let (fleet, feed) = stand::fleet();
+    let limits = Limits {
+        // Pools go by their number, without a wait for room.
+        connections_max: u32::MAX,
+        ..Limits::default()
+    };
+    let (fleet, feed) = stand::with_pools(limits, String::new());
     let before = HELD.load(Ordering::Relaxed);
     feed.list((0..TENANTS).map(|number| stand::hospital(number, 5)), 9);
     let each = |when: &str| {
@@ -81,6 +88,18 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
     println!("{copies} bytes more on {cores} cores that have been busy with each");
     assert!(copies <= cores * COPIES_BYTES_MAX, "{copies}");
 
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(open_pools(&fleet, &feed, 0..SOME));
+    let before = HELD.load(Ordering::Relaxed);
+    runtime.block_on(open_pools(&fleet, &feed, SOME..SOME + FEW));
+    let kept = HELD.load(Ordering::Relaxed).saturating_sub(before) / FEW as usize;
+    println!("{kept} bytes more for each tenant that has had a pool");
+    assert!(kept <= 10, "{kept} bytes are kept of each pool");
+    drop(runtime);
+
     let (_fleet, feed) = stand::fleet();
     let before = HELD.load(Ordering::Relaxed);
     let each = (0..TENANTS).map(|number| {
@@ -94,4 +113,18 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
     let (bytes, tenants) = each.filter(|(_, tenants)| *tenants >= FEW).max().unwrap();
     println!("{bytes} bytes a tenant at the most while they come one by one: at {tenants}");
     assert!(bytes <= BYTES_MAX, "{bytes} bytes a tenant at {tenants}");
+}
+
+/// One after the other; nothing is dialled.
+async fn open_pools(fleet: &Fleet, feed: &stand::Feed, numbers: std::ops::Range<u64>) {
+    for number in numbers {
+        let tenant = stand::hospital(number, 10 + number);
+        fleet
+            .pool(&tenant.try_into().unwrap(), Access::Write)
+            .await
+            .unwrap();
+        // The one that has made room is closed.
+        tokio::task::yield_now().await;
+        feed.hear_farewells();
+    }
 }

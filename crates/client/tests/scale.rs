@@ -4,6 +4,8 @@
 
 mod support;
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use reeve_client::{Access, Limits, Selector, stand};
 use support::{
@@ -86,6 +88,51 @@ async fn a_session_that_is_kept_for_long_keeps_nobody_from_the_room_that_others_
     };
     let (third, ()) = tokio::join!(pool(2), given_back);
     drop((third?.acquire().await?, kept));
+    fleet.close().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_credential_changes_within_a_full_budget_and_turns_nobody_away_who_is_at_work() -> Result<()> {
+    let server = Server::start(&Cluster::new(), 20).await?;
+    server.populate(3, 1).await?;
+    let limits = Limits {
+        connections_max: 3,
+        connections_per_pool_max: 1,
+        patience: Duration::from_secs(60),
+        ..Limits::default()
+    };
+    let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
+    feed.list((0..3).map(|number| server.tenant(number, 1)), 9);
+    let pool = async |number| {
+        let tenant = fleet.resolve(&Selector::slug(&slug(number))?).await?;
+        anyhow::Ok(fleet.pool(&tenant, Access::Write).await?)
+    };
+    let rotate = |number, revision: u64| {
+        let mut tenant = server.tenant(number, 1);
+        tenant.mod_revision = revision;
+        tenant.credential_version += 1;
+        feed.change(tenant, revision);
+    };
+    let (first, second, resting) = (pool(0).await?, pool(1).await?, pool(2).await?);
+    let at_work = (first.begin().await?, second.begin().await?);
+    sqlx::query("SELECT 1").execute(&resting).await?;
+
+    // The one that rests makes room, not the one that is in somebody's hand.
+    rotate(0, 10);
+    let successor = pool(0).await?;
+    let on_successor = successor.begin().await?;
+    ensure!(resting.is_closed() && !first.is_closed() && !second.is_closed());
+    at_work.0.commit().await?;
+    sqlx::query("SELECT 1").execute(&first).await?;
+
+    // Nobody rests: one of a former credential makes room, and none that is in use.
+    rotate(1, 11);
+    let on_next = pool(1).await?.begin().await?;
+    ensure!(first.is_closed() && !second.is_closed() && !successor.is_closed());
+    for transaction in [at_work.1, on_successor, on_next] {
+        transaction.commit().await?;
+    }
     fleet.close().await;
     Ok(())
 }

@@ -7,8 +7,15 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{ASKING_MAX, Fleet, Rooms};
 use crate::{
-    Error, IdentityFiles, Limits, acknowledge, away::Away, cache::Cache, counts::Counts, flight::Flights,
-    grpc::Api, identity, pools::Pools, watch::Watch,
+    Error, IdentityFiles, Limits, acknowledge,
+    away::Away,
+    cache::Cache,
+    counts::Counts,
+    flight::Flights,
+    grpc::Api,
+    identity,
+    pools::{Budget, Pools},
+    watch::Watch,
 };
 
 /// Who this service is.
@@ -77,12 +84,13 @@ impl Builder {
             }
         };
         let api = Api::connect(&self.nodes, &credentials)?;
-        // Opaque on purpose: every role of the instance can read it.
+        // Names this process to the registry, and its sessions to PostgreSQL. Opaque on purpose: every role of
+        // the instance can read it.
         let instance = format!("reeve-{:016x}", rand::random::<u64>());
         let (said, due) = mpsc::unbounded_channel();
         let (cache, pools) = (
             Arc::new(Cache::default()),
-            Arc::new(Pools::new(self.limits, instance.clone(), said)),
+            Arc::new(Pools::new(self.limits, Budget::of_process(), instance, said)),
         );
         let counts = Arc::new(Counts::default());
         let (ready, is_ready) = watch::channel(false);
@@ -97,7 +105,7 @@ impl Builder {
             };
             tokio::spawn(watch.run())
         });
-        let acknowledging = tokio::spawn(acknowledge::run(api.clone(), instance.clone(), due));
+        let acknowledging = tokio::spawn(acknowledge::run(api.clone(), pools.held().clone(), due));
         let renewing = tokio::spawn(identity::keep_fresh(api.clone(), credentials, files));
         let rooms = Rooms {
             api,
@@ -109,7 +117,6 @@ impl Builder {
             away: Away::default(),
             ready: is_ready,
             counts,
-            instance,
             tasks: watching.into_iter().chain([acknowledging, renewing]).collect(),
             #[cfg(feature = "mock")]
             script: None,

@@ -1,10 +1,11 @@
 //! Connection pools, one per tenant, place and credential, within one budget for the process.
 //!
 //! A pool is never changed: another placement, epoch or credential is another pool, and the former one is
-//! closed. One of a former credential leads to the right place still: it closes a moment later, so that nobody who has
-//! just got it is turned away. A session is made as new when it comes back, so nothing of one caller reaches the next,
-//! wherever that one was cancelled.
+//! closed. One of a former credential leads to the right place still: it closes a moment later, or when its room is
+//! needed, so that nobody who has just got it is turned away. A session is made as new when it comes back, so nothing of
+//! one caller reaches the next, wherever that one was cancelled.
 
+mod budget;
 mod held;
 mod reset;
 mod room;
@@ -15,12 +16,10 @@ mod tally;
 mod tests;
 
 use std::{
-    collections::HashMap,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
 use reeve_domain::TenantId;
 use reeve_proto::v1::GetCredentialResponse;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
@@ -29,19 +28,23 @@ use sqlx::{
     PgPool,
     postgres::{PgConnectOptions, PgPoolOptions, PgSslMode},
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc::UnboundedSender};
+use tokio::{runtime::Handle, sync::mpsc::UnboundedSender};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroize;
 
-pub(crate) use self::held::Acknowledgement;
 #[cfg(feature = "stand")]
 pub(crate) use self::reset::RESET;
 #[cfg(feature = "metrics")]
 pub(crate) use self::tally::Tally;
+pub(crate) use self::{
+    budget::Budget,
+    held::{Acknowledgement, Held},
+};
 use self::{
-    held::{Held, Lease},
+    budget::{Account, Share},
+    held::Lease,
     room::Lack,
-    shelf::{Found, Lent, Retired, Shelf},
+    shelf::{Found, Lent, Retired},
     standby::Standbys,
 };
 use crate::{Error, Host, Resolution, flight::Flights};
@@ -56,12 +59,12 @@ pub enum Access {
     Write,
 }
 
-/// How many pools and connections a fleet may hold, with all its clones: a process builds one.
+/// How many pools and connections a fleet may hold, with all its clones.
 #[derive(Clone, Debug)]
 pub struct Limits {
     pub pools_max: usize,
-    /// Over all pools of one [`Fleet`](crate::Fleet); another one has its own budget. After a change of its credential a
-    /// tenant may have twice its sessions for a moment.
+    /// The budget of the process: all pools of all its fleets draw on it, those that are closing too, and take room from
+    /// each other. Where fleets name different numbers, each keeps within its own and all together within the largest.
     pub connections_max: u32,
     pub connections_per_pool_max: u32,
     /// How long a caller waits for a free connection, and a new pool for room in the budget.
@@ -108,8 +111,10 @@ struct Key {
 #[derive(Clone)]
 struct Open {
     pool: PgPool,
-    share: Arc<OwnedSemaphorePermit>,
+    share: Arc<Share>,
     lease: Arc<Lease>,
+    /// Where it is closed, whichever fleet wants its room.
+    runtime: Handle,
 }
 
 impl Lent for Open {
@@ -129,24 +134,24 @@ pub(crate) struct Sizes {
 }
 
 /// How much longer than anybody waits for a connection a pool of a former credential stays open: who has it in the hand,
-/// or stands in its line, is not turned away.
+/// or stands in its line, is not turned away. Only where no other pool can make room it goes earlier, when it is idle.
 const HANDOVER: Duration = Duration::from_secs(1);
 
-/// All pools of this process.
+/// So many times as many tenants as it may have pools a fleet remembers to have held a credential of: to be forgotten
+/// costs a tenant one write at the registry.
+const REMEMBERED_A_POOL: usize = 8;
+
+/// All pools of a fleet.
 pub(crate) struct Pools {
     limits: Limits,
     application_name: String,
-    budget: Arc<Semaphore>,
-    shelf: Mutex<Shelf<Open>>,
+    budget: Arc<Budget>,
+    account: Arc<Account>,
     flights: Flights<Key, Lack>,
     held: Held,
     standbys: Standbys,
-    /// Shares of pools of a former credential that are closing: their successors go on with them. For a moment both may
-    /// be in use.
-    legacies: Mutex<HashMap<Place, Weak<OwnedSemaphorePermit>>>,
     /// Nothing is opened any more, and nothing stays open out of courtesy.
     closing: CancellationToken,
-    tally: Arc<tally::Tally>,
     /// Held by whoever looks for a pool that can go.
     making_room: tokio::sync::Mutex<()>,
 }
@@ -155,24 +160,26 @@ impl Pools {
     /// Versions of credentials that nothing earlier is held of are said to `said`.
     pub(crate) fn new(
         limits: Limits,
+        budget: Arc<Budget>,
         application_name: String,
         said: UnboundedSender<Acknowledgement>,
     ) -> Pools {
-        let shelf = Mutex::new(Shelf::new(limits.pools_max));
-        let budget = Arc::new(Semaphore::new(limits.connections_max as usize));
+        let remembered_max = limits.pools_max.saturating_mul(REMEMBERED_A_POOL);
         Pools {
+            account: Arc::new(Account::new(&limits)),
+            held: Held::new(&application_name, remembered_max, said),
             limits,
             application_name,
             budget,
-            shelf,
             flights: Flights::default(),
-            held: Held::new(said),
             standbys: Standbys::default(),
-            legacies: Mutex::default(),
             closing: CancellationToken::new(),
-            tally: Arc::default(),
             making_room: tokio::sync::Mutex::default(),
         }
+    }
+
+    pub(crate) fn held(&self) -> &Held {
+        &self.held
     }
 
     /// The pool for a resolution; `unseal` fetches the credential when a new one must be opened.
@@ -198,7 +205,7 @@ impl Pools {
                 return Ok(pool);
             }
             // Its sessions are dead: when it serves again, it begins anew.
-            let gone = self.shelf.lock().take(&key);
+            let gone = self.account.shelf.lock().take(&key);
             self.retire(gone.into_iter().collect(), &key.place.tenant, key.rank);
         }
         let key = key(resolution, Access::Write, primary);
@@ -238,28 +245,28 @@ impl Pools {
         let lease = lease.ok_or_else(|| superseded(key))?;
         let credential = unseal().await.inspect_err(|_| turn.note(Lack::Credential))?;
         let options = self.options(resolution, key, credential)?;
-        let share = match self.inherited(key) {
-            Some(share) => share,
-            None => Arc::new(self.share(|| turn.note(Lack::Room)).await?),
-        };
+        // Without a watch this is the first word of a change.
+        self.leave(&resolution.tenant, key.rank);
+        let share = Arc::new(self.share(|| turn.note(Lack::Room)).await?);
         let pool = self.lazy(options);
         let open = Open {
             pool: pool.clone(),
             share,
             lease: Arc::new(lease),
+            runtime: Handle::current(),
         };
         if is_standby && !self.standbys.lets_in(&key.host, &pool).await {
             return Ok(None);
         }
         self.put(key, open)?;
-        self.tally.openings.took(asked_at.elapsed());
+        self.account.tally.openings.took(asked_at.elapsed());
         Ok(Some(pool))
     }
 
     /// Shelves a new pool, unless something has changed while it was opened: then it goes as it came.
     fn put(&self, key: &Key, open: Open) -> Result<(), Error> {
         let retired = {
-            let mut shelf = self.shelf.lock();
+            let mut shelf = self.account.shelf.lock();
             let is_late =
                 !open.lease.is_newest() || matches!(shelf.find(key, Instant::now()), Found::Superseded);
             if is_late || self.closing.is_cancelled() {
@@ -288,40 +295,50 @@ impl Pools {
     }
 
     fn leave(&self, tenant: &TenantId, newest: Rank) {
-        let retired = self.shelf.lock().take_older(tenant.as_str(), &newest);
+        let retired = self.account.shelf.lock().take_older(tenant.as_str(), &newest);
         self.retire(retired, tenant.as_str(), newest);
     }
 
     /// Closes what was taken off the shelf to make room for the newest of a tenant; what leads to the same place, a
     /// moment later.
     fn retire(&self, retired: Vec<Retired<Open>>, tenant: &str, newest: Rank) {
-        for Retired { key, pool } in retired {
-            match key.place.tenant == tenant {
-                true => self.tally.supersedes(),
-                false => self.tally.evicts(),
+        for one in retired {
+            let is_own = one.key.place.tenant == tenant;
+            match is_own {
+                true => self.account.tally.supersedes(),
+                false => self.account.tally.evicts(),
             }
-            let is_rotated = key.place.tenant == tenant && precedes(&key, newest);
-            let stays = self.limits.patience + HANDOVER;
-            let closing = self.closing.clone();
-            if is_rotated {
-                let mut legacies = self.legacies.lock();
-                legacies.retain(|_, share| share.strong_count() > 0);
-                legacies.insert(key.place, Arc::downgrade(&pool.share));
+            if is_own && precedes(&one.key, newest) {
+                self.hand_over(one);
+            } else {
+                tokio::spawn(shut(one.pool));
             }
-            tokio::spawn(async move {
-                if is_rotated {
-                    // Either way it is closed now.
-                    let _ = tokio::time::timeout(stays, closing.cancelled()).await;
-                }
-                shut(pool).await;
-            });
         }
+    }
+
+    /// Closes a pool of a former credential when nobody can be waiting for it any more; its share is its own until then.
+    fn hand_over(&self, former: Retired<Open>) {
+        let (key, account) = (former.key.clone(), Arc::downgrade(&self.account));
+        let (stays, closing) = (self.limits.patience + HANDOVER, self.closing.clone());
+        // It is the last to make room, and does so before one that is in use must.
+        let in_hand_until = Instant::now() + self.a_while() / 2;
+        self.account.shelf.lock().leave(former, in_hand_until);
+        tokio::spawn(async move {
+            // Either way it is closed now, unless it has made room meanwhile.
+            let _ = tokio::time::timeout(stays, closing.cancelled()).await;
+            if let Some(former) = account
+                .upgrade()
+                .and_then(|account| account.shelf.lock().take(&key))
+            {
+                shut(former.pool).await;
+            }
+        });
     }
 
     /// Closes everything and waits for connections in use to come back: what was held, and is no more.
     pub(crate) async fn close(&self) -> Vec<Acknowledgement> {
         self.closing.cancel();
-        let all = self.shelf.lock().take_all();
+        let all = self.account.shelf.lock().take_all();
         futures::future::join_all(all.into_iter().map(shut)).await;
         self.held.take_all().await
     }
@@ -329,7 +346,7 @@ impl Pools {
     /// How many pools are kept open, and their connections.
     #[cfg(feature = "metrics")]
     pub(crate) fn sizes(&self) -> Sizes {
-        let shelf = self.shelf.lock();
+        let shelf = self.account.shelf.lock();
         shelf.all().fold(Sizes::default(), |sizes, open| {
             let all = usize::try_from(open.pool.size()).unwrap_or(usize::MAX);
             let idle = open.pool.num_idle();
@@ -344,21 +361,15 @@ impl Pools {
 
     #[cfg(feature = "metrics")]
     pub(crate) fn tally(&self) -> &Tally {
-        &self.tally
-    }
-
-    /// The share of the pool that this one takes the place of, with another credential.
-    fn inherited(&self, key: &Key) -> Option<Arc<OwnedSemaphorePermit>> {
-        let former = self.shelf.lock().former(key).map(|open| open.share);
-        former.or_else(|| self.legacies.lock().get(&key.place)?.upgrade())
+        &self.account.tally
     }
 
     fn find(&self, key: &Key) -> Result<Option<PgPool>, Error> {
-        let found = self.shelf.lock().find(key, Instant::now());
+        let found = self.account.shelf.lock().find(key, Instant::now());
         match found {
             Found::Open(Open { pool, .. }) => {
-                if pool.num_idle() == 0 && pool.size() >= self.share_size() {
-                    self.tally.waits_for_session();
+                if pool.num_idle() == 0 && pool.size() >= self.account.share_size {
+                    self.account.tally.waits_for_session();
                 }
                 Ok(Some(pool))
             }
@@ -367,17 +378,11 @@ impl Pools {
         }
     }
 
-    fn share_size(&self) -> u32 {
-        self.limits
-            .connections_per_pool_max
-            .min(self.limits.connections_max)
-    }
-
     /// A pool that dials when somebody wants a session.
     fn lazy(&self, options: PgConnectOptions) -> PgPool {
-        let (opened, cleaned) = (self.tally.clone(), self.tally.clone());
+        let (opened, cleaned) = (self.account.tally.clone(), self.account.tally.clone());
         PgPoolOptions::new()
-            .max_connections(self.share_size())
+            .max_connections(self.account.share_size)
             .acquire_timeout(self.limits.patience)
             .idle_timeout(self.limits.idle_max)
             .max_lifetime(self.limits.lifetime_max)
@@ -464,8 +469,8 @@ fn is_pinned(pem: &str, pin: &[u8]) -> bool {
     pin.is_empty() || certs.any(|cert| Sha256::digest(&cert)[..] == *pin)
 }
 
-/// Lets connections in use finish; then its share of the budget is free, unless a successor goes on with it.
-async fn shut(open: Open) -> Option<OwnedSemaphorePermit> {
+/// Lets connections in use finish; then its share of the budget is free.
+async fn shut(open: Open) -> Option<Share> {
     open.pool.close().await;
     Arc::into_inner(open.share)
 }

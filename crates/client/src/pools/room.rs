@@ -1,14 +1,22 @@
 //! Room in the budget for another pool.
 
-use std::time::Instant;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures::{StreamExt, future::OptionFuture, stream::FuturesUnordered};
 use tokio::{
-    sync::OwnedSemaphorePermit,
+    task::JoinHandle,
     time::{sleep, timeout},
 };
 
-use super::{Open, Pools, shelf::LENT, shut};
+use super::{
+    Open, Pools,
+    budget::{Account, Share},
+    shelf::{LENT, Which},
+    shut,
+};
 use crate::{Error, answer::unanswered};
 
 /// What keeps a pool from being opened, as told to those who stand behind another's try.
@@ -19,14 +27,21 @@ pub(super) enum Lack {
     Room,
 }
 
+/// Where a share comes from.
+enum Room {
+    Free(Share),
+    /// When this one is closed.
+    Of(Open),
+}
+
 impl Pools {
     /// Takes a pool's worth of the budget, closing other pools until it is there; `waits` is called when it is not at once.
-    pub(super) async fn share(&self, waits: impl FnOnce()) -> Result<OwnedSemaphorePermit, Error> {
-        if let Some(share) = self.free_share() {
+    pub(super) async fn share(&self, waits: impl FnOnce()) -> Result<Share, Error> {
+        if let Ok(share) = self.budget.take(&self.account, &mut Vec::new()) {
             return Ok(share);
         }
         waits();
-        self.tally.waits_for_room();
+        self.account.tally.waits_for_room();
         let made = timeout(self.limits.patience, self.make_room()).await;
         made.map_err(|_| self.waited_in_vain(Lack::Room))
     }
@@ -40,58 +55,82 @@ impl Pools {
         }
     }
 
-    fn free_share(&self) -> Option<OwnedSemaphorePermit> {
-        self.budget.clone().try_acquire_many_owned(self.share_size()).ok()
+    /// How long an idle pool is waited for, however many wait before: where nothing is ever idle, that alone must not use
+    /// up their patience.
+    pub(super) fn a_while(&self) -> Duration {
+        self.limits.patience / 10
     }
 
     /// The share of a pool goes to who had it closed: in the budget, whoever comes last would find it first.
-    async fn make_room(&self) -> OwnedSemaphorePermit {
-        // However many wait before this one: where nothing is ever idle, that alone must not use up their patience.
-        let a_while = self.limits.patience / 10;
+    async fn make_room(&self) -> Share {
+        let a_while = self.a_while();
         let until = Instant::now() + a_while;
-        let mut shutting = FuturesUnordered::new();
+        let mut shutting = FuturesUnordered::<JoinHandle<Option<Share>>>::new();
+        // Of another fleet's pools it may take several.
+        let mut closed = Vec::new();
         loop {
-            if let Some(share) = self.free_share() {
-                return share;
-            }
             let is_first = shutting.is_empty();
             let next = async {
                 if !is_first {
                     sleep(a_while).await;
                 }
                 // While a session of the first is in use for long, others may become idle; no second goes that is not.
-                self.dispensable(is_first.then_some(until)).await
+                self.room(is_first.then_some(until), &mut closed).await
             };
             tokio::select! {
                 biased;
-                Some(closed) = shutting.next() => if let Ok(Some(share)) = closed {
-                    return share;
+                Some(shut) = shutting.next() => {
+                    closed.extend(shut.ok().flatten());
+                    if let Ok(share) = self.budget.take(&self.account, &mut closed) {
+                        return share;
+                    }
+                }
+                room = next => match room {
+                    Room::Free(share) => return share,
+                    // On its own: what a caller gives up must not let go of what is in use.
+                    Room::Of(pool) => shutting.push(pool.runtime.clone().spawn(shut(pool))),
                 },
-                // On its own: what a caller gives up must not let go of what is in use.
-                going = next => shutting.extend(going.map(|pool| tokio::spawn(shut(pool)))),
             }
         }
     }
 
-    /// The pool that makes room for another: one that nobody needs; when there is none until then, the one that was lent
-    /// longest ago. None when there is room by now. One caller at a time looks for it; who waits for an idle one without
-    /// an end keeps nobody waiting.
-    async fn dispensable(&self, until: Option<Instant>) -> Option<Open> {
+    /// Room that is free by now, or that of a pool which nobody needs; when there is none until then, that of the one
+    /// that was lent longest ago. One caller at a time looks for it; who waits for an idle one without an end keeps nobody
+    /// waiting.
+    async fn room(&self, until: Option<Instant>, closed: &mut Vec<Share>) -> Room {
         let _turn = OptionFuture::from(until.map(|_| self.making_room.lock())).await;
         loop {
-            if self.budget.available_permits() >= self.share_size() as usize {
-                return None;
-            }
-            let going = {
-                let (mut shelf, now) = (self.shelf.lock(), Instant::now());
-                let idle = shelf.take_idle(now);
-                idle.or_else(|| (now >= until?).then(|| shelf.take_oldest())?)
+            let among = match self.budget.take(&self.account, closed) {
+                Ok(share) => return Room::Free(share),
+                Err(among) => among,
             };
-            if let Some(retired) = going {
-                self.tally.evicts();
-                return Some(retired.pool);
+            let now = Instant::now();
+            let is_late = until.is_some_and(|until| now >= until);
+            let idle = evict(&among, Which::IdleAt(now));
+            if let Some(pool) = idle.or_else(|| is_late.then(|| evict(&among, Which::Any))?) {
+                return Room::Of(pool);
             }
+            if is_late {
+                // The rest is with others who wait as well.
+                closed.clear();
+            }
+            drop(among);
             sleep(LENT / 4).await;
         }
     }
+}
+
+/// Takes the pool that was lent longest ago off its shelf, whichever fleet's that is.
+fn evict(among: &[Arc<Account>], which: Which) -> Option<Open> {
+    let account = match among {
+        [only] => only,
+        _ => {
+            let each = among.iter();
+            let each = each.filter_map(|account| Some((account.shelf.lock().oldest(which)?, account)));
+            each.min_by_key(|(lent_at, _)| *lent_at)?.1
+        }
+    };
+    let retired = account.shelf.lock().evict(which)?;
+    account.tally.evicts();
+    Some(retired.pool)
 }

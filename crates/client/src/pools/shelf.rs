@@ -20,7 +20,18 @@ pub(super) trait Lent: Clone {
 /// Open pools by place; of those that are idle, the one lent longest ago is the first to go.
 pub(super) struct Shelf<P> {
     pools: HashMap<Place, Slot<P>>,
+    /// Of former credentials: lent to nobody any more, and open for who has them unless their room is needed.
+    leaving: Vec<Slot<P>>,
     pools_max: usize,
+}
+
+/// Which pools may go.
+#[derive(Clone, Copy)]
+pub(super) enum Which {
+    /// Those that nobody needs then.
+    IdleAt(Instant),
+    /// Whoever has just got them; not one that is leaving, for what is still in use there will be for long.
+    Any,
 }
 
 struct Slot<P> {
@@ -50,6 +61,7 @@ impl<P: Lent> Shelf<P> {
     pub(super) fn new(pools_max: usize) -> Shelf<P> {
         Shelf {
             pools: HashMap::new(),
+            leaving: Vec::new(),
             pools_max: pools_max.max(1),
         }
     }
@@ -63,12 +75,6 @@ impl<P: Lent> Shelf<P> {
             Some(slot) if slot.key.rank > key.rank => Found::Superseded,
             _ => Found::Missing,
         }
-    }
-
-    /// The pool that one of this key would take the place of, at the same place with an earlier credential.
-    pub(super) fn former(&self, key: &Key) -> Option<P> {
-        let slot = self.pools.get(&key.place)?;
-        super::precedes(&slot.key, key.rank).then(|| slot.pool.clone())
     }
 
     /// Shelves a pool. What comes back must be closed: its predecessor, and what no longer fits.
@@ -85,53 +91,72 @@ impl<P: Lent> Shelf<P> {
             .into_iter()
             .collect();
         while self.pools.len() > self.pools_max {
-            out.extend(self.take_idle(now).or_else(|| self.take_oldest()));
+            let oldest = |which| oldest_of(self.pools.values(), which);
+            let going = oldest(Which::IdleAt(now)).or_else(|| oldest(Which::Any));
+            let going = going.map(|slot| slot.key.clone());
+            out.extend(going.and_then(|key| self.take(&key)));
         }
         out
     }
 
-    /// Takes off the pool that was lent longest ago of those that nobody needs now, to make room in the budget.
-    pub(super) fn take_idle(&mut self, now: Instant) -> Option<Retired<P>> {
-        let is_free =
-            |slot: &Slot<P>| now.saturating_duration_since(slot.lent_at) >= LENT && slot.pool.is_idle();
-        self.take_first(is_free)
+    /// Keeps a pool that is lent no more, until it is taken by its key or its room is needed. It counts as in somebody's
+    /// hand until `lent_at`.
+    pub(super) fn leave(&mut self, Retired { key, pool }: Retired<P>, lent_at: Instant) {
+        self.leaving.push(Slot { key, pool, lent_at });
     }
 
-    /// Takes off the pool that was lent longest ago, whoever has just got it.
-    pub(super) fn take_oldest(&mut self) -> Option<Retired<P>> {
-        self.take_first(|_| true)
+    /// When the pool was lent that [`Shelf::evict`] would take.
+    pub(super) fn oldest(&self, which: Which) -> Option<Instant> {
+        self.next(which).map(|slot| slot.lent_at)
     }
 
-    fn take_first(&mut self, may_go: impl Fn(&Slot<P>) -> bool) -> Option<Retired<P>> {
-        let going = self.pools.iter().filter(|(_, slot)| may_go(slot));
-        let place = going.min_by_key(|(_, slot)| slot.lent_at)?.0.clone();
-        self.pools.remove(&place).map(Retired::from)
+    /// Takes off the pool that was lent longest ago, to make room in the budget.
+    pub(super) fn evict(&mut self, which: Which) -> Option<Retired<P>> {
+        let key = self.next(which)?.key.clone();
+        self.take(&key)
+    }
+
+    fn next(&self, which: Which) -> Option<&Slot<P>> {
+        let leaving = self.leaving.iter().filter(|_| matches!(which, Which::IdleAt(_)));
+        oldest_of(self.pools.values().chain(leaving), which)
     }
 
     /// Takes off the pool of this very key.
     pub(super) fn take(&mut self, key: &Key) -> Option<Retired<P>> {
+        if let Some(at) = self.leaving.iter().position(|slot| slot.key == *key) {
+            return Some(self.leaving.swap_remove(at).into());
+        }
         let is_there = self.pools.get(&key.place).is_some_and(|slot| slot.key == *key);
         let slot = is_there.then(|| self.pools.remove(&key.place))?;
         slot.map(Retired::from)
     }
 
-    /// Takes off every pool of a tenant that is older than this rank.
+    /// Takes off every pool of a tenant that is older than this rank, but for those that are leaving its place already.
     pub(super) fn take_older(&mut self, tenant: &str, rank: &super::Rank) -> Vec<Retired<P>> {
         let old = |slot: &Slot<P>| slot.key.place.tenant == tenant && slot.key.rank < *rank;
-        self.pools
-            .extract_if(|_, slot| old(slot))
-            .map(|(_, slot)| Retired::from(slot))
-            .collect()
+        let elsewhere = |slot: &mut Slot<P>| old(slot) && !super::precedes(&slot.key, *rank);
+        let lent = self.pools.extract_if(|_, slot| old(slot)).map(|(_, slot)| slot);
+        let leaving = self.leaving.extract_if(.., elsewhere);
+        lent.chain(leaving).map(Retired::from).collect()
     }
 
     #[cfg(feature = "metrics")]
     pub(super) fn all(&self) -> impl Iterator<Item = &P> {
-        self.pools.values().map(|slot| &slot.pool)
+        self.pools.values().chain(&self.leaving).map(|slot| &slot.pool)
     }
 
     pub(super) fn take_all(&mut self) -> Vec<P> {
-        self.pools.drain().map(|(_, slot)| slot.pool).collect()
+        let all = self.pools.drain().map(|(_, slot)| slot);
+        all.chain(self.leaving.drain(..)).map(|slot| slot.pool).collect()
     }
+}
+
+fn oldest_of<'a, P: Lent>(slots: impl Iterator<Item = &'a Slot<P>>, which: Which) -> Option<&'a Slot<P>> {
+    let may_go = |slot: &&Slot<P>| match which {
+        Which::IdleAt(now) => now.saturating_duration_since(slot.lent_at) >= LENT && slot.pool.is_idle(),
+        Which::Any => true,
+    };
+    slots.filter(may_go).min_by_key(|slot| slot.lent_at)
 }
 
 impl<P> From<Slot<P>> for Retired<P> {
@@ -201,7 +226,7 @@ mod tests {
         shelf.put(key("b", 1, 1), "b", at(1));
         shelf.find(&key("a", 1, 1), at(2));
         assert_eq!(pools(shelf.put(key("c", 1, 1), "c", at(3))), ["b"]);
-        assert_eq!(pools(shelf.take_oldest()), ["a"]);
+        assert_eq!(pools(shelf.evict(Which::Any)), ["a"]);
     }
 
     #[test]
@@ -212,19 +237,49 @@ mod tests {
         shelf.put(key("b", 1, 1), "b", at(1));
         shelf.put(key("c", 1, 1), "c", at(2));
         assert_eq!(
-            shelf.take_idle(at(2) - Duration::from_nanos(1)),
+            shelf.evict(Which::IdleAt(at(2) - Duration::from_nanos(1))),
             None,
             "b has just been lent"
         );
         let then = at(2) + Duration::from_nanos(1);
         assert_eq!(pools(shelf.put(key("d", 1, 1), "d", then)), ["b"]);
-        assert_eq!(shelf.take_idle(then), None, "c and d have just been lent");
+        assert_eq!(
+            shelf.evict(Which::IdleAt(then)),
+            None,
+            "c and d have just been lent"
+        );
         assert_eq!(
             pools(shelf.put(key("e", 1, 1), "e", then)),
             ["busy a"],
             "when all are needed"
         );
-        assert_eq!(pools(shelf.take_idle(at(3))), ["c"]);
+        assert_eq!(pools(shelf.evict(Which::IdleAt(at(3)))), ["c"]);
+    }
+
+    #[test]
+    fn what_is_leaving_is_lent_no_more_and_makes_room_in_its_turn() {
+        let (mut shelf, now) = (Shelf::new(2), Instant::now());
+        let at = |n| now + n * LENT;
+        shelf.put(key("a", 1, 1), "a", at(0));
+        shelf.put(key("b", 1, 1), "b", at(0));
+        let former = shelf.take(&key("a", 1, 1)).unwrap();
+        shelf.leave(former, at(1));
+        assert_eq!(shelf.find(&key("a", 1, 1), at(2)), Found::Missing);
+        assert!(shelf.put(key("c", 1, 1), "c", at(2)).is_empty());
+        let going = [(); 3].map(|()| shelf.evict(Which::IdleAt(at(3))).unwrap());
+        assert_eq!(pools(going), ["b", "a", "c"]);
+
+        let busy = Retired {
+            key: key("a", 1, 1),
+            pool: "busy a",
+        };
+        shelf.leave(busy, at(0));
+        assert_eq!(shelf.evict(Which::Any), None, "its room would not come soon");
+        assert!(
+            shelf.take_older("a", &(1, 1, 2)).is_empty(),
+            "it is leaving already"
+        );
+        assert_eq!(pools(shelf.take_older("a", &(1, 2, 2))), ["busy a"]);
     }
 
     #[test]

@@ -45,7 +45,30 @@ fn pools(pools_max: usize, connections_max: u32) -> Pools {
         patience: Duration::from_millis(200),
         ..Limits::default()
     };
-    Pools::new(limits, "test".into(), tokio::sync::mpsc::unbounded_channel().0)
+    within(limits, Arc::default())
+}
+
+fn within(limits: Limits, budget: Arc<Budget>) -> Pools {
+    Pools::new(
+        limits,
+        budget,
+        "test".into(),
+        tokio::sync::mpsc::unbounded_channel().0,
+    )
+}
+
+/// Another fleet of the same process.
+fn beside(pools: &Pools, connections_max: u32, connections_per_pool_max: u32) -> Pools {
+    let limits = Limits {
+        connections_max,
+        connections_per_pool_max,
+        ..Limits::default()
+    };
+    within(limits, pools.budget.clone())
+}
+
+fn free(pools: &Pools) -> u32 {
+    pools.limits.connections_max - pools.budget.taken()
 }
 
 fn credential(resolution: &Resolution) -> GetCredentialResponse {
@@ -67,7 +90,7 @@ async fn the_budget_holds_over_all_pools() {
     let pools = pools(10, 8);
     let a = get(&pools, &resolution(1, 1)).await.unwrap();
     let b = get(&pools, &resolution(2, 1)).await.unwrap();
-    assert_eq!(pools.budget.available_permits(), 0);
+    assert_eq!(free(&pools), 0);
     let c = get(&pools, &resolution(3, 1)).await.unwrap();
     assert!(a.is_closed() && !b.is_closed() && !c.is_closed());
     let sizes = Sizes {
@@ -75,12 +98,12 @@ async fn the_budget_holds_over_all_pools() {
         ..Sizes::default()
     };
     assert_eq!(pools.sizes(), sizes, "nothing is dialled yet");
-    assert_eq!(pools.tally.room_waits(), 1, "only the last had to make room");
-    assert_eq!((pools.tally.evicted(), pools.tally.superseded()), (1, 0));
-    assert_eq!(pools.budget.available_permits(), 0);
+    assert_eq!(pools.tally().room_waits(), 1, "only the last had to make room");
+    assert_eq!((pools.tally().evicted(), pools.tally().superseded()), (1, 0));
+    assert_eq!(free(&pools), 0);
     pools.close().await;
     assert!(b.is_closed() && c.is_closed());
-    assert_eq!(pools.budget.available_permits(), 8);
+    assert_eq!(free(&pools), 8);
 }
 
 #[tokio::test]
@@ -101,7 +124,7 @@ async fn a_crowd_does_not_wait_for_idle_pools_one_after_the_other() {
         connections_per_pool_max: 4,
         ..Limits::default()
     };
-    let pools = Pools::new(limits, "test".into(), tokio::sync::mpsc::unbounded_channel().0);
+    let pools = within(limits, Arc::default());
     let tenants: Vec<_> = (0..crowd as u64).map(|tenant| placed(tenant, 1)).collect();
     let all = futures::future::join_all(tenants.iter().map(|tenant| get(&pools, tenant))).await;
     assert!(all.iter().all(Result::is_ok));
@@ -116,7 +139,7 @@ async fn a_new_placement_closes_the_former_pool_and_refuses_the_former_wish() {
     tokio::time::timeout(Duration::from_secs(5), old.close_event())
         .await
         .unwrap();
-    assert_eq!((pools.tally.evicted(), pools.tally.superseded()), (0, 1));
+    assert_eq!((pools.tally().evicted(), pools.tally().superseded()), (0, 1));
     get(&pools, &resolution(1, 2)).await.unwrap();
     let refused = get(&pools, &resolution(1, 1)).await;
     assert!(matches!(refused, Err(Error::Superseded { .. })), "{refused:?}");
@@ -149,11 +172,11 @@ async fn whoever_makes_room_for_another_tenant_is_not_taken_for_one_with_a_new_c
         patience: Duration::from_secs(600),
         ..Limits::default()
     };
-    let pools = Pools::new(limits, "test".into(), tokio::sync::mpsc::unbounded_channel().0);
+    let pools = within(limits, Arc::default());
     let evicted = get(&pools, &resolution(1, 1)).await.unwrap();
     get(&pools, &rotated(&resolution(2, 1))).await.unwrap();
     assert!(closes(&evicted, Duration::from_secs(60)).await);
-    assert_eq!((pools.tally.evicted(), pools.tally.superseded()), (1, 0));
+    assert_eq!((pools.tally().evicted(), pools.tally().superseded()), (1, 0));
 }
 
 /// Each in the line would try for itself, as long as whoever stood before it.
@@ -175,7 +198,7 @@ async fn a_crowd_before_a_pool_that_cannot_be_opened_is_sent_away_together() {
 #[tokio::test]
 async fn who_stands_behind_one_that_finds_no_room_does_not_blame_the_registry() {
     let (pools, tenant) = (pools(10, 4), resolution(1, 1));
-    let _all = pools.budget.acquire_many(4).await.unwrap();
+    let _all = pools.share(|| ()).await.unwrap();
     for heard in futures::future::join_all((0..5).map(|_| get(&pools, &tenant))).await {
         assert!(matches!(heard, Err(Error::Exhausted { .. })), "{heard:?}");
     }
@@ -184,7 +207,7 @@ async fn who_stands_behind_one_that_finds_no_room_does_not_blame_the_registry() 
 #[tokio::test]
 async fn who_stands_behind_another_hears_what_that_one_lacks_whatever_the_budget_holds_by_then() {
     let (pools, tenant) = (pools(10, 4), resolution(1, 1));
-    let all = pools.budget.acquire_many(4).await.unwrap();
+    let all = pools.share(|| ()).await.unwrap();
     // Neither of those ahead is ever looked after again.
     let mut ahead = Box::pin(get(&pools, &tenant));
     assert!(futures::poll!(&mut ahead).is_pending());
@@ -193,7 +216,7 @@ async fn who_stands_behind_another_hears_what_that_one_lacks_whatever_the_budget
     assert!(matches!(heard, Err(Error::Exhausted { .. })), "{heard:?}");
     drop(ahead);
 
-    let _all = pools.budget.acquire_many(4).await.unwrap();
+    let _all = pools.share(|| ()).await.unwrap();
     let mut ahead = Box::pin(pools.get(&tenant, Access::Write, std::future::pending));
     assert!(futures::poll!(&mut ahead).is_pending());
     let heard = get(&pools, &tenant).await.unwrap_err();
@@ -209,7 +232,7 @@ async fn room_is_for_who_has_made_it() {
     assert!(futures::poll!(&mut maker).is_pending());
     former.close_event().await;
     tokio::task::yield_now().await;
-    assert_eq!(pools.budget.available_permits(), 0, "whoever comes now takes it");
+    assert_eq!(free(&pools), 0, "whoever comes now takes it");
     maker.await.unwrap();
 }
 
@@ -227,7 +250,7 @@ async fn a_pool_is_opened_once_however_many_ask() {
     let all = (0..20).map(|_| pools.get(&tenant, Access::Write, unseal));
     assert!(futures::future::join_all(all).await.iter().all(Result::is_ok));
     assert_eq!(unsealed.get(), 1);
-    assert_eq!(pools.budget.available_permits(), 96);
+    assert_eq!(free(&pools), 96);
 }
 
 #[tokio::test]
@@ -248,7 +271,7 @@ async fn nothing_is_opened_for_who_does_not_serve_or_with_a_foreign_credential()
         .get(&resolution(1, 1), Access::Write, || async { Ok(foreign.clone()) })
         .await;
     assert!(matches!(refused, Err(Error::Superseded { .. })));
-    assert_eq!(pools.budget.available_permits(), 100);
+    assert_eq!(free(&pools), 100);
 }
 
 #[test]
@@ -267,20 +290,89 @@ fn rotated(from: &Resolution) -> Resolution {
 }
 
 #[tokio::test]
-async fn a_pool_of_a_former_credential_stays_for_who_has_it_and_its_successor_goes_on_with_its_share() {
-    let pools = pools(10, 4);
+async fn a_pool_of_a_former_credential_stays_for_who_has_it_and_counts_as_long() {
+    let pools = beside(&pools(10, 8), 8, 4);
     let tenant = resolution(1, 1);
     let old = get(&pools, &tenant).await.unwrap();
-    assert_eq!(pools.budget.available_permits(), 0);
     pools.supersede(&rotated(&tenant));
     let new = get(&pools, &rotated(&tenant)).await.unwrap();
     assert!(!old.is_closed() && !new.is_closed());
+    assert_eq!(free(&pools), 0);
     let refused = get(&pools, &tenant).await;
     assert!(matches!(refused, Err(Error::Superseded { .. })), "{refused:?}");
     let held = pools.close().await;
     assert!(old.is_closed() && new.is_closed());
     assert_eq!(held.iter().map(|one| one.version).collect::<Vec<_>>(), [3]);
-    assert_eq!(pools.budget.available_permits(), 4);
+    assert_eq!(free(&pools), 8);
+}
+
+#[tokio::test]
+async fn a_pool_of_a_former_credential_makes_room_for_its_successor_where_there_is_no_other() {
+    let pools = beside(&pools(10, 4), 4, 4);
+    let tenant = resolution(1, 1);
+    let old = get(&pools, &tenant).await.unwrap();
+    pools.supersede(&rotated(&tenant));
+    let new = get(&pools, &rotated(&tenant)).await.unwrap();
+    assert!(old.is_closed() && !new.is_closed());
+}
+
+#[tokio::test]
+async fn a_pool_of_a_former_credential_ends_by_itself() {
+    let (pools, tenant) = (pools(10, 8), resolution(1, 1));
+    let old = get(&pools, &tenant).await.unwrap();
+    pools.supersede(&rotated(&tenant));
+    assert!(closes(&old, Duration::from_secs(60)).await);
+}
+
+#[tokio::test]
+async fn fleets_of_one_process_take_room_from_each_other_also_where_their_pools_differ_in_size() {
+    let small = beside(&pools(10, 8), 8, 2);
+    let large = beside(&small, 8, 4);
+    let mut lent = Vec::new();
+    for tenant in 1..=4 {
+        lent.push(get(&small, &resolution(tenant, 1)).await.unwrap());
+    }
+    let other = get(&large, &resolution(1, 1)).await.unwrap();
+    let closed: Vec<_> = lent.iter().map(PgPool::is_closed).collect();
+    assert_eq!(closed, [true, true, false, false]);
+    assert_eq!((small.tally().evicted(), large.tally().evicted()), (2, 0));
+    assert_eq!(small.budget.taken(), 8);
+
+    get(&small, &resolution(3, 1)).await.unwrap();
+    get(&small, &resolution(4, 1)).await.unwrap();
+    get(&small, &resolution(5, 1)).await.unwrap();
+    assert!(other.is_closed() && !lent[2].is_closed());
+    assert_eq!(small.budget.taken(), 6);
+}
+
+#[tokio::test]
+async fn room_that_is_gathered_from_smaller_pools_is_for_who_has_made_it() {
+    let small = beside(&pools(10, 4), 4, 2);
+    let (mut large, tenant) = (beside(&small, 4, 4), resolution(3, 1));
+    large.limits.patience = Duration::from_secs(600);
+    let first = get(&small, &resolution(1, 1)).await.unwrap();
+    let _kept = small.share(|| ()).await.unwrap();
+    tokio::time::sleep(LENT).await;
+    let mut maker = Box::pin(get(&large, &tenant));
+    assert!(futures::poll!(&mut maker).is_pending());
+    first.close_event().await;
+    tokio::task::yield_now().await;
+    assert!(futures::poll!(&mut maker).is_pending());
+    assert_eq!(small.budget.taken(), 4, "whoever comes now takes the half");
+}
+
+#[tokio::test]
+async fn each_fleet_keeps_within_its_own_limit_and_one_without_pools_raises_nobodys() {
+    let large = beside(&pools(10, 8), 12, 4);
+    let (small, _without_pools) = (beside(&large, 4, 4), beside(&large, 100, 4));
+    let oldest = get(&large, &resolution(1, 1)).await.unwrap();
+    let own = get(&small, &resolution(2, 1)).await.unwrap();
+    get(&small, &resolution(3, 1)).await.unwrap();
+    assert!(own.is_closed() && !oldest.is_closed());
+    get(&large, &resolution(4, 1)).await.unwrap();
+    get(&large, &resolution(5, 1)).await.unwrap();
+    assert!(oldest.is_closed());
+    assert_eq!(large.budget.taken(), 12);
 }
 
 #[tokio::test]

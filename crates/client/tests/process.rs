@@ -1,0 +1,96 @@
+//! What a process holds, as a real registry and its other fleets see it. Nothing is dialled.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use reeve_client::{
+    Access, Fleet, Limits, Selector,
+    v1::{ListCredentialsRequest, Role, operation},
+};
+use reeve_local::{hand, tenants};
+use sqlx::PgPool;
+
+/// Two more than a fleet of one pool remembers.
+const TENANTS: usize = 10;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+async fn pool(fleet: &Fleet, slug: &str) -> Result<PgPool> {
+    let tenant = fleet.resolve(&Selector::slug(slug)?).await?;
+    Ok(fleet.pool(&tenant, Access::Write).await?)
+}
+
+/// The processes that a rotation would wait for.
+async fn holders(registry: &reeve_local::Fleet, slug: &str) -> Result<Vec<String>> {
+    let asked = ListCredentialsRequest {
+        tenant: slug.to_owned(),
+        include_clients: true,
+        ..Default::default()
+    };
+    let listed = registry
+        .api()
+        .databases()
+        .list_credentials(asked)
+        .await?
+        .into_inner();
+    let clients = listed.credentials.into_iter().flat_map(|one| one.clients);
+    Ok(clients.map(|one| one.instance).collect())
+}
+
+/// The only test of its process, whose budget it is about.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fleets_share_one_budget_and_let_go_of_tenants_that_have_long_had_no_pool() -> Result<()> {
+    let registry = reeve_local::Fleet::builder()
+        .nodes(1)
+        .regions([""; 0])
+        .start()
+        .await?;
+    let _hands = hand::region(&registry, "vn", 1).await?;
+    let slugs: Vec<String> = (0..TENANTS).map(|number| format!("hospital-{number}")).collect();
+    for slug in &slugs {
+        let order = tenants::order(slug, &format!("{slug}.example"), "vn", "ehr");
+        let operation = tenants::create(registry.api(), order).await?;
+        let ended = tenants::ended(registry.api(), &operation.id, PATIENCE).await?;
+        ensure!(ended.state() == operation::State::Done, "{slug}: {ended:?}");
+    }
+    let scope: Vec<&str> = slugs.iter().map(String::as_str).collect();
+    let service = async |name| {
+        let limits = Limits {
+            pools_max: 1,
+            connections_max: 8,
+            connections_per_pool_max: 8,
+            ..Limits::default()
+        };
+        let credentials = registry.enroll(Role::Service, name, &scope).await?;
+        let builder = Fleet::builder().nodes(registry.addresses()).limits(limits);
+        anyhow::Ok(builder.credentials(credentials).build()?)
+    };
+    let (ehr, lab) = (service("ehr").await?, service("lab").await?);
+
+    for slug in &slugs {
+        pool(&ehr, slug).await?;
+    }
+    let let_go = async {
+        while !holders(&registry, &slugs[1]).await?.is_empty() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(PATIENCE, let_go).await??;
+    ensure!(holders(&registry, &slugs[0]).await?.is_empty());
+    let remembered = holders(&registry, &slugs[2]).await?;
+    ensure!(remembered.len() == 1, "{remembered:?}");
+    let back = pool(&ehr, &slugs[0]).await?;
+    let again = holders(&registry, &slugs[0]).await?;
+    ensure!(again == [format!("{}.2", remembered[0])], "{again:?}");
+
+    let other = pool(&lab, &slugs[5]).await?;
+    ensure!(back.is_closed() && !other.is_closed(), "each fleet has a budget");
+
+    ehr.close().await;
+    lab.close().await;
+    for slug in &slugs {
+        let left = holders(&registry, slug).await?;
+        ensure!(left.is_empty(), "{slug}: {left:?}");
+    }
+    Ok(())
+}

@@ -30,6 +30,11 @@ impl Error {
         }
     }
 
+    /// Whether as many are inside as may be: with the login, in the database, or on the instance.
+    pub fn is_full(&self) -> bool {
+        self.code() == "53300"
+    }
+
     /// SQLSTATE, or a word of ours.
     pub fn code(&self) -> &str {
         match self {

@@ -30,7 +30,6 @@ const GLANCE_EVERY: Duration = Duration::from_millis(20);
 const ASK_EVERY: Duration = Duration::from_secs(5);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
-const NO_SEAT: &str = "53300";
 
 /// Who has or wants a lock on a catalog that keeps its writers out. Nothing that a tenant may do takes one.
 const LOCKERS: &str = "SELECT pid FROM pg_lock_status() WHERE locktype = 'relation' AND relation < 16384 \
@@ -117,7 +116,7 @@ impl Host {
         let (lockers, is_guess) = match answer {
             Ok(Ok(named)) => (named, false),
             unanswered => {
-                let is_full = matches!(unanswered, Ok(Err(error)) if error.code() == NO_SEAT);
+                let is_full = matches!(unanswered, Ok(Err(error)) if error.is_full());
                 (likeliest(before, &self.titles().await, is_full), true)
             }
         };

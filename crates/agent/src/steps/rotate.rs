@@ -17,8 +17,6 @@ use crate::host::{Error, Host, Statement, verifier};
 /// Tries at its row; each waits for 1.5 s at the most.
 const TRIES_MAX: u32 = 12;
 const LOCK_NOT_AVAILABLE: &str = "55P03";
-/// As many are inside as may be: with the login, in the database, or on the instance.
-const NO_SEAT: &str = "53300";
 /// "tuple concurrently updated": who held the row has changed it.
 const CHANGED_MEANWHILE: &str = "XX000";
 /// For its password, or because it may not log in at all.
@@ -182,7 +180,7 @@ async fn comes_in_as_given(host: &Host, tenant: &TenantSpec, login: &Login) -> R
             let _ = tried.close().await;
             None
         }
-        Err(error) if error.code() == NO_SEAT => None,
+        Err(error) if error.is_full() => None,
         Err(error) if TURNED_AWAY.contains(&error.code()) => Some(error),
         Err(error) => return Err(error),
     };

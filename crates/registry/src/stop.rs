@@ -55,7 +55,8 @@ pub(crate) async fn in_order(rooms: &Rooms, parts: Parts, drain: Duration) -> an
     if !parts.loops.ended(limit).await {
         warn!("stopping: a loop did not end in time");
     }
-    // What waits for it to be opened is in the log: no snapshot is made before the archive has it.
+    // What waits for it to be opened is in the log: no snapshot is made before the archive has it. What lies
+    // before one that the leader sent is a gap after the next start, and is fetched from the others.
     if rooms.archive.is_open() {
         let flushed = rooms.archive.flush_durable();
         flushed.context("the archive was not flushed")?;

@@ -13,6 +13,7 @@
 
 mod block;
 mod check;
+mod early;
 mod error;
 mod gaps;
 mod mark;

@@ -11,6 +11,7 @@ use reeve_domain::Revision;
 use tracing::{error, info};
 
 use super::check::Reading;
+use super::early::Early;
 use super::open::{guarded, open, set_aside};
 use super::store::Store;
 use super::suspect::odd_file;
@@ -21,9 +22,7 @@ use crate::damage::{Part, chain};
 const BATCH_MAX: usize = 512;
 /// How long the first of them waits for others: what is written together fills whole blocks, and whoever asks for it
 /// meanwhile is not kept waiting. Those others wake nobody: who applies them has callers that wait for an answer.
-const LINGER: Duration = Duration::from_millis(50);
-/// Changes that wait for the store to be opened, some 300 MB; beyond them the queue fills, and then applying waits.
-const EARLY_MAX: usize = 200_000;
+pub(super) const LINGER: Duration = Duration::from_millis(50);
 
 pub(super) enum Job {
     Write(Vec<Change>),
@@ -115,17 +114,8 @@ impl Worker {
         })?;
         let Early { jobs, changes } = early;
         for job in jobs {
-            match job {
-                Job::Write(changes) => {
-                    self.batch.extend(changes);
-                    if self.batch.len() >= BATCH_MAX {
-                        self.write().unwrap_or_else(told);
-                    }
-                }
-                other => {
-                    let written = self.write();
-                    self.work(other, written);
-                }
+            if !self.take(job) {
+                self.write().unwrap_or_else(told);
             }
         }
         self.write().unwrap_or_else(told);
@@ -139,21 +129,25 @@ impl Worker {
         while let Ok(first) = self.inbox.recv() {
             let until = Instant::now() + LINGER;
             let mut next = Some(first);
-            while let Some(job) = next.take() {
-                match job {
-                    Job::Write(changes) => {
-                        self.batch.extend(changes);
-                        if self.batch.len() < BATCH_MAX {
-                            next = linger(&self.inbox, until);
-                        }
-                    }
-                    other => {
-                        let written = self.write();
-                        self.work(other, written);
-                    }
-                }
+            while next.is_some_and(|job| self.take(job)) {
+                next = linger(&self.inbox, until);
             }
             self.write().unwrap_or_else(told);
+        }
+    }
+
+    /// Gathers changes, and does any other job behind those that have gathered; whether more of them may gather.
+    fn take(&mut self, job: Job) -> bool {
+        match job {
+            Job::Write(changes) => {
+                self.batch.extend(changes);
+                self.batch.len() < BATCH_MAX
+            }
+            other => {
+                let written = self.write();
+                self.work(other, written);
+                false
+            }
         }
     }
 
@@ -250,39 +244,6 @@ impl Worker {
             .get()
             .ok_or(ArchiveError::Opening)?
             .store(Arc::new(store));
-        Ok(())
-    }
-}
-
-/// What came before the store was open.
-#[derive(Default)]
-struct Early {
-    jobs: Vec<Job>,
-    changes: usize,
-}
-
-impl Early {
-    fn is_full(&self) -> bool {
-        self.changes >= EARLY_MAX
-    }
-
-    /// Whether somebody cannot go on before the store is open.
-    fn keeps_waiting(&self) -> bool {
-        self.is_full() || matches!(self.jobs.last(), Some(Job::Flush(_)))
-    }
-
-    /// Takes the next job, or waits a moment.
-    fn take(&mut self, inbox: &Receiver<Job>) -> Result<(), ArchiveError> {
-        match (!self.is_full()).then(|| inbox.try_recv()) {
-            Some(Ok(job)) => {
-                if let Job::Write(changes) = &job {
-                    self.changes += changes.len();
-                }
-                self.jobs.push(job);
-            }
-            Some(Err(TryRecvError::Disconnected)) => return Err(ArchiveError::Stopped),
-            Some(Err(TryRecvError::Empty)) | None => thread::park_timeout(LINGER),
-        }
         Ok(())
     }
 }

@@ -9,6 +9,7 @@ use super::trickle::UNSYNCED_MAX;
 use super::{Archive, ArchiveError, Change, Cipher, mark};
 use crate::files::tests::open_to_others;
 
+mod early;
 mod flips;
 
 /// Binds to the place and finds every flip, without keeping anything secret.
@@ -316,71 +317,4 @@ fn an_archive_that_lacks_what_a_snapshot_spoke_of_never_seems_whole() {
     write(&archive, &changes[5..]);
     assert!(archive.gap().unwrap().is_none());
     assert!(archive.seems_whole());
-}
-
-/// Opens nothing before it is let.
-struct Slow(std::sync::OnceLock<()>);
-
-impl Cipher for Slow {
-    fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        Checked.seal(place, plain)
-    }
-
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
-        self.0.wait();
-        Checked.open(place, sealed)
-    }
-}
-
-#[test]
-fn one_that_is_being_opened_takes_changes_keeps_no_reader_waiting_and_is_not_whole() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
-    let mut changes = fleet.changes(5);
-    let archive = open(dir.path());
-    write(&archive, &changes);
-    archive.flush_durable().unwrap();
-    close(archive);
-
-    let slow = Arc::new(Slow(Default::default()));
-    let archive = Archive::open_behind(dir.path().join("archive"), slow.clone(), |error| {
-        panic!("{error}")
-    })
-    .unwrap();
-    assert!(!archive.seems_whole() && !archive.is_whole());
-    // More than the queue holds.
-    changes.extend(fleet.changes(super::QUEUE_MAX + 5));
-    write(&archive, &changes[3..]);
-    follow(&archive, &fleet);
-    assert!(matches!(
-        archive.records("fleet", 1, 10),
-        Err(ArchiveError::Opening)
-    ));
-    assert!(archive.changes(Revision(1), 10).unwrap_err().passes());
-
-    slow.0.set(()).unwrap();
-    futures::executor::block_on(archive.opened());
-    assert_eq!(archive.changes(Revision(1), 20).unwrap(), changes[..20]);
-    let last = &changes[changes.len() - 1..];
-    assert_eq!(archive.changes(last[0].revision, 20).unwrap(), last);
-    assert!(archive.is_whole());
-}
-
-#[test]
-fn a_large_one_that_cannot_be_opened_says_so_later_and_nothing_of_it_is_durable() {
-    let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("archive");
-    // Somebody else has it.
-    let _other = open(dir.path());
-    assert!(Archive::open_soon(folder.clone(), Arc::new(Checked), drop).is_err());
-
-    let file = std::fs::File::options().write(true).open(folder.join("sled/db"));
-    file.unwrap().set_len(super::SMALL_BYTES_MAX + 1).unwrap();
-    let (failed, has_failed) = std::sync::mpsc::channel();
-    let archive = Archive::open_soon(folder, Arc::new(Checked), move |error| {
-        failed.send(error).unwrap()
-    })
-    .unwrap();
-    follow(&archive, &Fleet::default());
-    assert!(matches!(has_failed.recv().unwrap(), ArchiveError::Store(_)));
-    assert!(matches!(archive.flush_durable(), Err(ArchiveError::Stopped)));
 }

@@ -328,7 +328,7 @@ impl Fleet {
     }
 
     pub(crate) fn remembered(&self, selector: &Selector) -> Option<Result<Arc<Resolution>, Error>> {
-        match self.rooms.cache.look_up(selector, Instant::now()) {
+        match self.rooms.cache.look_up_now(selector) {
             Lookup::Fresh(known) => Some(Ok(known)),
             Lookup::Closed(known) => Some(Err(known.not_serving())),
             Lookup::Nobody => Some(Err(unknown(selector))),

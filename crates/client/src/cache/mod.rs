@@ -9,6 +9,7 @@
 //!
 //! Correctness never rests on it: a fenced PostgreSQL refuses by itself.
 
+mod clock;
 mod homes;
 mod near;
 mod rules;
@@ -33,6 +34,7 @@ use reeve_domain::TenantId;
 
 pub use self::rules::{GRACE, LEASE, Lookup};
 use self::{
+    clock::Clock,
     homes::Homes,
     near::Near,
     rules::{Moment, Stamp},
@@ -54,7 +56,7 @@ pub struct Cache {
     /// Quick, and enough for names that the registry has let in; those of nobody, which anybody makes up, have the standard
     /// library's own.
     hasher: DefaultHashBuilder,
-    began: Instant,
+    clock: Clock,
     /// Up to when the watch vouches. It moves after what was heard is in the maps, and is read before them.
     heard: AtomicI64,
     writing: Mutex<Writing>,
@@ -93,7 +95,7 @@ impl Default for Cache {
             near: Near::default(),
             nobodies: RwLock::default(),
             hasher: DefaultHashBuilder::default(),
-            began: Instant::now(),
+            clock: Clock::begin(),
             heard: AtomicI64::new(UNHEARD),
             writing: Mutex::default(),
         }
@@ -103,9 +105,22 @@ impl Default for Cache {
 impl Cache {
     /// What is remembered under a claim.
     pub fn look_up(&self, selector: &Selector, now: Instant) -> Lookup {
+        self.judged(selector, self.clock.at(now))
+    }
+
+    /// The same now. The exact time is read only where it may matter: near the end of a lease, and behind it.
+    #[inline]
+    pub fn look_up_now(&self, selector: &Selector) -> Lookup {
+        match self.judged(selector, self.clock.soon()) {
+            Lookup::Ask { .. } => self.look_up(selector, Instant::now()),
+            settled => settled,
+        }
+    }
+
+    #[inline]
+    fn judged(&self, selector: &Selector, now: Moment) -> Lookup {
         // Before the entry: it vouches for what was there when it was said, and not for what has gone since.
         let heard = self.vouched();
-        let now = self.moment(now);
         let (key, hash) = (selector.key(), self.hash(selector.key()));
         if let Some(Entry { known, stamp }) = self.near.entry(key, hash, || self.shared(key, hash)) {
             return stamp.judge(Some(known), heard, now);
@@ -132,7 +147,7 @@ impl Cache {
         as_of: Instant,
     ) -> Learnt {
         let mut writing = self.writing.lock();
-        let stamp = Stamp::new(revision, self.moment(as_of), writing.guards(revision));
+        let stamp = Stamp::new(revision, self.clock.at(as_of), writing.guards(revision));
         let resolution = named(resolution, asked);
         if self.put(&mut writing, resolution, stamp) {
             return Learnt::Taken;
@@ -151,7 +166,7 @@ impl Cache {
         if known.is_some_and(|stamp| writing.known_at(stamp) > revision) {
             return;
         }
-        let stamp = Stamp::new(revision, self.moment(as_of), writing.guards(revision));
+        let stamp = Stamp::new(revision, self.clock.at(as_of), writing.guards(revision));
         self.put_nobody(key, stamp);
         if let Some(Entry { known, .. }) = held {
             self.take_out(key);
@@ -204,7 +219,7 @@ impl Cache {
             listing.insert(resolution.tenant.clone());
         }
         // The listing's own revision comes last; until then this is known from its last change on.
-        let stamp = Stamp::new(resolution.changed.0, self.moment(now), true);
+        let stamp = Stamp::new(resolution.changed.0, self.clock.at(now), true);
         self.put(&mut writing, resolution, stamp);
     }
 
@@ -230,7 +245,7 @@ impl Cache {
     /// All changes of one revision.
     pub fn changed(&self, revision: u64, changed: &[Arc<Resolution>], removed: &[TenantId], now: Instant) {
         let mut writing = self.writing.lock();
-        let stamp = Stamp::new(revision, self.moment(now), true);
+        let stamp = Stamp::new(revision, self.clock.at(now), true);
         for resolution in changed {
             self.put(&mut writing, resolution.clone(), stamp);
         }
@@ -261,13 +276,15 @@ impl Cache {
     #[cfg(feature = "metrics")]
     pub fn heard_at(&self) -> Option<Instant> {
         let nanos = u64::try_from(self.vouched()?.0).unwrap_or_default();
-        self.began.checked_add(std::time::Duration::from_nanos(nanos))
+        self.clock
+            .began
+            .checked_add(std::time::Duration::from_nanos(nanos))
     }
 
     fn hear(&self, writing: &mut Writing, revision: u64, as_of: Instant) {
         if writing.watched > 0 {
             writing.watched = writing.watched.max(revision);
-            self.heard.fetch_max(self.moment(as_of).0, Ordering::Release);
+            self.heard.fetch_max(self.clock.at(as_of).0, Ordering::Release);
         }
     }
 
@@ -276,10 +293,6 @@ impl Cache {
             UNHEARD => None,
             heard => Some(Moment(heard)),
         }
-    }
-
-    fn moment(&self, instant: Instant) -> Moment {
-        Moment::of(instant, self.began)
     }
 
     /// Whether it was taken: not when something newer is known of any of its claims.

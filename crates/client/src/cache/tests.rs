@@ -72,6 +72,16 @@ fn an_answer_holds_for_its_lease_and_an_active_tenant_for_the_grace() {
 }
 
 #[test]
+fn by_the_quick_clock_no_lease_is_longer() {
+    let (cache, now) = (Cache::default(), Instant::now());
+    let (fresh, over) = (resolution(1, State::Active, 5), resolution(2, State::Active, 5));
+    cache.learn(&slug(2), over.clone(), 5, now - LEASE - Duration::from_nanos(1));
+    assert_eq!(cache.look_up_now(&slug(2)), Lookup::Ask { fallback: Some(over) });
+    cache.learn(&slug(1), fresh.clone(), 5, now + GRACE);
+    assert_eq!(cache.look_up_now(&slug(1)), Lookup::Fresh(fresh));
+}
+
+#[test]
 fn only_what_a_caller_found_outdated_is_dropped_for_it() {
     let (cache, now) = (Cache::default(), Instant::now());
     let mut newer = wire(1, State::Active, 6, &[]);

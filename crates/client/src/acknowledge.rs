@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use reeve_proto::v1::AcknowledgeCredentialRequest;
-use tokio::{sync::mpsc::UnboundedReceiver, time::sleep};
+use tokio::{
+    sync::mpsc::UnboundedReceiver,
+    time::{Instant, sleep, sleep_until},
+};
 use tonic::{Code, Request};
 
 use crate::{
@@ -16,16 +19,25 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Farewells draw on the rate that credentials are given at: so they take a tenth of it.
+/// Farewells draw on the rate that credentials are given at: so they take a tenth of it, unless they fall behind.
 const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Carries them out in their order; a farewell when none is due, for a rotation may be waiting for those.
 pub(crate) async fn run(api: Api, held: Held, mut due: UnboundedReceiver<Acknowledgement>) {
+    let mut rested = Instant::now();
     loop {
+        let farewell = async {
+            if !held.is_crowded() {
+                sleep_until(rested).await;
+            }
+            let one = held.farewell().await;
+            rested = Instant::now() + FAREWELL_PAUSE;
+            one
+        };
         let one = tokio::select! {
             biased;
             Some(one) = due.recv() => one,
-            one = async { sleep(FAREWELL_PAUSE).await; held.farewell().await } => one,
+            one = farewell => one,
         };
         let mut pause = PAUSE_MIN;
         while let Err(error) = say(&api, &one, PATIENCE).await {

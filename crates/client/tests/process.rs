@@ -7,7 +7,7 @@ use reeve_client::{
     Access, Fleet, Limits, Selector,
     v1::{ListCredentialsRequest, Role, operation},
 };
-use reeve_local::{hand, tenants};
+use reeve_local::{hand, tenants, until};
 use sqlx::PgPool;
 
 /// Two more than a fleet of one pool remembers.
@@ -34,6 +34,13 @@ async fn holders(registry: &reeve_local::Fleet, slug: &str) -> Result<Vec<String
         .into_inner();
     let clients = listed.credentials.into_iter().flat_map(|one| one.clients);
     Ok(clients.map(|one| one.instance).collect())
+}
+
+async fn let_go(registry: &reeve_local::Fleet, slug: &str) -> Result<()> {
+    until("a tenant to have no holder", PATIENCE, async || {
+        Ok(holders(registry, slug).await?.is_empty().then_some(()))
+    })
+    .await
 }
 
 /// The only test of its process, whose budget it is about.
@@ -69,13 +76,7 @@ async fn fleets_share_one_budget_and_let_go_of_tenants_that_have_long_had_no_poo
     for slug in &slugs {
         pool(&ehr, slug).await?;
     }
-    let let_go = async {
-        while !holders(&registry, &slugs[1]).await?.is_empty() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        anyhow::Ok(())
-    };
-    tokio::time::timeout(PATIENCE, let_go).await??;
+    let_go(&registry, &slugs[1]).await?;
     ensure!(holders(&registry, &slugs[0]).await?.is_empty());
     let remembered = holders(&registry, &slugs[2]).await?;
     ensure!(remembered.len() == 1, "{remembered:?}");
@@ -89,8 +90,7 @@ async fn fleets_share_one_budget_and_let_go_of_tenants_that_have_long_had_no_poo
     ehr.close().await;
     lab.close().await;
     for slug in &slugs {
-        let left = holders(&registry, slug).await?;
-        ensure!(left.is_empty(), "{slug}: {left:?}");
+        let_go(&registry, slug).await?;
     }
     Ok(())
 }

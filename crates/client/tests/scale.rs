@@ -116,7 +116,7 @@ async fn a_credential_changes_within_a_full_budget_and_turns_nobody_away_who_is_
     };
     let (first, second, resting) = (pool(0).await?, pool(1).await?, pool(2).await?);
     let at_work = (first.begin().await?, second.begin().await?);
-    sqlx::query("SELECT 1").execute(&resting).await?;
+    used(&resting).await?;
 
     // The one that rests makes room, not the one that is in somebody's hand.
     rotate(0, 10);
@@ -124,7 +124,7 @@ async fn a_credential_changes_within_a_full_budget_and_turns_nobody_away_who_is_
     let on_successor = successor.begin().await?;
     ensure!(resting.is_closed() && !first.is_closed() && !second.is_closed());
     at_work.0.commit().await?;
-    sqlx::query("SELECT 1").execute(&first).await?;
+    used(&first).await?;
 
     // Nobody rests: one of a former credential makes room, and none that is in use.
     rotate(1, 11);
@@ -135,6 +135,13 @@ async fn a_credential_changes_within_a_full_budget_and_turns_nobody_away_who_is_
     }
     fleet.close().await;
     Ok(())
+}
+
+/// Has it answer, and waits until the session is as new again.
+async fn used(pool: &sqlx::PgPool) -> Result<()> {
+    sqlx::query("SELECT 1").execute(pool).await?;
+    let is_idle = async || Ok((pool.num_idle() >= pool.size() as usize).then_some(()));
+    reeve_local::until("a pool to be idle", Duration::from_secs(60), is_idle).await
 }
 
 fn metrics(registry: &prometheus_client::registry::Registry) -> Result<Vec<String>> {

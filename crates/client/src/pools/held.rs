@@ -114,6 +114,11 @@ impl Held {
         }
     }
 
+    /// Whether twice as many tenants are remembered as should be.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.book.lock().tenants.len() / 2 > self.remembered_max
+    }
+
     /// Waits until too many tenants are remembered, and forgets one. Who asks has got the farewell before it across.
     pub(crate) async fn farewell(&self) -> Acknowledgement {
         self.when(Held::forget_one).await

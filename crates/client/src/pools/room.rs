@@ -98,7 +98,9 @@ impl Pools {
     /// that was lent longest ago. One caller at a time looks for it; who waits for an idle one without an end keeps nobody
     /// waiting.
     async fn room(&self, until: Option<Instant>, closed: &mut Vec<Share>) -> Room {
-        let _turn = OptionFuture::from(until.map(|_| self.making_room.lock())).await;
+        // Who has a part already stands in no line: whoever is at its head may lack just that.
+        let is_in_line = until.is_some() && closed.is_empty();
+        let _turn = OptionFuture::from(is_in_line.then(|| self.making_room.lock())).await;
         loop {
             let among = match self.budget.take(&self.account, closed) {
                 Ok(share) => return Room::Free(share),
@@ -120,14 +122,14 @@ impl Pools {
     }
 }
 
-/// Takes the pool that was lent longest ago off its shelf, whichever fleet's that is.
+/// Takes the pool whose turn it is off its shelf, whichever fleet's that is.
 fn evict(among: &[Arc<Account>], which: Which) -> Option<Open> {
     let account = match among {
         [only] => only,
         _ => {
             let each = among.iter();
-            let each = each.filter_map(|account| Some((account.shelf.lock().oldest(which)?, account)));
-            each.min_by_key(|(lent_at, _)| *lent_at)?.1
+            let each = each.filter_map(|account| Some((account.shelf.lock().turn(which)?, account)));
+            each.min_by_key(|(turn, _)| *turn)?.1
         }
     };
     let retired = account.shelf.lock().evict(which)?;

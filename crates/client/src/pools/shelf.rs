@@ -105,20 +105,24 @@ impl<P: Lent> Shelf<P> {
         self.leaving.push(Slot { key, pool, lent_at });
     }
 
-    /// When the pool was lent that [`Shelf::evict`] would take.
-    pub(super) fn oldest(&self, which: Which) -> Option<Instant> {
-        self.next(which).map(|slot| slot.lent_at)
+    /// Whether the pool that [`Shelf::evict`] would take is leaving, and when it was lent: the least goes first.
+    pub(super) fn turn(&self, which: Which) -> Option<(bool, Instant)> {
+        self.next(which)
+            .map(|(is_leaving, slot)| (is_leaving, slot.lent_at))
     }
 
-    /// Takes off the pool that was lent longest ago, to make room in the budget.
+    /// Takes off the pool that was lent longest ago, to make room in the budget; one that is leaving only if no other may go.
     pub(super) fn evict(&mut self, which: Which) -> Option<Retired<P>> {
-        let key = self.next(which)?.key.clone();
+        let key = self.next(which)?.1.key.clone();
         self.take(&key)
     }
 
-    fn next(&self, which: Which) -> Option<&Slot<P>> {
-        let leaving = self.leaving.iter().filter(|_| matches!(which, Which::IdleAt(_)));
-        oldest_of(self.pools.values().chain(leaving), which)
+    fn next(&self, which: Which) -> Option<(bool, &Slot<P>)> {
+        match (oldest_of(self.pools.values(), which), which) {
+            (Some(slot), _) => Some((false, slot)),
+            (None, Which::IdleAt(_)) => Some((true, oldest_of(self.leaving.iter(), which)?)),
+            (None, Which::Any) => None,
+        }
     }
 
     /// Takes off the pool of this very key.
@@ -257,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_leaving_is_lent_no_more_and_makes_room_in_its_turn() {
+    fn what_is_leaving_is_lent_no_more_and_makes_room_last() {
         let (mut shelf, now) = (Shelf::new(2), Instant::now());
         let at = |n| now + n * LENT;
         shelf.put(key("a", 1, 1), "a", at(0));
@@ -267,7 +271,7 @@ mod tests {
         assert_eq!(shelf.find(&key("a", 1, 1), at(2)), Found::Missing);
         assert!(shelf.put(key("c", 1, 1), "c", at(2)).is_empty());
         let going = [(); 3].map(|()| shelf.evict(Which::IdleAt(at(3))).unwrap());
-        assert_eq!(pools(going), ["b", "a", "c"]);
+        assert_eq!(pools(going), ["b", "c", "a"]);
 
         let busy = Retired {
             key: key("a", 1, 1),

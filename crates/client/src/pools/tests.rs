@@ -362,6 +362,20 @@ async fn room_that_is_gathered_from_smaller_pools_is_for_who_has_made_it() {
 }
 
 #[tokio::test]
+async fn two_that_have_each_gathered_a_half_do_not_wait_for_each_other_for_ever() {
+    let small = beside(&pools(10, 4), 4, 2);
+    let mut large = beside(&small, 4, 4);
+    large.limits.patience = Duration::from_secs(20);
+    let tenants = [1, 2].map(|tenant| resolution(tenant, 1));
+    for tenant in &tenants {
+        get(&small, tenant).await.unwrap();
+    }
+    tokio::time::sleep(LENT).await;
+    let both = futures::future::join_all(tenants.iter().map(|tenant| get(&large, tenant))).await;
+    assert!(both.iter().all(Result::is_ok), "{both:?}");
+}
+
+#[tokio::test]
 async fn each_fleet_keeps_within_its_own_limit_and_one_without_pools_raises_nobodys() {
     let large = beside(&pools(10, 8), 12, 4);
     let (small, _without_pools) = (beside(&large, 4, 4), beside(&large, 100, 4));

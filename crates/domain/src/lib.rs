@@ -22,6 +22,7 @@ pub mod ids;
 pub mod isolation;
 pub mod operation;
 mod packed;
+pub mod pieces;
 pub mod plan;
 pub mod policy;
 pub mod record;

@@ -90,10 +90,10 @@ where
 
 /// Names of regions, groups and channels that were read before.
 #[derive(Default)]
-struct Names(BTreeSet<Name>);
+pub(crate) struct Names(BTreeSet<Name>);
 
 impl Names {
-    fn share(&mut self, tenant: &mut Tenant) {
+    pub(crate) fn share(&mut self, tenant: &mut Tenant) {
         let others = [&mut tenant.placement.group, &mut tenant.schema.channel];
         for name in tenant.regions.iter_mut().chain(others) {
             match self.0.get(name) {

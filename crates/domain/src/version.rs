@@ -30,7 +30,7 @@ pub struct Versions {
 
 impl Versions {
     /// What this program knows.
-    pub const KNOWN: Versions = Versions { min: 1, max: 4 };
+    pub const KNOWN: Versions = Versions { min: 1, max: 5 };
 
     /// Whether a cluster at this version may be taken part in.
     pub fn holds(self, version: u32) -> bool {
@@ -57,6 +57,8 @@ pub const ROTATION: u32 = 3;
 
 /// Since here operations wait for their turn, agents tell who is ready, and alerts are kept.
 pub const TURNS: u32 = 4;
+/// Since here a node's snapshot holds State in pieces.
+pub const PIECES: u32 = 5;
 
 /// Layouts of a log entry, and since which version each is written.
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];

@@ -1,6 +1,7 @@
 //! Exactly once: what was answered to a request id is remembered for a day of log time.
 
 mod order;
+mod rows;
 mod stored;
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use crate::digest::Hash;
 use crate::ids::{RequestId, Revision, Stamp};
 use crate::refusal::Refusal;
 use order::{Asked, ByOwner, ByTime};
+pub(crate) use rows::{AnswerRow, Recalling};
 
 /// How long an answer is remembered.
 pub const REMEMBER_MS: u64 = 24 * 3_600_000;
@@ -95,19 +97,14 @@ impl Requests {
 
     /// Writes an answer down.
     pub fn remember(&mut self, at: Stamp, principal: &str, key: &Key, remembered: Remembered) {
-        // One text for all that a principal has asked.
-        let known = self.counts.get_key_value(principal);
-        let (principal, held) =
-            known.map_or_else(|| (principal.into(), 0), |(known, held)| (known.clone(), *held));
         let answered = Arc::new(Answered {
-            principal: principal.clone(),
+            principal: count(&mut self.counts, principal),
             id: key.id.clone(),
             at,
             remembered,
         });
         self.by_time.insert(ByTime(answered.clone()));
         self.answers.insert(ByOwner(answered));
-        self.counts.insert(principal, held + 1);
     }
 
     /// Forgets what is older than a day, a few at a time.
@@ -139,4 +136,15 @@ impl Requests {
     pub fn is_empty(&self) -> bool {
         self.answers.is_empty()
     }
+}
+
+/// Counts one more answer of a principal, and gives the one text that all of them share.
+fn count(counts: &mut OrdMap<Arc<str>, u32>, principal: &str) -> Arc<str> {
+    if let Some((known, held)) = counts.get_key_value_mut(principal) {
+        *held += 1;
+        return known.clone();
+    }
+    let new: Arc<str> = principal.into();
+    counts.insert(new.clone(), 1);
+    new
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use reeve_domain::{Entry, version};
 use serde::de::{self, IgnoredAny, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::release::{self, NEXT};
 
@@ -87,20 +87,20 @@ impl<'de> Visitor<'de> for WordVisitor {
 /// What can be seen of a State whatever else is in it.
 #[derive(Deserialize)]
 pub(super) struct StateGlimpse {
-    cluster: ClusterGlimpse,
+    pub(super) cluster: ClusterGlimpse,
 }
 
-#[derive(Deserialize)]
-struct ClusterGlimpse {
-    version: u32,
+#[derive(Serialize, Deserialize)]
+pub(super) struct ClusterGlimpse {
+    pub(super) version: u32,
 }
 
 /// Why a State that is whole cannot be read: another release wrote it.
-pub(super) fn unknown_state(seen: &StateGlimpse, why: &str) -> String {
+pub(super) fn unknown_state(cluster: &ClusterGlimpse, why: &str) -> String {
     let why = why.split(", expected").next().unwrap_or_default();
     format!(
         "it holds a State of cluster version {}, which this program ({}, cluster versions {}) cannot read: {why}; {NEXT}",
-        seen.cluster.version,
+        cluster.version,
         release::program(),
         release::known()
     )

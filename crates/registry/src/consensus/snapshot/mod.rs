@@ -5,6 +5,7 @@
 //! ```
 //! Written beside, fsynced, renamed, folder fsynced; two are kept, and the file of a third for the next one.
 
+mod body;
 mod layout;
 mod prune;
 mod read;
@@ -12,7 +13,7 @@ mod spare;
 mod write;
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
@@ -21,20 +22,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use reeve_domain::State;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use tracing::warn;
 
 pub(super) use prune::free_piece_by_piece;
 pub(super) use read::Reader;
 pub(super) use write::Writer;
 
-use super::decode::unknown_state;
 use super::folder::REJOIN;
 use super::types::SnapshotMeta;
 use crate::damage::{Damages, Part};
 use crate::files;
 use crate::vault::Sealer;
+use body::Unread;
 use layout::{SUM_BYTES, damaged, is_damage};
 use prune::{Readers, take_away};
 use read::{check_sum, meta_of, sum_of};
@@ -279,33 +278,16 @@ impl SnapshotStore {
 
     /// Reads a snapshot whose sum may be wrong.
     fn read(&self, file: &SnapshotFile) -> io::Result<(SnapshotMeta, State)> {
-        let (meta, mut reader) = Reader::open_unchecked(self, &file.path)?;
-        // From one piece of memory a text is read where it lies, which takes two thirds of the time.
-        let mut plain =
-            Vec::with_capacity(usize::try_from(fs::metadata(&file.path)?.len()).unwrap_or_default());
-        reader.read_to_end(&mut plain)?;
-        let mut from = rmp_serde::Deserializer::from_read_ref(&plain);
-        let state = State::deserialize(&mut from).map_err(|error| self.unread(&file.path, &plain, &error))?;
-        match IgnoredAny::deserialize(&mut from) {
-            Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok((meta, state)),
-            _ => Err(damaged(&file.path, "bytes are left over")),
-        }
-    }
-
-    /// The sum over the file is right and its blocks open: what cannot be read then is of another release.
-    fn unread(&self, path: &Path, plain: &[u8], error: &rmp_serde::decode::Error) -> io::Error {
-        use rmp_serde::decode::Error;
-        if matches!(error, Error::InvalidMarkerRead(_) | Error::InvalidDataRead(_)) {
-            return damaged(path, &error.to_string());
-        }
-        let Some(seen) = rmp_serde::from_slice(plain).ok() else {
-            return damaged(path, &error.to_string());
-        };
-        let why = unknown_state(&seen, &error.to_string());
-        io::Error::new(
-            io::ErrorKind::Unsupported,
-            format!("snapshot {}: {why}", path.display()),
-        )
+        let (meta, reader) = Reader::open_unchecked(self, &file.path)?;
+        let state = body::read(reader).map_err(|unread| match unread {
+            Unread::File(error) => error,
+            Unread::Damaged(why) => damaged(&file.path, &why),
+            Unread::Unknown(why) => {
+                let why = format!("snapshot {}: {why}", file.path.display());
+                io::Error::new(io::ErrorKind::Unsupported, why)
+            }
+        })?;
+        Ok((meta, state))
     }
 
     /// Gives a whole snapshot its place among the others, for good.

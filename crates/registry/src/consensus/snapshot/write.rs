@@ -11,7 +11,7 @@ use reeve_domain::State;
 
 use super::layout::{BLOCK_BYTES_MAX, FORMAT, Header, MAGIC};
 use super::spare::end_here;
-use super::{Draft, SnapshotFile, SnapshotStore};
+use super::{Draft, SnapshotFile, SnapshotStore, body};
 use crate::consensus::types::SnapshotMeta;
 use crate::vault::Sealer;
 
@@ -104,8 +104,7 @@ pub(in crate::consensus) struct Writer {
 impl Writer {
     pub(super) fn write_state(&mut self, state: &State) -> io::Result<()> {
         let mut pieces = BufWriter::with_capacity(PIECE_BYTES, GivingWay(self));
-        let encoded = rmp_serde::encode::write_named(&mut pieces, state);
-        let written = encoded.map_err(io::Error::other).and_then(|()| pieces.flush());
+        let written = body::write(state, &mut pieces).and_then(|()| pieces.flush());
         // Dropped whole, it would try once more what has failed.
         drop(pieces.into_parts());
         written

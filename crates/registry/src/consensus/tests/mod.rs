@@ -7,6 +7,7 @@ mod endings;
 mod flips;
 mod golden;
 mod nodes;
+mod pieces;
 mod reads;
 mod release;
 mod removed;

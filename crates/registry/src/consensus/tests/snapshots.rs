@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::RaftStateMachine;
-use reeve_domain::{Revision, State};
+use reeve_domain::{Revision, State, version};
 
 use super::store::{Deaf, open, panicking, walk};
 use crate::consensus::machine::{Board, Machine};
@@ -55,7 +55,7 @@ fn any_flipped_byte_of_a_snapshot_is_found() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
     let mut state = State::default();
-    state.cluster.name = "hospital".into();
+    (state.cluster.name, state.cluster.version) = ("hospital".into(), version::PIECES);
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(1, 1, 9)),
         ..Default::default()

@@ -1,6 +1,7 @@
 //! What every handler works at: admit, read, propose, and the few looks that several services share.
 
 use std::ops::Deref;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -23,6 +24,7 @@ use crate::edge::admit::Call;
 use crate::edge::hash::Hashes;
 use crate::edge::newest::Newest;
 use crate::edge::pace::{Class, Pace};
+use crate::edge::relay::Relay;
 use crate::edge::request::{self, Canonical};
 use crate::edge::room::Room;
 use crate::edge::status::{self, refused};
@@ -51,6 +53,7 @@ pub(super) struct Desk {
     pub hashes: Hashes,
     pub content_hashes: Hashes,
     pub newest: Newest,
+    relay: Relay,
     /// This node is about to stop.
     pub leaving: CancellationToken,
 }
@@ -119,6 +122,7 @@ impl Desk {
             hashes: Hashes::by(State::hash),
             content_hashes: Hashes::by(State::content_hash),
             newest: Newest::default(),
+            relay: Relay::begin(),
             leaving,
         }
     }
@@ -173,13 +177,21 @@ impl Desk {
 
     /// A State as fresh as asked, or flagged when a bound does not hold.
     pub(super) async fn read(&self, call: &Call, level: Level) -> Result<Reading, Status> {
-        let view = self
-            .rooms
-            .consensus
-            .read(level, call.deadline)
-            .await
-            .map_err(unavailable)?;
+        let read = pin!(self.rooms.consensus.read(level, call.deadline));
+        let view = match level {
+            Level::Bounded(_) | Level::Stale => read.await,
+            Level::Linearizable | Level::AtLeast(_) => self.wait(call, read).await,
+        };
+        let view = view.map_err(unavailable)?;
         Ok(self.reading(Snapshot(view.published), view.staleness, view.stale))
+    }
+
+    /// Waits for consensus. A call that was handed on runs on its very thread, and must not need the calls' one.
+    async fn wait<F: Future + Unpin>(&self, call: &Call, work: F) -> F::Output {
+        match call.is_carried {
+            true => work.await,
+            false => self.relay.wait(work).await,
+        }
     }
 
     /// What this node has, at once.
@@ -237,9 +249,8 @@ impl Desk {
     ) -> Result<Answered, Status> {
         let patience = call.deadline.saturating_duration_since(Instant::now());
         let intent = intent.traced(call.trace_id.clone());
-        let committed = policy::propose(&self.rooms, permit, intent, patience)
-            .await
-            .map_err(unavailable)?;
+        let proposed = pin!(policy::propose(&self.rooms, permit, intent, patience));
+        let committed = self.wait(call, proposed).await.map_err(unavailable)?;
         let state = self.state();
         let answer = committed
             .outcome

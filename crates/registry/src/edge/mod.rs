@@ -32,6 +32,7 @@ mod pace;
 mod page;
 mod parse;
 mod read;
+mod relay;
 mod request;
 mod resolver;
 mod room;

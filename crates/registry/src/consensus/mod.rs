@@ -45,6 +45,7 @@ mod under_way;
 mod versions;
 mod wal;
 mod wholes;
+mod witness;
 
 #[cfg(test)]
 mod tests;

@@ -15,6 +15,7 @@ use super::incoming::Which;
 use super::links::{pack, unpack};
 use super::propose::{Forwarded, Verdict};
 use super::types::{C, Vote};
+use super::witness::Witness;
 use super::{Consensus, ground, types};
 use crate::mutant::Mutant;
 
@@ -268,8 +269,15 @@ impl PeerService for PeerServer {
         &self,
         request: Request<wire::ReadIndexRequest>,
     ) -> Result<Response<wire::ReadIndexResponse>, Status> {
-        self.open(&request, request.get_ref().envelope.as_ref(), By::Roll)?;
-        let index = self.consensus.leader_read_index().await.map_err(fatal)?;
+        let envelope = request.get_ref().envelope.as_ref();
+        let body = self.open(&request, envelope, By::Roll)?;
+        // An older program does not say its vote.
+        let said = envelope.zip(unpack(&body).ok());
+        let witness = said.map(|(envelope, vote)| Witness {
+            node: envelope.from,
+            vote,
+        });
+        let index = self.consensus.read_index_for(witness).await.map_err(fatal)?;
         Ok(Response::new(wire::ReadIndexResponse { index }))
     }
 

@@ -13,18 +13,17 @@ use tokio::time::Instant;
 use super::ground::time;
 use super::links::Line;
 use super::machine::Published;
+use super::witness::Witness;
 use super::{Consensus, Unavailable};
 use crate::mutant::Mutant;
 
 /// Readers that wait for one round.
 const WAITING_MAX: usize = 4096;
 const ROUND_LIMIT: Duration = Duration::from_secs(2);
-/// A round costs all nodes about as much as ten answers do: the more it served, the longer the next one gathers. Who reads
-/// alone waits for nothing.
-const REST_PER_WAITER: Duration = Duration::from_micros(100);
-const REST_MAX: Duration = Duration::from_millis(2);
-/// The clock of a runtime ticks in milliseconds.
-const REST_MIN: Duration = Duration::from_millis(1);
+/// A round costs all nodes about as much as so many answers do. After one that served as many, the next one gathers for a
+/// tick of the runtime's clock; who reads alone waits for nothing.
+const MANY: usize = 10;
+const REST: Duration = Duration::from_millis(1);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// How fresh a read must be.
@@ -96,21 +95,16 @@ impl Rounds {
         while self.waiting.recv_many(&mut waiters, WAITING_MAX).await > 0 {
             self.count.fetch_add(1, Ordering::Relaxed);
             let index = time::timeout(ROUND_LIMIT, consensus.round()).await.ok().flatten();
-            let rest = rest_after(waiters.len());
+            let is_busy = waiters.len() >= MANY;
             for waiter in waiters.drain(..) {
                 // Whoever asked may have reached its deadline.
                 let _ = waiter.send(index);
             }
-            if let Some(rest) = rest {
-                time::sleep(rest).await;
+            if is_busy {
+                time::sleep(REST).await;
             }
         }
     }
-}
-
-fn rest_after(served: usize) -> Option<Duration> {
-    let rest = REST_PER_WAITER * served.min(WAITING_MAX) as u32;
-    (rest >= REST_MIN).then_some(rest.min(REST_MAX))
 }
 
 impl Consensus {
@@ -203,7 +197,8 @@ impl Consensus {
         let leader = leadership.borrow_and_update().leader?;
         let address = self.address_of(leader)?;
         let mut client = self.links().client(leader, &address, Line::Beat);
-        let envelope = Some(self.links().envelope_of(leader, bytes::Bytes::new()));
+        // Looked at now, when all who wait for this round have begun.
+        let envelope = self.links().envelope(leader, &self.vote().await?).ok()?;
         tokio::select! {
             biased;
             answer = client.read_index(wire::ReadIndexRequest { envelope }) => {
@@ -214,7 +209,17 @@ impl Consensus {
         }
     }
 
-    /// The leader's side of a follower's round: it joins the leader's own.
+    /// The leader's side of a follower's round: it joins the leader's own, unless the two need nobody else.
+    pub(super) async fn read_index_for(&self, witness: Option<Witness>) -> Result<u64, Unavailable> {
+        if let Some(witness) = witness
+            && let Some(index) = self.index_witnessed(witness).await
+        {
+            return Ok(index);
+        }
+        self.leader_read_index().await
+    }
+
+    /// How far the group has come, by a round of this node's own, which must lead.
     pub(super) async fn leader_read_index(&self) -> Result<u64, Unavailable> {
         if !self.is_leader() {
             return Err(Unavailable::NoLeader);
@@ -234,17 +239,5 @@ impl Consensus {
     /// Returns when an operation, a group or somebody's rights have changed since a revision.
     pub async fn wait_for_work(&self, since: Revision) {
         self.board().reached.work.wait(since.next().0).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn many_readers_wait_for_more_to_come_and_few_do_not() {
-        assert_eq!([0, 1, 9].map(rest_after), [None; 3]);
-        assert_eq!(rest_after(15), Some(Duration::from_micros(1_500)));
-        assert_eq!(rest_after(WAITING_MAX), Some(REST_MAX));
     }
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::cluster::{Cluster, name, soon};
+use crate::consensus::types::Vote;
+use crate::consensus::witness::Witness;
 use crate::consensus::{Level, Unavailable};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -63,6 +65,34 @@ async fn a_thousand_readers_ask_the_leader_a_few_times() {
             "node {id} asked {rounds} times"
         );
     }
-    // The follower's rounds joined the leader's.
     assert!(cluster.nodes[&leader].consensus.read_rounds() <= READERS / 10);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_of_three_needs_no_heartbeat_and_whoever_is_no_witness_does() {
+    const READS: u64 = 20;
+    let cluster = Cluster::of_three(1000).await;
+    let id = cluster.leader().await;
+    let other = if id == 1 { 2 } else { 1 };
+    let (leader, follower) = (&cluster.nodes[&id].consensus, &cluster.nodes[&other].consensus);
+    let before = leader.read_rounds();
+    for number in 0..READS {
+        let written = cluster.region(id, &format!("r{number}"), None).await;
+        let view = follower.read(Level::Linearizable, soon()).await.unwrap();
+        assert!(view.state().revision >= written.revision);
+    }
+    // A leader that was kept from hearing anybody for a while asks all the same.
+    assert!(leader.read_rounds() - before < READS, "each read cost a round");
+
+    let vote = follower.vote().await.unwrap();
+    let turned = Vote::new(vote.leader_id.term + 1, other);
+    for (node, vote) in [(other, turned), (4, vote), (id, vote)] {
+        assert_eq!(
+            leader.index_witnessed(Witness { node, vote }).await,
+            None,
+            "{node} {vote}"
+        );
+    }
+    let witness = Witness { node: id, vote };
+    assert_eq!(follower.index_witnessed(witness).await, None, "it does not lead");
 }

@@ -30,6 +30,8 @@ pub(super) struct Freshness {
 struct Heard {
     term: u64,
     at: Instant,
+    /// No word up to this one was said later.
+    latest: Instant,
     committed_index: u64,
     quorum_age: Duration,
 }
@@ -85,10 +87,10 @@ impl Freshness {
         let word = Heard {
             term,
             at,
+            latest: heard.back().map_or(at, |last| last.latest.max(at)),
             committed_index,
             quorum_age: Duration::from_millis(quorum_age_ms),
         };
-        // Each read looks through all that is kept; while nothing changes, that is one word.
         let now = time::now();
         heard.retain(|known| known.committed_index < committed_index || known.age(now) < word.age(now));
         if heard.len() == HEARD_MAX {
@@ -104,8 +106,17 @@ impl Freshness {
 
     fn staleness_at(&self, applied_index: u64, now: Instant) -> Option<Duration> {
         let heard = self.heard.lock();
-        let told = heard.iter().filter(|h| h.committed_index <= applied_index);
-        told.map(|h| h.age(now)).min()
+        let mut least: Option<Duration> = None;
+        for word in heard.iter().rev() {
+            // Nearly always the last word is all that a read has to look at.
+            if least.is_some_and(|least| least <= now.duration_since(word.latest)) {
+                break;
+            }
+            if word.committed_index <= applied_index {
+                least = least.into_iter().chain([word.age(now)]).min();
+            }
+        }
+        least
     }
 }
 
@@ -171,6 +182,21 @@ mod tests {
                 .map(|age| age.as_millis())
         };
         assert_eq!([9, 10, 12].map(age), [None, Some(950), Some(800)]);
+    }
+
+    #[test]
+    fn the_youngest_word_counts_wherever_it_stands() {
+        let freshness = Freshness::new();
+        let start = Instant::now() - Duration::from_secs(1);
+        let at = |ms| start + Duration::from_millis(ms);
+        // The second and the third were held back on their way.
+        for (index, said) in [(10, 500), (11, 100), (12, 200)] {
+            freshness.heard_at(1, index, 0, at(said));
+        }
+        assert_eq!(
+            freshness.staleness_at(12, at(600)),
+            Some(Duration::from_millis(100))
+        );
     }
 
     #[test]

@@ -288,11 +288,10 @@ impl Consensus {
                 continue;
             }
             let mut group = self.group();
-            // After all have started at once, nobody knows yet.
-            let is_any = !self.handlers().archive_is_open()
-                || self.voters().iter().any(|id| group.whole.contains_key(id));
+            let is_open = self.handlers().archive_is_open();
+            let is_any = self.voters().iter().any(|id| group.whole.contains_key(id));
             group.nobody_is_whole =
-                nobody.is_whole(is_any, time::now()) && !Mutant::WaitForWhole.is_planted();
+                nobody.is_whole(is_open, is_any, time::now()) && !Mutant::WaitForWhole.is_planted();
             let published = self.published();
             let still = std::mem::replace(&mut needed, group.needed(&published.state));
             if needed != still && !needed.is_empty() {

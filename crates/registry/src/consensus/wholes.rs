@@ -87,9 +87,10 @@ impl Wholes {
 pub(super) struct Nobody(Option<Instant>);
 
 impl Nobody {
-    /// Whether that has been so for too long to wait for it.
-    pub(super) fn is_whole(&mut self, is_any: bool, now: Instant) -> bool {
-        match is_any {
+    /// Whether that has been so for too long to wait for it. The time in which the leader's own archive is not open does
+    /// not count: after all have started at once, nobody knows yet.
+    pub(super) fn is_whole(&mut self, is_open: bool, is_any: bool, now: Instant) -> bool {
+        match is_any || !is_open {
             true => self.0 = None,
             false => _ = self.0.get_or_insert(now),
         }
@@ -163,11 +164,21 @@ mod tests {
     fn that_nobody_is_whole_is_believed_after_a_while() {
         let (mut nobody, start) = (Nobody::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert!(!nobody.is_whole(false, at(0)));
-        assert!(!nobody.is_whole(false, at(9)));
-        assert!(nobody.is_whole(false, at(10)));
-        assert!(!nobody.is_whole(true, at(11)));
-        assert!(!nobody.is_whole(false, at(12)));
-        assert!(!nobody.is_whole(false, at(21)));
+        assert!(!nobody.is_whole(true, false, at(0)));
+        assert!(!nobody.is_whole(true, false, at(9)));
+        assert!(nobody.is_whole(true, false, at(10)));
+        assert!(!nobody.is_whole(true, true, at(11)));
+        assert!(!nobody.is_whole(true, false, at(12)));
+        assert!(!nobody.is_whole(true, false, at(21)));
+    }
+
+    #[test]
+    fn while_the_archive_opens_nobody_is_given_up() {
+        let (mut nobody, start) = (Nobody::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        assert!(!nobody.is_whole(false, false, at(0)));
+        assert!(!nobody.is_whole(false, false, at(60)));
+        assert!(!nobody.is_whole(true, false, at(61)), "it counts from now");
+        assert!(nobody.is_whole(true, false, at(71)));
     }
 }

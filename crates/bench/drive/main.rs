@@ -8,6 +8,7 @@
 //! profile: perf on the nodes, in a registry of their own ─► flamegraphs, where the time goes
 //! ```
 
+mod copies;
 mod draw;
 mod etcd;
 mod kills;
@@ -58,6 +59,9 @@ pub struct Args {
     /// Tenants of the part `scale`
     #[arg(long, value_name = "N")]
     scale: Option<usize>,
+    /// Onboard 1 000 of those and copy the others, as is done anyway for more than 200 000
+    #[arg(long)]
+    copies: bool,
     /// etcd's server
     #[arg(long, default_value = "etcd", value_name = "FILE")]
     etcd: PathBuf,
@@ -133,6 +137,9 @@ async fn run(args: &Args) -> Result<()> {
     let bin_dir = args.bin_dir.as_ref().context("--bin-dir is missing")?;
     let out = args.out.as_ref().context("--out is missing")?;
     let plan = Plan::of(args, etcd::version(&args.etcd)?);
+    if plan.is_copied && args.part != Some(Part::Scale) {
+        bail!("copied tenants lack rows that a whole run has; add --part scale, or ask for fewer");
+    }
     let program = bin_dir.join("reeve-registry");
     let wanted = |part| args.part.is_none_or(|only| only == part);
 

@@ -29,6 +29,11 @@ const CHANGES_MAX: u64 = 900_000;
 /// Of one principal 100 000 are remembered.
 const PROFILED_CHANGES_MAX: u64 = 90_000;
 
+/// More take hours to come in, and their requests are soon more than a registry remembers.
+const ONBOARDED_MAX: usize = 200_000;
+/// The writes beside snapshots go on for as long again with each so many tenants: every node is to finish some.
+const SNAPSHOT_TENANTS: usize = 300_000;
+
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub rounds: usize,
@@ -36,6 +41,8 @@ pub struct Plan {
     pub tenants: usize,
     /// Tenants of the part that is about many of them.
     pub scale: usize,
+    /// Whether most of those are copies.
+    pub is_copied: bool,
     pub etcd_version: String,
     warm_up: Duration,
     seconds: u64,
@@ -50,11 +57,13 @@ impl Plan {
             true => (2, 2, 60, 1_500, 1, 1),
             false => (4, 20, 1_000, 100_000, 5, 5),
         };
+        let scale = args.scale.unwrap_or(scale).max(1);
         Plan {
             rounds: args.rounds.unwrap_or(rounds).max(1),
             kills: args.kills.unwrap_or(kills).max(1),
             tenants: args.tenants.unwrap_or(tenants).max(1),
-            scale: args.scale.unwrap_or(scale).max(1),
+            scale,
+            is_copied: args.copies || scale > ONBOARDED_MAX,
             etcd_version,
             warm_up: Duration::from_millis(if args.quick { 300 } else { 1_000 }),
             seconds,
@@ -68,6 +77,16 @@ impl Plan {
         self.load(READING, None)
     }
 
+    /// The same cut into turns of a second, and how many they are.
+    pub fn reading_in_turns(&self) -> (Load, u64) {
+        let turn = Load {
+            warm_up: self.warm_up / 10,
+            measured: Duration::from_secs(1),
+            ..self.reading()
+        };
+        (turn, self.seconds)
+    }
+
     /// By the clock, at a part of what was reached without one.
     pub fn open_loop(&self, reached: f64, calls_max: Option<u64>) -> Load {
         Load {
@@ -78,8 +97,9 @@ impl Plan {
 
     /// While snapshots are built.
     pub fn scale_writing(&self) -> Load {
+        let seconds = if self.quick { 12 } else { 30 };
         Load {
-            measured: Duration::from_secs(if self.quick { 12 } else { 30 }),
+            measured: Duration::from_secs(seconds * self.scale.div_ceil(SNAPSHOT_TENANTS) as u64),
             ..self.load(READING, None)
         }
     }

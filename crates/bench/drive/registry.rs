@@ -16,6 +16,8 @@ use reeve_local::{Binaries, Fleet, Node, hand, tenants, until};
 use tokio::task::JoinSet;
 use toml::Table;
 
+use crate::plan::NODES;
+
 pub const REGION: &str = "vn";
 /// Agents that share the steps of onboarding; each reports one after the other.
 const HANDS: usize = 4;
@@ -107,6 +109,11 @@ impl Registry {
 
 /// Three nodes and nobody in them.
 pub async fn fleet(program: &Path, cluster: &str) -> Result<Fleet> {
+    growing(program, cluster, 0).await
+}
+
+/// The same, and so many of the nodes are yet to join.
+pub async fn growing(program: &Path, cluster: &str, later: u64) -> Result<Fleet> {
     ensure!(
         program.is_file(),
         "there is no {}; build it first",
@@ -120,6 +127,8 @@ pub async fn fleet(program: &Path, cluster: &str) -> Result<Fleet> {
     };
     let fleet = Fleet::builder()
         .cluster(cluster)
+        .nodes(NODES as u64 - later)
+        .spares(later)
         .regions(no_agents)
         .node_settings(settings())
         .binaries(binaries)

@@ -56,6 +56,17 @@ impl Book {
         Ok(())
     }
 
+    /// Enters all turns of a round as one measurement.
+    fn sum_up(&mut self, series: &str, turns: &Book) {
+        let mean = |samples: &Samples| {
+            let all = samples.of(series);
+            all.iter().sum::<f64>() / all.len() as f64
+        };
+        self.per_second.push(series, mean(&turns.per_second));
+        self.cpu_us.push(series, mean(&turns.cpu_us));
+        self.failed.push(series, turns.failures(series) as f64);
+    }
+
     /// What the last round reached.
     fn last(&self, series: &str) -> f64 {
         self.per_second.of(series).last().copied().unwrap_or_default()
@@ -111,9 +122,10 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
     rows(&book, plan, registry, etcd).await
 }
 
-/// Each of ours stands between the two that it is compared with.
+/// Ours stands between the two that it is compared with. The empty call and a resolve differ by less than a shared machine
+/// does from one five seconds to the next, so those two take turns.
 async fn read(book: &mut Book, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
-    let load = plan.reading();
+    let (load, (turn, count), pids) = (plan.reading(), plan.reading_in_turns(), registry.pids());
     let levels = [
         (resolve::Level::Bounded, BOUNDED, SERIALIZABLE_GET),
         (resolve::Level::Linearizable, LINEARIZABLE, LINEARIZABLE_GET),
@@ -124,12 +136,17 @@ async fn read(book: &mut Book, plan: &Plan, registry: &Registry, etcd: &Etcd) ->
         let gets = etcd::get(&clients, &etcd.keys, serializable, &load);
         book.enter(peer, &etcd.pids(), gets).await?;
         let channels = registry.target().await?.channels(CONNECTIONS)?;
-        let claims = registry.claims.clone();
-        let resolves = resolve::measure(&channels, claims, level, &load);
-        book.enter(ours, &registry.pids(), resolves).await?;
-        let channels = registry.target().await?.channels(CONNECTIONS)?;
-        let calls = empty::measure(&channels, &load);
-        book.enter(&beside(ours), &registry.pids(), calls).await?;
+        let resolves = |load| resolve::measure(&channels, registry.claims.clone(), level, load);
+        book.enter(ours, &pids, resolves(&load)).await?;
+        let (mut turns, (resolving, nothing)) = (Book::default(), in_turns(ours));
+        for _ in 0..count {
+            turns.enter(&resolving, &pids, resolves(&turn)).await?;
+            turns
+                .enter(&nothing, &pids, empty::measure(&channels, &turn))
+                .await?;
+        }
+        book.sum_up(&resolving, &turns);
+        book.sum_up(&nothing, &turns);
     }
     Ok(())
 }
@@ -162,9 +179,9 @@ async fn by_the_clock(
     book.enter(OPEN_WRITE, &registry.pids(), writes).await
 }
 
-/// The empty calls that were made right after.
-fn beside(ours: &str) -> String {
-    format!("{EMPTY} beside {ours}")
+/// The resolves and the empty calls that took turns.
+fn in_turns(ours: &str) -> (String, String) {
+    (format!("{ours} in turns"), format!("{EMPTY} beside {ours}"))
 }
 
 async fn rows(
@@ -181,22 +198,20 @@ async fn rows(
         value_bytes: Some(etcd.change.len()),
         ..plan.settings_of_rounds(in_flight)
     };
+    let beside_empty = |ours| {
+        let (resolving, nothing) = in_turns(ours);
+        book.row(&resolving, &nothing, reading.clone())
+    };
     let mut rows = vec![
-        (
-            "resolve_bounded_vs_empty",
-            book.row(BOUNDED, &beside(BOUNDED), reading.clone())?,
-        ),
-        (
-            "resolve_linearizable_vs_empty",
-            book.row(LINEARIZABLE, &beside(LINEARIZABLE), reading.clone())?,
-        ),
+        ("resolve_bounded_vs_empty", beside_empty(BOUNDED)?),
+        ("resolve_linearizable_vs_empty", beside_empty(LINEARIZABLE)?),
         (
             "resolve_bounded_vs_etcd",
             book.row(BOUNDED, SERIALIZABLE_GET, reading.clone())?,
         ),
         (
             "resolve_linearizable_vs_etcd",
-            book.row(LINEARIZABLE, LINEARIZABLE_GET, reading)?,
+            book.row(LINEARIZABLE, LINEARIZABLE_GET, reading.clone())?,
         ),
     ];
     let keys = [

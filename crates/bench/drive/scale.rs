@@ -3,7 +3,7 @@
 //! ```text
 //! a registry of its own ─► load (API, hands) ─► lists ─► all restarted ─► writes without and with snapshots ─► one away ─► all restarted
 //! ```
-//! The tenants come in by the API, each with all its steps: nothing here is made by hand.
+//! The tenants come in by the API, each with all its steps. Where they are too many for that, most are `copies`.
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
@@ -24,16 +24,16 @@ use reeve_client::v1::{
 use reeve_client::{grpc::Api, v1};
 use reeve_local::{Fleet, Node, hand, tenants, until};
 
-use crate::plan::{CONNECTIONS, Plan};
+use crate::plan::{CONNECTIONS, NODES, Plan};
 use crate::registry::{self, REGION};
-use crate::say;
+use crate::{copies, say};
 
 /// Databases that one group may hold.
 const GROUP_MAX: usize = 2_000;
 /// Onboardings under way.
 const ONBOARDING: usize = 256;
 /// Requests of one principal are remembered and bounded; some room is left.
-const PER_PRINCIPAL: usize = 90_000;
+pub const PER_PRINCIPAL: usize = 90_000;
 const PAGE: u32 = 1_000;
 /// Tenants that the same is measured with before the others come.
 const FEW: usize = 1_000;
@@ -49,20 +49,37 @@ const USUAL: u64 = 20_000;
 const CHANGES: u64 = 15_000;
 const PATIENCE: Duration = Duration::from_secs(300);
 
+/// Rows of how tenants came in, and what that left behind. Copies have none of them.
+const OF_ONBOARDED: [&str; 6] = [
+    "operations_per_s",
+    "operations_queued_p50_ms",
+    "operations_queued_p99_ms",
+    "tenants_100k_bytes_per_tenant",
+    "tenants_100k_first_start_s",
+    "tenants_100k_resolve_vs_1k",
+];
+
 pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>> {
     let count = plan.scale;
-    let fleet = registry::fleet(program, "scale").await?;
+    let later = if plan.is_copied { NODES as u64 - 1 } else { 0 };
+    let mut fleet = registry::growing(program, "scale", later).await?;
     let empty = resident(&fleet)?;
-    let _hands = hand::region(&fleet, REGION, count.div_ceil(GROUP_MAX) + 1).await?;
+    let hands = hand::region(&fleet, REGION, count.div_ceil(GROUP_MAX) + 1).await?;
 
     let few = FEW.min(count);
     let mut onboarded = Onboarded::default();
     load(&fleet, 0, few, &mut onboarded).await?;
     let resolves_of_few = resolves(&fleet, plan, few).await?;
-    load(&fleet, few, count, &mut onboarded).await?;
+    let began = Instant::now();
+    if plan.is_copied {
+        drop(hands);
+        copy(&mut fleet, few, count).await?;
+    } else {
+        load(&fleet, few, count, &mut onboarded).await?;
+    }
     say(&format!(
         "{count} tenants in {:.0} s",
-        onboarded.spent.as_secs_f64()
+        began.elapsed().as_secs_f64()
     ));
     let loaded = resident(&fleet)?;
     let resolves_of_all = resolves(&fleet, plan, count).await?;
@@ -78,10 +95,16 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     let settings = Settings {
         tenants: count,
         note: Some(format!(
-            "loaded through the API; {} KiB a node when empty; 99.9 % of writes within {:.1} ms without snapshots and {:.1} ms with; first page {:.1} ms, last {:.1} ms",
+            "{}; {} KiB a node when empty; 99.9 % of writes within {:.1} ms without snapshots and {:.1} ms with, the longest {:.1} and {:.1} ms; first page {:.1} ms, last {:.1} ms; {resolves_of_all:.0} resolves a second",
+            match plan.is_copied {
+                true => format!("{few} loaded through the API and the others copied, without agents"),
+                false => "loaded through the API".to_owned(),
+            },
             empty as u64 / 1_024,
             stall.without.quantile_ms(0.999),
             stall.with.quantile_ms(0.999),
+            stall.without.max_ms(),
+            stall.with.max_ms(),
             listed.first_page.as_secs_f64() * 1e3,
             listed.last_page.as_secs_f64() * 1e3,
         )),
@@ -110,7 +133,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
             settings.clone(),
         ))
     };
-    Ok(vec![
+    let mut rows = vec![
         (
             "operations_per_s",
             Row::alone(onboarded.per_second(), Unit::PerSecond, operated.clone()),
@@ -150,7 +173,9 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
             "tenants_100k_resolve_vs_1k",
             beside(resolves_of_all, resolves_of_few, Unit::PerSecond)?,
         ),
-    ])
+    ];
+    rows.retain(|(key, _)| !(plan.is_copied && OF_ONBOARDED.contains(key)));
+    Ok(rows)
 }
 
 /// What the largest node holds in memory, in bytes.
@@ -163,8 +188,36 @@ fn resident(fleet: &Fleet) -> Result<f64> {
         .context("no node runs")
 }
 
-fn domain(number: usize) -> String {
-    format!("clinic-{number}.example")
+pub fn slug(number: usize) -> String {
+    format!("clinic-{number}")
+}
+
+pub fn domain(number: usize) -> String {
+    format!("{}.example", slug(number))
+}
+
+/// Gives the first node copies; the others join, and are sent its snapshot.
+async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
+    copies::add(fleet, from, to).await?;
+    wait_whole(fleet).await?;
+    while fleet.can_grow() {
+        let began = Instant::now();
+        let id = fleet.add_node().await?.id();
+        wait_whole(fleet).await?;
+        say(&format!(
+            "node {id} votes after {:.1} s",
+            began.elapsed().as_secs_f64()
+        ));
+    }
+    Ok(())
+}
+
+/// With more patience than a fleet has of itself.
+async fn wait_whole(fleet: &Fleet) -> Result<()> {
+    until("every node to vote", PATIENCE, async || {
+        fleet.wait_whole().await.map(Some)
+    })
+    .await
 }
 
 /// Onboardings that came to their end.
@@ -204,7 +257,7 @@ async fn load(fleet: &Fleet, from: usize, to: usize, onboarded: &mut Onboarded) 
 
 /// Gives back how long it waited for its turn, by the registry's own times.
 async fn onboard(api: &Api, number: usize) -> Result<Duration> {
-    let order = tenants::order(&format!("clinic-{number}"), &domain(number), REGION, "ehr");
+    let order = tenants::order(&slug(number), &domain(number), REGION, "ehr");
     let mut operation = tenants::create(api, order).await?;
     until("an onboarding to end", PATIENCE, async || {
         let asked = WaitOperationRequest {
@@ -333,17 +386,23 @@ async fn writes(fleet: &Fleet, plan: &Plan, who: &str, tenants: &[Tenant]) -> Re
 async fn snapshots(fleet: &Fleet) -> Result<(f64, f64)> {
     let mut sum = (0.0, 0.0);
     for node in fleet.nodes() {
-        let page = memory::http_get(node.http(), "/metrics").await?;
-        let of = |name: &str| {
-            memory::metric(
-                &page,
-                &format!("reeve_raft_snapshot_duration_seconds_{name}"),
-                "write",
-            )
-        };
-        sum = (sum.0 + of("sum"), sum.1 + of("count"));
+        let (seconds, count) = snapshots_of(node, "write").await?;
+        sum = (sum.0 + seconds, sum.1 + count);
     }
     Ok(sum)
+}
+
+/// The same of one node, and of those that it has written or installed.
+async fn snapshots_of(node: &Node, work: &str) -> Result<(f64, f64)> {
+    let page = memory::http_get(node.http(), "/metrics").await?;
+    let of = |name| {
+        memory::metric(
+            &page,
+            &format!("reeve_raft_snapshot_duration_seconds_{name}"),
+            work,
+        )
+    };
+    Ok((of("sum"), of("count")))
 }
 
 /// How long until a follower that was away has caught up by a snapshot: the log it lacks is gone.
@@ -355,18 +414,30 @@ async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
         .find(|node| node.id() != leader)
         .context("one node only")?;
     away.stop().await?;
-    change(
-        fleet,
-        "meanwhile",
-        tenants,
-        vec![fleet.node(leader)?.address().to_owned()],
-    )
+    let leader = fleet.node(leader)?;
+    change(fleet, "meanwhile", tenants, vec![leader.address().to_owned()]).await?;
+    // The log goes with a snapshot that was begun late enough, and one of many tenants takes longer than the changes do.
+    let mut since = (snapshots_of(leader, "write").await?, Instant::now());
+    until("the leader's last snapshot", PATIENCE, async || {
+        let made = snapshots_of(leader, "write").await?;
+        if made != since.0 {
+            since = (made, Instant::now());
+        }
+        let usual = made.0 / made.1.max(1.0);
+        Ok((since.1.elapsed().as_secs_f64() > 2.0 * usual).then_some(()))
+    })
     .await?;
     let began = Instant::now();
     away.start()?;
-    let revision = revision(fleet.node(leader)?, Level::Linearizable(Default::default())).await?;
+    let revision = revision(leader, Level::Linearizable(Default::default())).await?;
     wait_for(away, revision).await?;
-    Ok(began.elapsed())
+    let took = began.elapsed();
+    let (_, installed) = snapshots_of(away, "install").await?;
+    ensure!(
+        installed > 0.0,
+        "it has caught up from the log, not by a snapshot"
+    );
+    Ok(took)
 }
 
 /// Changes until the log is long.
@@ -442,7 +513,7 @@ async fn restart_all(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
             snapshot_entries,
         )?;
         node.start()?;
-        fleet.wait_whole().await?;
+        wait_whole(fleet).await?;
     }
     Ok(())
 }

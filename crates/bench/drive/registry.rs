@@ -145,11 +145,15 @@ pub fn failed(settings: Settings, ours: u64, peer: u64) -> Settings {
 }
 
 fn settings() -> Table {
-    let mut bench = Table::new();
-    bench.insert("empty".into(), true.into());
-    let mut settings = Table::new();
-    settings.insert("bench".into(), bench.into());
-    settings
+    toml::toml! {
+        [bench]
+        empty = true
+
+        // Hundreds of hands join from one address.
+        [limits.rates.join]
+        per_second = 20
+        burst = 2000
+    }
 }
 
 async fn onboard(fleet: &Fleet, count: usize) -> Result<()> {

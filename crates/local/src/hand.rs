@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use reeve_client::v1::session_request::{Beat, Hello, Message as Up};
 use reeve_client::v1::session_response::Message as Down;
 use reeve_client::v1::step_report::Outcome;
@@ -25,6 +25,8 @@ const DIAL_AGAIN: Duration = Duration::from_millis(200);
 /// No PostgreSQL listens there, and nobody asks it for anything.
 const PORT: u32 = 5432;
 
+/// As many as one page lists.
+const HANDS_MAX: u32 = 1_000;
 const READY_PATIENCE: Duration = Duration::from_secs(60);
 
 /// The revision of each record that it was handed, by subject: a real agent is not handed them again either.
@@ -32,6 +34,10 @@ type Held = BTreeMap<String, u64>;
 
 /// A region with so many hands, each of a group of its own. They work until what is given back is dropped.
 pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet<()>> {
+    ensure!(
+        count <= HANDS_MAX as usize,
+        "{count} hands; {HANDS_MAX} are the most"
+    );
     let order = CreateRegionRequest {
         request_id: reeve_client::request_id(),
         region: Some(Region {
@@ -50,7 +56,10 @@ pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet
         let listed = fleet
             .api()
             .groups()
-            .list_groups(ListGroupsRequest::default())
+            .list_groups(ListGroupsRequest {
+                page_size: HANDS_MAX,
+                ..Default::default()
+            })
             .await?;
         let groups = listed.into_inner().groups;
         let members = groups.iter().flat_map(|group| &group.members);

@@ -9,6 +9,8 @@ pub enum Mutant {
     AnswerBeforeFlush,
     /// A linearizable read asks nobody how far the group has come.
     ReadWithoutIndex,
+    /// A leader takes any node that asks for the read index for a quorum.
+    BelieveWitness,
     /// A recovery takes only what its folder knew to be committed.
     RecoverCommittedOnly,
     /// A restore goes on at the copy's own numbers.
@@ -69,6 +71,7 @@ impl Mutant {
         match self {
             Mutant::AnswerBeforeFlush => "answer_before_flush",
             Mutant::ReadWithoutIndex => "read_without_index",
+            Mutant::BelieveWitness => "believe_witness",
             Mutant::RecoverCommittedOnly => "recover_committed_only",
             Mutant::RestoreLeader => "restore_leader",
             Mutant::RestoreWithoutLeap => "restore_without_leap",

@@ -278,7 +278,8 @@ impl PeerService for PeerServer {
             vote,
         });
         let index = self.consensus.read_index_for(witness).await.map_err(fatal)?;
-        Ok(Response::new(wire::ReadIndexResponse { index }))
+        let caller_held = self.held_by(envelope);
+        Ok(Response::new(wire::ReadIndexResponse { index, caller_held }))
     }
 
     async fn propose(

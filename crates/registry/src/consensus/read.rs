@@ -202,7 +202,10 @@ impl Consensus {
         tokio::select! {
             biased;
             answer = client.read_index(wire::ReadIndexRequest { envelope }) => {
-                answer.ok().map(|answer| answer.into_inner().index)
+                let answer = answer.ok()?.into_inner();
+                // A node that was rolled back has forgotten whom it voted for, and is no witness.
+                self.others().remind(answer.caller_held).ok()?;
+                Some(answer.index)
             }
             // One that is frozen would hold up every reader here, although another leads by now.
             _ = leadership.wait_for(|now| now.leader != Some(leader)) => None,

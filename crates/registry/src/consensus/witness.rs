@@ -9,10 +9,11 @@
 
 use std::collections::BTreeSet;
 
-use openraft::ReadPolicy;
+use openraft::ServerState;
 
 use super::Consensus;
 use super::types::Vote;
+use crate::mutant::Mutant;
 
 /// Whom a node followed after the reads began that it asks for.
 #[derive(Clone, Copy, Debug)]
@@ -39,18 +40,18 @@ impl Consensus {
 
     /// The index that reads must wait for, when this node leads and a witness is all that it needs.
     pub(super) async fn index_witnessed(&self, witness: Witness) -> Option<u64> {
-        // The way to the index that sends no heartbeat. A lease that has run out costs a round; one that holds proves nothing.
-        let linearizer = self
-            .raft()
-            .get_read_linearizer(ReadPolicy::LeaseRead)
-            .await
-            .ok()?;
-        let read = *linearizer.read_log_id().log_id();
-        let is_confirmed = self.raft().with_raft_state(move |state| {
+        let looked = self.raft().with_raft_state(move |state| {
             let (vote, group) = (state.vote_ref(), state.membership_state.effective());
-            *read.committed_leader_id() == vote.leader_id && witness.confirms(vote, group.get_joint_config())
+            let is_confirmed =
+                witness.confirms(vote, group.get_joint_config()) || Mutant::BelieveWitness.is_planted();
+            // Until an entry of its own is committed, a leader may lack what the one before it acknowledged.
+            let settled = state
+                .cluster_committed()
+                .filter(|id| *id.committed_leader_id() == vote.leader_id);
+            let leads = state.server_state == ServerState::Leader;
+            settled.filter(|_| leads && is_confirmed).map(|id| id.index)
         });
-        is_confirmed.await.ok()?.then_some(read.index)
+        looked.await.ok()?
     }
 }
 

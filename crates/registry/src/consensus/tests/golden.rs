@@ -208,6 +208,7 @@ fn every_message_between_nodes_is_read_as_it_was_written() {
         "message.v1/vote_response",
         &VoteResponse::<C>::new(vote(), last, true),
     );
+    gold::check("message.v2/read_index_request", &vote());
     gold::check("message.v1/snapshot_head", &(vote(), meta()));
     gold::check(
         "message.v1/snapshot_response",

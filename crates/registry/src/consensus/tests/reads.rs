@@ -81,8 +81,7 @@ async fn a_follower_of_three_needs_no_heartbeat_and_whoever_is_no_witness_does()
         let view = follower.read(Level::Linearizable, soon()).await.unwrap();
         assert!(view.state().revision >= written.revision);
     }
-    // A leader that was kept from hearing anybody for a while asks all the same.
-    assert!(leader.read_rounds() - before < READS, "each read cost a round");
+    assert_eq!(leader.read_rounds(), before);
 
     let vote = follower.vote().await.unwrap();
     let turned = Vote::new(vote.leader_id.term + 1, other);

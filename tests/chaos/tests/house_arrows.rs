@@ -15,7 +15,12 @@ const ROOMS: [(&str, &str, &[&str]); 12] = [
     ("agent", "crates/agent", &["domain", "proto", "client"]),
     ("local", "crates/local", &["proto", "client"]),
     ("cli", "crates/cli", &["domain", "proto", "client", "local"]),
-    ("bench", "crates/bench", &["proto", "client", "local", "cli"]),
+    // Nothing that is shipped links it. It plants copies of a tenant in a node's folder, which no shipped program shall.
+    (
+        "bench",
+        "crates/bench",
+        &["domain", "proto", "client", "local", "cli", "registry"],
+    ),
     ("bad", "tests/bad", &["domain", "proto", "client", "local"]),
     ("bucket", "tests/bucket", &[]),
     (

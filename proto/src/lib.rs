@@ -6,6 +6,7 @@ pub mod identity;
 mod redacted;
 mod rpc;
 pub mod seats;
+pub mod server_ca;
 mod shape;
 
 pub use rpc::Rpc;

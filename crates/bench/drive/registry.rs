@@ -87,13 +87,15 @@ impl Registry {
         self.fleet.wait_whole().await
     }
 
-    /// What one resolve brings, in bytes.
+    /// What one resolve brings, in bytes, to a caller that has the CA.
     pub async fn resolved(&self) -> Result<Vec<u8>> {
         let asked = ResolveRequest {
             claim: self.claims.first().cloned(),
             ..Default::default()
         };
-        let answer = self.fleet.api().resolver().resolve(asked).await?.into_inner();
+        let mut answer = self.fleet.api().resolver().resolve(asked).await?.into_inner();
+        let resolution = answer.resolution.as_mut().context("no resolution")?;
+        resolution.server_ca_pem.clear();
         Ok(answer.encode_to_vec())
     }
 

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use reeve_proto::server_ca::ServerCa;
 use reeve_proto::v1::{ErrorReason, GetCredentialRequest, GetCredentialResponse, ResolveRequest};
 use sqlx::PgPool;
 use tokio::{
@@ -52,6 +53,7 @@ pub struct Fleet {
 pub(crate) struct Rooms {
     api: Api,
     network: String,
+    server_ca: ServerCa,
     cache: Arc<Cache>,
     pools: Arc<Pools>,
     flights: Flights<String>,
@@ -77,6 +79,7 @@ impl Rooms {
         Rooms {
             api: Api::nowhere(),
             network: String::new(),
+            server_ca: ServerCa::default(),
             cache: Arc::default(),
             pools: Arc::new(Pools::new(limits, Arc::default(), instance, said)),
             flights: Flights::default(),
@@ -101,6 +104,10 @@ impl Rooms {
 
     pub(crate) fn network(&self) -> &str {
         &self.network
+    }
+
+    pub(crate) fn server_ca(&self) -> &ServerCa {
+        &self.server_ca
     }
 
     pub(crate) fn asking(&self) -> &Semaphore {
@@ -337,9 +344,11 @@ impl Fleet {
     }
 
     async fn ask(&self, selector: &Selector) -> Result<Arc<Resolution>, Error> {
+        let ca = self.rooms.server_ca.known();
         let mut request = Request::new(ResolveRequest {
             claim: Some(selector.to_wire()),
             network: self.rooms.network.clone(),
+            known_ca_pem_sha256: ca.sha256(),
             ..Default::default()
         });
         request.set_timeout(RESOLVE_PATIENCE);
@@ -350,9 +359,10 @@ impl Fleet {
         };
         let node = response.extensions().get::<AnsweredBy>().copied();
         let response = response.into_inner();
-        let wire = response
+        let mut wire = response
             .resolution
             .ok_or_else(|| Error::Answer("a resolve without a resolution".into()))?;
+        self.rooms.server_ca.complete(&mut wire, &ca);
         let freshness = response.freshness.unwrap_or_default();
         if let (true, Some(node)) = (freshness.stale, node) {
             // It hears no quorum; another node may.

@@ -139,14 +139,16 @@ impl Fleet {
         let Ok(Ok(_seat)) = timeout(PATIENCE, self.rooms().asking().acquire()).await else {
             return Err(unanswered());
         };
+        let ca = self.rooms().server_ca().known();
         let mut request = Request::new(BatchResolveRequest {
             claims: batch.iter().map(Selector::to_wire).collect(),
             network: self.rooms().network().to_owned(),
+            known_ca_pem_sha256: ca.sha256(),
             ..Default::default()
         });
         request.set_timeout(PATIENCE);
         let asked_at = Instant::now();
-        let response = self.api().resolver().batch_resolve(request).await?.into_inner();
+        let mut response = self.api().resolver().batch_resolve(request).await?.into_inner();
         let is_of = |(asked, item): (&Selector, &Item)| {
             let claim = item.claim.as_ref().and_then(Selector::from_wire);
             claim.as_ref() == Some(asked)
@@ -155,6 +157,9 @@ impl Fleet {
         if response.items.len() != batch.len() || !batch.iter().zip(&response.items).all(is_of) {
             let why = "a batch with other claims than were asked for";
             return Err(Error::Answer(why.to_owned()));
+        }
+        for resolution in response.items.iter_mut().flat_map(|item| &mut item.resolution) {
+            self.rooms().server_ca().complete(resolution, &ca);
         }
         Ok(Answered {
             items: response.items,

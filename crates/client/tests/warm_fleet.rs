@@ -60,6 +60,17 @@ async fn what_was_warmed_up_is_found_when_no_node_is_left() -> Result<()> {
     );
 
     let alone = service.resolve(&domains(&["bach-mai"])?[0]).await?;
+    // It is sent the CA until it has it, and has it in every resolution.
+    let (asking, root) = (self::service(&fleet, "lab").await?, alone.server_ca_pem());
+    ensure!(root.starts_with("-----BEGIN CERTIFICATE-----"));
+    for domain in domains(&["cho-ray", "bach-mai"])? {
+        ensure!(asking.resolve(&domain).await?.server_ca_pem() == root);
+    }
+    let warming = self::service(&fleet, "ward").await?;
+    for domain in domains(&["cho-ray", "bach-mai"])? {
+        ensure!(warming.warm_up(vec![domain.clone()]).await.known == 1);
+        ensure!(warming.resolve(&domain).await?.server_ca_pem() == root);
+    }
     fleet.node(1)?.stop().await?;
     // What nobody has asked for, and what somebody has, is found alike.
     for name in ["cho-ray", "bach-mai"] {

@@ -15,6 +15,8 @@ pub enum Kind {
     Number(fn(u64) -> bool),
     /// The same, refused with a reason of its own.
     Count(fn(u64) -> bool, Reason),
+    /// A SHA-256, or nothing.
+    Sha256,
     /// Both values mean something.
     Flag,
     /// One of the names; whether nothing may be said.
@@ -132,6 +134,16 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &Kind) -> Result<Vec<Row>> 
                 )?;
                 row.is_slow = is_slow;
                 rows.push(row);
+            }
+        }
+        Kind::Sha256 => {
+            for length in [0, 1, 31, 32, 33, 64, 60_000] {
+                let (expect, bytes) = (judged(matches!(length, 0 | 32), named()), vec![0xff; length]);
+                rows.push(put(
+                    &format!("{length} bytes"),
+                    expect,
+                    &set(Value::Bytes(bytes.into())),
+                )?);
             }
         }
         Kind::Enum(zero) => {

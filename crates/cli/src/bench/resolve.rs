@@ -6,6 +6,7 @@ use clap::ValueEnum;
 use reeve_client::grpc::v1::resolver_service_client::ResolverServiceClient;
 use reeve_client::v1;
 use reeve_client::v1::read_level::Level as Wire;
+use reeve_proto::server_ca::ServerCa;
 use tonic::transport::Channel;
 
 use super::load::{Load, drive};
@@ -57,21 +58,27 @@ pub fn claims(tenants: &[v1::Tenant]) -> Arc<[v1::Claim]> {
     tenants.iter().map(claim).collect()
 }
 
-/// Resolves for a while. There must be a claim.
+/// Resolves for a while. There must be a claim. As a service's client does, it names the CA that it was sent.
 pub async fn measure(channels: &[Channel], claims: Arc<[v1::Claim]>, level: Level, load: &Load) -> Tally {
+    let server_ca = Arc::new(ServerCa::default());
     drive(load, |worker| {
         let client = ResolverServiceClient::new(channels[worker % channels.len()].clone());
-        let claims = claims.clone();
+        let (claims, server_ca) = (claims.clone(), server_ca.clone());
         move |number| {
-            let mut client = client.clone();
+            let (mut client, server_ca) = (client.clone(), server_ca.clone());
+            let ca = server_ca.known();
             let asked = v1::ResolveRequest {
                 claim: claims.get(number as usize % claims.len()).cloned(),
                 read: level.wire(),
+                known_ca_pem_sha256: ca.sha256(),
                 ..Default::default()
             };
             async move {
-                let answered = client.resolve(asked).await;
-                answered.map(drop).map_err(|status| reason_of(&status))
+                let answer = client.resolve(asked).await.map_err(|status| reason_of(&status))?;
+                if let Some(resolution) = &mut answer.into_inner().resolution {
+                    server_ca.complete(resolution, &ca);
+                }
+                Ok(())
             }
         }
     })

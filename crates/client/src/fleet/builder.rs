@@ -108,6 +108,7 @@ impl Builder {
         let acknowledging = tokio::spawn(acknowledge::run(api.clone(), pools.held().clone(), due));
         let renewing = tokio::spawn(identity::keep_fresh(api.clone(), credentials, files));
         let rooms = Rooms {
+            server_ca: Default::default(),
             api,
             network: self.network,
             cache,

@@ -19,7 +19,7 @@ use tonic::{Request, Status};
 
 use crate::archive::ArchiveError;
 use crate::config::Limits;
-use crate::consensus::{Level, Published, Turn, Unavailable};
+use crate::consensus::{Level, Published, Turn, Unavailable, View};
 use crate::edge::admit::Call;
 use crate::edge::hash::Hashes;
 use crate::edge::newest::Newest;
@@ -28,6 +28,7 @@ use crate::edge::relay::Relay;
 use crate::edge::request::{self, Canonical};
 use crate::edge::room::Room;
 use crate::edge::status::{self, refused};
+use crate::edge::together::Together;
 use crate::edge::turns::Turns;
 use crate::pilot::{self, Beat};
 use crate::policy::{self, Denied, Intent, Permit};
@@ -54,6 +55,7 @@ pub(super) struct Desk {
     pub content_hashes: Hashes,
     pub newest: Newest,
     relay: Relay,
+    linearizing: Together<View>,
     /// This node is about to stop.
     pub leaving: CancellationToken,
 }
@@ -123,6 +125,7 @@ impl Desk {
             content_hashes: Hashes::by(State::content_hash),
             newest: Newest::default(),
             relay: Relay::begin(),
+            linearizing: Together::default(),
             leaving,
         }
     }
@@ -180,7 +183,11 @@ impl Desk {
         let read = pin!(self.rooms.consensus.read(level, call.deadline));
         let view = match level {
             Level::Bounded(_) | Level::Stale => read.await,
-            Level::Linearizable | Level::AtLeast(_) => self.wait(call, read).await,
+            Level::AtLeast(_) => self.wait(call, read).await,
+            Level::Linearizable => {
+                let ask = self.wait(call, read);
+                self.linearizing.answer(call.deadline, ask).await
+            }
         };
         let view = view.map_err(unavailable)?;
         Ok(self.reading(Snapshot(view.published), view.staleness, view.stale))

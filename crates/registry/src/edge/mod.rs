@@ -39,7 +39,9 @@ mod room;
 mod snapshot;
 mod status;
 mod tenant;
+mod together;
 mod turns;
+mod unary;
 mod vitals;
 mod weigh;
 
@@ -52,7 +54,6 @@ use reeve_proto::v1::access_service_server::AccessServiceServer;
 use reeve_proto::v1::agent_service_server::AgentServiceServer;
 use reeve_proto::v1::alert_service_server::AlertServiceServer;
 use reeve_proto::v1::audit_service_server::AuditServiceServer;
-use reeve_proto::v1::bench_service_server::BenchServiceServer;
 use reeve_proto::v1::cluster_service_server::ClusterServiceServer;
 use reeve_proto::v1::database_service_server::DatabaseServiceServer;
 use reeve_proto::v1::group_service_server::GroupServiceServer;
@@ -105,13 +106,13 @@ pub fn routes(rooms: Rooms, options: Options, leaving: CancellationToken) -> Res
         };
     }
     let desk_of = || desk.clone();
+    let resolver = Arc::new(resolver::Resolver::new(desk_of()));
     // Nobody needs to be known to ask for health, and none of its questions is long.
-    let mut routes = Routes::new(health.max_decoding_message_size(HEALTH_BYTES_MAX))
+    let routes = Routes::new(health.max_decoding_message_size(HEALTH_BYTES_MAX))
         .add_service(reflection.max_decoding_message_size(request_bytes))
-        .add_service(serve!(
-            ResolverServiceServer,
-            resolver::Resolver { desk: desk_of() }
-        ))
+        .add_service(
+            ResolverServiceServer::from_arc(resolver.clone()).max_decoding_message_size(request_bytes),
+        )
         .add_service(serve!(TenantServiceServer, tenant::Tenants { desk: desk_of() }))
         .add_service(serve!(
             DatabaseServiceServer,
@@ -127,10 +128,11 @@ pub fn routes(rooms: Rooms, options: Options, leaving: CancellationToken) -> Res
         .add_service(serve!(AlertServiceServer, alert::Alerts { desk: desk_of() }))
         .add_service(serve!(AuditServiceServer, audit::Audit { desk: desk_of() }))
         .add_service(serve!(AgentServiceServer, agent::Agents { desk: desk_of() }));
-    if options.empty {
-        routes = routes.add_service(serve!(BenchServiceServer, bench::Bench { desk: desk_of() }));
-    }
     let router = resolver::route(routes.into_axum_router(), desk.clone(), request_bytes);
+    let mut router = unary::route(router, resolver, request_bytes);
+    if options.empty {
+        router = unary::route(router, Arc::new(bench::Bench { desk: desk_of() }), request_bytes);
+    }
     let door = axum::middleware::from_fn_with_state(Arc::new(desk), admit::door);
     Ok(Routes::from(router.layer(door)))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use reeve_domain::TenantId;
 use reeve_domain::alert::NOTE_BYTES_MAX;
 use reeve_domain::credential::{INSTANCE_BYTES_MAX, Slot};
+use reeve_domain::digest::Hash;
 use reeve_domain::words::Name;
 use reeve_proto::convert::{self, BadField, DISPLAY_NAME_BYTES_MAX, time};
 use reeve_proto::error::{self, Reason};
@@ -54,6 +55,13 @@ pub(super) fn network(text: String) -> Result<String, BadField> {
         true => "default".to_owned(),
         false => text,
     })
+}
+
+/// A SHA-256 that need not be given.
+pub(super) fn sha256(field: &str, bytes: &[u8]) -> Result<Option<Hash>, BadField> {
+    let why = "is the 32 bytes of a SHA-256, not written out as text, or empty";
+    let given = (!bytes.is_empty()).then(|| Hash::try_from(bytes));
+    given.transpose().map_err(|_| BadField::new(field, why))
 }
 
 /// A login's letter; empty is the active one.

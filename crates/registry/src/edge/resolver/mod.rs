@@ -2,62 +2,57 @@
 
 mod bookmark;
 mod credential;
+mod encoded;
+mod one;
 mod watch;
 mod wire;
 
 use futures::stream::BoxStream;
 use reeve_domain::words::Claim;
-use reeve_domain::{Resolution, State, resolve, tenant};
+use reeve_domain::{Resolution, resolve, tenant};
 use reeve_proto::convert::{self, BadField};
-use reeve_proto::error::{self, Reason};
+use reeve_proto::error::Reason;
+use reeve_proto::server_ca::ServerCa;
 use reeve_proto::v1;
 use reeve_proto::v1::resolver_service_server::ResolverService;
 use tonic::{Request, Response, Status};
 
-use crate::edge::desk::{Desk, Reading};
+use crate::edge::desk::Desk;
 use crate::edge::read::{self, Level};
-use crate::edge::{find, parse, status};
+use crate::edge::{find, parse};
 use crate::policy;
+use encoded::Encoded;
 
 /// Claims in one batch.
 const BATCH_MAX: usize = 1_000;
+const KNOWN_CA: &str = "known_ca_pem_sha256";
 
 pub(super) use wire::route;
 
 pub(super) struct Resolver {
-    pub desk: Desk,
+    desk: Desk,
+    server_ca: ServerCa,
+    encoded: Encoded,
+}
+
+impl Resolver {
+    pub(super) fn new(desk: Desk) -> Resolver {
+        Resolver {
+            desk,
+            server_ca: ServerCa::default(),
+            encoded: Encoded::default(),
+        }
+    }
 }
 
 #[tonic::async_trait]
 impl ResolverService for Resolver {
     async fn resolve(
         &self,
-        request: Request<v1::ResolveRequest>,
+        _request: Request<v1::ResolveRequest>,
     ) -> Result<Response<v1::ResolveResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Bounded(read::BOUND_DEFAULT))?;
-        let claim = convert::claim_from_wire("claim", wire.claim.as_ref())?;
-        let network = parse::network(wire.network)?;
-        let reading = self.desk.read(&call, level).await?;
-        read::check_staleness(&reading, level)?;
-        let state = &reading.state;
-        let standing = policy::standing(state, &call.caller, call.action())?;
-        let known = find::by_claim(state, &standing, &claim);
-        let tenant = known
-            .map_err(|_| status::no_tenant_at(&claim.to_string(), state.revision, reading.freshness.stale))?;
-        let resolution = resolve::of(state, tenant);
-        let explanation = match wire.explain {
-            true => resolve::explain(state, &claim),
-            false => Vec::new(),
-        };
-        check_serving(&resolution, &reading, &explanation)?;
-        check_ready(&resolution, wire.require_ready)?;
-        check_network(&resolution, &network)?;
-        Ok(Response::new(v1::ResolveResponse {
-            resolution: Some(shown(state, &resolution, &network)),
-            freshness: Some(reading.freshness),
-            explanation,
-        }))
+        // Its own route stands before this one.
+        Err(Status::unimplemented("single resolves are served elsewhere"))
     }
 
     async fn batch_resolve(
@@ -75,10 +70,12 @@ impl ResolverService for Resolver {
             claims.push(convert::claim_from_wire(&format!("claims[{i}]"), Some(claim))?);
         }
         let network = parse::network(wire.network)?;
+        let known_ca = parse::sha256(KNOWN_CA, &wire.known_ca_pem_sha256)?;
         let reading = self.desk.read(&call, level).await?;
         read::check_staleness(&reading, level)?;
         let state = &reading.state;
         let standing = policy::standing(state, &call.caller, call.action())?;
+        let ca = self.server_ca.unless_known(&state.cluster.root_ca_pem, known_ca);
         let found = |claim: &Claim| {
             let tenant = find::by_claim(state, &standing, claim).map_err(|_| Reason::TenantNotFound)?;
             if reading.freshness.stale && tenant.status != tenant::Status::Active {
@@ -89,7 +86,7 @@ impl ResolverService for Resolver {
                 // As Resolve says it: who does not serve is not asked whether services would come in.
                 true if !resolution.serves() => Err(Reason::TenantNotServing),
                 true if resolution.unready.is_some() => Err(Reason::TenantNotReady),
-                _ => Ok(shown(state, &resolution, &network)),
+                _ => Ok(shown(&resolution, &network, ca)),
             }
         };
         let item = |claim: &Claim| {
@@ -136,65 +133,10 @@ impl ResolverService for Resolver {
 }
 
 /// A resolution as one network sees it. What does not serve names no host.
-fn shown(state: &State, resolution: &Resolution, network: &str) -> v1::Resolution {
-    let mut shown = convert::resolution(resolution, network, &state.cluster.root_ca_pem);
+fn shown(resolution: &Resolution, network: &str, server_ca_pem: &str) -> v1::Resolution {
+    let mut shown = convert::resolution(resolution, network, server_ca_pem);
     if !resolution.serves() {
         shown.write = None;
     }
     shown
-}
-
-/// Only an active tenant with a place to write is resolved.
-fn check_serving(resolution: &Resolution, reading: &Reading, explanation: &[String]) -> Result<(), Status> {
-    if resolution.serves() {
-        return Ok(());
-    }
-    let state = match resolution.status {
-        tenant::Status::Active => "without a place to write: its group is fenced or not ready",
-        status => status.word(),
-    };
-    let message = format!("tenant {} is {state}", resolution.slug);
-    let explanation = explanation.join("; ");
-    let revision = reading.state.revision.to_string();
-    let mut metadata = vec![
-        ("revision", revision.as_str()),
-        ("tenant", resolution.tenant.as_str()),
-        ("state", resolution.status.word()),
-    ];
-    metadata.extend(reading.freshness.stale.then_some(status::STALE));
-    if !explanation.is_empty() {
-        metadata.push(("explanation", &explanation));
-    }
-    Err(error::status(Reason::TenantNotServing, message, &metadata))
-}
-
-/// Who asks for it is not sent where nobody comes in.
-fn check_ready(resolution: &Resolution, required: bool) -> Result<(), Status> {
-    let Some(unready) = resolution.unready.as_ref().filter(|_| required) else {
-        return Ok(());
-    };
-    let message = format!(
-        "tenant {} is not ready: {}; ask again, or without require_ready",
-        resolution.slug,
-        unready.cause.word()
-    );
-    let metadata = [
-        ("tenant", resolution.tenant.as_str()),
-        ("cause", convert::cause(unready.cause).as_str_name()),
-    ];
-    Err(error::status(Reason::TenantNotReady, message, &metadata))
-}
-
-fn check_network(resolution: &Resolution, network: &str) -> Result<(), BadField> {
-    if resolution.endpoint(network).is_some() {
-        return Ok(());
-    }
-    let mut known: Vec<_> = resolution.write.iter().map(|e| e.network.as_str()).collect();
-    known.dedup();
-    let why = format!(
-        "group {} has no endpoint in network {network}; it has {}",
-        resolution.group,
-        known.join(", ")
-    );
-    Err(BadField::new("network", why))
 }

@@ -230,7 +230,8 @@ impl Watcher {
             }
             if standing.sees(&state, tenant) {
                 let resolution = resolve::of(&state, tenant);
-                let initial = watch_response::Event::Initial(shown(&state, &resolution, &self.network));
+                let initial = shown(&resolution, &self.network, &state.cluster.root_ca_pem);
+                let initial = watch_response::Event::Initial(initial);
                 let taken = tokio::time::timeout(LISTING_STALL, put(send, initial)).await;
                 taken.map_err(|_| Over::Lagged(Revision(0)))??;
             }
@@ -269,7 +270,8 @@ impl Watcher {
         for event in &*batch.events {
             match event {
                 Event::Resolves(resolution) if standing.sees_id(&resolution.tenant) => {
-                    delta.changed.push(shown(state, resolution, &self.network));
+                    let ca = &state.cluster.root_ca_pem;
+                    delta.changed.push(shown(resolution, &self.network, ca));
                 }
                 Event::Gone(tenant) if standing.sees_id(tenant) => {
                     delta.removed_tenant_ids.push(tenant.to_string());

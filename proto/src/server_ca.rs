@@ -1,0 +1,104 @@
+//! The CA of the database servers is three quarters of a resolution, and always the same: who has it is not sent it again.
+//!
+//! ```text
+//! caller: known() ─► its SHA-256 in the request ─► node: unless_known() ─► caller: complete(), from what it had named
+//! ```
+//! A caller that names none, and a node that does not know of this, have the whole of it in every answer.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use reeve_domain::digest::{self, Hash};
+
+use crate::v1;
+
+/// The `server_ca_pem` that was seen last, so that it is hashed once.
+#[derive(Debug, Default)]
+pub struct ServerCa(ArcSwapOption<Hashed>);
+
+/// What a caller had when it asked.
+#[derive(Debug)]
+pub struct Known(Option<Arc<Hashed>>);
+
+#[derive(Debug)]
+struct Hashed {
+    pem: String,
+    sha256: Hash,
+}
+
+impl Known {
+    /// For `known_ca_pem_sha256`; empty while none is known.
+    pub fn sha256(&self) -> Vec<u8> {
+        self.0.as_ref().map_or_else(Vec::new, |ca| ca.sha256.to_vec())
+    }
+}
+
+impl ServerCa {
+    /// What a caller may name now.
+    pub fn known(&self) -> Known {
+        Known(self.0.load_full())
+    }
+
+    /// What a node sends of this CA: nothing to a caller that has named it.
+    pub fn unless_known<'a>(&self, pem: &'a str, known: Option<Hash>) -> &'a str {
+        match known.is_some_and(|known| known == self.see(pem)) {
+            true => "",
+            false => pem,
+        }
+    }
+
+    /// Puts back what was left out, or remembers what was sent. Another call may have brought another CA meanwhile: only
+    /// the one that this call named is what the node meant.
+    pub fn complete(&self, resolution: &mut v1::Resolution, named: &Known) {
+        match (resolution.server_ca_pem.is_empty(), &named.0) {
+            (true, Some(ca)) => resolution.server_ca_pem.clone_from(&ca.pem),
+            (true, None) => {}
+            (false, _) => drop(self.see(&resolution.server_ca_pem)),
+        }
+    }
+
+    fn see(&self, pem: &str) -> Hash {
+        if let Some(last) = self.0.load().as_ref().filter(|last| last.pem == pem) {
+            return last.sha256;
+        }
+        let (pem, sha256) = (pem.to_owned(), digest::of_bytes(&[pem.as_bytes()]));
+        self.0.store(Some(Arc::new(Hashed { pem, sha256 })));
+        sha256
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What went over the wire, and what the caller has in the end.
+    fn answer(node: &ServerCa, pem: &str, caller: &ServerCa, named: &Known) -> [String; 2] {
+        let sent = node.unless_known(pem, named.sha256().try_into().ok()).to_owned();
+        let mut resolution = v1::Resolution {
+            server_ca_pem: sent.clone(),
+            ..Default::default()
+        };
+        caller.complete(&mut resolution, named);
+        [sent, resolution.server_ca_pem]
+    }
+
+    #[test]
+    fn a_ca_is_sent_once_and_another_one_again() {
+        let (node, caller) = (ServerCa::default(), ServerCa::default());
+        let ask = |pem| answer(&node, pem, &caller, &caller.known());
+        assert_eq!(ask("old"), ["old", "old"]);
+        assert_eq!(ask("old"), ["", "old"]);
+        assert_eq!(ask("new"), ["new", "new"]);
+        assert_eq!(ask("new"), ["", "new"]);
+        assert_eq!(node.unless_known("new", Some([7; 32])), "new");
+    }
+
+    #[test]
+    fn what_is_put_back_is_what_the_call_named_whatever_came_meanwhile() {
+        let (node, behind, caller) = (ServerCa::default(), ServerCa::default(), ServerCa::default());
+        answer(&node, "old", &caller, &caller.known());
+        let slow = caller.known();
+        answer(&node, "new", &caller, &caller.known());
+        assert_eq!(answer(&behind, "old", &caller, &slow), ["", "old"]);
+    }
+}

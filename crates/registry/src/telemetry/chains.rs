@@ -1,27 +1,33 @@
 //! Reads this node's audit chains to their ends, as an auditor with a file would, without being asked.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use imbl::OrdMap;
+use reeve_domain::Revision;
 use reeve_domain::audit::{Break, Head, Verifier};
 use tokio::time::sleep;
 use tracing::{debug, error, info};
 
 use super::seconds;
 use crate::Rooms;
-use crate::archive::{Archive, ArchiveError};
+use crate::archive::{Archive, ArchiveError, Change};
 
 /// A node that starts has other things to do first.
 const FIRST: Duration = Duration::from_secs(60);
 const EVERY: Duration = Duration::from_secs(12 * 3600);
 /// Something was missing, and is being fetched.
 const AGAIN: Duration = Duration::from_secs(300);
-/// Records read at once, and the rest that the disk has between.
-const CHUNK: usize = 256;
-const REST: Duration = Duration::from_millis(20);
+/// Revisions read at once, in about a millisecond, and the rest that disk and processor have between: two minutes a million.
+const CHUNK: usize = 64;
+const REST: Duration = Duration::from_millis(5);
+
+type Heads = OrdMap<Arc<str>, Head>;
 
 /// Why a chain was not read to its end.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+enum Failure {
     #[error(transparent)]
     Broken(#[from] Break),
     /// It says nothing about the chain.
@@ -34,7 +40,11 @@ pub(super) async fn run(rooms: Rooms) {
     let mut pause = FIRST;
     loop {
         sleep(pause).await;
-        pause = match check(&rooms).await {
+        let (until, heads) = {
+            let state = &rooms.consensus.published().state;
+            (state.revision, state.heads.clone())
+        };
+        pause = match check(&rooms.archive, until, &heads).await {
             Ok(()) => {
                 info!("every audit chain of this node is whole");
                 rooms.metrics.audit_chain_ok.set(1);
@@ -54,44 +64,63 @@ pub(super) async fn run(rooms: Rooms) {
     }
 }
 
-async fn check(rooms: &Rooms) -> Result<(), Failure> {
-    let heads = rooms.consensus.published().state.heads.clone();
-    for (shard, head) in &heads {
-        check_shard(&rooms.archive, shard, head).await?;
-    }
-    Ok(())
-}
-
-/// Reads one shard up to the head that State has.
-pub(super) async fn check_shard(archive: &Archive, shard: &str, head: &Head) -> Result<(), Failure> {
-    let mut verifier = Verifier::new(shard);
-    while verifier.head().sequence < head.sequence {
-        let from = verifier.head().sequence + 1;
-        let limit = CHUNK.min(usize::try_from(head.sequence - from + 1).unwrap_or(CHUNK));
-        let (archive, shard) = (archive.clone(), shard.to_owned());
-        let read = tokio::task::spawn_blocking(move || archive.records(&shard, from, limit)).await;
-        let records = read.map_err(|_| ArchiveError::Stopped)??;
-        if records.is_empty() {
-            break;
-        }
-        for record in &records {
-            verifier.check(record)?;
-        }
+/// Reads all chains up to the heads that a State has. In the order of revisions: the records of one shard lie each in
+/// another block, and shard by shard every block would be opened once for each of its records.
+async fn check(archive: &Archive, until: Revision, heads: &Heads) -> Result<(), Failure> {
+    let mut chains = Chains::default();
+    while chains.read < until {
+        let archive = archive.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            let changes = archive.changes(chains.read.next(), CHUNK)?;
+            chains.take(&changes, until).map(|()| chains)
+        });
+        chains = read.await.map_err(|_| ArchiveError::Stopped)??;
         sleep(REST).await;
     }
-    verifier.finish(head)?;
-    Ok(())
+    let heads = heads.clone();
+    let ended = tokio::task::spawn_blocking(move || chains.finish(&heads)).await;
+    Ok(ended.map_err(|_| ArchiveError::Stopped)??)
+}
+
+/// Every shard's chain, as far as the revisions were read.
+#[derive(Default)]
+struct Chains {
+    read: Revision,
+    shards: BTreeMap<String, Verifier>,
+}
+
+impl Chains {
+    fn take(&mut self, changes: &[Change], until: Revision) -> Result<(), Failure> {
+        let wanted = changes.iter().take_while(|change| change.revision <= until);
+        for record in wanted.filter_map(|change| change.record.as_deref()) {
+            let shard = self.shards.entry(record.shard.clone());
+            shard
+                .or_insert_with_key(|shard| Verifier::new(shard))
+                .check(record)?;
+        }
+        // Where nothing more is, the heads will tell what is lacking.
+        self.read = changes.last().map_or(until, |change| change.revision);
+        Ok(())
+    }
+
+    /// Each chain ends at its head, and none is without one.
+    fn finish(mut self, heads: &Heads) -> Result<(), Break> {
+        for (shard, head) in heads {
+            let read = self.shards.remove(&**shard);
+            read.unwrap_or_else(|| Verifier::new(shard)).finish(head)?;
+        }
+        let mut headless = self.shards.into_values();
+        headless.try_for_each(|chain| chain.finish(&Head::default()))
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
+    use reeve_domain::Stamp;
     use reeve_domain::audit::{Record, Shown, append};
-    use reeve_domain::{Revision, Stamp};
 
     use super::*;
-    use crate::archive::{Change, Cipher};
+    use crate::archive::Cipher;
 
     struct Plain;
 
@@ -105,34 +134,38 @@ mod tests {
         }
     }
 
-    fn chain(length: u64) -> (Vec<Record>, Head) {
-        let mut head = Head::default();
-        let shown = |revision| Shown {
-            version: 0,
-            shard: "fleet".into(),
-            sequence: 0,
-            stamp: Stamp(revision),
-            revision: Revision(revision),
-            actor: "pilot".into(),
-            certificate: None,
-            action: "step.report".into(),
-            resource: String::new(),
-            outcome: "done".into(),
-            reason: String::new(),
-            request_id: String::new(),
-            trace_id: String::new(),
-            before: [0; 32],
-            after: [0; 32],
-            salt: [0; 16],
-            personal: vec![],
-            previous: [0; 32],
+    /// The records of three shards that take turns, one for each revision, and their heads.
+    fn chains(length: u64) -> (Vec<Record>, Heads) {
+        let mut heads = Heads::new();
+        let record = |revision: u64| {
+            let shard = ["fleet", "a", "b"][revision as usize % 3];
+            let shown = Shown {
+                version: 0,
+                shard: shard.into(),
+                sequence: 0,
+                stamp: Stamp(revision),
+                revision: Revision(revision),
+                actor: "pilot".into(),
+                certificate: None,
+                action: "step.report".into(),
+                resource: String::new(),
+                outcome: "done".into(),
+                reason: String::new(),
+                request_id: String::new(),
+                trace_id: String::new(),
+                before: [0; 32],
+                after: [0; 32],
+                salt: [0; 16],
+                personal: vec![],
+                previous: [0; 32],
+            };
+            append(heads.entry(shard.into()).or_default(), shown)
         };
-        let records = (1..=length).map(|revision| append(&mut head, shown(revision)));
-        (records.collect(), head)
+        ((1..=length).map(record).collect(), heads)
     }
 
-    /// What the check says of an archive that holds these.
-    async fn verdict(records: Vec<Record>, head: Head) -> Result<(), Failure> {
+    /// What the check says of an archive that holds these, beside the heads at revision 300.
+    async fn verdict(records: Vec<Record>, heads: &Heads) -> Result<(), Failure> {
         let folder = tempfile::tempdir().unwrap();
         let archive = Archive::open(folder.path().to_owned(), Arc::new(Plain)).unwrap();
         for (revision, record) in (1..).zip(records) {
@@ -144,23 +177,39 @@ mod tests {
             };
             archive.write(change).unwrap();
         }
-        check_shard(&archive, "fleet", &head).await
+        check(&archive, Revision(300), heads).await
     }
 
     #[tokio::test]
     async fn a_whole_chain_is_whole_and_one_changed_byte_breaks_it() {
-        let (records, head) = chain(300);
-        assert!(verdict(records.clone(), head).await.is_ok());
+        let (records, heads) = chains(300);
+        verdict(records.clone(), &heads).await.unwrap();
+        verdict(chains(310).0, &heads)
+            .await
+            .expect("what came later is left alone");
 
         let mut changed = records.clone();
         changed[299].canonical[40] ^= 1;
-        let found = verdict(changed, head).await.unwrap_err();
+        let found = verdict(changed, &heads).await.unwrap_err();
         assert!(
-            matches!(&found, Failure::Broken(Break::Changed { sequence: 300, .. })),
+            matches!(&found, Failure::Broken(Break::Changed { sequence: 100, .. })),
             "{found}"
         );
 
-        let short = verdict(records[..299].to_vec(), head).await.unwrap_err();
+        let short = verdict(records[..299].to_vec(), &heads).await.unwrap_err();
         assert!(matches!(short, Failure::Broken(Break::Tail { .. })), "{short}");
+    }
+
+    #[tokio::test]
+    async fn a_head_without_records_and_records_without_a_head_are_found() {
+        let (records, heads) = chains(300);
+        let more = heads.update("c".into(), heads["a"]);
+        for (heads, odd) in [(more, "c"), (heads.without("b"), "b")] {
+            let found = verdict(records.clone(), &heads).await.unwrap_err();
+            assert!(
+                matches!(&found, Failure::Broken(Break::Tail { shard, .. }) if shard == odd),
+                "{found}"
+            );
+        }
     }
 }

@@ -47,6 +47,8 @@ const NEVER: u64 = 1 << 40;
 const USUAL: u64 = 20_000;
 /// More than twice what is kept behind a snapshot, and less than what calls for one.
 const CHANGES: u64 = 15_000;
+/// The most that a node may be told.
+const SCRUB_MB_PER_S: u64 = 10_000;
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Rows of how tenants came in, and what that left behind. Copies have none of them.
@@ -346,9 +348,9 @@ struct Stall {
 
 /// The same writes by the clock, first while no snapshot is built, then while every node builds one after the other.
 async fn stall(fleet: &Fleet, plan: &Plan, tenants: &[Tenant]) -> Result<Stall> {
-    restart_all(fleet, NEVER).await?;
+    restart_and_settle(fleet, NEVER).await?;
     let without = writes(fleet, plan, "calm", tenants).await?;
-    restart_all(fleet, OFTEN).await?;
+    restart_and_settle(fleet, OFTEN).await?;
     let before = snapshots(fleet).await?;
     let with = writes(fleet, plan, "busy", tenants).await?;
     let after = snapshots(fleet).await?;
@@ -506,26 +508,47 @@ async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
 
 /// Starts one node after the other anew with another number of entries between snapshots.
 async fn restart_all(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
+    set(fleet, "raft", "snapshot_entries", Some(snapshot_entries))?;
     for node in fleet.nodes() {
         node.stop().await?;
-        set_snapshots(
-            &fleet.dir().join(format!("n{}/registry.toml", node.id())),
-            snapshot_entries,
-        )?;
         node.start()?;
         wait_whole(fleet).await?;
     }
     Ok(())
 }
 
-fn set_snapshots(file: &Path, entries: u64) -> Result<()> {
-    let mut settings: toml::Table = toml::from_str(&std::fs::read_to_string(file)?)?;
-    let raft = settings
-        .entry("raft")
-        .or_insert_with(|| toml::Table::new().into());
-    let raft = raft.as_table_mut().context("raft is no table")?;
-    raft.insert("snapshot_entries".into(), i64::try_from(entries)?.into());
-    Ok(std::fs::write(file, toml::to_string(&settings)?)?)
+/// The same, until they have done what follows a start: each opens its archive, and reads all of its files again. That
+/// would take minutes, and is not what is measured; so they do it as fast as they can, this once.
+async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
+    set(fleet, "scrub", "mb_per_s", Some(SCRUB_MB_PER_S))?;
+    restart_all(fleet, snapshot_entries).await?;
+    for node in fleet.nodes() {
+        until("a node to read its files again", PATIENCE, async || {
+            let page = memory::http_get(node.http(), "/metrics").await?;
+            let last = memory::gauge(&page, "reeve_data_scrub_last_timestamp_seconds");
+            Ok((last > 0.0).then_some(()))
+        })
+        .await?;
+    }
+    set(fleet, "scrub", "mb_per_s", None)
+}
+
+/// A setting of every node from its next start on; none: as the product has it.
+fn set(fleet: &Fleet, table: &str, key: &str, value: Option<u64>) -> Result<()> {
+    for node in fleet.nodes() {
+        let file = fleet.dir().join(format!("n{}/registry.toml", node.id()));
+        let mut settings: toml::Table = toml::from_str(&std::fs::read_to_string(&file)?)?;
+        let part = settings.entry(table).or_insert_with(|| toml::Table::new().into());
+        let part = part
+            .as_table_mut()
+            .context("a setting stands where a table belongs")?;
+        match value {
+            Some(value) => part.insert(key.into(), i64::try_from(value)?.into()),
+            None => part.remove(key),
+        };
+        std::fs::write(file, toml::to_string(&settings)?)?;
+    }
+    Ok(())
 }
 
 async fn revision(node: &Node, level: Level) -> Result<u64> {

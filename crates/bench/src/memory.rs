@@ -43,6 +43,12 @@ pub fn metric(page: &str, name: &str, label: &str) -> f64 {
     value.unwrap_or_default()
 }
 
+/// The value of one that has no labels.
+pub fn gauge(page: &str, name: &str) -> f64 {
+    let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok();
+    page.lines().find_map(value).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -64,5 +70,7 @@ mod tests {
             "# TYPE a_sum\na_sum{op=\"install\"} 1\na_sum{op=\"write\"} 2.5\na_sum_more{op=\"write\"} 9\n";
         assert_eq!(metric(page, "a_sum", "write"), 2.5);
         assert_eq!(metric(page, "a_sum", "read"), 0.0);
+        assert_eq!(gauge("# TYPE b gauge\nb_more 1\nb 7\n", "b"), 7.0);
+        assert_eq!(gauge(page, "a_sum"), 0.0);
     }
 }

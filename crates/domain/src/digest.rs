@@ -14,7 +14,12 @@ pub type Hash = [u8; 32];
 
 /// Hashes a value.
 pub fn of<T: Serialize + ?Sized>(value: &T) -> Hash {
-    let mut hasher = Hasher::default();
+    of_large(value, || {})
+}
+
+/// The same, and `between` is called each time that another piece of it is done.
+pub fn of_large<T: Serialize + ?Sized>(value: &T, between: fn()) -> Hash {
+    let mut hasher = Hasher::new(between);
     match value.serialize(&mut hasher) {
         Ok(()) => hasher.finish(),
         // Only a Serialize impl of ours that returns a custom error could get here, and none does.
@@ -72,10 +77,14 @@ struct Hasher {
     sum: Sha256,
     gathered: [u8; GATHERED_MAX],
     len: usize,
+    emptied: usize,
+    between: fn(),
 }
 
 /// Bytes that are hashed at once.
 const GATHERED_MAX: usize = 1024;
+/// A piece is so many times that: about a quarter of a millisecond.
+const PIECE: usize = 128;
 /// A tag and a length.
 const HEAD: usize = 9;
 
@@ -96,17 +105,17 @@ impl ser::Error for Never {
     }
 }
 
-impl Default for Hasher {
-    fn default() -> Hasher {
+impl Hasher {
+    fn new(between: fn()) -> Hasher {
         Hasher {
             sum: Sha256::new(),
             gathered: [0; GATHERED_MAX],
             len: 0,
+            emptied: 0,
+            between,
         }
     }
-}
 
-impl Hasher {
     #[inline]
     fn feed(&mut self, tag: u8, bytes: &[u8]) -> Result<(), Never> {
         let mut head = [tag; HEAD];
@@ -154,6 +163,10 @@ impl Hasher {
     fn empty(&mut self) {
         self.sum.update(&self.gathered[..self.len]);
         self.len = 0;
+        self.emptied += 1;
+        if self.emptied.is_multiple_of(PIECE) {
+            (self.between)();
+        }
     }
 
     fn finish(mut self) -> Hash {
@@ -354,6 +367,8 @@ structs! {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use super::*;
 
     #[test]
@@ -365,5 +380,17 @@ mod tests {
         assert_ne!(of(&(1i8, 2.5f32, 'x')), of(&(1i8, 2.5f64, 'x')));
         assert_eq!(of("same"), of("same"));
         assert_eq!(hex(&[0, 255]), "00ff");
+    }
+
+    #[test]
+    fn a_large_value_is_hashed_in_pieces_to_the_same_end() {
+        static PIECES: AtomicUsize = AtomicUsize::new(0);
+        let between = || {
+            PIECES.fetch_add(1, Ordering::Relaxed);
+        };
+        // Each takes its tag, its length and itself: ten bytes.
+        let large = vec![7u8; PIECE * GATHERED_MAX * 21 / 20];
+        assert_eq!(of_large(&large, between), of(&large));
+        assert_eq!(PIECES.load(Ordering::Relaxed), 10);
     }
 }

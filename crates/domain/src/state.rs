@@ -176,7 +176,12 @@ impl Change {
 impl State {
     /// The same on every node that has applied the same log.
     pub fn hash(&self) -> Hash {
-        digest::of(self)
+        self.hash_in_pieces(|| {})
+    }
+
+    /// The same, for who has something to do between two pieces of it.
+    pub fn hash_in_pieces(&self, between: fn()) -> Hash {
+        digest::of_large(self, between)
     }
 
     /// The same without what a refused entry moves, too: the clock, and the memory of having answered.

@@ -3,13 +3,14 @@
 //! ```text
 //! consensus:  openraft ─ apply ─ peer door ─ lines to peers        votes, heartbeats, appends
 //! calls:      API door ─ watch streams ─ pilot ─ probes            as many as `runtime.worker_threads`
-//! background: snapshots ─ hashes of the whole State                one for each, behind all others
+//! background: snapshots ─ hashes of the whole State ─ scrubbing    one for each, behind all others
 //! ```
 //! A flood of calls keeps only the calls' threads busy. A read never crosses: State is published to all threads. A
 //! write, and a read that asks the leader, cross once each way.
 
 use std::io;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
@@ -83,6 +84,12 @@ pub fn step_back() {
     if let Err(error) = rustix::process::nice(NICE) {
         tracing::debug!(%error, "work in the background takes as much as any other");
     }
+}
+
+/// Lets go of the processor, between two pieces of long work. A thread keeps it for milliseconds once it has it, however
+/// nice it is, and a write needs it some twenty times on its way.
+pub fn give_way() {
+    std::thread::sleep(Duration::from_micros(1));
 }
 
 /// Work that may take long and that nobody waits for: a thread of its own, behind all others when the processor is busy.

@@ -127,7 +127,7 @@ impl Compare {
         let work = move || {
             threads::step_back();
             for (index, state) in waiting {
-                let hash = state.hash();
+                let hash = state.hash_in_pieces(threads::give_way);
                 let Some(inner) = inner.upgrade() else { return };
                 *inner.own.lock() = Some(Mark { index, hash });
             }

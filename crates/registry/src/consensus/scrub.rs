@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::machine::Machine;
 use super::{Consensus, tail};
 use crate::damage::{Damages, Part};
+use crate::threads::in_background;
 
 /// A rest is taken in pieces: whoever stops waits for no longer.
 const REST_MAX: Duration = Duration::from_millis(50);
@@ -25,7 +26,7 @@ impl Consensus {
     pub async fn check_log(&self, bytes_per_second: u64) -> io::Result<()> {
         let (folder, damages) = (self.0.settings.data_dir.join("wal"), self.damages().clone());
         let (stop, sealer) = (self.0.stop.clone(), self.snapshots().sealer().clone());
-        let looked = tokio::task::spawn_blocking(move || {
+        let looked = in_background(move || {
             tail::check(
                 &folder,
                 &sealer,
@@ -33,15 +34,14 @@ impl Consensus {
                 |place| damages.found(Part::Log, place),
             )
         });
-        looked.await.map_err(io::Error::other)?
+        looked.await?
     }
 
     /// Reads the snapshots. Another one is made when one is damaged, and takes its place.
     pub async fn check_snapshots(&self, bytes_per_second: u64) -> io::Result<()> {
         let (store, stop) = (self.snapshots().clone(), self.0.stop.clone());
         let look = move || store.check(|bytes| pause(&stop, bytes, bytes_per_second));
-        let looked = tokio::task::spawn_blocking(look).await;
-        let damaged = looked.map_err(io::Error::other)??;
+        let damaged = in_background(look).await??;
         match damaged.is_empty() {
             true => Ok(()),
             false => self.make_another_snapshot().await,

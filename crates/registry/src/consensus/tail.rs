@@ -17,12 +17,13 @@ use rustix::fs::{Advice, fadvise};
 use super::folder::REJOIN;
 use super::log::place;
 use super::wal::Wal;
+use crate::threads::give_way;
 use crate::vault::Sealer;
 
 /// What a disk writes whole or not at all.
 const SECTOR_BYTES: usize = 512;
 /// Read and opened between two rests.
-const BYTES_AT_ONCE: usize = 1 << 20;
+const BYTES_AT_ONCE: usize = 128 << 10;
 /// So often, and so far apart, the end of a log in use is read again before it counts as damaged.
 const WRITTEN_NOW_TRIES: usize = 5;
 const WRITTEN_NOW: Duration = Duration::from_millis(200);
@@ -85,7 +86,7 @@ pub(super) fn check(
         let tries = if is_written { WRITTEN_NOW_TRIES } else { 1 };
         let (mut first, mut last) = (None, None);
         for number in 0..tries {
-            let looked = match fs::read(path) {
+            let looked = match read_in_pieces(path) {
                 Ok(bytes) => unreadable(path, &bytes, sealer, &mut rest)?,
                 // It was purged meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -105,6 +106,16 @@ pub(super) fn check(
         odd.map(|odd| odd.why).into_iter().for_each(&mut damaged);
     }
     Ok(())
+}
+
+/// At once, a whole file would keep the processor for longer than a write takes.
+fn read_in_pieces(path: &Path) -> io::Result<Vec<u8>> {
+    let file = fs::File::open(path)?;
+    let mut bytes = Vec::with_capacity(usize::try_from(file.metadata()?.len()).unwrap_or_default());
+    while (&file).take(BYTES_AT_ONCE as u64).read_to_end(&mut bytes)? == BYTES_AT_ONCE {
+        give_way();
+    }
+    Ok(bytes)
 }
 
 /// Where a file of a log in use cannot be read, or an entry in it does not open.

@@ -45,6 +45,6 @@ pub(super) async fn run(rooms: Rooms) {
 
 /// 48 bits of the hash: Prometheus keeps a number in 53.
 fn of(published: &Arc<Published>) -> i64 {
-    let hash = published.state.hash();
+    let hash = published.state.hash_in_pieces(threads::give_way);
     hash[..6].iter().fold(0, |sum, byte| sum << 8 | i64::from(*byte))
 }

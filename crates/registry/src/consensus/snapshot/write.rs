@@ -13,6 +13,7 @@ use super::layout::{BLOCK_BYTES_MAX, FORMAT, Header, MAGIC};
 use super::spare::end_here;
 use super::{Draft, SnapshotFile, SnapshotStore, body};
 use crate::consensus::types::SnapshotMeta;
+use crate::threads::give_way;
 use crate::vault::Sealer;
 
 /// After so many bytes the disk is given a rest: the log's flushes share it, and wait behind what it was given.
@@ -62,14 +63,13 @@ pub(super) fn rest(since: Instant) {
     std::thread::sleep((since.elapsed() * REST).min(REST_MAX));
 }
 
-/// Lets go of the processor after each piece. A thread keeps it for milliseconds once it has it, however nice it is, and
-/// a write needs it some twenty times on its way.
+/// Lets go of the processor after each piece.
 struct GivingWay<W>(W);
 
 impl<W: Write> Write for GivingWay<W> {
     fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
         self.0.write_all(piece)?;
-        std::thread::sleep(Duration::from_micros(1));
+        give_way();
         Ok(piece.len())
     }
 

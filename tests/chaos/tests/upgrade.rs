@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use reeve_chaos::metrics::metric;
 use reeve_chaos::registers::Registers;
 use reeve_chaos::release::{
     NEW, OLD, PROGRAM, RELEASE, change, cluster, gives_up, old, raised, raises, refuses_new, same_everywhere,
@@ -15,8 +16,9 @@ use reeve_chaos::steady::{Steady, create_region};
 use reeve_chaos::storm::Played;
 use reeve_chaos::world::registry;
 use reeve_client::v1::{ErrorReason, Role, TransferLeaderRequest};
-use reeve_client::{Error, grpc::reason};
-use reeve_local::{Mode, until};
+use reeve_client::{Error, grpc::reason, request_id};
+use reeve_domain::version::PIECES;
+use reeve_local::{Fleet, Mode, until};
 use reeve_proto::identity::KeyRequest;
 
 const REGISTERS: usize = 3;
@@ -163,6 +165,54 @@ async fn an_old_program_is_told_by_a_snapshot_too() -> Result<()> {
     change(&fleet, 3, NEW).await?;
     same_everywhere(&fleet).await?;
     fleet.shutdown().await
+}
+
+/// A step that was really taken: snapshots are written in pieces since, and a program of before cannot read those.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshots_stay_whole_until_the_last_program_that_needs_them_so_is_gone() -> Result<()> {
+    let settings = toml::toml! {
+        [raft]
+        snapshot_entries = 20
+        trailing_entries = 5
+    };
+    let before = registry().node_env(RELEASE, &(PIECES - 1).to_string());
+    let fleet = before.node_settings(settings).start().await?;
+    for id in [1, 2] {
+        change(&fleet, id, PIECES).await?;
+    }
+    ensure!(by_a_snapshot(&fleet).await? == PIECES - 1);
+    change(&fleet, 3, PIECES).await?;
+    until("the version to rise", PATIENCE, async || {
+        Ok((cluster(fleet.node(3)?).await?.cluster_version == PIECES).then_some(()))
+    })
+    .await?;
+    ensure!(by_a_snapshot(&fleet).await? == PIECES);
+    fleet.shutdown().await
+}
+
+/// The third node comes back behind the others' logs, takes a snapshot of theirs in, and then starts from it. The cluster
+/// version that it has then.
+async fn by_a_snapshot(fleet: &Fleet) -> Result<u32> {
+    const TAKEN_IN: &str = "reeve_raft_snapshot_duration_seconds_count{op=\"install\"}";
+    let node = fleet.node(3)?;
+    // The others let go of their logs when their snapshots are written, which nobody waits for.
+    for writes in (1..).map(|time| 60 * time) {
+        node.stop().await?;
+        for _ in 0..writes {
+            create_region(fleet.api(), &format!("r-{}", request_id())).await?;
+        }
+        node.start()?;
+        same_everywhere(fleet).await?;
+        let taken_in = metric(node, TAKEN_IN).await.unwrap_or_default();
+        if taken_in.parse().is_ok_and(|count: f64| count > 0.0) {
+            break;
+        }
+        ensure!(writes < 300, "it always catches up from the log");
+    }
+    node.stop().await?;
+    node.start()?;
+    same_everywhere(fleet).await?;
+    Ok(cluster(node).await?.cluster_version)
 }
 
 /// The check is checked: readers find a node that does not ask how far the others are.

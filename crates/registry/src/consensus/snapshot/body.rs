@@ -89,7 +89,7 @@ fn in_pieces(mut from: impl Read) -> Result<State, Unread> {
         Error::InvalidMarkerRead(error) | Error::InvalidDataRead(error) => Unread::File(error),
         other => Unread::Damaged(other.to_string()),
     })?;
-    if head.pieces != LAYOUT {
+    if head.pieces != LAYOUT || release::known().max < version::PIECES {
         let why = format!("its pieces have layout {}", head.pieces);
         return Err(Unread::Unknown(unknown_state(&head.cluster, &why)));
     }

@@ -95,3 +95,24 @@ async fn a_follower_of_three_needs_no_heartbeat_and_whoever_is_no_witness_does()
     let witness = Witness { node: id, vote };
     assert_eq!(follower.index_witnessed(witness).await, None, "it does not lead");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_was_once_further_than_its_folder_is_no_witness() {
+    let cluster = Cluster::of_three(1000).await;
+    let id = cluster.leader().await;
+    let other = if id == 1 { 2 } else { 1 };
+    let (leader, follower) = (&cluster.nodes[&id].consensus, &cluster.nodes[&other].consensus);
+    follower.read(Level::Linearizable, soon()).await.unwrap();
+
+    // It has all that is committed, and the leader's vote: only what the leader remembers speaks against it.
+    let once = follower.published().applied_index + 1_000;
+    leader.others().heard(other, once, once);
+    let shortly = tokio::time::Instant::now() + Duration::from_secs(1);
+    let refused = follower.read(Level::Linearizable, shortly).await.unwrap_err();
+    assert_eq!(refused, Unavailable::NoLeader);
+    let ended = &cluster.ended;
+    let is_rolled_back = |(node, why): &(u64, String)| *node == other && why.contains("was rolled back");
+    cluster
+        .wait_until(other, |_| ended.lock().iter().any(is_rolled_back))
+        .await;
+}

@@ -42,10 +42,9 @@ chaos: ## faults at random for MINUTES (10) from SEED; a round that fails says h
 	@cargo build --locked -p reeve-registry -p reeve-agent --features reeve-registry/mutants
 	@MINUTES="$(MINUTES)" SEED="$(SEED)" cargo run --locked --quiet -p reeve-chaos --example chaos
 
-# Optimised, but with the assertions that a release is built without.
 sim: ## days in a simulation: SEEDS (1000) of them from SEED (1); one that goes wrong says how to play it again
-	@CARGO_PROFILE_DEV_OPT_LEVEL=3 SIM_SEEDS="$(or $(SEEDS),1000)" SIM_SEED="$(or $(SEED),1)" \
-		cargo test --locked --quiet -p reeve-registry --features mutants --lib sim::seeds::whatever_happens -- --nocapture
+	@SIM_SEEDS="$(or $(SEEDS),1000)" SIM_SEED="$(or $(SEED),1)" \
+		cargo test --locked --quiet --profile sim -p reeve-registry --features mutants --lib sim::seeds::whatever_happens -- --nocapture
 
 deny: ## licences, sources and bans of what is linked
 	@scripts/deny.sh

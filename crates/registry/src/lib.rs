@@ -42,3 +42,8 @@ pub mod vault;
 pub mod wire;
 
 pub use rooms::Rooms;
+
+/// As in the program: a simulated day is mostly small things that are made and let go.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

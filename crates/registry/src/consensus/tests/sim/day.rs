@@ -8,7 +8,7 @@ use super::client;
 use super::exec::{self, here};
 use super::faults::{Fault, storm};
 use super::ground::time::{now, sleep, timeout};
-use super::history::tell;
+use super::history::{History, tell};
 use super::oracle::Oracle;
 use super::roll;
 use super::world::{Size, World, aside, chance, drawn, pick};
@@ -33,7 +33,7 @@ pub struct Report {
     pub wrong: Option<String>,
     /// The same for the same seed, always.
     pub hash: u64,
-    pub history: String,
+    pub history: History,
     pub acknowledged: usize,
 }
 
@@ -62,12 +62,12 @@ pub fn play(seed: u64, planted: Planted, faults: &[Fault]) -> Report {
         (oracle.wrong(), oracle.acknowledged())
     });
     drop(folder);
-    let history = core.history.lock();
+    let history = std::mem::take(&mut *core.history.lock());
     let (wrong, acknowledged) = ran.unwrap_or_else(|panic| (Some(format!("a panic: {panic}")), 0));
     Report {
         wrong,
         hash: history.hash() ^ core.polls().rotate_left(32),
-        history: history.text(),
+        history,
         acknowledged,
     }
 }

@@ -19,7 +19,7 @@ pub enum Event {
 }
 
 /// The events of one run.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct History(Vec<(u64, Event)>);
 
 impl History {

@@ -28,7 +28,7 @@ fn kept(seed: u64, report: &Report) -> PathBuf {
     );
     let path = folder.join(format!("reeve-sim-{seed}.txt"));
     // The failure itself is told either way.
-    let _ = std::fs::write(&path, &report.history);
+    let _ = std::fs::write(&path, report.history.text());
     path
 }
 
@@ -77,11 +77,8 @@ fn whatever_happens_in_a_day_nothing_acknowledged_is_lost_and_all_comes_right_ag
 fn a_seed_is_always_the_same_day() {
     for seed in [1, 2, 3, 4, 5] {
         let (one, two) = (play(seed, None, &ALL), play(seed, None, &ALL));
-        let differs = one
-            .history
-            .lines()
-            .zip(two.history.lines())
-            .find(|(one, two)| one != two);
+        let (first, second) = (one.history.text(), two.history.text());
+        let differs = first.lines().zip(second.lines()).find(|(one, two)| one != two);
         assert_eq!(differs, None, "seed {seed} went another way");
         assert_eq!(one.hash, two.hash, "seed {seed} went another way");
     }

@@ -11,7 +11,7 @@ use super::client::say;
 use super::ground::time::{now, sleep};
 use super::history::tell;
 use super::world::{World, drawn};
-use crate::consensus::Committed;
+use crate::consensus::{Committed, Consensus};
 
 /// Members at the most and, of those that are wanted, at the least.
 const NODES_MAX: usize = 6;
@@ -102,14 +102,34 @@ pub async fn join(world: &World) {
     }
 }
 
-/// Takes a node off the roll; a while later somebody switches it off.
+/// Takes a node off the roll; a while later somebody switches it off, unless the others need its vote.
 pub async fn remove(world: &World, node: Option<u64>) {
     let Some(node) = node.filter(|_| !world.is_roll_locked()) else {
         return;
     };
     if strike(world, node).await {
         sleep(Duration::from_millis(drawn(0..6_000))).await;
+        world
+            .until(Duration::from_secs(100), || is_spare(world, node))
+            .await;
         world.bury(node);
+    }
+}
+
+/// Whether the others are a quorum without it. Who switches one of two voters off for good has lost the group, whatever
+/// the roll says; the leader knows best, and without one everybody is heard.
+fn is_spare(world: &World, node: u64) -> bool {
+    let others: Vec<u64> = world.nodes().into_iter().filter(|id| *id != node).collect();
+    let can_do_without = |consensus: Consensus| {
+        consensus.group().configs.iter().all(|voters| {
+            let left = voters.iter().filter(|id| others.contains(id)).count();
+            !voters.contains(&node) || left > voters.len() / 2
+        })
+    };
+    let mut all = world.running().into_iter().filter_map(|id| world.consensus(id));
+    match world.leader().and_then(|id| world.consensus(id)) {
+        Some(leader) => can_do_without(leader),
+        None => all.all(can_do_without),
     }
 }
 

@@ -333,6 +333,30 @@ tests:
               description: This node has not read its audit chains to their ends for more than 25 hours.
               runbook_url: docs/runbooks/AuditVerifyStale.md
 
+  # Two nodes have started with a long history. One reads on; the other has stood still for two hours.
+  - interval: 1m
+    input_series:
+      - series: 'reeve_audit_last_verify_timestamp_seconds{job="reeve-registry", instance="n1"}'
+        values: '_x1500 0x200'
+      - series: 'reeve_audit_verified_revision{job="reeve-registry", instance="n1"}'
+        values: '_x1500 0+500000x200'
+      - series: 'reeve_audit_last_verify_timestamp_seconds{job="reeve-registry", instance="n2"}'
+        values: '_x1500 0x200'
+      - series: 'reeve_audit_verified_revision{job="reeve-registry", instance="n2"}'
+        values: '_x1500 0+500000x60 30000000x140'
+    alert_rule_test:
+      - eval_time: 28h
+        alertname: AuditVerifyStale
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: reeve-registry
+              instance: n2
+            exp_annotations:
+              summary: The audit chains at n2 are not checked
+              description: This node has not read its audit chains to their ends for more than 25 hours.
+              runbook_url: docs/runbooks/AuditVerifyStale.md
+
   # The chains are checked twice a day.
   - interval: 1m
     input_series:

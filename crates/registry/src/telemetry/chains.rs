@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use imbl::OrdMap;
+use prometheus_client::metrics::gauge::Gauge;
 use reeve_domain::Revision;
 use reeve_domain::audit::{Break, Head, Verifier};
 use tokio::time::sleep;
@@ -44,7 +45,14 @@ pub(super) async fn run(rooms: Rooms) {
             let state = &rooms.consensus.published().state;
             (state.revision, state.heads.clone())
         };
-        pause = match check(&rooms.archive, until, &heads).await {
+        pause = match check(
+            &rooms.archive,
+            until,
+            &heads,
+            &rooms.metrics.audit_verified_revision,
+        )
+        .await
+        {
             Ok(()) => {
                 info!("every audit chain of this node is whole");
                 rooms.metrics.audit_chain_ok.set(1);
@@ -66,7 +74,9 @@ pub(super) async fn run(rooms: Rooms) {
 
 /// Reads all chains up to the heads that a State has. In the order of revisions: the records of one shard lie each in
 /// another block, and shard by shard every block would be opened once for each of its records.
-async fn check(archive: &Archive, until: Revision, heads: &Heads) -> Result<(), Failure> {
+///
+/// `furthest` never falls: it stands still while check after check ends at the same place.
+async fn check(archive: &Archive, until: Revision, heads: &Heads, furthest: &Gauge) -> Result<(), Failure> {
     let mut chains = Chains::default();
     while chains.read < until {
         let archive = archive.clone();
@@ -75,6 +85,8 @@ async fn check(archive: &Archive, until: Revision, heads: &Heads) -> Result<(), 
             chains.take(&changes, until).map(|()| chains)
         });
         chains = read.await.map_err(|_| ArchiveError::Stopped)??;
+        let read = i64::try_from(chains.read.0).unwrap_or(i64::MAX);
+        furthest.set(furthest.get().max(read));
         sleep(REST).await;
     }
     let heads = heads.clone();
@@ -166,6 +178,10 @@ mod tests {
 
     /// What the check says of an archive that holds these, beside the heads at revision 300.
     async fn verdict(records: Vec<Record>, heads: &Heads) -> Result<(), Failure> {
+        verdict_telling(records, heads, &Gauge::default()).await
+    }
+
+    async fn verdict_telling(records: Vec<Record>, heads: &Heads, furthest: &Gauge) -> Result<(), Failure> {
         let folder = tempfile::tempdir().unwrap();
         let archive = Archive::open(folder.path().to_owned(), Arc::new(Plain)).unwrap();
         for (revision, record) in (1..).zip(records) {
@@ -177,7 +193,21 @@ mod tests {
             };
             archive.write(change).unwrap();
         }
-        check(&archive, Revision(300), heads).await
+        check(&archive, Revision(300), heads, furthest).await
+    }
+
+    #[tokio::test]
+    async fn how_far_was_read_is_told_and_a_check_that_ends_early_takes_nothing_back() {
+        let ((records, heads), furthest) = (chains(300), Gauge::default());
+        let mut changed = records.clone();
+        changed[2 * CHUNK + 1].canonical[40] ^= 1;
+        verdict_telling(changed.clone(), &heads, &furthest)
+            .await
+            .unwrap_err();
+        assert_eq!(furthest.get(), 2 * CHUNK as i64);
+        verdict_telling(records, &heads, &furthest).await.unwrap();
+        verdict_telling(changed, &heads, &furthest).await.unwrap_err();
+        assert_eq!(furthest.get(), 300);
     }
 
     #[tokio::test]

@@ -106,6 +106,7 @@ pub struct Metrics {
     pub audit_records: Counter,
     pub audit_chain_ok: Gauge,
     pub audit_last_verify: Gauge,
+    pub audit_verified_revision: Gauge,
     pub certificate_not_after: Table<1>,
     pub alerts: Table<2>,
     pub alerts_untold: Gauge,
@@ -299,6 +300,11 @@ impl Metrics {
                 to,
                 "audit_last_verify_timestamp_seconds",
                 "when all audit chains were last read to their ends; 0 before the first time",
+            ),
+            audit_verified_revision: add(
+                to,
+                "audit_verified_revision",
+                "the furthest revision that a check of the audit chains has read since this node started",
             ),
             certificate_not_after: add(
                 to,

@@ -58,7 +58,7 @@ pub fn now_ns() -> u64 {
 /// Everything of one simulation that tasks share.
 pub struct Core {
     inner: Mutex<Inner>,
-    ready: Arc<Mutex<BTreeSet<u64>>>,
+    ready: Arc<Mutex<Vec<u64>>>,
     pub chance: Mutex<Chance>,
     pub history: Mutex<History>,
     /// A fault planted in all nodes, or in one of them.
@@ -89,12 +89,12 @@ struct Task {
 
 struct Bell {
     task: u64,
-    ready: Arc<Mutex<BTreeSet<u64>>>,
+    ready: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Wake for Bell {
     fn wake(self: Arc<Self>) {
-        self.ready.lock().insert(self.task);
+        self.ready.lock().push(self.task);
     }
 }
 
@@ -142,7 +142,7 @@ impl Core {
         let future: Option<BoxFuture<'static, ()>> = Some(Box::pin(future));
         inner.tasks.insert(task, Task { owner, waker, future });
         drop(inner);
-        self.ready.lock().insert(task);
+        self.ready.lock().push(task);
     }
 
     /// Takes every task of a node away, wherever it stands.
@@ -174,7 +174,9 @@ impl Core {
 
     /// Polls everyone who was woken once; false when nobody was.
     fn turn(&self) -> bool {
-        let mut batch: Vec<u64> = std::mem::take(&mut *self.ready.lock()).into_iter().collect();
+        let mut batch = std::mem::take(&mut *self.ready.lock());
+        batch.sort_unstable();
+        batch.dedup();
         self.chance.lock().shuffle(&mut batch);
         for id in &batch {
             self.poll(*id);
@@ -231,10 +233,10 @@ impl Core {
             return false;
         };
         inner.now = inner.now.max(at);
-        let later = inner.timers.split_off(&(at + 1, 0));
-        let due = std::mem::replace(&mut inner.timers, later);
+        let due = inner.timers.extract_if(..(at + 1, 0), |_, _| true);
+        let due: Vec<Waker> = due.map(|(_, waker)| waker).collect();
         drop(inner);
-        due.into_values().for_each(Waker::wake);
+        due.into_iter().for_each(Waker::wake);
         true
     }
 }

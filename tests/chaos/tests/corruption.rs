@@ -193,6 +193,26 @@ async fn a_damaged_archive_is_whole_again_by_the_others() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_block_that_rots_while_its_node_runs_is_named_and_fetched_again() -> Result<()> {
+    let fleet = registry().start().await?;
+    write(&fleet, "w", 40).await?;
+    audit_chain_whole::hold(&fleet).await?;
+    let victim = follower(&fleet).await?;
+    let blocks = victim.data_dir().join("archive/blocks");
+    flip(&blocks, used(&blocks)? / 2, 3)?;
+    until("the damage to be named", PATIENCE, async || {
+        let told = log(victim)?;
+        Ok((told.contains(DAMAGE) && told.contains("archive/blocks, from byte")).then_some(()))
+    })
+    .await?;
+    fleet.wait_whole().await?;
+    audit_chain_whole::hold(&fleet).await?;
+    let aside = files(victim.data_dir(), |name| name.starts_with("archive.aside"))?;
+    ensure!(aside.is_empty(), "one block cost all of the archive");
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_archives_are_opened_beside_everything_else_and_lack_nothing() -> Result<()> {
     let fleet = registry().start().await?;
     write(&fleet, "before", 30).await?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use reeve_chaos::invariants::nodes_agree;
+use reeve_chaos::invariants::{audit_chain_whole, nodes_agree};
 use reeve_chaos::trace::{self, Call, Micros, Trace};
 use reeve_client::v1::{CreateRegionRequest, GetClusterRequest, ListRegionsRequest, Region, Role};
 use reeve_local::{Builder, Fleet, Node, until};
@@ -112,6 +112,35 @@ async fn a_flush_that_fails_ends_the_node_and_is_not_tried_again() -> Result<()>
     victim.start()?;
     fleet.wait_whole().await?;
     nodes_agree::hold(&fleet).await?;
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_of_the_archives_blocks_that_fails_is_not_tried_again_and_no_record_is_lost() -> Result<()> {
+    let settings = toml::toml! {
+        [raft]
+        snapshot_entries = 20
+    };
+    let fleet = registry().node_settings(settings).start().await?;
+    let leader = fleet.leader().await?.id();
+    let victim = fleet.node(if leader == 3 { 2 } else { 3 })?;
+    let blocks = victim.data_dir().join("archive/blocks").display().to_string();
+    let fault = ["-P", &blocks, "-e", "inject=fdatasync:error=EIO"];
+    let trace = Trace::attach(victim.pid().unwrap_or_default(), "fdatasync", &fault)?;
+    // Until a snapshot is due.
+    for n in 0..WRITES {
+        write(&fleet, &format!("while-{n}")).await?;
+    }
+    ended(victim).await?;
+    let calls = trace.end()?;
+    let failed = calls.iter().filter(|call| !call.is_ok).count();
+    ensure!(failed == 1, "it was tried again: {calls:?}");
+    let log = std::fs::read_to_string(victim.log())?;
+    ensure!(log.contains("the archive cannot be flushed"), "{log}");
+
+    victim.start()?;
+    fleet.wait_whole().await?;
+    audit_chain_whole::hold(&fleet).await?;
     fleet.shutdown().await
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use reeve_chaos::invariants::audit_chain_whole;
 use reeve_chaos::metrics::metric;
 use reeve_chaos::registers::Registers;
 use reeve_chaos::release::{
@@ -17,7 +18,7 @@ use reeve_chaos::storm::Played;
 use reeve_chaos::world::registry;
 use reeve_client::v1::{ErrorReason, Role, TransferLeaderRequest};
 use reeve_client::{Error, grpc::reason, request_id};
-use reeve_domain::version::PIECES;
+use reeve_domain::version::{BLOCK_FILE, PIECES};
 use reeve_local::{Fleet, Mode, until};
 use reeve_proto::identity::KeyRequest;
 
@@ -187,6 +188,40 @@ async fn snapshots_stay_whole_until_the_last_program_that_needs_them_so_is_gone(
     })
     .await?;
     ensure!(by_a_snapshot(&fleet).await? == PIECES);
+    fleet.shutdown().await
+}
+
+/// Another one: the archive's blocks have a file of their own since, in which a program of before would not look.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn archives_keep_their_blocks_where_they_were_until_the_last_program_that_needs_them_there_is_gone()
+-> Result<()> {
+    let before = registry().node_env(RELEASE, &(BLOCK_FILE - 1).to_string());
+    let fleet = before.start().await?;
+    // How many nodes use the file, when all have a new change in their archives.
+    let in_use = async || {
+        create_region(fleet.api(), &format!("r-{}", request_id())).await?;
+        same_everywhere(&fleet).await?;
+        audit_chain_whole::hold(&fleet).await?;
+        let files = fleet
+            .nodes()
+            .iter()
+            .map(|node| node.data_dir().join("archive/blocks"));
+        anyhow::Ok(
+            files
+                .filter(|file| file.metadata().is_ok_and(|file| file.len() > 0))
+                .count(),
+        )
+    };
+    for id in [1, 2] {
+        change(&fleet, id, BLOCK_FILE).await?;
+    }
+    ensure!(in_use().await? == 0);
+    change(&fleet, 3, BLOCK_FILE).await?;
+    until("the version to rise", PATIENCE, async || {
+        Ok((cluster(fleet.node(3)?).await?.cluster_version == BLOCK_FILE).then_some(()))
+    })
+    .await?;
+    ensure!(in_use().await? == 3);
     fleet.shutdown().await
 }
 

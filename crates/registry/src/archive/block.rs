@@ -4,7 +4,7 @@ use std::io::Cursor;
 
 use super::{ArchiveError, Change};
 
-/// Larger ones are begun anew. The store keeps values of this size in its pages; much larger ones would be files.
+/// Larger ones are begun anew: who wants one record opens all of its block.
 const BYTES_MAX: usize = 6 << 10;
 
 /// A run of revisions without a hole, as it is sealed: its changes, one after the other.
@@ -29,11 +29,15 @@ pub(super) fn pack<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Result<
                 block.last = revision;
                 block.bytes.extend(&encoded);
             }
-            _ => blocks.push(Block {
-                first: revision,
-                last: revision,
-                bytes: encoded.clone(),
-            }),
+            _ => {
+                let mut bytes = Vec::with_capacity(BYTES_MAX);
+                bytes.extend(&encoded);
+                blocks.push(Block {
+                    first: revision,
+                    last: revision,
+                    bytes,
+                });
+            }
         }
     }
     Ok(blocks)

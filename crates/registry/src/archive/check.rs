@@ -29,12 +29,18 @@ pub(super) struct Found {
     pub(super) reading: Reading,
     /// Revisions that are missing, and nobody knew.
     pub(super) missing: Vec<(u64, u64)>,
-    pub(super) places: Vec<String>,
+    /// What is damaged, and where in the block file when it is there.
+    pub(super) damages: Vec<(Option<u64>, String)>,
 }
 
 impl Found {
-    fn lost(&mut self, from: u64, to: u64, why: &str) {
-        self.places.push(format!("revisions {from} to {to}: {why}"));
+    fn tell(&mut self, what: String) {
+        self.damages.push((None, what));
+    }
+
+    fn lost(&mut self, from: u64, to: u64, why: &str, offset: Option<u64>) {
+        self.damages
+            .push((offset, format!("revisions {from} to {to}: {why}")));
         self.missing.push((from, to));
         self.reading.chains.clear();
         self.reading.next = to + 1;
@@ -67,8 +73,13 @@ impl Store {
 
     fn check_block(&self, at: u64, found: &mut Found) -> Result<(), ArchiveError> {
         let read = match self.block(at) {
-            Err(ArchiveError::Damaged { what }) => {
-                found.lost(at, self.end_of_hole(at)?, &format!("{what} does not open"));
+            Err(ArchiveError::Damaged { what, offset }) => {
+                found.lost(
+                    at,
+                    self.end_of_hole(at)?,
+                    &format!("{what} does not open"),
+                    offset,
+                );
                 return Ok(());
             }
             read => read?,
@@ -79,6 +90,7 @@ impl Store {
                 at,
                 self.end_of_hole(at)?,
                 "no block holds them, though they were written",
+                None,
             );
             return Ok(());
         };
@@ -87,9 +99,7 @@ impl Store {
         for inside in self.keys_within(first + 1, last)? {
             // It was removed when this one was written, and would be found before it.
             let place = hex::encode(&inside);
-            found
-                .places
-                .push(format!("block {place} has come back inside of block {first}"));
+            found.tell(format!("block {place} has come back inside of block {first}"));
             self.forget_block(&inside)?;
         }
         for change in changes.into_iter().skip((at - first) as usize) {
@@ -107,9 +117,7 @@ impl Store {
                 .is_none_or(|(sequence, chain)| record.sequence == sequence + 1 && record.previous == *chain);
             if !follows {
                 let place = format!("record {} of shard {}", record.sequence, record.shard);
-                found
-                    .places
-                    .push(format!("{place} does not follow the one before it"));
+                found.tell(format!("{place} does not follow the one before it"));
                 found.missing.push((revision, revision));
             }
             let chain = (record.sequence, record.chain);
@@ -117,14 +125,12 @@ impl Store {
             let key = audit_key(&record.shard, record.sequence);
             if self.index_audit(&key, revision)? {
                 let place = format!("record {} of shard {}", record.sequence, record.shard);
-                found.places.push(format!("the index had lost {place}"));
+                found.tell(format!("the index had lost {place}"));
             }
         }
         for operation in &change.retired {
             if self.index_operation(&operation.id, revision)? {
-                found
-                    .places
-                    .push(format!("the index had lost operation {}", operation.id));
+                found.tell(format!("the index had lost operation {}", operation.id));
             }
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::io;
 
 use crate::damage::chain;
 use crate::files;
+use crate::release::NEXT;
 
 /// What went wrong.
 #[derive(Debug, thiserror::Error)]
@@ -13,7 +14,11 @@ pub enum ArchiveError {
     Incomplete { what: String, from: u64, to: u64 },
     /// A value does not open, or is not what its key says; it is being fetched again.
     #[error("archived {what} is damaged on this node and being fetched; ask another node or later")]
-    Damaged { what: String },
+    Damaged {
+        what: String,
+        /// In the block file; none when it is in the store's own.
+        offset: Option<u64>,
+    },
     /// The folder or a file of ours failed.
     #[error("archive: {what} failed")]
     Disk { what: &'static str, source: io::Error },
@@ -26,15 +31,21 @@ pub enum ArchiveError {
     /// Less is there than was once durable.
     #[error("archive ends at revision {found}, though {durable} was durable once")]
     Short { found: u64, durable: u64 },
-    /// An older program wrote it, or a newer one.
-    #[error("archive is laid out in another way ({0})")]
-    Layout(u32),
+    /// An older program wrote it.
+    #[error("archive is laid out in an earlier way ({0})")]
+    Earlier(u32),
+    /// A newer program wrote it, and will find it as it left it.
+    #[error("archive is of a later release")]
+    Later(#[source] io::Error),
     /// A value could not be sealed or encoded.
     #[error("archive cannot seal a value: {0}")]
     Seal(String),
     /// It was not read whole yet since the node started: what is not found may have been lost.
     #[error("this node has not read its whole archive since it started; ask another node or later")]
     Unchecked,
+    /// The disk does not take what was handed in: what is not found may be among that.
+    #[error("this node cannot write its archive; ask another node or later")]
+    Behind,
     /// The node has started a moment ago.
     #[error("this node is still opening its archive; ask another node or later")]
     Opening,
@@ -55,6 +66,7 @@ impl ArchiveError {
             ArchiveError::Incomplete { .. }
                 | ArchiveError::Damaged { .. }
                 | ArchiveError::Unchecked
+                | ArchiveError::Behind
                 | ArchiveError::Opening
         )
     }
@@ -66,10 +78,12 @@ impl ArchiveError {
             ArchiveError::Panicked(_)
             | ArchiveError::Damaged { .. }
             | ArchiveError::Short { .. }
-            | ArchiveError::Layout(_) => true,
+            | ArchiveError::Earlier(_) => true,
             ArchiveError::Incomplete { .. }
+            | ArchiveError::Later(_)
             | ArchiveError::Disk { .. }
             | ArchiveError::Seal(_)
+            | ArchiveError::Behind
             | ArchiveError::Unchecked
             | ArchiveError::Opening
             | ArchiveError::Stopped => false,
@@ -91,8 +105,17 @@ impl ArchiveError {
         matches!(self, ArchiveError::Store(sled::Error::Io(_))) || files::has_failed(self)
     }
 
+    /// Of the kind that ends a node for good.
+    pub(super) fn later(layout: u32) -> ArchiveError {
+        let why = format!("this program does not know its layout {layout}; {NEXT}");
+        ArchiveError::Later(io::Error::new(io::ErrorKind::Unsupported, why))
+    }
+
     pub(super) fn damaged(what: impl Into<String>) -> ArchiveError {
-        ArchiveError::Damaged { what: what.into() }
+        ArchiveError::Damaged {
+            what: what.into(),
+            offset: None,
+        }
     }
 }
 
@@ -100,7 +123,9 @@ impl ArchiveError {
 impl From<ArchiveError> for io::Error {
     fn from(error: ArchiveError) -> io::Error {
         let kind = match &error {
-            ArchiveError::Disk { source, .. } | ArchiveError::Store(sled::Error::Io(source)) => source.kind(),
+            ArchiveError::Disk { source, .. }
+            | ArchiveError::Later(source)
+            | ArchiveError::Store(sled::Error::Io(source)) => source.kind(),
             _ => io::ErrorKind::Other,
         };
         io::Error::new(kind, chain(&error))

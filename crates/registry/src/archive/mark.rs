@@ -3,13 +3,35 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const NAME: &str = "durable";
 
+/// Where the mark lies.
+fn path(dir: &Path) -> PathBuf {
+    let own = dir.join(NAME);
+    if own.is_dir() { own.join("revision") } else { own }
+}
+
+/// Moves the mark into a folder of its own name. A program that knows no block file would take every extent for damage and
+/// set the archive aside, also one of another layout; at a mark that it cannot read it stops, and touches nothing.
+pub(super) fn shut_out_earlier_programs(dir: &Path) -> io::Result<()> {
+    let own = dir.join(NAME);
+    if !own.is_dir() {
+        // A crash in between leaves no mark, which promises nothing.
+        let mark = read(dir)?.unwrap_or_default();
+        if own.exists() {
+            fs::remove_file(&own)?;
+        }
+        fs::create_dir(&own)?;
+        write(dir, mark)?;
+    }
+    File::open(dir)?.sync_all()
+}
+
 /// Reads the mark; none was set in a new archive. What was changed afterwards is told, and not believed.
 pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
-    let path = dir.join(NAME);
+    let path = path(dir);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Ok(0)),
@@ -34,13 +56,14 @@ pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
 
 /// Sets the mark; it is on the disk when this returns.
 pub(super) fn write(dir: &Path, revision: u64) -> io::Result<()> {
-    let temporary = dir.join(format!("{NAME}.tmp"));
+    let path = path(dir);
+    let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary)?;
     let revision = revision.to_string();
     writeln!(file, "{revision} {}", sum_of(&revision))?;
     file.sync_all()?;
-    fs::rename(&temporary, dir.join(NAME))?;
-    File::open(dir)?.sync_all()
+    fs::rename(&temporary, &path)?;
+    File::open(path.parent().unwrap_or(dir))?.sync_all()
 }
 
 fn sum_of(revision: &str) -> String {

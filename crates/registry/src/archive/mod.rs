@@ -1,7 +1,7 @@
 //! What State does not keep for ever: every audit record, every ended operation, every event.
 //!
 //! ```text
-//! apply ─► write (a queue, its own thread) ─► store (sled, sealed)      flush_durable before each snapshot
+//! apply ─► write (a queue, its own thread) ─► store (file + sled, sealed) flush_durable before each snapshot
 //! doors ─► records, operation, events ◄──────────┘ ▲
 //!                                       gaps ──────┴── fill (from peers, in the background)
 //! ```
@@ -12,6 +12,7 @@
 //! To open the store reads all that was written since it was last opened: a node does not wait for a large one.
 
 mod block;
+mod block_file;
 mod check;
 mod early;
 mod error;
@@ -29,7 +30,7 @@ mod golden;
 mod tests;
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, OnceLock};
 
@@ -103,6 +104,8 @@ struct Shared {
     written: AtomicU64,
     /// How often a State came whose gaps the store does not know yet.
     reaching: AtomicU64,
+    /// The cluster version of the newest State that was reached.
+    version: AtomicU32,
     /// The published State, whose heads say what must be here.
     heads: RwLock<Option<Heads>>,
     missing: Notify,
@@ -121,6 +124,7 @@ impl Shared {
             queued: AtomicU64::new(0),
             written: AtomicU64::new(0),
             reaching: AtomicU64::new(0),
+            version: AtomicU32::new(0),
             heads: RwLock::new(None),
             missing: Notify::new(),
             doubted: Notify::new(),
@@ -132,6 +136,16 @@ impl Shared {
         let store = open::open_or_set_aside(&self.dir, &self.cipher, &self.damages)?;
         self.store.get_or_init(|| ArcSwap::from_pointee(store));
         Ok(())
+    }
+
+    fn state(&self) -> Option<Arc<State>> {
+        self.heads.read().as_ref().map(|state| state())
+    }
+
+    /// The cluster's version, as far as it is known here.
+    fn version(&self) -> u32 {
+        let published = self.state().map_or(0, |state| state.cluster.version);
+        published.max(self.version.load(Ordering::SeqCst))
     }
 
     fn store(&self) -> Result<Arc<Store>, ArchiveError> {
@@ -223,6 +237,9 @@ impl Archive {
     /// A snapshot brought this State: what lies between is missing here, unless it never was.
     pub fn reach(&self, state: &State) -> Result<(), ArchiveError> {
         let leaps = state.leaps.iter().map(|leap| (leap.from.0, leap.to.0)).collect();
+        self.shared
+            .version
+            .fetch_max(state.cluster.version, Ordering::SeqCst);
         self.shared.queued.fetch_add(1, Ordering::SeqCst);
         self.shared.reaching.fetch_add(1, Ordering::SeqCst);
         self.jobs.ask(Job::Reach(state.revision, leaps))
@@ -238,6 +255,7 @@ impl Archive {
     /// A shard's records from a sequence on. Fewer than `limit` means that there are no more.
     pub fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<Record>, ArchiveError> {
         let head = self
+            .shared
             .state()
             .map(|s| s.heads.get(shard).map_or(0, |head| head.sequence));
         self.settle()?;
@@ -261,9 +279,12 @@ impl Archive {
 
     /// An ended operation that has left State.
     pub fn operation(&self, id: &OperationId) -> Result<Option<Operation>, ArchiveError> {
+        let handed = self.shared.queued.load(Ordering::SeqCst);
         self.settle()?;
+        let is_behind = self.shared.written.load(Ordering::SeqCst) < handed;
         match self.read(|store| store.operation(id))? {
             Some(operation) => Ok(Some(operation)),
+            None if is_behind => Err(ArchiveError::Behind),
             None if self.shared.store()?.is_checked() => self.whole().map(|()| None),
             None => Err(ArchiveError::Unchecked),
         }
@@ -280,10 +301,17 @@ impl Archive {
 
     /// All that was left behind from a revision on: what a peer needs to fill its gaps.
     pub fn changes(&self, from: Revision, limit: usize) -> Result<Vec<Change>, ArchiveError> {
-        let head = self.state().map(|s| s.revision);
-        self.settle()?;
         let from = from.max(Revision(1));
         let limit = limit.min(LIMIT_MAX);
+        // Who reads what is long written lets the writer go on gathering.
+        if self.is_open() && self.shared.store()?.holds(from.0, limit as u64) {
+            let found = self.read(|store| store.changes(from, limit))?;
+            if found.len() == limit {
+                return Ok(found);
+            }
+        }
+        let head = self.shared.state().map(|s| s.revision);
+        self.settle()?;
         let found = self.read(|store| store.changes(from, limit))?;
         let next = found.last().map_or(from, |change| change.revision.next());
         let next = Revision(self.shared.store()?.real(next.0));
@@ -357,10 +385,6 @@ impl Archive {
             from: from.0,
             to: to.0,
         })
-    }
-
-    fn state(&self) -> Option<Arc<State>> {
-        self.shared.heads.read().as_ref().map(|state| state())
     }
 
     /// Waits until everything that was handed in before is in the store, but not for that to be opened.

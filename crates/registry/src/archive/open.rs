@@ -12,7 +12,7 @@ use tracing::warn;
 
 use super::ArchiveError;
 use super::store::{Cipher, Store};
-use super::suspect::odd_file;
+use super::suspect::{odd_file, place};
 use crate::damage::{Damages, Part, chain};
 use crate::files;
 
@@ -35,7 +35,8 @@ pub(super) fn open_or_set_aside(
         Err(cause) if cause.is_distrust() => {
             let place = match &cause {
                 ArchiveError::Store(_) | ArchiveError::Panicked(_) => odd_file(dir),
-                _ => dir.join("sled/db").display().to_string(),
+                ArchiveError::Damaged { offset, .. } => place(dir, *offset),
+                _ => place(dir, None),
             };
             damages.found(
                 Part::Archive,

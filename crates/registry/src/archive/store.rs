@@ -1,7 +1,7 @@
 //! The trees of the archive. Every value is sealed and bound to its tree and key.
 //!
-//! `blocks` first revision → all that a run of revisions left behind · `audit` (shard, sequence) → revision ·
-//! `operations` id → revision · `meta` last revision, gaps
+//! `blocks` first revision → all that a run of revisions left behind, or its extent in the block file ·
+//! `audit` (shard, sequence) → revision · `operations` id → revision · `meta` last revision, gaps
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,16 +10,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use reeve_domain::{Operation, OperationId, Revision, audit::Record};
+use reeve_domain::{Operation, OperationId, Revision, audit::Record, version};
 use serde::{Deserialize, Serialize};
 use sled::{Db, IVec, Mode, Tree};
 
+use super::block::Block;
+use super::block_file::{BlockFile, Extent};
 use super::gaps::Gaps;
 use super::trickle::Trickle;
 use super::{ArchiveError, Change, block, mark};
 use crate::files;
 
 const CACHE_BYTES: u64 = 16 << 20;
+/// About what the store writes for an entry of an index.
+const INDEXED_BYTES: usize = 128;
 
 /// Seals values at rest; `place` binds a value to where it lies.
 pub trait Cipher: Send + Sync {
@@ -33,6 +37,7 @@ pub(super) struct Store {
     /// Our own descriptor: the store's flush does not reach the disk.
     file: File,
     pub(super) trickle: Trickle,
+    block_file: BlockFile,
     cipher: Arc<dyn Cipher>,
     audit: Tree,
     operations: Tree,
@@ -111,6 +116,7 @@ impl Store {
             operations: db.open_tree("operations")?,
             blocks: db.open_tree("blocks")?,
             meta: db.open_tree("meta")?,
+            block_file: BlockFile::open(dir).map_err(disk("opening the block file"))?,
             dir: dir.to_owned(),
             db,
             file,
@@ -128,8 +134,10 @@ impl Store {
             ..Meta::default()
         };
         let meta = store.known()?.unwrap_or(fresh);
-        if meta.layout != LAYOUT {
-            return Err(ArchiveError::Layout(meta.layout));
+        match meta.layout {
+            ..LAYOUT => return Err(ArchiveError::Earlier(meta.layout)),
+            LAYOUT => {}
+            later => return Err(ArchiveError::later(later)),
         }
         // A mark that cannot be read says nothing; the check that follows each opening reads all there is.
         let durable = match mark::read(dir).map_err(disk("reading the durable mark"))? {
@@ -174,9 +182,13 @@ impl Store {
         self.is_checked.store(true, Ordering::Relaxed);
     }
 
-    /// Writes changes; the ones that are here already are passed over.
-    pub(super) fn write(&self, changes: &[Change]) -> Result<(), ArchiveError> {
+    /// Writes changes as a cluster of this version may; the ones that are here already are passed over.
+    pub(super) fn write(&self, changes: &[Change], version: u32) -> Result<(), ArchiveError> {
         self.hold_room()?;
+        let is_apart = version >= version::BLOCK_FILE || !self.block_file.is_empty();
+        if is_apart {
+            self.make_ready_to_append()?;
+        }
         let mut known = self.known.lock().clone();
         let mut fresh: Vec<&Change> = Vec::new();
         for change in changes {
@@ -193,19 +205,18 @@ impl Store {
         }
         // One by one and in this order, `known` last: a power cut leaves a beginning of it. A batch of sled's would seal
         // and write half a megabyte each time.
-        let mut written = 0;
-        for block in block::pack(fresh.iter().copied())? {
+        let blocks = block::pack(fresh.iter().copied())?;
+        let mut written = fresh.len() * INDEXED_BYTES;
+        for (block, value) in blocks.iter().zip(self.values(&blocks, is_apart)?) {
             // An older block that begins inside of this one would be found before it.
             for inside in
                 self.keys_within(block.first + 1, block.last.min(self.end.load(Ordering::Relaxed)))?
             {
                 self.blocks.remove(inside)?;
             }
-            let key = block.first.to_be_bytes();
             self.end.fetch_max(block.first, Ordering::Relaxed);
-            let sealed = self.seal("blocks", &key, &block.bytes)?;
-            written += sealed.len() as u64;
-            self.blocks.insert(key, sealed)?;
+            written += value.len();
+            self.blocks.insert(block.first.to_be_bytes(), value)?;
         }
         for change in fresh {
             let at = change.revision.0.to_be_bytes();
@@ -218,8 +229,32 @@ impl Store {
             }
         }
         self.know(known)?;
-        self.trickle.wrote(written);
+        self.trickle.wrote(written as u64);
         Ok(())
+    }
+
+    /// Before anything is packed: while this fails, more and more changes wait, and each that comes tries again.
+    fn make_ready_to_append(&self) -> Result<(), ArchiveError> {
+        let disk = ArchiveError::disk;
+        self.block_file
+            .hold_room()
+            .map_err(disk("holding room for blocks"))?;
+        if self.block_file.is_empty() {
+            mark::shut_out_earlier_programs(&self.dir).map_err(disk("moving the durable mark"))?;
+        }
+        Ok(())
+    }
+
+    /// What the tree holds of each block: all of it, or its extent in the block file.
+    fn values(&self, blocks: &[Block], is_apart: bool) -> Result<Vec<Vec<u8>>, ArchiveError> {
+        let seal = |block: &Block| self.seal("blocks", &block.first.to_be_bytes(), &block.bytes);
+        let sealed: Vec<_> = blocks.iter().map(seal).collect::<Result<_, _>>()?;
+        if sealed.is_empty() || !is_apart {
+            return Ok(sealed);
+        }
+        let extents = self.block_file.append(&sealed);
+        let extents = extents.map_err(ArchiveError::disk("appending to the block file"))?;
+        Ok(extents.into_iter().map(Extent::to_bytes).collect())
     }
 
     /// Takes a block away that should not be there.
@@ -247,6 +282,18 @@ impl Store {
         let key = block.first.to_be_bytes();
         let sealed = self.seal("blocks", &key, &block.bytes).unwrap();
         self.blocks.insert(key, sealed).unwrap();
+    }
+
+    /// Says of itself that it is laid out in another way.
+    #[cfg(test)]
+    pub(super) fn claim_layout(&self, layout: u32) {
+        let plain = rmp_serde::to_vec_named(&Meta {
+            layout,
+            ..Meta::default()
+        });
+        let sealed = self.seal("meta", b"known", &plain.unwrap()).unwrap();
+        self.meta.insert(b"known", sealed).unwrap();
+        self.db.flush().unwrap();
     }
 
     /// Loses an index entry as sled does: without a word.
@@ -320,6 +367,12 @@ impl Store {
     pub(super) fn gap(&self) -> Option<(Revision, Revision)> {
         let (from, to) = self.known.lock().gaps.first()?;
         Some((Revision(from), Revision(to)))
+    }
+
+    /// Whether so many revisions from one on were written, and nothing is missing.
+    pub(super) fn holds(&self, from: u64, count: u64) -> bool {
+        let known = self.known.lock();
+        known.gaps.first().is_none() && from.saturating_add(count) <= known.last + 1
     }
 
     pub(super) fn last(&self) -> u64 {
@@ -404,10 +457,20 @@ impl Store {
         let Some(nearest) = self.blocks.range(..=revision.to_be_bytes()).next_back() else {
             return Ok(None);
         };
-        let (key, sealed) = nearest?;
-        let damaged = || ArchiveError::damaged(format!("blocks {}", hex::encode(&key)));
+        let (key, value) = nearest?;
+        let extent = Extent::from_bytes(&value);
+        let damaged = || ArchiveError::Damaged {
+            what: format!("blocks {}", hex::encode(&key)),
+            offset: extent.map(|extent| extent.offset),
+        };
         let first = self::revision(&key).ok_or_else(damaged)?;
-        let bytes: Vec<u8> = self.unseal("blocks", &key, &sealed)?;
+        let sealed = match extent {
+            Some(extent) => self.block_file.read(extent),
+            None => Ok(Some(value.to_vec())),
+        };
+        let sealed = sealed.map_err(ArchiveError::disk("reading the block file"))?;
+        let sealed = sealed.ok_or_else(damaged)?;
+        let bytes = self.unseal("blocks", &key, &sealed).map_err(|_| damaged())?;
         let changes = block::unpack(first, &bytes).ok_or_else(damaged)?;
         Ok(Some((first, changes, sealed.len() as u64)))
     }

@@ -4,16 +4,26 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use super::block_file;
+
 /// Bytes behind what the sum is of: the sum, and in a snapshot the length before it.
 const CONF_END: usize = 4;
 const SNAP_END: usize = 12;
+
+/// Names a place in the block file, or else the store's large file.
+pub(super) fn place(dir: &Path, offset: Option<u64>) -> String {
+    match offset {
+        Some(offset) => format!("{}, from byte {offset}", dir.join(block_file::NAME).display()),
+        None => dir.join("sled/db").display().to_string(),
+    }
+}
 
 /// Names the small file whose sum does not match; else it is in the large one.
 pub(super) fn odd_file(dir: &Path) -> String {
     let inside = dir.join("sled");
     match first_odd(&inside) {
         Ok(Some((path, bytes))) => format!("{path}: its {bytes} bytes have another sum"),
-        Ok(None) => inside.join("db").display().to_string(),
+        Ok(None) => place(dir, None),
         Err(error) => format!("{}: {error}", inside.display()),
     }
 }

@@ -14,7 +14,7 @@ use super::check::Reading;
 use super::early::Early;
 use super::open::{guarded, open, set_aside};
 use super::store::Store;
-use super::suspect::odd_file;
+use super::suspect::{odd_file, place};
 use super::{ArchiveError, Change, Shared};
 use crate::damage::{Part, chain};
 
@@ -155,7 +155,8 @@ impl Worker {
         if self.batch.is_empty() {
             return Ok(());
         }
-        self.on_store(|store| store.write(&self.batch))?;
+        let version = self.shared.version();
+        self.on_store(|store| store.write(&self.batch, version))?;
         self.shared
             .written
             .fetch_add(self.batch.len() as u64, Ordering::SeqCst);
@@ -198,11 +199,11 @@ impl Worker {
     /// Reads on. What it finds to be gone is missing from now on, before anybody can ask for it again.
     fn check(&self, reading: Reading) -> Result<Reading, ArchiveError> {
         let found = self.on_store(|store| store.check(reading.clone()))?;
-        let file = self.shared.dir.join("sled/db");
-        for place in found.places {
+        for (offset, what) in found.damages {
+            let place = place(&self.shared.dir, offset);
             self.shared
                 .damages
-                .found(Part::Archive, format!("{}: {place}", file.display()));
+                .found(Part::Archive, format!("{place}: {what}"));
         }
         self.on_store(|store| store.miss(&found.missing))?;
         if found.reading.is_done {

@@ -1,6 +1,8 @@
 //! A bit flips on the disk of a node that does not run. Either it goes on, and the others make good what it lost, or it
 //! says which file it is and stays out, and `rejoin` brings it back as a new node.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -84,10 +86,12 @@ pub fn used(path: &Path) -> Result<usize> {
         .map_or(0, |last| last + 1))
 }
 
+/// In place: the file may be in use.
 pub fn flip(path: &Path, at: usize, bit: usize) -> Result<()> {
-    let mut bytes = std::fs::read(path).with_context(|| path.display().to_string())?;
-    bytes[at] ^= 1 << bit;
-    Ok(std::fs::write(path, bytes)?)
+    let file = File::options().read(true).write(true).open(path);
+    let (file, mut byte) = (file.with_context(|| path.display().to_string())?, [0]);
+    file.read_exact_at(&mut byte, at as u64)?;
+    Ok(file.write_all_at(&[byte[0] ^ 1 << bit], at as u64)?)
 }
 
 /// Brings a damaged node back as a new one, and says which. The fleet knows its nodes by the ids that were planned, so

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use reeve_domain::operation::{Kind, Operation, Status};
+use reeve_domain::version::BLOCK_FILE;
 use reeve_domain::words::Slug;
 use reeve_domain::{Epoch, Event, OperationId, Revision, Stamp, TenantId};
 
-use super::{Fleet, close, copy_folder, follow, open, write};
-use crate::archive::{Archive, ArchiveError, Change, Reading};
+use super::{Fleet, checked, close, copy_folder, follow, open, open_at, write};
+use crate::archive::{Archive, ArchiveError, Change};
 
 const CHANGES: usize = 400;
 const LARGE_CHANGES: usize = 8;
@@ -48,11 +49,15 @@ fn operation(number: u64) -> Operation {
     }
 }
 
-/// An archive on the disk, written in several sessions, and what is in it.
+/// An archive on the disk, written in several sessions, the first of them before there was a block file; and what is in it.
 fn written() -> (tempfile::TempDir, Fleet, Vec<Change>) {
     let mut fleet = Fleet::default();
     let changes = fleet.changes(CHANGES);
-    stored(fleet, changes)
+    stored(
+        fleet,
+        changes,
+        [BLOCK_FILE - 1, BLOCK_FILE, BLOCK_FILE, BLOCK_FILE],
+    )
 }
 
 /// The same of few changes that are so large that the store keeps each in a file of its own.
@@ -62,16 +67,20 @@ fn written_large() -> (tempfile::TempDir, Fleet, Vec<Change>) {
     for change in &mut changes {
         change.events = vec![Event::Node; LARGE_EVENTS].into();
     }
-    stored(fleet, changes)
+    stored(fleet, changes, [BLOCK_FILE - 1; 4])
 }
 
-fn stored(fleet: Fleet, mut changes: Vec<Change>) -> (tempfile::TempDir, Fleet, Vec<Change>) {
+fn stored(
+    fleet: Fleet,
+    mut changes: Vec<Change>,
+    versions: [u32; 4],
+) -> (tempfile::TempDir, Fleet, Vec<Change>) {
     let dir = tempfile::tempdir().unwrap();
     for (number, change) in changes.iter_mut().enumerate().step_by(7) {
         change.retired = vec![operation(number as u64)];
     }
-    for some in changes.chunks(changes.len() / 4) {
-        let archive = open(dir.path());
+    for (some, version) in changes.chunks(changes.len() / 4).zip(versions) {
+        let archive = open_at(dir.path(), version);
         for few in some.chunks(20) {
             write(&archive, few);
             archive.flush_durable().unwrap();
@@ -79,14 +88,6 @@ fn stored(fleet: Fleet, mut changes: Vec<Change>) -> (tempfile::TempDir, Fleet, 
         close(archive);
     }
     (dir, fleet, changes)
-}
-
-fn checked(archive: &Archive) -> Result<(), ArchiveError> {
-    let mut reading = Reading::default();
-    while !reading.is_done {
-        reading = archive.check(reading)?;
-    }
-    Ok(())
 }
 
 /// Everything is there, as it was written.
@@ -151,9 +152,10 @@ fn flip(from: &Path, fleet: &Fleet, changes: &[Change], file: &Path, at: usize) 
     };
     if became != Became::Harmless {
         let name = file.display().to_string();
+        let is_sleds = |place: &str| place.contains("archive/sled/");
         let named = places
             .iter()
-            .all(|place| place.contains("archive/sled/") || place.contains(&name));
+            .all(|place| is_sleds(place) && is_sleds(&name) || place.contains(&name));
         assert!(
             named && !places.is_empty(),
             "{what}: {became:?}, and it is told of {places:?}"
@@ -216,7 +218,7 @@ fn no_flipped_bit_of_any_file_is_lost_in_silence() {
 
     let files = files(&dir.path().join("archive"));
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    for needed in ["durable", "sled/conf", "sled/db", "sled/snap."] {
+    for needed in ["blocks", "durable", "sled/conf", "sled/db", "sled/snap."] {
         assert!(
             names.iter().any(|name| name.contains(needed)),
             "{needed}: {names:?}"
@@ -231,6 +233,8 @@ fn no_flipped_bit_of_any_file_is_lost_in_silence() {
                 .or_default() += 1;
         }
         println!("{}: {became:?}", file.display());
+        let is_all_read = file.ends_with("blocks");
+        assert!(!is_all_read || !became.contains_key(&Became::Harmless));
     }
 }
 

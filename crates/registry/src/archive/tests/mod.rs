@@ -1,14 +1,18 @@
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use reeve_domain::audit::{Head, Record, Shown, append};
 use reeve_domain::restore::Leap;
-use reeve_domain::{Event, OperationId, Revision, Stamp, State};
+use reeve_domain::version::BLOCK_FILE;
+use reeve_domain::{Event, OperationId, Revision, Stamp, State, Versions};
 
 use super::trickle::UNSYNCED_MAX;
-use super::{Archive, ArchiveError, Change, Cipher, mark};
+use super::worker::Jobs;
+use super::{Archive, ArchiveError, Change, Cipher, Reading, mark};
 use crate::files::tests::open_to_others;
 
+mod block_file;
 mod early;
 mod flips;
 
@@ -90,7 +94,30 @@ impl Fleet {
 }
 
 fn open(dir: &Path) -> Archive {
-    Archive::open(dir.join("archive"), Arc::new(Checked)).unwrap()
+    open_at(dir, Versions::KNOWN.max)
+}
+
+/// In a cluster of this version.
+fn open_at(dir: &Path, version: u32) -> Archive {
+    let archive = Archive::open(dir.join("archive"), Arc::new(Checked)).unwrap();
+    archive.reach(&at(version)).unwrap();
+    archive.settle().unwrap();
+    archive
+}
+
+fn at(version: u32) -> State {
+    let mut state = State::default();
+    state.cluster.version = version;
+    state
+}
+
+/// Reads all of it, as after a start.
+fn checked(archive: &Archive) -> Result<(), ArchiveError> {
+    let mut reading = Reading::default();
+    while !reading.is_done {
+        reading = archive.check(reading)?;
+    }
+    Ok(())
 }
 
 fn follow(archive: &Archive, fleet: &Fleet) {
@@ -147,7 +174,7 @@ fn what_was_flushed_is_there_after_a_restart() {
 #[test]
 fn what_is_written_does_not_wait_for_a_snapshot_to_reach_the_disk() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
-    let archive = open(dir.path());
+    let archive = open_at(dir.path(), BLOCK_FILE - 1);
     let mut changes = fleet.changes(600);
     for change in &mut changes {
         change.events = vec![Event::Node; 1_000].into();
@@ -156,6 +183,29 @@ fn what_is_written_does_not_wait_for_a_snapshot_to_reach_the_disk() {
     assert!(archive.is_whole());
     let unsynced = archive.shared.store().unwrap().trickle.unsynced();
     assert!(unsynced < UNSYNCED_MAX, "{unsynced} bytes wait");
+}
+
+#[test]
+fn who_reads_what_is_long_written_needs_nothing_of_the_writer() {
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let changes = fleet.changes(20);
+    let archive = open(dir.path());
+    write(&archive, &changes[..10]);
+    archive.flush_durable().unwrap();
+    write(&archive, &changes[10..]);
+    // The same store, whose writer hears nothing.
+    let nobody = Jobs::new(std::sync::mpsc::sync_channel(0).0, std::thread::current());
+    let deaf = Archive {
+        shared: archive.shared.clone(),
+        jobs: Arc::new(nobody),
+    };
+    deaf.shared.queued.fetch_add(1, Ordering::SeqCst);
+    assert_eq!(deaf.changes(Revision(3), 8).unwrap(), changes[2..10]);
+    assert!(matches!(
+        deaf.changes(Revision(3), 19),
+        Err(ArchiveError::Stopped)
+    ));
+    assert_eq!(archive.changes(Revision(3), 19).unwrap(), changes[2..]);
 }
 
 #[test]

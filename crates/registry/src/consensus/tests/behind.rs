@@ -78,7 +78,7 @@ async fn apply(machine: &mut Machine, indexes: std::ops::Range<u64>) {
 
 /// What the archive says of itself, and says only once it has synced its file.
 fn synced_upto(folder: &Path) -> Revision {
-    let text = std::fs::read_to_string(folder.join("archive/durable")).unwrap();
+    let text = std::fs::read_to_string(folder.join("archive/durable/revision")).unwrap();
     Revision(text.split_once(' ').unwrap().0.parse().unwrap())
 }
 

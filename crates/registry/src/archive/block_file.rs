@@ -1,0 +1,175 @@
+//! The file that blocks are appended to. Each is written once; the store keeps where it lies.
+//!
+//! ```text
+//! append ─► write behind the end ─► fdatasync ─► only now an extent, for the store
+//! ```
+//! So no extent names bytes that a power cut can take. What a crash leaves that no extent names is never read.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use rustix::io::Errno;
+
+use crate::files;
+
+pub(super) const NAME: &str = "blocks";
+
+/// Where a sealed block lies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Extent {
+    pub(super) offset: u64,
+    len: u32,
+}
+
+impl Extent {
+    pub(super) fn to_bytes(self) -> Vec<u8> {
+        [&self.offset.to_be_bytes()[..], &self.len.to_be_bytes()].concat()
+    }
+
+    /// None of a block itself: no change is as short as an extent.
+    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Extent> {
+        let (offset, len) = bytes.split_first_chunk()?;
+        Some(Extent {
+            offset: u64::from_be_bytes(*offset),
+            len: u32::from_be_bytes(len.try_into().ok()?),
+        })
+    }
+}
+
+/// One thread appends, and any may read.
+pub(super) struct BlockFile {
+    dir: PathBuf,
+    file: File,
+    end: AtomicU64,
+    /// The disk has failed under a sync. The next one might succeed, and would say nothing.
+    has_failed: AtomicBool,
+}
+
+impl BlockFile {
+    pub(super) fn open(dir: &Path) -> io::Result<BlockFile> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).mode(0o600);
+        let file = options.open(dir.join(NAME))?;
+        Ok(BlockFile {
+            dir: dir.to_owned(),
+            end: AtomicU64::new(file.metadata()?.len()),
+            file,
+            has_failed: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.end.load(Ordering::Acquire) == 0
+    }
+
+    /// Holds room for what comes next, or says why nothing can.
+    pub(super) fn hold_room(&self) -> io::Result<()> {
+        self.check_sound()?;
+        files::hold_ahead(&self.file)
+    }
+
+    fn check_sound(&self) -> io::Result<()> {
+        match self.has_failed.load(Ordering::Relaxed) {
+            true => Err(Errno::IO.into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns when they are on the disk. After a failure the next ones are written where these began.
+    pub(super) fn append(&self, blocks: &[Vec<u8>]) -> io::Result<Vec<Extent>> {
+        self.check_sound()?;
+        let begin = self.end.load(Ordering::Acquire);
+        let (mut extents, mut offset) = (Vec::with_capacity(blocks.len()), begin);
+        for block in blocks {
+            let len = u32::try_from(block.len()).map_err(io::Error::other)?;
+            extents.push(Extent { offset, len });
+            offset += u64::from(len);
+        }
+        self.write(&blocks.concat(), begin)
+            .inspect_err(|error| self.has_failed.store(files::has_failed(error), Ordering::Relaxed))?;
+        self.end.store(offset, Ordering::Release);
+        Ok(extents)
+    }
+
+    fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+        if at == 0 {
+            File::open(&self.dir)?.sync_all()?;
+        }
+        self.file.write_all_at(bytes, at)?;
+        self.file.sync_data()
+    }
+
+    /// None when the file ends before it does, or the disk has lost a sector of it.
+    pub(super) fn read(&self, extent: Extent) -> io::Result<Option<Vec<u8>>> {
+        if extent.offset.saturating_add(extent.len.into()) > self.end.load(Ordering::Acquire) {
+            return Ok(None);
+        }
+        let mut bytes = vec![0; extent.len as usize];
+        match self.file.read_exact_at(&mut bytes, extent.offset) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof || files::has_failed(&error) => {
+                Ok(None)
+            }
+            read => read.map(|()| Some(bytes)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_are_read_where_they_were_put_and_never_beyond_the_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let blocks = [b"one".to_vec(), b"second".to_vec(), b"3".to_vec()];
+        let mut extents = BlockFile::open(dir.path()).unwrap().append(&blocks[..2]).unwrap();
+        let file = BlockFile::open(dir.path()).unwrap();
+        extents.extend(file.append(&blocks[2..]).unwrap());
+        for (extent, block) in extents.iter().zip(&blocks) {
+            assert_eq!(file.read(*extent).unwrap().as_ref(), Some(block));
+        }
+        for (offset, len) in [(9, 2), (0, u32::MAX), (u64::MAX, 1)] {
+            assert_eq!(file.read(Extent { offset, len }).unwrap(), None);
+        }
+        file.file.set_len(5).unwrap();
+        assert_eq!(file.read(extents[1]).unwrap(), None);
+    }
+
+    #[test]
+    fn an_extent_is_twelve_bytes_and_nothing_else_is_one() {
+        let (extent, bytes) = (
+            Extent { offset: 258, len: 7 },
+            [0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 7],
+        );
+        assert_eq!(extent.to_bytes(), bytes);
+        assert_eq!(Extent::from_bytes(&bytes), Some(extent));
+        assert_eq!(Extent::from_bytes(&[0; 11]), None);
+        assert_eq!(Extent::from_bytes(&[0; 13]), None);
+    }
+
+    #[test]
+    fn a_full_disk_may_have_room_again_and_one_that_failed_is_not_asked_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = BlockFile::open(dir.path()).unwrap();
+        let full = File::options().write(true).open("/dev/full").unwrap();
+        let real = std::mem::replace(&mut file.file, full);
+        assert!(files::is_full(&file.append(&[vec![1]]).unwrap_err()));
+        file.file = real;
+        assert_eq!(file.append(&[vec![2]]).unwrap(), [Extent { offset: 0, len: 1 }]);
+
+        // To read or write where nothing is mapped is answered with EIO.
+        let failing = File::options()
+            .read(true)
+            .write(true)
+            .open("/proc/self/mem")
+            .unwrap();
+        let real = std::mem::replace(&mut file.file, failing);
+        assert!(files::has_failed(&file.append(&[vec![3]]).unwrap_err()));
+        assert_eq!(file.read(Extent { offset: 0, len: 1 }).unwrap(), None);
+        file.file = real;
+        assert!(files::has_failed(&file.append(&[vec![4]]).unwrap_err()));
+    }
+}

@@ -1,0 +1,135 @@
+//! Blocks in a file of their own: since when, and what a crash, a short file and another program make of it.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use reeve_domain::version::BLOCK_FILE;
+use reeve_domain::{OperationId, Revision};
+
+use super::{Checked, Fleet, at, checked, close, copy_folder, follow, open, open_at, write};
+use crate::archive::{Archive, ArchiveError, Change, Cipher, mark};
+
+fn file(dir: &Path) -> PathBuf {
+    dir.join("archive/blocks")
+}
+
+fn bytes(dir: &Path) -> u64 {
+    fs::metadata(file(dir)).unwrap().len()
+}
+
+fn keep(archive: &Archive, changes: &[Change]) {
+    write(archive, changes);
+    archive.flush_durable().unwrap();
+}
+
+fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
+    checked(archive).unwrap();
+    archive.damages().places().is_empty() && archive.changes(Revision(1), 1_000).unwrap() == changes
+}
+
+#[test]
+fn it_is_used_once_every_program_knows_it_and_what_was_written_before_stays() {
+    let dir = tempfile::tempdir().unwrap();
+    let changes = Fleet::default().changes(90);
+    // As a program of before reads it, before it looks at any block.
+    let old_mark = || fs::read(dir.path().join("archive/durable")).map_err(|error| error.kind());
+    let archive = open_at(dir.path(), BLOCK_FILE - 1);
+    keep(&archive, &changes[..30]);
+    assert!(bytes(dir.path()) == 0 && old_mark().is_ok());
+
+    // A raise is only published: nothing is reached.
+    *archive.shared.heads.write() = Some(Box::new(|| Arc::new(at(BLOCK_FILE))));
+    write(&archive, &changes[30..60]);
+    archive.settle().unwrap();
+    let raised = bytes(dir.path());
+    assert!(raised > 0 && old_mark() == Err(ErrorKind::IsADirectory));
+    assert_eq!(mark::read(&dir.path().join("archive")).unwrap(), Ok(30));
+    archive.flush_durable().unwrap();
+    close(archive);
+
+    // A start, before any State is known.
+    let archive = open_at(dir.path(), 0);
+    keep(&archive, &changes[60..]);
+    assert!(bytes(dir.path()) > raised);
+    assert!(is_sound(&archive, &changes));
+}
+
+#[test]
+fn what_a_power_cut_left_at_its_end_is_never_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let changes = Fleet::default().changes(60);
+    let archive = open(dir.path());
+    keep(&archive, &changes[..30]);
+    let (before, synced) = (tempfile::tempdir().unwrap(), bytes(dir.path()) as usize);
+    copy_folder(&dir.path().join("archive"), &before.path().join("archive"));
+    keep(&archive, &changes[30..]);
+    let later = fs::read(file(dir.path())).unwrap();
+
+    let holed = [&later[..synced], &[0; 700], &later[synced + 700..]].concat();
+    for left in [&later[..synced + 1], &later[..later.len() - 9], &later, &holed] {
+        let cut = tempfile::tempdir().unwrap();
+        copy_folder(&before.path().join("archive"), &cut.path().join("archive"));
+        fs::write(file(cut.path()), left).unwrap();
+        let archive = open(cut.path());
+        assert!(is_sound(&archive, &changes[..30]));
+        // From the log again.
+        keep(&archive, &changes[25..]);
+        assert!(is_sound(&archive, &changes));
+    }
+}
+
+#[test]
+fn one_that_has_lost_its_end_or_is_gone_is_named_and_nothing_of_it_is_served() {
+    for is_gone in [false, true] {
+        let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+        let archive = open(dir.path());
+        keep(&archive, &fleet.changes(30));
+        close(archive);
+        let whole = File::options().write(true).open(file(dir.path())).unwrap();
+        match is_gone {
+            true => fs::remove_file(file(dir.path())).unwrap(),
+            false => whole.set_len(bytes(dir.path()) - 1).unwrap(),
+        }
+        let archive = open(dir.path());
+        follow(&archive, &fleet);
+        assert_eq!(archive.gap().unwrap(), Some((Revision(1), Revision(30))));
+        let told = archive.damages().places().join("\n");
+        assert!(told.contains("archive/blocks, from byte"), "{told}");
+    }
+}
+
+#[test]
+fn the_archive_of_a_later_program_is_refused_and_left_where_it_is() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = open(dir.path());
+    archive.shared.store().unwrap().claim_layout(3);
+    close(archive);
+    let refused = Archive::open(dir.path().join("archive"), Arc::new(Checked)).err();
+    assert!(matches!(refused, Some(ArchiveError::Later(_))), "{refused:?}");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "it was set aside");
+}
+
+/// Seals nothing, so nothing can be written.
+struct Failing;
+
+impl Cipher for Failing {
+    fn seal(&self, _: &[u8], _: &[u8]) -> Result<Vec<u8>, String> {
+        Err("not now".to_owned())
+    }
+
+    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
+        Checked.open(place, sealed)
+    }
+}
+
+#[test]
+fn while_changes_cannot_be_written_nobody_is_told_that_an_operation_never_was() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = Archive::open(dir.path().join("archive"), Arc::new(Failing)).unwrap();
+    let id = OperationId::from_random(1);
+    assert_eq!(archive.operation(&id).unwrap(), None);
+    write(&archive, &Fleet::default().changes(1));
+    assert!(matches!(archive.operation(&id), Err(ArchiveError::Behind)));
+}

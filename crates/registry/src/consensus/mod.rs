@@ -10,6 +10,7 @@ mod ask;
 mod compare;
 mod decode;
 mod disk;
+mod encode;
 mod fatal;
 mod folder;
 mod freshness;

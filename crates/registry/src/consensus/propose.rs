@@ -20,8 +20,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::encode::encode;
 use super::ground::{self, time};
-use super::links::{Line, pack, unpack};
+use super::links::{Line, unpack};
 use super::log_time::Asking;
 use super::types::{Committed, Payload};
 use super::{Consensus, Unavailable};
@@ -217,9 +218,8 @@ impl Consensus {
         let bytes = match packed {
             Some(bytes) => bytes.clone(),
             None => {
-                let new =
-                    pack(proposal).map_err(|status| Unavailable::Broken(status.message().to_owned()))?;
-                packed.insert(new).clone()
+                let new = encode(proposal).map_err(|error| Unavailable::Broken(error.to_string()))?;
+                packed.insert(new.into()).clone()
             }
         };
         let Some(verdict) = self.forwarder().send(bytes).await else {
@@ -282,7 +282,7 @@ impl Consensus {
         let mut entry = proposal.entry;
         entry.format = entry_format(published.state.cluster.version);
         entry.stamp = self.log_time().stamp(published.state.clock, self.asking());
-        let Ok(bytes) = rmp_serde::to_vec_named(&entry) else {
+        let Ok(bytes) = encode(&entry) else {
             return Verdict::Again;
         };
         if bytes.len() > ENTRY_BYTES_MAX {

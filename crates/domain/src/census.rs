@@ -1,7 +1,7 @@
 //! How many tenants there are of which kind, kept true by what has changed: to look at each of a hundred thousand takes a
 //! tenth of a second.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -13,31 +13,39 @@ use crate::tenant::{Status, Tenant};
 use crate::words::Name;
 
 /// The tenants of one State, counted.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Census {
     counted: OrdMap<TenantId, Arc<Tenant>>,
     counts: BTreeMap<(Status, Option<Name>), usize>,
     oldest: Option<Oldest>,
+    unready: BTreeSet<TenantId>,
 }
 
 /// When the oldest credential was published, and of how many tenants that is so.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 struct Oldest {
     published: Stamp,
     tenants: usize,
 }
 
 impl Census {
+    /// Counts a State for the first time.
+    pub fn of(state: &State) -> Census {
+        let mut census = Census::default();
+        census.take(state);
+        census
+    }
+
     /// Counts another State. All of it is looked at only when the last of the oldest credentials is gone.
     pub fn take(&mut self, state: &State) {
         let before = std::mem::replace(&mut self.counted, state.tenants.clone());
         for change in before.diff(&state.tenants) {
             match change {
-                DiffItem::Add(_, tenant) => self.add(tenant),
-                DiffItem::Remove(_, tenant) => self.remove(tenant),
+                DiffItem::Add(id, tenant) => self.add(id, tenant),
+                DiffItem::Remove(id, tenant) => self.remove(id, tenant),
                 DiffItem::Update { old, new } => {
-                    self.remove(old.1);
-                    self.add(new.1);
+                    self.remove(old.0, old.1);
+                    self.add(new.0, new.1);
                 }
             }
         }
@@ -58,12 +66,30 @@ impl Census {
         self.oldest.map(|oldest| oldest.published)
     }
 
-    fn add(&mut self, tenant: &Tenant) {
+    /// Whether the credential of any active tenant has reached this age.
+    pub fn has_credential_aged(&self, now: Stamp, age_ms: u64) -> bool {
+        self.oldest_credential()
+            .is_some_and(|published| now.millis_since(published) >= age_ms)
+    }
+
+    /// The active tenants that are not ready, in the order of their ids.
+    pub fn unready(&self) -> impl Iterator<Item = &Tenant> {
+        self.unready
+            .iter()
+            .filter_map(|id| self.counted.get(id))
+            .map(AsRef::as_ref)
+    }
+
+    fn add(&mut self, id: &TenantId, tenant: &Tenant) {
+        if tenant.status == Status::Active && tenant.unready.is_some() {
+            self.unready.insert(id.clone());
+        }
         *self.counts.entry(kind(tenant)).or_default() += 1;
         self.compare(tenant);
     }
 
-    fn remove(&mut self, tenant: &Tenant) {
+    fn remove(&mut self, id: &TenantId, tenant: &Tenant) {
+        self.unready.remove(id);
         let kind = kind(tenant);
         match self.counts.get_mut(&kind) {
             Some(count) if *count > 1 => *count -= 1,

@@ -8,6 +8,7 @@ use reeve_domain::alert::{
     Acknowledge, Alert, Kind, NoteTold, OPEN_MAX, RESOLVED_MAX, Raised, ReportAlerts, TestAlert, id, untold,
 };
 use reeve_domain::audit::decode;
+use reeve_domain::census::Census;
 use reeve_domain::health::{Cause, ReportReadiness, Terms, Turned, Vitals};
 use reeve_domain::ids::AlertId;
 use reeve_domain::isolation::{Found, Rule, Severity};
@@ -44,6 +45,7 @@ impl Leader {
         let seen = Seen {
             sightings: &self.sightings,
             vitals: &self.vitals,
+            census: &Census::of(&world.state),
         };
         look(&world.state, seen, self.terms, Stamp(world.now))
     }
@@ -630,4 +632,24 @@ fn there_are_only_so_many_and_the_worst_come_first() {
     world.say_as(Actor::Pilot, Command::NoteTold(NoteTold { through }));
     begin(&mut world, true);
     assert_eq!(untold(&world.state).len(), many.len());
+}
+
+#[test]
+fn each_group_is_told_of_by_its_oldest_transaction_id_that_was_measured_lately() {
+    let mut world = World::hospital();
+    let mut leader = Leader::new();
+    let [cho_ray, bach_mai, charite] = [1, 2, 3].map(TenantId::from_random);
+    leader.vitals.insert(charite.clone(), aged(&world, 1_600_000_000));
+    world.now += 60_001;
+    leader.hears(&world);
+    leader.vitals.insert(cho_ray, aged(&world, 300_000_000));
+    leader.vitals.insert(bach_mai.clone(), aged(&world, 410_000_000));
+    let look = leader.sees(&world);
+    let told: Vec<&str> = look.wrong.values().map(|raised| raised.detail.as_str()).collect();
+    assert_eq!(told, [format!("{bach_mai}: over 400 million transactions old")]);
+    assert_eq!(look.unknown.len(), 2, "of the other group nobody can tell");
+
+    leader.vitals.insert(charite, aged(&world, 7));
+    let later = leader.sees(&world);
+    assert!(later.wrong == look.wrong && later.unknown.is_empty());
 }

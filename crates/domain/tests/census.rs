@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use reeve_domain::census::Census;
+use reeve_domain::health::{Cause, Unready};
 use reeve_domain::tenant::Status;
 use reeve_domain::{Stamp, TenantId};
 use world::{World, name};
@@ -20,6 +21,14 @@ fn edit() -> impl Strategy<Value = Edit> {
     let status = prop::sample::select(vec![Status::Active, Status::Active, Status::Suspended]);
     let is = (status, prop::sample::select(vec!["vn", "eu"]), 0..60_u64);
     (0..300_u64, prop::option::weighted(0.7, is))
+}
+
+fn unready() -> Unready {
+    Unready {
+        since: Stamp(1),
+        cause: Cause::Full,
+        detail: String::new(),
+    }
 }
 
 proptest! {
@@ -40,6 +49,8 @@ proptest! {
                 let mut tenant = (*model).clone();
                 (tenant.status, tenant.regions) = (status, vec![name(home)]);
                 tenant.credential.rotated = Some(Stamp(published));
+                tenant.id = id.clone();
+                tenant.unready = (published % 3 == 0).then(|| Box::new(unready()));
                 state.tenants.insert(id, Arc::new(tenant));
             }
             census.take(&state);
@@ -49,8 +60,10 @@ proptest! {
                 *counts.entry((tenant.status, tenant.regions.first())).or_insert(0) += 1;
             }
             prop_assert!(census.counts().map(|(status, home, count)| ((status, home), count)).eq(counts));
-            let active = state.tenants.values().filter(|tenant| tenant.status == Status::Active);
-            prop_assert_eq!(census.oldest_credential(), active.map(|tenant| tenant.credential_published()).min());
+            let active = || state.tenants.values().filter(|tenant| tenant.status == Status::Active);
+            let unready = active().filter(|tenant| tenant.unready.is_some());
+            prop_assert!(census.unready().eq(unready.map(AsRef::as_ref)));
+            prop_assert_eq!(census.oldest_credential(), active().map(|tenant| tenant.credential_published()).min());
         }
     }
 }

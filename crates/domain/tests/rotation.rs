@@ -3,6 +3,7 @@
 mod world;
 
 use reeve_domain::access::Expect;
+use reeve_domain::census::Census;
 use reeve_domain::command::Answer;
 use reeve_domain::credential::{Acknowledge, HOLDERS_PER_PRINCIPAL_MAX, Next, Read, Slot, behind};
 use reeve_domain::operation::{Goal, Outcome, Retry, Rotate, Status, StepState, Turn};
@@ -451,7 +452,15 @@ fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests()
         every_ms: 86_400_000,
         at_once_max: 2,
     };
-    let now = |world: &World| due(&world.state, &sightings(world), Stamp(world.now), schedule);
+    let now = |world: &World| {
+        due(
+            &world.state,
+            &Census::of(&world.state),
+            &sightings(world),
+            Stamp(world.now),
+            schedule,
+        )
+    };
     world.now += schedule.every_ms - 3_000;
     assert_eq!(now(&world), [tenant()]);
     world.now += 3_000;
@@ -460,6 +469,7 @@ fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests()
     assert!(
         due(
             &world.state,
+            &Census::of(&world.state),
             &sightings(&world),
             Stamp(world.now),
             Schedule {
@@ -484,7 +494,13 @@ fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests()
     world.report(&world.operation(3), Outcome::Done);
     assert_eq!(now(&world), others, "it is as young as its last change");
     let nobody = Sightings::default();
-    let silent = due(&world.state, &nobody, Stamp(world.now), schedule);
+    let silent = due(
+        &world.state,
+        &Census::of(&world.state),
+        &nobody,
+        Stamp(world.now),
+        schedule,
+    );
     assert!(silent.is_empty(), "an agent that is away is given orders");
     world.state.cluster.version = ROTATION - 1;
     assert!(now(&world).is_empty(), "not every node could read the order");

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::alert::{self, Alert, Kind, OPEN_MAX, Raised, ReportAlerts};
+use crate::census::Census;
 use crate::group::{Group, MemberStatus};
 use crate::health::proof::PROVED_MS;
 use crate::health::{MEASURED_MS, Terms, Unready, Vitals, XID_BAD, XID_WARNING};
@@ -11,7 +12,6 @@ use crate::isolation::Severity;
 use crate::operation::Status as End;
 use crate::plan::{Sightings, rotation};
 use crate::state::State;
-use crate::tenant::Status;
 use crate::words::Name;
 
 /// An agent that is not heard for so long is worth waking somebody. It is counted by this leader's looks alone: of what was
@@ -39,6 +39,8 @@ const REPORT_MAX: usize = 200;
 pub struct Seen<'a> {
     pub sightings: &'a Sightings,
     pub vitals: &'a BTreeMap<TenantId, Vitals>,
+    /// Of the State that is looked at: while all is well no tenant is read.
+    pub census: &'a Census,
 }
 
 /// What one look finds.
@@ -62,10 +64,10 @@ pub fn look(state: &State, seen: Seen<'_>, terms: Terms, now: Stamp) -> Look {
     let mut look = Look::default();
     let explained = instances(&mut look, state, seen, now);
     findings(&mut look, state);
-    not_ready(&mut look, state, &explained, now);
+    not_ready(&mut look, seen.census, &explained, now);
     transaction_ids(&mut look, state, seen, now);
     stuck(&mut look, state);
-    overdue(&mut look, state, terms, now);
+    overdue(&mut look, state, seen.census, terms, now);
     let tests = state.alerts.values().filter(|alert| alert.kind == Kind::Test);
     for test in tests.filter(|test| test.is_open() && now.millis_since(test.raised) < TEST_MS) {
         look.say(Kind::Test, &test.subject, test.detail.clone());
@@ -165,10 +167,9 @@ fn findings(look: &mut Look, state: &State) {
     }
 }
 
-fn not_ready(look: &mut Look, state: &State, explained: &BTreeSet<&Name>, now: Stamp) {
+fn not_ready(look: &mut Look, census: &Census, explained: &BTreeSet<&Name>, now: Stamp) {
     let mut away: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
-    let tenants = state.tenants.values();
-    for tenant in tenants.filter(|tenant| tenant.status == Status::Active) {
+    for tenant in census.unready() {
         let is_long = |unready: &&Unready| now.millis_since(unready.since) >= NOT_READY_MS;
         if let Some(unready) = tenant.unready.as_deref().filter(is_long) {
             let told = format!("{} {}", tenant.id, unready.cause.word());
@@ -184,15 +185,23 @@ fn not_ready(look: &mut Look, state: &State, explained: &BTreeSet<&Name>, now: S
 }
 
 fn transaction_ids(look: &mut Look, state: &State, seen: Seen<'_>, now: Stamp) {
+    let is_lately = |vitals: &Vitals| now.millis_since(vitals.at) <= MEASURED_MS;
+    let old = seen
+        .vitals
+        .iter()
+        .filter(|(_, vitals)| vitals.xid_age >= XID_WARNING && is_lately(vitals));
+    let old: BTreeSet<(u64, &TenantId)> = old.map(|(id, vitals)| (vitals.xid_age, id)).collect();
     for group in state.groups.values() {
         let (ending, aging) = (Kind::TransactionIdsEnding, Kind::TransactionIdsAging);
         let name = group.name.as_str();
-        if state.databases_in(&group.name) == 0 {
+        let Some(placed) = state.placed.get(&group.name).filter(|placed| !placed.is_empty()) else {
             continue;
-        }
-        let Some((age, tenant)) = oldest(state, group, seen, now) else {
-            look.cannot_tell(ending, name);
-            look.cannot_tell(aging, name);
+        };
+        let Some(&(age, tenant)) = old.iter().rfind(|(_, id)| placed.contains(*id)) else {
+            if !placed.iter().any(|id| seen.vitals.get(id).is_some_and(is_lately)) {
+                look.cannot_tell(ending, name);
+                look.cannot_tell(aging, name);
+            }
             continue;
         };
         let millions = age / XID_STEP * XID_STEP / 1_000_000;
@@ -200,20 +209,10 @@ fn transaction_ids(look: &mut Look, state: &State, seen: Seen<'_>, now: Stamp) {
         if age >= XID_BAD {
             look.say(ending, name, told);
             look.cannot_tell(aging, name);
-        } else if age >= XID_WARNING {
+        } else {
             look.say(aging, name, told);
         }
     }
-}
-
-/// The oldest transaction id of a group, as measured lately.
-fn oldest<'a>(state: &'a State, group: &Group, seen: Seen<'_>, now: Stamp) -> Option<(u64, &'a TenantId)> {
-    let placed = state.placed.get(&group.name)?.iter();
-    let measured = placed.filter_map(|id| {
-        let vitals = seen.vitals.get(id)?;
-        (now.millis_since(vitals.at) <= MEASURED_MS).then_some((vitals.xid_age, id))
-    });
-    measured.max()
 }
 
 fn stuck(look: &mut Look, state: &State) {
@@ -233,11 +232,11 @@ fn stuck(look: &mut Look, state: &State) {
     }
 }
 
-fn overdue(look: &mut Look, state: &State, terms: Terms, now: Stamp) {
+fn overdue(look: &mut Look, state: &State, census: &Census, terms: Terms, now: Stamp) {
     // A tenth more than the schedule: what is at work on it is not late.
     let late = terms.credential_ms.saturating_add(terms.credential_ms / 10);
     let mut overdue: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
-    for tenant in rotation::overdue(state, now, late) {
+    for tenant in rotation::overdue(state, census, now, late) {
         overdue
             .entry(&tenant.placement.group)
             .or_default()

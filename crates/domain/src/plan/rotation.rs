@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::census::Census;
 use crate::ids::{Stamp, TenantId};
 use crate::operation::{Kind, Status as End};
 use crate::plan::Sightings;
@@ -21,9 +22,10 @@ pub struct Schedule {
 /// A change that did not come to its end is not begun again before this: its cause is rarely gone in a moment.
 const AGAIN_MS: u64 = 3_600_000;
 
-/// The active tenants whose credential is older than the schedule lets it be, the oldest first.
-pub fn overdue(state: &State, now: Stamp, every_ms: u64) -> Vec<&Tenant> {
-    if every_ms == 0 {
+/// The active tenants whose credential is older than the schedule lets it be, the oldest first. The census is of this State:
+/// while it knows of none, no tenant is read.
+pub fn overdue<'a>(state: &'a State, census: &Census, now: Stamp, every_ms: u64) -> Vec<&'a Tenant> {
+    if every_ms == 0 || !census.has_credential_aged(now, every_ms) {
         return Vec::new();
     }
     let tenants = state.tenants.values().map(AsRef::as_ref);
@@ -36,11 +38,17 @@ pub fn overdue(state: &State, now: Stamp, every_ms: u64) -> Vec<&Tenant> {
 }
 
 /// Whose credential is to be changed now: of those whose agent is heard.
-pub fn due(state: &State, sightings: &Sightings, now: Stamp, schedule: Schedule) -> Vec<TenantId> {
+pub fn due(
+    state: &State,
+    census: &Census,
+    sightings: &Sightings,
+    now: Stamp,
+    schedule: Schedule,
+) -> Vec<TenantId> {
     if state.cluster.version < version::ROTATION {
         return Vec::new();
     }
-    let overdue = overdue(state, now, schedule.every_ms);
+    let overdue = overdue(state, census, now, schedule.every_ms);
     if overdue.is_empty() {
         return Vec::new();
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use reeve_domain::alert::ReportAlerts;
+use reeve_domain::census::Census;
 use reeve_domain::plan::alerts::{Memory, Seen, delta, look};
 use reeve_domain::{Command, version};
 use tokio::time::{MissedTickBehavior, interval};
@@ -18,6 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 struct Term {
     number: u64,
     memory: Memory,
+    census: Census,
 }
 
 pub(super) async fn run(rooms: Rooms, stop: CancellationToken) {
@@ -43,11 +45,12 @@ async fn round(rooms: &Rooms, led: &mut Option<Term>) {
         _ => led.insert(Term {
             number,
             memory: Memory::default(),
+            census: Census::default(),
         }),
     };
     // Most looks find nothing new, and ask nobody whether this node leads.
     let mut memory = term.memory.clone();
-    if news(rooms, &mut memory).await.is_none() {
+    if news(rooms, &mut memory, &mut term.census).await.is_none() {
         term.memory = memory;
         return;
     }
@@ -56,7 +59,7 @@ async fn round(rooms: &Rooms, led: &mut Option<Term>) {
         Err(error) => return warn!(%error, "leadership is not confirmed; the pilot waits"),
     };
     // Looked at again behind the confirmation: all that an earlier leader has written is in it.
-    let Some(order) = news(rooms, &mut term.memory).await else {
+    let Some(order) = news(rooms, &mut term.memory, &mut term.census).await else {
         return;
     };
     info!(told = %order.told(), "alerts");
@@ -71,7 +74,7 @@ async fn round(rooms: &Rooms, led: &mut Option<Term>) {
 }
 
 /// What the State does not know yet.
-async fn news(rooms: &Rooms, memory: &mut Memory) -> Option<ReportAlerts> {
+async fn news(rooms: &Rooms, memory: &mut Memory, census: &mut Census) -> Option<ReportAlerts> {
     let published = rooms.consensus.published();
     let state = &published.state;
     if state.cluster.id.is_empty() || state.cluster.version < version::TURNS {
@@ -80,15 +83,21 @@ async fn news(rooms: &Rooms, memory: &mut Memory) -> Option<ReportAlerts> {
     let now = pilot::now(state);
     let sightings = rooms.sightings.own();
     let (board, terms, all) = (rooms.vitals.clone(), rooms.terms, published.clone());
-    // It reads every tenant, so it has a thread of its own; but not behind the others, for it holds the board's lock.
+    let mut counted = std::mem::take(census);
+    // It may read every tenant, so it has a thread of its own; but not behind the others, for it holds the board's lock.
     let look = tokio::task::spawn_blocking(move || {
-        board.look(|vitals| {
+        counted.take(&all.state);
+        let found = board.look(|vitals| {
             let seen = Seen {
                 sightings: &sightings,
                 vitals,
+                census: &counted,
             };
             look(&all.state, seen, terms, now)
-        })
+        });
+        (found, counted)
     });
-    delta(state, &look.await.ok()?, memory, now)
+    let (found, counted) = look.await.ok()?;
+    *census = counted;
+    delta(state, &found, memory, now)
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use reeve_domain::census::Census;
 use reeve_domain::operation::{Priority, Rotate, Turn};
 use reeve_domain::plan::rotation::{Schedule, due};
 use reeve_domain::{Command, OperationId, State, TenantId, version};
@@ -25,15 +26,17 @@ pub(super) async fn run(rooms: Rooms, settings: Rotation, stop: CancellationToke
     }
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut census = Census::default();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = ticks.tick() => round(&rooms, settings).await,
+            _ = ticks.tick() => round(&rooms, settings, &mut census).await,
         }
     }
 }
 
-async fn round(rooms: &Rooms, settings: Rotation) {
+async fn round(rooms: &Rooms, settings: Rotation, census: &mut Census) {
+    let mut counted = std::mem::take(census);
     if !rooms.consensus.is_leader() {
         return;
     }
@@ -43,10 +46,15 @@ async fn round(rooms: &Rooms, settings: Rotation) {
         every_ms: settings.every_ms,
         at_once_max: settings.at_once,
     };
-    // It reads every tenant, and no call shall wait for that. Without a thread the next round looks again.
+    // It may read every tenant, and no call shall wait for that. Without a thread the next round looks again.
     let (seen, sightings) = (published.clone(), rooms.sightings.own());
-    let due = threads::in_background(move || due(&seen.state, &sightings, pilot::now(&seen.state), schedule));
-    let due = due.await.unwrap_or_default();
+    let due = threads::in_background(move || {
+        counted.take(&seen.state);
+        let now = pilot::now(&seen.state);
+        (due(&seen.state, &counted, &sightings, now, schedule), counted)
+    });
+    let (due, counted) = due.await.unwrap_or_default();
+    *census = counted;
     if due.is_empty() {
         return;
     }

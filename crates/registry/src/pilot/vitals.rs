@@ -15,6 +15,8 @@ use crate::consensus::Consensus;
 const PATIENCE: Duration = Duration::from_secs(1);
 /// What was said longer ago is forgotten.
 const KEPT_MS: u64 = 600_000;
+/// That is seen to no more often: it reads all of them, on the thread of calls.
+const SWEEP_MS: u64 = 60_000;
 
 /// What an agent measured of one database, without a time of its own: whoever hears it knows when.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +40,7 @@ pub struct VitalsBoard {
 #[derive(Default)]
 struct Own {
     term: u64,
+    swept: Stamp,
     vitals: BTreeMap<TenantId, Vitals>,
 }
 
@@ -88,8 +91,11 @@ impl VitalsBoard {
     pub fn note(&self, measured: Vec<Measured>) {
         let now = wall();
         self.this_term(|own| {
-            own.vitals
-                .retain(|_, known| now.millis_since(known.at) <= KEPT_MS);
+            if now.0.abs_diff(own.swept.0) >= SWEEP_MS {
+                own.swept = now;
+                own.vitals
+                    .retain(|_, known| now.millis_since(known.at) <= KEPT_MS);
+            }
             let at = |ago_ms: u64| Stamp(now.0.saturating_sub(ago_ms));
             for one in measured {
                 let vitals = Vitals {
@@ -109,7 +115,7 @@ impl VitalsBoard {
         if own.term != term {
             *own = Own {
                 term,
-                vitals: BTreeMap::new(),
+                ..Own::default()
             };
         }
         look(&mut own)

@@ -30,7 +30,7 @@ mod golden;
 mod tests;
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, OnceLock};
 
@@ -102,6 +102,8 @@ struct Shared {
     /// How many changes were handed in, and how many of them the store knows of.
     queued: AtomicU64,
     written: AtomicU64,
+    /// The last write failed: its changes wait for the next.
+    is_behind: AtomicBool,
     /// How often a State came whose gaps the store does not know yet.
     reaching: AtomicU64,
     /// The cluster version of the newest State that was reached.
@@ -123,6 +125,7 @@ impl Shared {
             opened: CancellationToken::new(),
             queued: AtomicU64::new(0),
             written: AtomicU64::new(0),
+            is_behind: AtomicBool::new(false),
             reaching: AtomicU64::new(0),
             version: AtomicU32::new(0),
             heads: RwLock::new(None),
@@ -279,9 +282,8 @@ impl Archive {
 
     /// An ended operation that has left State.
     pub fn operation(&self, id: &OperationId) -> Result<Option<Operation>, ArchiveError> {
-        let handed = self.shared.queued.load(Ordering::SeqCst);
         self.settle()?;
-        let is_behind = self.shared.written.load(Ordering::SeqCst) < handed;
+        let is_behind = self.shared.is_behind.load(Ordering::SeqCst);
         match self.read(|store| store.operation(id))? {
             Some(operation) => Ok(Some(operation)),
             None if is_behind => Err(ArchiveError::Behind),

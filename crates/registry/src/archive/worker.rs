@@ -156,7 +156,9 @@ impl Worker {
             return Ok(());
         }
         let version = self.shared.version();
-        self.on_store(|store| store.write(&self.batch, version))?;
+        let written = self.on_store(|store| store.write(&self.batch, version));
+        self.shared.is_behind.store(written.is_err(), Ordering::SeqCst);
+        written?;
         self.shared
             .written
             .fetch_add(self.batch.len() as u64, Ordering::SeqCst);

@@ -57,8 +57,12 @@ pub enum Mutant {
     RefuseBlindly,
     /// A call keeps its thread to itself while it runs.
     HeavyCalls,
-    /// A replication stream goes on taking requests when nobody hears its answers any more.
-    UnheardStreams,
+    /// A snapshot that brings nothing new is answered before the entries in it were flushed.
+    SnapshotBeforeFlush,
+    /// openraft hears an answer that it takes for that of a later request.
+    EveryAnswer,
+    /// A stream's silence counts from its last answer, however late the next request was sent.
+    SilenceFromAnswer,
     /// A node that was struck off the roll cannot be elected, although its vote is still needed.
     DenyByRoll,
     /// A node that the others remember to have been further believes its data folder all the same.
@@ -95,7 +99,9 @@ impl Mutant {
             Mutant::OwnClock => "own_clock",
             Mutant::RefuseBlindly => "refuse_blindly",
             Mutant::HeavyCalls => "heavy_calls",
-            Mutant::UnheardStreams => "unheard_streams",
+            Mutant::SnapshotBeforeFlush => "snapshot_before_flush",
+            Mutant::EveryAnswer => "every_answer",
+            Mutant::SilenceFromAnswer => "silence_from_answer",
             Mutant::DenyByRoll => "deny_by_roll",
             Mutant::BelieveFolder => "believe_folder",
         }

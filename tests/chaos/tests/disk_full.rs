@@ -103,6 +103,15 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
     write_until_another_leads(&fleet, first).await?;
     wait_for(first, "reeve_disk_full", "1").await?;
     write(&fleet, "with-one-full").await?;
+    until("a refusal to hand back", PATIENCE, async || {
+        let rehearsal = v1::TransferLeaderRequest {
+            to_node_id: first.id(),
+            validate_only: true,
+        };
+        let refused = first.api().cluster().transfer_leader(rehearsal).await.err();
+        Ok(refused.filter(|status| status.message().contains("is full; make room there")))
+    })
+    .await?;
 
     // A second one: changes are refused with their reason, reads go on, nobody ends.
     let second = fleet.leader().await?;

@@ -51,9 +51,9 @@ impl Freshness {
         self.start_ms + (time::now() - self.started).as_millis() as u64
     }
 
-    /// Another node's clock, as it last told it; 0 when it never did.
-    pub(super) fn clock_of(&self, node: u64) -> u64 {
-        self.clocks.lock().get(&node).copied().unwrap_or_default()
+    /// The other nodes' clocks, as they last told them.
+    pub(super) fn clocks(&self) -> BTreeMap<u64, u64> {
+        self.clocks.lock().clone()
     }
 
     pub(super) fn keep_clock(&self, node: u64, clock_ms: u64) {
@@ -74,12 +74,8 @@ impl Freshness {
         is_own.then(|| self.started + Duration::from_millis(clock_ms - self.start_ms))
     }
 
-    /// The same, said by this node as the leader.
-    pub(super) fn said(&self, term: u64, committed_index: u64, quorum_age_ms: u64) {
-        self.heard_at(term, committed_index, quorum_age_ms, time::now());
-    }
-
-    fn heard_at(&self, term: u64, committed_index: u64, quorum_age_ms: u64, at: Instant) {
+    /// A word that was said no earlier than `at`. A leader hears its own, too.
+    pub(super) fn heard_at(&self, term: u64, committed_index: u64, quorum_age_ms: u64, at: Instant) {
         let mut heard = self.heard.lock();
         if heard.back().is_some_and(|last| term < last.term) {
             return;

@@ -24,6 +24,12 @@ impl Consensus {
         choose(&self.heirs(), |id| self.disk().health_of(id))
     }
 
+    /// Whether another node, as it last told this leader, could take the end of the log. One that cannot is not elected,
+    /// and the leader that waits for it answers no read meanwhile.
+    pub fn has_room(&self, node: u64) -> bool {
+        !self.disk().health_of(node).full
+    }
+
     /// Voters besides this node that stay on the roll and answered a moment ago, and how much of the log each has.
     pub(super) fn heirs(&self) -> BTreeMap<u64, u64> {
         let patience_ms = SILENT_ELECTIONS_MAX * self.0.settings.timing.election_max_ms;

@@ -1,16 +1,15 @@
 //! openraft's network: what a leader or candidate sends to one other node.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, stream_append_sequential};
 use openraft::raft::{
@@ -20,28 +19,24 @@ use openraft::raft::{
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use reeve_proto::internal::v1 as wire;
 use sha2::{Digest, Sha256};
-use tokio::sync::oneshot;
 use tonic::Code;
 
 use super::ground::{self, time};
-use super::links::{Client, Line, Links, pack, unpack};
+use super::links::{Client, Line, Links, unpack};
+use super::pipeline;
 use super::snapshot::{Reader, SnapshotFile, SnapshotStore};
-use super::types::{C, LogId, Vote};
-use crate::mutant::Mutant;
+use super::types::{C, Vote};
 
-type RpcResult<T> = Result<T, RPCError<C>>;
+pub(super) type RpcResult<T> = Result<T, RPCError<C>>;
 type TransferLeaderResponse = openraft::raft::TransferLeaderResponse<C>;
 
 /// A stream that has sent more than it was answered for, and hears nothing for so long, is cut.
-const IDLE_MAX: Duration = Duration::from_millis(500);
+pub(super) const IDLE_MAX: Duration = Duration::from_millis(500);
 /// A call for a vote goes on for so long, whoever has given up: time enough to dial.
 const BALLOT_MAX: Duration = Duration::from_secs(2);
 const SNAPSHOT_QUEUE: usize = 4;
 /// How long another node may take to say how much of a snapshot it has.
 const OFFSET_MAX: Duration = Duration::from_secs(5);
-/// So many requests of one stream that lack the entries they should bring show that its log is purged. One or two are
-/// usual: they only tell what is committed.
-const HOLLOW_MAX: u32 = 8;
 /// A snapshot of which nothing was taken for so long, and that nobody answered, is given up and sent anew. Without a
 /// limit one lost answer would keep a follower behind for as long as its leader leads.
 const SNAPSHOT_STILL_MAX: Duration = Duration::from_secs(60);
@@ -116,7 +111,7 @@ impl Peer {
     }
 }
 
-fn failed(status: &tonic::Status) -> RPCError<C> {
+pub(super) fn failed(status: &tonic::Status) -> RPCError<C> {
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => {
             RPCError::Unreachable(Unreachable::from_string(status.message()))
@@ -155,7 +150,7 @@ impl RaftNetworkV2<C> for Peer {
             return stream_append_sequential(self, input, option);
         }
         let client = self.client();
-        Box::pin(pipeline(self.links.clone(), self.target, client, input))
+        Box::pin(pipeline::open(self.links.clone(), self.target, client, input))
     }
 
     async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> RpcResult<VoteResponse<C>> {
@@ -364,142 +359,5 @@ async fn stands_still(count: &AtomicU64) {
         if count.load(Ordering::Relaxed) == before {
             return;
         }
-    }
-}
-
-/// Replication over one bidirectional stream: requests go out as they come, answers come back in order.
-///
-/// It takes no more requests once its answers are dropped. HTTP/2 goes on with what is sent when nobody reads the answers
-/// any more, and openraft's stream of requests is one for all that come after each other: the old one would take every
-/// other request from the new, whose answers nobody hears, and what was to be committed would stand still.
-pub(super) async fn pipeline<'s, S>(
-    links: Links,
-    target: u64,
-    mut client: Client,
-    mut input: S,
-) -> RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<C>>>>
-where
-    S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
-{
-    // openraft backs off before it makes a request. Without one in hand a dead node would be dialled without a pause.
-    let Some(first) = input.next().await else {
-        return Ok(Box::pin(futures::stream::empty()));
-    };
-    let input = futures::stream::once(std::future::ready(first)).chain(input);
-    let (listens, nobody_listens) = oneshot::channel::<Infallible>();
-    let sent = Arc::new(AtomicU64::new(0));
-    let counter = sent.clone();
-    let hollow = Arc::new(Hollow::default());
-    let noticed = hollow.clone();
-    let unheard = async move {
-        // It can only be dropped.
-        let _ = nobody_listens.await;
-        if Mutant::UnheardStreams.is_planted() {
-            std::future::pending().await
-        }
-    };
-    let outbound = input.take_until(unheard).filter_map(move |request| {
-        noticed.look_at(&request);
-        let body = pack(&request).map(|body| links.envelope_of(target, body));
-        counter.fetch_add(1, Ordering::Relaxed);
-        // What cannot be encoded ends as an idle stream, which openraft starts again.
-        std::future::ready(body.ok().map(|envelope| wire::AppendStreamRequest {
-            envelope: Some(envelope),
-        }))
-    });
-    let answer = time::timeout(IDLE_MAX, client.append_stream(outbound)).await;
-    let inbound = match answer {
-        Ok(Ok(stream)) => stream.into_inner(),
-        Ok(Err(status)) => return Err(failed(&status)),
-        Err(_) => {
-            return Err(RPCError::Unreachable(Unreachable::from_string(
-                "no answer to a stream",
-            )));
-        }
-    };
-    let answers = futures::stream::unfold(Some((inbound, sent, 0u64, listens)), move |state| {
-        let hollow = hollow.clone();
-        async move {
-            let (mut inbound, sent, received, listens) = state?;
-            if hollow.is_for_ever() {
-                let why = "the entries that follow are purged: this stream would never bring them";
-                return Some((Err(RPCError::Network(NetworkError::from_string(why))), None));
-            }
-            loop {
-                let item = match time::timeout(IDLE_MAX, inbound.message()).await {
-                    Err(_) if sent.load(Ordering::Relaxed) <= received => continue,
-                    Err(_) => Err(RPCError::Unreachable(Unreachable::from_string(
-                        "the stream fell silent",
-                    ))),
-                    Ok(Ok(None)) => return None,
-                    Ok(Ok(Some(answer))) => {
-                        unpack::<StreamAppendResult<C>>(&answer.body).map_err(|status| failed(&status))
-                    }
-                    Ok(Err(status)) => Err(failed(&status)),
-                };
-                let goes_on = matches!(item, Ok(Ok(_)));
-                return Some((item, goes_on.then_some((inbound, sent, received + 1, listens))));
-            }
-        }
-    });
-    let answers: BoxStream<'s, _> = Box::pin(answers);
-    Ok(answers)
-}
-
-/// Notices a stream whose next entries are gone. openraft reads on where it stands, finds nothing, takes that for
-/// nothing to do, and never looks whether it was told to send a snapshot instead: the other node would stay behind for
-/// as long as this one leads.
-#[derive(Default)]
-struct Hollow {
-    in_a_row: AtomicU32,
-}
-
-impl Hollow {
-    fn look_at(&self, request: &AppendEntriesRequest<C>) {
-        let index = |id: &Option<LogId>| id.as_ref().map_or(0, |id| id.index);
-        let lacks = request.entries.is_empty() && index(&request.prev_log_id) < index(&request.leader_commit);
-        match lacks {
-            true => drop(self.in_a_row.fetch_add(1, Ordering::Relaxed)),
-            false => self.in_a_row.store(0, Ordering::Relaxed),
-        }
-    }
-
-    fn is_for_ever(&self) -> bool {
-        self.in_a_row.load(Ordering::Relaxed) >= HOLLOW_MAX
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::consensus::types::{Payload, log_id};
-
-    fn request(prev: u64, entries: u64, committed: u64) -> AppendEntriesRequest<C> {
-        let id = |index| log_id(1, 1, index);
-        let entry = |index| super::super::types::Entry {
-            log_id: id(index),
-            payload: openraft::EntryPayload::Normal(Payload(Default::default())),
-        };
-        AppendEntriesRequest {
-            vote: Vote::new_committed(1, 1),
-            prev_log_id: Some(id(prev)),
-            entries: (prev + 1..=prev + entries).map(entry).collect(),
-            leader_commit: Some(id(committed)),
-        }
-    }
-
-    #[test]
-    fn a_stream_that_brings_nothing_although_there_is_more_is_noticed() {
-        let hollow = Hollow::default();
-        for _ in 0..3 {
-            // What is committed is told without entries, too.
-            (0..HOLLOW_MAX - 1).for_each(|_| hollow.look_at(&request(47, 0, 89)));
-            assert!(!hollow.is_for_ever());
-            hollow.look_at(&request(47, 2, 89));
-        }
-        (0..2 * HOLLOW_MAX).for_each(|_| hollow.look_at(&request(89, 0, 89)));
-        assert!(!hollow.is_for_ever(), "it has all there is");
-        (0..HOLLOW_MAX).for_each(|_| hollow.look_at(&request(47, 0, 89)));
-        assert!(hollow.is_for_ever());
     }
 }

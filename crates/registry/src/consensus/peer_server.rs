@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
+use openraft::raft::AppendEntriesRequest;
 use reeve_domain::NodeId;
 use reeve_proto::identity::{Kind, Peer};
 use reeve_proto::internal::v1 as wire;
@@ -16,7 +17,7 @@ use super::links::{pack, unpack};
 use super::propose::{Forwarded, Verdict};
 use super::types::{C, Vote};
 use super::witness::Witness;
-use super::{Consensus, ground, types};
+use super::{Consensus, ground, guards, types};
 use crate::mutant::Mutant;
 
 type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -59,10 +60,11 @@ impl PeerServer {
     }
 
     /// A full disk takes no entries: what cannot be kept is not begun. The leader's beats are heard.
-    fn check_room(&self, request: &openraft::raft::AppendEntriesRequest<C>) -> Result<(), Status> {
+    fn admit(&self, body: &bytes::Bytes) -> Result<AppendEntriesRequest<C>, Status> {
+        let request = guards::without_later_commit(unpack(body)?);
         match !request.entries.is_empty() && self.consensus.disk().health().full {
             true => Err(Status::resource_exhausted("the disk of this node is full")),
-            false => Ok(()),
+            false => Ok(request),
         }
     }
 
@@ -125,8 +127,7 @@ impl PeerService for PeerServer {
         request: Request<wire::AppendRequest>,
     ) -> Result<Response<wire::AppendResponse>, Status> {
         let body = self.open(&request, request.get_ref().envelope.as_ref(), By::Member)?;
-        let entries = unpack(&body)?;
-        self.check_room(&entries)?;
+        let entries = self.admit(&body)?;
         let answer = self
             .consensus
             .raft()
@@ -153,9 +154,7 @@ impl PeerService for PeerServer {
                 let next = server.consensus.unless_stopped(inbound.message()).await?;
                 let envelope = next.ok()??.envelope?;
                 let checked = server.check(&envelope, peer.as_ref(), By::Member);
-                let entries = checked
-                    .and_then(|()| unpack::<openraft::raft::AppendEntriesRequest<C>>(&envelope.body))
-                    .and_then(|entries| server.check_room(&entries).map(|()| entries));
+                let entries = checked.and_then(|()| server.admit(&envelope.body));
                 let told =
                     |why: &Status| tracing::warn!(from = envelope.from, %why, "a replication stream is cut");
                 Some((entries.inspect_err(told).ok()?, inbound))
@@ -238,8 +237,7 @@ impl PeerService for PeerServer {
         self.consensus.spawn(async move {
             let received = incoming.receive(&store, which, first.offset, inbound).await;
             let installed = match received {
-                Ok(snapshot) => raft
-                    .install_full_snapshot(vote, openraft::Snapshot { meta, snapshot })
+                Ok(snapshot) => guards::install(&raft, vote, openraft::Snapshot { meta, snapshot })
                     .await
                     .map_err(fatal),
                 Err(status) => Err(status),

@@ -53,6 +53,8 @@ impl Consensus {
     }
 
     pub(super) fn tell_once(&self) {
+        // The clocks first: who is stopped for a while before it has said its word says an older one, not a younger.
+        let (began, clocks) = (time::now(), self.0.freshness.clocks());
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let Some(word) = Leadership::of(&metrics).word() else {
             return;
@@ -60,7 +62,7 @@ impl Consensus {
         let quorum_age_ms = word.quorum_age.as_millis() as u64 + 1;
         self.0
             .freshness
-            .said(metrics.current_term, word.committed_index, quorum_age_ms);
+            .heard_at(metrics.current_term, word.committed_index, quorum_age_ms, began);
         let (known, held) = (self.known_to_tell(), self.held_to_tell(word.committed_index));
         let differed_age_ms = self.differed().map(|age| age.as_millis() as u64);
         self.0
@@ -77,7 +79,7 @@ impl Consensus {
                 term: metrics.current_term,
                 committed_index: word.committed_index,
                 quorum_age_ms,
-                clock_ms: self.0.freshness.clock_of(*id),
+                clock_ms: clocks.get(id).copied().unwrap_or_default(),
                 compare_index: self.0.compare.wanted(),
                 odd_index: self.0.compare.odd_at(*id),
                 held: held.clone(),

@@ -166,6 +166,10 @@ impl ClusterService for Cluster {
             0 => consensus.heir().ok_or_else(no_heir)?,
             id => voter(&consensus.status().nodes, id)?,
         };
+        if !consensus.has_room(heir) {
+            let message = format!("the disk of node {heir} is full; make room there, or name another node");
+            return Err(error::status(Reason::WrongState, message, &[]));
+        }
         let witness = Witness {
             action: LEADER_TRANSFER.to_owned(),
             resource: format!("node/{heir}"),

@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::cluster::{Cluster, Plain};
 use crate::consensus::links::{Line, Links};
-use crate::consensus::network::pipeline;
+use crate::consensus::pipeline;
 use crate::consensus::types::Vote;
 
 #[tokio::test]
@@ -27,7 +27,7 @@ async fn a_stream_takes_no_more_requests_when_nobody_hears_its_answers() {
         leader_commit: None,
     };
     requests.send(request).await.unwrap();
-    let stream = pipeline(links, 1, client, ReceiverStream::new(taken));
+    let stream = pipeline::open(links, 1, client, ReceiverStream::new(taken));
     let mut answers = stream.await.unwrap();
     let answer = answers.next().await.expect("an answer").expect("a whole one");
     assert!(answer.is_ok(), "{answer:?}");

@@ -39,6 +39,24 @@ pub struct Report {
 
 /// Plays the day of a seed.
 pub fn play(seed: u64, planted: Planted, faults: &[Fault]) -> Report {
+    let faults = faults.to_vec();
+    scene(seed, planted, size, move |world| async move {
+        let kinds = kinds(faults);
+        tell(format!("seed {seed}: {:?}, {kinds:?}", world.size()));
+        whole(&world, &kinds).await;
+    })
+}
+
+/// Plays anything in a world of its own, whose size may be drawn.
+pub fn scene<F>(
+    seed: u64,
+    planted: Planted,
+    size: fn() -> Size,
+    what: impl FnOnce(World) -> F + Send + 'static,
+) -> Report
+where
+    F: Future<Output = ()> + Send,
+{
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         // Another test may have begun to show them.
@@ -46,13 +64,10 @@ pub fn play(seed: u64, planted: Planted, faults: &[Fault]) -> Report {
     }
     let folder = scratch();
     let path = folder.path().to_owned();
-    let faults = faults.to_vec();
     let (ran, core) = exec::run(seed, planted, async move {
         let oracle = Oracle::default();
-        let kinds = kinds(faults);
         let world = World::new(size(), path, oracle.clone());
-        tell(format!("seed {seed}: {:?}, {kinds:?}", world.size()));
-        let went = timeout(Duration::from_secs(1_800), whole(&world, &kinds)).await;
+        let went = timeout(Duration::from_secs(1_800), what(world.clone())).await;
         if went.is_err() {
             oracle.fail("the day does not end".to_owned());
         }

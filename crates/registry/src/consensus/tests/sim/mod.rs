@@ -18,6 +18,8 @@ mod exec;
 mod faults;
 pub(in crate::consensus) mod ground;
 mod history;
+mod late_answer;
+mod needless_snapshot;
 mod net;
 mod oracle;
 mod roll;

@@ -8,6 +8,7 @@
 //! and its own, and a stream that is dropped takes no request from the next one. See docs/decisions/0001.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
@@ -40,76 +41,88 @@ pub(super) async fn open<'s, S>(
     links: Links,
     target: u64,
     mut client: Client,
-    mut input: S,
+    input: S,
 ) -> RpcResult<BoxStream<'s, Answer>>
 where
     S: Stream<Item = Request> + Send + Unpin + 'static,
 {
-    // openraft backs off before it makes a request. Without one in hand a dead node would be dialled without a pause.
-    let Some(first) = input.next().await else {
-        return Ok(Box::pin(futures::stream::empty()));
-    };
-    let mut ledger = Ledger::new(time::now());
-    let first = wrap(&links, target, &first).inspect(|_| ledger.sent(&first, time::now()))?;
     let (queue, queued) = mpsc::channel(QUEUE);
-    let outbound = futures::stream::iter([first]).chain(ReceiverStream::new(queued));
-    let inbound = match time::timeout(IDLE_MAX, client.append_stream(outbound)).await {
-        Ok(opened) => opened.map_err(|status| failed(&status))?.into_inner(),
-        Err(_) => return Err(unreachable("no answer to a stream")),
-    };
-    // It has been heard of just now.
-    ledger.since = time::now();
-    let pipeline = Pipeline {
+    let mut outbound = Outbound {
         links,
         target,
-        requests: Some(Requests { input, queue }),
-        inbound,
-        ledger,
+        open: Some((input, queue)),
+        ledger: Ledger::new(time::now()),
     };
-    let answers = futures::stream::unfold(Some(pipeline), |pipeline| async {
-        let mut pipeline = pipeline?;
-        let answer = pipeline.next().await?;
+    // openraft backs off before it makes a request. Without one in hand a dead node would be dialled without a pause.
+    outbound.send().await?;
+    if outbound.open.is_none() {
+        return Ok(Box::pin(futures::stream::empty()));
+    }
+    let opening = client.append_stream(ReceiverStream::new(queued));
+    let mut opening = pin!(time::timeout(IDLE_MAX, opening));
+    // What follows does not wait for the other node's first word; nor does the end of a stream of one request.
+    let opened = loop {
+        tokio::select! {
+            biased;
+            opened = &mut opening => break opened.map_err(|_| unreachable("no answer to a stream"))?,
+            sent = outbound.send() => sent?,
+        }
+    };
+    let inbound = opened.map_err(|status| failed(&status))?.into_inner();
+    // It has been heard of just now.
+    outbound.ledger.since = time::now();
+    let answers = futures::stream::unfold(Some((outbound, inbound)), |both| async {
+        let (mut outbound, mut inbound) = both?;
+        let answer = outbound.until_answered(&mut inbound).await?;
         let goes_on = matches!(answer, Ok(Ok(_)));
-        Some((answer, goes_on.then_some(pipeline)))
+        Some((answer, goes_on.then_some((outbound, inbound))))
     });
     Ok(Box::pin(answers))
-}
-
-fn wrap(links: &Links, target: u64, request: &Request) -> RpcResult<wire::AppendStreamRequest> {
-    let body = pack(request).map_err(|status| failed(&status))?;
-    let envelope = Some(links.envelope_of(target, body));
-    Ok(wire::AppendStreamRequest { envelope })
 }
 
 fn unreachable(why: &str) -> RPCError<C> {
     RPCError::Unreachable(Unreachable::from_string(why))
 }
 
-struct Pipeline<S> {
+/// The way to the other node.
+struct Outbound<S> {
     links: Links,
     target: u64,
-    /// None when there are no more: the other node then ends its side, after its last answer.
-    requests: Option<Requests<S>>,
-    inbound: Streaming<wire::AppendStreamResponse>,
+    /// Where requests come from and go to. None when there are no more: the other node then ends its side, too.
+    open: Option<(S, mpsc::Sender<wire::AppendStreamRequest>)>,
     ledger: Ledger,
 }
 
-struct Requests<S> {
-    input: S,
-    queue: mpsc::Sender<wire::AppendStreamRequest>,
-}
+impl<S: Stream<Item = Request> + Unpin> Outbound<S> {
+    /// Sends the next request once there is room for it, or the stream's end. Dropped before that, it has taken none.
+    async fn send(&mut self) -> RpcResult<()> {
+        let Some((input, queue)) = &mut self.open else {
+            return std::future::pending().await;
+        };
+        if let Ok(room) = queue.reserve().await
+            && let Some(request) = input.next().await
+        {
+            let body = pack(&request).map_err(|status| failed(&status))?;
+            let envelope = Some(self.links.envelope_of(self.target, body));
+            room.send(wire::AppendStreamRequest { envelope });
+            self.ledger.sent(&request, time::now());
+            return Ok(());
+        }
+        self.open = None;
+        self.ledger.ended(time::now());
+        Ok(())
+    }
 
-impl<S: Stream<Item = Request> + Unpin> Pipeline<S> {
     /// Sends until there is an answer that openraft may hear; none when the stream has ended.
-    async fn next(&mut self) -> Option<Answer> {
-        loop {
-            if self.ledger.is_hollow() {
-                let why = "the entries that follow are purged: this stream would never bring them";
-                return Some(Err(RPCError::Network(NetworkError::from_string(why))));
-            }
+    async fn until_answered(
+        &mut self,
+        inbound: &mut Streaming<wire::AppendStreamResponse>,
+    ) -> Option<Answer> {
+        while !self.ledger.is_hollow() {
+            let patience = self.ledger.patience(time::now());
             tokio::select! {
                 biased;
-                heard = self.inbound.message() => {
+                heard = inbound.message() => {
                     let answer = heard.transpose()?.and_then(|answer| unpack(&answer.body));
                     let answer: Answer = answer.map_err(|status| failed(&status));
                     let is_unmistakable = self.ledger.answered(time::now());
@@ -118,34 +131,17 @@ impl<S: Stream<Item = Request> + Unpin> Pipeline<S> {
                     }
                 }
                 // Before more is sent: a node that takes all and says nothing must be noticed, too.
-                () = pass(self.ledger.patience(time::now())) => {
-                    return Some(Err(unreachable("the stream fell silent")));
-                }
-                taken = take(&mut self.requests) => {
-                    let Some((room, request)) = taken else {
-                        self.requests = None;
-                        continue;
-                    };
-                    match wrap(&self.links, self.target, &request) {
-                        Ok(wrapped) => drop(room.send(wrapped)),
-                        Err(error) => return Some(Err(error)),
+                () = pass(patience) => return Some(Err(unreachable("the stream fell silent"))),
+                sent = self.send() => {
+                    if let Err(error) = sent {
+                        return Some(Err(error));
                     }
-                    self.ledger.sent(&request, time::now());
                 }
             }
         }
+        let why = "the entries that follow are purged: this stream would never bring them";
+        Some(Err(RPCError::Network(NetworkError::from_string(why))))
     }
-}
-
-/// The next request, once there is room for it. Dropped before that, it has taken none.
-async fn take<S: Stream<Item = Request> + Unpin>(
-    requests: &mut Option<Requests<S>>,
-) -> Option<(mpsc::OwnedPermit<wire::AppendStreamRequest>, Request)> {
-    let Some(Requests { input, queue }) = requests else {
-        return std::future::pending().await;
-    };
-    let room = queue.clone().reserve_owned().await.ok()?;
-    Some((room, input.next().await?))
 }
 
 async fn pass(time: Option<Duration>) {
@@ -155,10 +151,19 @@ async fn pass(time: Option<Duration>) {
     }
 }
 
+/// What the other node has still to answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Owed {
+    Entries,
+    /// A request without any.
+    Word,
+    /// The stream's end, with its own.
+    End,
+}
+
 /// What was sent and not yet answered.
 struct Ledger {
-    /// For each such request, whether it brings entries.
-    owed: VecDeque<bool>,
+    owed: VecDeque<Owed>,
     /// Since when an answer is waited for.
     since: Instant,
     hollow_in_a_row: u32,
@@ -173,11 +178,22 @@ impl Ledger {
         }
     }
 
-    fn sent(&mut self, request: &Request, now: Instant) {
+    fn owe(&mut self, owed: Owed, now: Instant) {
         if self.owed.is_empty() && !Mutant::SilenceFromAnswer.is_planted() {
             self.since = now;
         }
-        self.owed.push_back(!request.entries.is_empty());
+        self.owed.push_back(owed);
+    }
+
+    fn ended(&mut self, now: Instant) {
+        self.owe(Owed::End, now);
+    }
+
+    fn sent(&mut self, request: &Request, now: Instant) {
+        match request.entries.is_empty() {
+            true => self.owe(Owed::Word, now),
+            false => self.owe(Owed::Entries, now),
+        }
         let index = |id: &Option<LogId>| id.as_ref().map_or(0, |id| id.index);
         let lacks = request.entries.is_empty() && index(&request.prev_log_id) < index(&request.leader_commit);
         self.hollow_in_a_row = if lacks { self.hollow_in_a_row + 1 } else { 0 };
@@ -189,7 +205,7 @@ impl Ledger {
     fn answered(&mut self, now: Instant) -> bool {
         self.since = now;
         self.owed.pop_front();
-        self.owed.front() != Some(&false) || Mutant::EveryAnswer.is_planted()
+        self.owed.front() != Some(&Owed::Word) || Mutant::EveryAnswer.is_planted()
     }
 
     /// How much longer the other node may say nothing; for ever while it owes nothing.
@@ -265,5 +281,7 @@ mod tests {
         assert_eq!(ledger.patience(at(20_000)), Some(Duration::ZERO));
         ledger.answered(at(20_000));
         assert_eq!(ledger.patience(at(30_000)), None);
+        ledger.ended(at(30_000));
+        assert_eq!(ledger.patience(at(30_100)), Some(IDLE_MAX - ms(100)));
     }
 }

@@ -1,5 +1,6 @@
 //! Writing an entry, for the log or on its way to the leader.
 
+use bytes::Bytes;
 use rmp_serde::config::BytesMode;
 use serde::Serialize;
 
@@ -8,11 +9,12 @@ const USUAL_BYTES: usize = 1 << 10;
 
 /// MessagePack with named fields. Hashes, salts and sealed secrets are bytes and not arrays of numbers, which three nodes
 /// would read one by one. Every release reads both.
-pub(super) fn encode(entry: &impl Serialize) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+pub(super) fn encode(entry: &impl Serialize) -> Result<Bytes, rmp_serde::encode::Error> {
     let to = rmp_serde::Serializer::new(Vec::with_capacity(USUAL_BYTES));
     let mut to = to.with_struct_map().with_bytes(BytesMode::ForceAll);
     entry.serialize(&mut to)?;
-    Ok(to.into_inner())
+    // Thousands are kept, and counted by their length.
+    Ok(Bytes::copy_from_slice(to.get_ref()))
 }
 
 #[cfg(test)]
@@ -39,6 +41,16 @@ mod tests {
             let bytes = encode(&entry).unwrap();
             assert_eq!(decode(1, &bytes).unwrap(), entry);
             assert!(bytes.windows(16).any(|part| part == entry.seed.salt));
+            assert!(
+                bytes.windows(5).any(|part| part == b"\xa4salt"),
+                "a field has its name"
+            );
+            let len = bytes.len();
+            assert_eq!(
+                bytes.try_into_mut().unwrap().capacity(),
+                len,
+                "it holds no room to spare"
+            );
         }
     }
 }

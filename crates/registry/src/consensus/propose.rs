@@ -219,7 +219,7 @@ impl Consensus {
             Some(bytes) => bytes.clone(),
             None => {
                 let new = encode(proposal).map_err(|error| Unavailable::Broken(error.to_string()))?;
-                packed.insert(new.into()).clone()
+                packed.insert(new).clone()
             }
         };
         let Some(verdict) = self.forwarder().send(bytes).await else {
@@ -290,7 +290,7 @@ impl Consensus {
             return Verdict::Refused(Refusal::field("request", why));
         }
         self.under_way().write(self.term(), &entry);
-        match self.raft().client_write(Payload(bytes.into())).await {
+        match self.raft().client_write(Payload(bytes)).await {
             Ok(written) => Verdict::Committed(written.data),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Verdict::Again,
             Err(error) => {

@@ -7,9 +7,9 @@ use openraft::EntryPayload;
 
 use super::types::Entry;
 
-/// More than the trailing log of a short absence.
-const BYTES_MAX: usize = 24 << 20;
-const ENTRIES_MAX: usize = 50_000;
+/// Three times the trailing log of a short absence.
+const BYTES_MAX: usize = 12 << 20;
+const ENTRIES_MAX: usize = 15_000;
 
 /// A run of entries without a hole, up to the last of the log.
 #[derive(Default)]

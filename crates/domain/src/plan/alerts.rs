@@ -190,14 +190,21 @@ fn transaction_ids(look: &mut Look, state: &State, seen: Seen<'_>, now: Stamp) {
         .vitals
         .iter()
         .filter(|(_, vitals)| vitals.xid_age >= XID_WARNING && is_lately(vitals));
-    let old: BTreeSet<(u64, &TenantId)> = old.map(|(id, vitals)| (vitals.xid_age, id)).collect();
+    let mut oldest: BTreeMap<&Name, (u64, &TenantId)> = BTreeMap::new();
+    for (id, vitals) in old {
+        let Some(tenant) = state.tenants.get(id) else {
+            continue;
+        };
+        let known = oldest.entry(&tenant.placement.group).or_insert((0, id));
+        *known = (*known).max((vitals.xid_age, id));
+    }
     for group in state.groups.values() {
         let (ending, aging) = (Kind::TransactionIdsEnding, Kind::TransactionIdsAging);
         let name = group.name.as_str();
         let Some(placed) = state.placed.get(&group.name).filter(|placed| !placed.is_empty()) else {
             continue;
         };
-        let Some(&(age, tenant)) = old.iter().rfind(|(_, id)| placed.contains(*id)) else {
+        let Some(&(age, tenant)) = oldest.get(&group.name) else {
             if !placed.iter().any(|id| seen.vitals.get(id).is_some_and(is_lately)) {
                 look.cannot_tell(ending, name);
                 look.cannot_tell(aging, name);

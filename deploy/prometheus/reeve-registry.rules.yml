@@ -244,11 +244,11 @@ groups:
           description: A record was changed, is missing or stands out of place in this node's archive.
           runbook_url: docs/runbooks/AuditChainBroken.md
 
-      # The first check of a long history takes hours.
+      # The first check of a long history takes hours. One that begins anew again and again never ends.
       - alert: AuditVerifyStale
         expr: |
           time() - reeve_audit_last_verify_timestamp_seconds > 25 * 3600
-            unless delta(reeve_audit_verified_revision[10m]) > 0
+            unless (delta(reeve_audit_verified_revision[10m]) > 0 and resets(reeve_audit_verified_revision[25h]) < 3)
         for: 1h
         labels:
           severity: critical

@@ -357,6 +357,28 @@ tests:
               description: This node has not read its audit chains to their ends for more than 25 hours.
               runbook_url: docs/runbooks/AuditVerifyStale.md
 
+  # A node is started again every two hours, each time before its check has ended. Twice is no alarm.
+  - interval: 1m
+    input_series:
+      - series: 'reeve_audit_last_verify_timestamp_seconds{job="reeve-registry", instance="n1"}'
+        values: '_x1500 0x480'
+      - series: 'reeve_audit_verified_revision{job="reeve-registry", instance="n1"}'
+        values: '_x1500 0+500000x119 0+500000x119 0+500000x119 0+500000x119'
+    alert_rule_test:
+      - eval_time: 30h50m
+        alertname: AuditVerifyStale
+      - eval_time: 32h30m
+        alertname: AuditVerifyStale
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: reeve-registry
+              instance: n1
+            exp_annotations:
+              summary: The audit chains at n1 are not checked
+              description: This node has not read its audit chains to their ends for more than 25 hours.
+              runbook_url: docs/runbooks/AuditVerifyStale.md
+
   # The chains are checked twice a day.
   - interval: 1m
     input_series:

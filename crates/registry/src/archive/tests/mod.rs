@@ -289,6 +289,11 @@ fn what_a_restore_leapt_over_is_not_missing() {
     let archive = open(dir.path());
     assert!(archive.is_whole());
     assert_eq!(archive.changes(Revision(1), 100).unwrap(), all);
+
+    // The store reaches far enough by its numbers, and holds fewer than are asked for: the rest is with the writer.
+    let later = fleet.changes(2);
+    write(&archive, &later);
+    assert_eq!(archive.changes(Revision(1), 100).unwrap(), [all, later].concat());
 }
 
 #[test]

@@ -108,7 +108,8 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
             to_node_id: first.id(),
             validate_only: true,
         };
-        let refused = first.api().cluster().transfer_leader(rehearsal).await.err();
+        let mut leader = fleet.leader().await?.api().cluster();
+        let refused = leader.transfer_leader(rehearsal).await.err();
         Ok(refused.filter(|status| status.message().contains("is full; make room there")))
     })
     .await?;

@@ -59,6 +59,8 @@ pub enum Mutant {
     HeavyCalls,
     /// A snapshot that brings nothing new is answered before the entries in it were flushed.
     SnapshotBeforeFlush,
+    /// A snapshot is installed although it ends inside the log that a node has.
+    SnapshotInsideLog,
     /// openraft hears an answer that it takes for that of a later request.
     EveryAnswer,
     /// A stream's silence counts from its last answer, however late the next request was sent.
@@ -100,6 +102,7 @@ impl Mutant {
             Mutant::RefuseBlindly => "refuse_blindly",
             Mutant::HeavyCalls => "heavy_calls",
             Mutant::SnapshotBeforeFlush => "snapshot_before_flush",
+            Mutant::SnapshotInsideLog => "snapshot_inside_log",
             Mutant::EveryAnswer => "every_answer",
             Mutant::SilenceFromAnswer => "silence_from_answer",
             Mutant::DenyByRoll => "deny_by_roll",

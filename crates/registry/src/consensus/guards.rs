@@ -5,7 +5,7 @@ use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
 
 use super::snapshot::SnapshotFile;
-use super::types::{C, Raft, Vote};
+use super::types::{C, LogId, Raft, Vote};
 use crate::mutant::Mutant;
 
 /// A leader that lost its place and won it again while it made a request may say under its old vote what was committed
@@ -18,28 +18,36 @@ pub(super) fn without_later_commit(mut request: AppendEntriesRequest<C>) -> Appe
     request
 }
 
-/// Takes a snapshot, and returns when a crash cannot take away what is in it. One that holds no more than this node knows
-/// to be committed is not installed, and openraft answers at once, though the entries may still wait for their flush.
+/// Takes a snapshot, and returns when a crash cannot take away what is in it.
 pub(super) async fn install(
     raft: &Raft,
     vote: Vote,
     snapshot: SnapshotOf<C, SnapshotFile>,
 ) -> Result<SnapshotResponse<C>, RaftError<C>> {
+    // One that ends inside this node's log would set back how far openraft believes that log to be written. Told that
+    // its last entry is committed, a node that has that entry needs no snapshot.
+    if !Mutant::SnapshotInsideLog.is_planted() && !Mutant::SnapshotBeforeFlush.is_planted() {
+        raft.append_entries(beat(vote, snapshot.meta.last_log_id)).await?;
+    }
     let answer = raft.install_full_snapshot(vote, snapshot).await?;
     if answer.vote != vote || Mutant::SnapshotBeforeFlush.is_planted() {
         return Ok(answer);
     }
-    // It is answered when all that came before it is flushed; or refused, when another leads by now.
-    let beat = AppendEntriesRequest {
-        vote,
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    Ok(match raft.append_entries(beat).await? {
+    // One that is not needed is answered at once, though the entries in it may still wait for their flush.
+    Ok(match raft.append_entries(beat(vote, None)).await? {
         AppendEntriesResponse::HigherVote(vote) => SnapshotResponse { vote },
         _ => answer,
     })
+}
+
+/// What the leader might have said itself. It is accepted when all that came before it is flushed.
+fn beat(vote: Vote, committed: Option<LogId>) -> AppendEntriesRequest<C> {
+    AppendEntriesRequest {
+        vote,
+        prev_log_id: committed,
+        entries: Vec::new(),
+        leader_commit: committed,
+    }
 }
 
 #[cfg(test)]

@@ -61,6 +61,8 @@ pub enum Mutant {
     SnapshotBeforeFlush,
     /// A snapshot is installed although it ends inside the log that a node has.
     SnapshotInsideLog,
+    /// Entries of a later leader than a snapshot's last stay in the log that it replaces.
+    KeepLaterTail,
     /// openraft hears an answer that it takes for that of a later request.
     EveryAnswer,
     /// A stream's silence counts from its last answer, however late the next request was sent.
@@ -103,6 +105,7 @@ impl Mutant {
             Mutant::HeavyCalls => "heavy_calls",
             Mutant::SnapshotBeforeFlush => "snapshot_before_flush",
             Mutant::SnapshotInsideLog => "snapshot_inside_log",
+            Mutant::KeepLaterTail => "keep_later_tail",
             Mutant::EveryAnswer => "every_answer",
             Mutant::SilenceFromAnswer => "silence_from_answer",
             Mutant::DenyByRoll => "deny_by_roll",

@@ -5,7 +5,7 @@ use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
 
 use super::snapshot::SnapshotFile;
-use super::types::{C, LogId, Raft, Vote};
+use super::types::{C, LogId, Raft, Vote, log_id};
 use crate::mutant::Mutant;
 
 /// A leader that lost its place and won it again while it made a request may say under its old vote what was committed
@@ -26,25 +26,48 @@ pub(super) async fn install(
 ) -> Result<SnapshotResponse<C>, RaftError<C>> {
     // One that ends inside this node's log would set back how far openraft believes that log to be written. Told that
     // its last entry is committed, a node that has that entry needs no snapshot.
-    if !Mutant::SnapshotInsideLog.is_planted() && !Mutant::SnapshotBeforeFlush.is_planted() {
-        raft.append_entries(beat(vote, snapshot.meta.last_log_id)).await?;
+    let last = snapshot.meta.last_log_id;
+    if !Mutant::SnapshotInsideLog.is_planted() {
+        raft.append_entries(beat(vote, last, last)).await?;
+    }
+    if let Some(last) = last.filter(|_| !Mutant::KeepLaterTail.is_planted()) {
+        cut_later_tail(raft, vote, last).await?;
     }
     let answer = raft.install_full_snapshot(vote, snapshot).await?;
     if answer.vote != vote || Mutant::SnapshotBeforeFlush.is_planted() {
         return Ok(answer);
     }
     // One that is not needed is answered at once, though the entries in it may still wait for their flush.
-    Ok(match raft.append_entries(beat(vote, None)).await? {
+    Ok(match raft.append_entries(beat(vote, None, None)).await? {
         AppendEntriesResponse::HigherVote(vote) => SnapshotResponse { vote },
         _ => answer,
     })
 }
 
-/// What the leader might have said itself. It is accepted when all that came before it is flushed.
-fn beat(vote: Vote, committed: Option<LogId>) -> AppendEntriesRequest<C> {
+/// A log that ends before a snapshot does may end with entries of a later leader than the snapshot's last, which were
+/// never committed. Left there they would count as the log's end, and nothing could be appended behind the snapshot.
+///
+/// The node must have been told that `last` is committed: then whatever takes their place meanwhile is committed as it
+/// comes, and is not cut.
+async fn cut_later_tail(raft: &Raft, vote: Vote, last: LogId) -> Result<(), RaftError<C>> {
+    let first = raft.with_raft_state(move |state| {
+        let uncommitted = state.local_committed().map_or(0, |id| id.index + 1)..=last.index;
+        let mut ids = uncommitted.map_while(|index| state.log_ids.get(index));
+        ids.find(|id| *id > last)
+    });
+    if let Some(first) = first.await? {
+        // A log is cut where it has another entry than its leader says, and no leader has written this one.
+        let other = log_id(0, 0, first.index);
+        raft.append_entries(beat(vote, Some(other), None)).await?;
+    }
+    Ok(())
+}
+
+/// A request without entries, in the leader's name. It is accepted when all that came before it is flushed.
+fn beat(vote: Vote, previous: Option<LogId>, committed: Option<LogId>) -> AppendEntriesRequest<C> {
     AppendEntriesRequest {
         vote,
-        prev_log_id: committed,
+        prev_log_id: previous,
         entries: Vec::new(),
         leader_commit: committed,
     }
@@ -53,7 +76,6 @@ fn beat(vote: Vote, committed: Option<LogId>) -> AppendEntriesRequest<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::types::log_id;
 
     #[test]
     fn a_leader_is_not_believed_what_a_later_one_committed() {

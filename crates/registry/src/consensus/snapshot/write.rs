@@ -102,7 +102,7 @@ pub(in crate::consensus) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn write_state(&mut self, state: &State) -> io::Result<()> {
+    pub(in crate::consensus) fn write_state(&mut self, state: &State) -> io::Result<()> {
         let mut pieces = BufWriter::with_capacity(PIECE_BYTES, GivingWay(self));
         let written = body::write(state, &mut pieces).and_then(|()| pieces.flush());
         // Dropped whole, it would try once more what has failed.

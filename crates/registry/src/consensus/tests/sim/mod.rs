@@ -19,6 +19,7 @@ mod faults;
 pub(in crate::consensus) mod ground;
 mod history;
 mod late_answer;
+mod later_commit;
 mod needless_snapshot;
 mod net;
 mod oracle;

@@ -165,14 +165,16 @@ async fn serves(world: &World) {
         written = client::say(world, client::region(&name), &request).await;
     }
     let mut is_read = false;
-    while written.is_some() && !is_read && now() < end {
-        // One that still catches up keeps nobody from the others: whoever asks goes on to another.
-        let Some(node) = pick(&world.running()) else { break };
+    // One that still catches up keeps nobody from the others: whoever asks goes on to the next.
+    let mut asked = pick(&world.running());
+    while let Some(node) = asked.filter(|_| written.is_some() && !is_read && now() < end) {
         let patience = end.min(now() + ANSWERING);
         let read = world.at(node, move |consensus| async move {
             consensus.read(Level::Linearizable, patience).await.is_ok()
         });
         is_read = read.await == Some(true);
+        let running = world.running();
+        asked = running.iter().find(|id| **id > node).or(running.first()).copied();
     }
     tell(format!("served again after {:?}", now() - began));
     if !is_read && world.oracle().wrong().is_none() {

@@ -34,17 +34,19 @@ pub struct Parts<'a> {
     pub ciphertext: &'a [u8],
 }
 
-/// The parts as they are read.
+/// The parts as they are read: bytes in one piece where they were written so, and one by one where not.
 #[derive(Deserialize)]
 #[serde(rename = "Sealed", deny_unknown_fields)]
 struct Read<'a> {
     #[serde(borrow)]
     kid: Cow<'a, str>,
     version: u32,
-    nonce: Vec<u8>,
+    #[serde(borrow, with = "serde_bytes")]
+    nonce: Cow<'a, [u8]>,
     #[serde(borrow)]
     aad: Cow<'a, str>,
-    ciphertext: Vec<u8>,
+    #[serde(borrow, with = "serde_bytes")]
+    ciphertext: Cow<'a, [u8]>,
 }
 
 impl Sealed {

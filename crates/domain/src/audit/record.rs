@@ -11,6 +11,7 @@ use crate::secret::Sealed;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Seed {
+    #[serde(deserialize_with = "serde_bytes::deserialize")]
     pub salt: [u8; 16],
     /// Source address and human name, sealed under the shard's audit key; destroying the key erases them.
     pub personal: Option<Sealed>,
@@ -19,6 +20,7 @@ pub struct Seed {
     /// Ties the record to a trace.
     pub trace_id: String,
     /// SHA-256 of the certificate that the caller showed.
+    #[serde(default, deserialize_with = "serde_bytes::deserialize")]
     pub certificate: Option<Hash>,
 }
 

@@ -30,6 +30,7 @@ const SWEEP_MAX: usize = 64;
 #[serde(deny_unknown_fields)]
 pub struct Key {
     pub id: RequestId,
+    #[serde(deserialize_with = "serde_bytes::deserialize")]
     pub hash: Hash,
 }
 

@@ -33,6 +33,8 @@ pub enum Mutant {
     WaitForWhole,
     /// A snapshot gets its name before the archive that it rests on is on the disk.
     ArchiveBehind,
+    /// An archive counts as whole while what it fetched is in memory alone.
+    WholeBeforeFlush,
     /// A command is written whatever the nodes know.
     SkipVersionGate,
     /// The cluster version rises without asking the others.
@@ -91,6 +93,7 @@ impl Mutant {
             Mutant::LeaveJoint => "leave_joint",
             Mutant::WaitForWhole => "wait_for_whole",
             Mutant::ArchiveBehind => "archive_behind",
+            Mutant::WholeBeforeFlush => "whole_before_flush",
             Mutant::SkipVersionGate => "skip_version_gate",
             Mutant::RaiseAlone => "raise_alone",
             Mutant::ReuseRevision => "reuse_revision",

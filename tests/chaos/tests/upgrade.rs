@@ -18,7 +18,7 @@ use reeve_chaos::storm::Played;
 use reeve_chaos::world::registry;
 use reeve_client::v1::{ErrorReason, Role, TransferLeaderRequest};
 use reeve_client::{Error, grpc::reason, request_id};
-use reeve_domain::version::{BLOCK_FILE, PIECES};
+use reeve_domain::version::{BLOCK_FILE, INDEX_PAGES, PIECES};
 use reeve_local::{Fleet, Mode, until};
 use reeve_proto::identity::KeyRequest;
 
@@ -222,6 +222,40 @@ async fn archives_keep_their_blocks_where_they_were_until_the_last_program_that_
     })
     .await?;
     ensure!(in_use().await? == 3);
+    fleet.shutdown().await
+}
+
+/// Another one: the index of audit records gathers in memory since, and is written in pages.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_from_before_the_index_had_pages_and_those_that_a_kill_took_from_it_are_found() -> Result<()>
+{
+    let fleet = registry().node_env(RELEASE, &(INDEX_PAGES - 1).to_string());
+    let fleet = fleet.start().await?;
+    for id in [1, 2, 3] {
+        create_region(fleet.api(), &format!("before-{id}")).await?;
+        change(&fleet, id, INDEX_PAGES).await?;
+    }
+    until("the version to rise", PATIENCE, async || {
+        Ok((cluster(fleet.node(3)?).await?.cluster_version == INDEX_PAGES).then_some(()))
+    })
+    .await?;
+    for number in 0..100 {
+        create_region(fleet.api(), &format!("since-{number}")).await?;
+    }
+    fleet.nodes().iter().try_for_each(|node| node.kill9())?;
+    fleet.nodes().iter().try_for_each(|node| node.start())?;
+    fleet.wait_whole().await?;
+    same_everywhere(&fleet).await?;
+    audit_chain_whole::hold(&fleet).await?;
+    for node in fleet.nodes() {
+        until("a node to read its files again", PATIENCE, async || {
+            let last = metric(node, "reeve_data_scrub_last_timestamp_seconds").await?;
+            Ok((last != "0").then_some(()))
+        })
+        .await?;
+        let damage = metric(node, "reeve_data_damage_last_timestamp_seconds{part=\"archive\"}").await?;
+        ensure!(damage == "0", "node {} takes a crash for damage", node.id());
+    }
     fleet.shutdown().await
 }
 

@@ -6,7 +6,7 @@
 use imbl::OrdMap;
 use reeve_domain::digest::Hash;
 
-use super::store::{Store, audit_key};
+use super::store::Store;
 use super::{ArchiveError, Change};
 
 /// Blocks in one step: the archive's writer waits for no more than this.
@@ -122,8 +122,7 @@ impl Store {
             }
             let chain = (record.sequence, record.chain);
             found.reading.chains.insert(record.shard.clone(), chain);
-            let key = audit_key(&record.shard, record.sequence);
-            if self.index_audit(&key, revision)? {
+            if self.index_audit(record, revision)? {
                 let place = format!("record {} of shard {}", record.sequence, record.shard);
                 found.tell(format!("the index had lost {place}"));
             }

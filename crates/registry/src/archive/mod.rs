@@ -11,12 +11,15 @@
 //!
 //! To open the store reads all that was written since it was last opened: a node does not wait for a large one.
 
+mod backlog;
 mod block;
 mod block_file;
 mod check;
 mod early;
 mod error;
 mod gaps;
+mod index;
+mod known;
 mod mark;
 mod open;
 mod store;
@@ -104,6 +107,8 @@ struct Shared {
     written: AtomicU64,
     /// The last write failed: its changes wait for the next.
     is_behind: AtomicBool,
+    /// A gap was filled, or is being, and the store has not been flushed since: no log would bring that again.
+    owes_flush: AtomicBool,
     /// How often a State came whose gaps the store does not know yet.
     reaching: AtomicU64,
     /// The cluster version of the newest State that was reached.
@@ -126,6 +131,7 @@ impl Shared {
             queued: AtomicU64::new(0),
             written: AtomicU64::new(0),
             is_behind: AtomicBool::new(false),
+            owes_flush: AtomicBool::new(false),
             reaching: AtomicU64::new(0),
             version: AtomicU32::new(0),
             heads: RwLock::new(None),
@@ -149,6 +155,11 @@ impl Shared {
     fn version(&self) -> u32 {
         let published = self.state().map_or(0, |state| state.cluster.version);
         published.max(self.version.load(Ordering::SeqCst))
+    }
+
+    /// Whether the last gap has closed, and what filled it is not on the disk yet.
+    fn is_flush_due(&self) -> bool {
+        self.owes_flush.load(Ordering::SeqCst) && self.store().is_ok_and(|store| store.gap().is_none())
     }
 
     fn store(&self) -> Result<Arc<Store>, ArchiveError> {
@@ -283,7 +294,7 @@ impl Archive {
     /// An ended operation that has left State.
     pub fn operation(&self, id: &OperationId) -> Result<Option<Operation>, ArchiveError> {
         self.settle()?;
-        let is_behind = self.shared.is_behind.load(Ordering::SeqCst);
+        let is_behind = self.is_behind();
         match self.read(|store| store.operation(id))? {
             Some(operation) => Ok(Some(operation)),
             None if is_behind => Err(ArchiveError::Behind),
@@ -342,10 +353,18 @@ impl Archive {
         self.gap().is_ok_and(|gap| gap.is_none())
     }
 
-    /// The same as far as it is known, without waiting for what is being written.
+    /// The same as far as it is known, without waiting for what is being written, and what was fetched is on the disk: who
+    /// gave it may be let go on this word.
     pub fn seems_whole(&self) -> bool {
         self.shared.reaching.load(Ordering::SeqCst) == 0
             && self.shared.store().is_ok_and(|store| store.gap().is_none())
+            // Last: it is set before a gap closes.
+            && !self.shared.owes_flush.load(Ordering::SeqCst)
+    }
+
+    /// Whether changes wait because the last write failed. Whatever else is handed in waits with them, in memory.
+    pub fn is_behind(&self) -> bool {
+        self.shared.is_behind.load(Ordering::SeqCst)
     }
 
     /// Returns when something was found to be missing since the last time.
@@ -394,7 +413,9 @@ impl Archive {
         if !self.is_open() {
             return Err(ArchiveError::Opening);
         }
-        if self.shared.written.load(Ordering::SeqCst) >= self.shared.queued.load(Ordering::SeqCst) {
+        let shared = &self.shared;
+        let is_written = shared.written.load(Ordering::SeqCst) >= shared.queued.load(Ordering::SeqCst);
+        if is_written && !shared.is_flush_due() {
             return Ok(());
         }
         let (done, wait) = sync_channel(1);

@@ -1,22 +1,25 @@
-//! The trees of the archive. Every value is sealed and bound to its tree and key.
+//! The trees of the archive. Every value but those of indexes is sealed and bound to its tree and key.
 //!
 //! `blocks` first revision → all that a run of revisions left behind, or its extent in the block file ·
-//! `audit` (shard, sequence) → revision · `operations` id → revision · `meta` last revision, gaps
+//! `audit` and `pages` (shard, sequence) → revision · `operations` id → revision · `meta` last revision, gaps
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use reeve_domain::{Operation, OperationId, Revision, audit::Record, version};
-use serde::{Deserialize, Serialize};
+use rustix::io::Errno;
 use sled::{Db, IVec, Mode, Tree};
 
+use super::backlog::{Backlog, Owed};
 use super::block::Block;
 use super::block_file::{BlockFile, Extent};
-use super::gaps::Gaps;
+use super::index::AuditIndex;
+use super::known::{Known, Meta, PAGES, SINGLES};
 use super::trickle::Trickle;
 use super::{ArchiveError, Change, block, mark};
 use crate::files;
@@ -39,61 +42,21 @@ pub(super) struct Store {
     pub(super) trickle: Trickle,
     block_file: BlockFile,
     cipher: Arc<dyn Cipher>,
-    audit: Tree,
+    pub(super) audit: AuditIndex,
     operations: Tree,
     blocks: Tree,
     meta: Tree,
+    /// What readers go by. On the disk it is behind by the backlog.
     known: Mutex<Known>,
+    backlog: Mutex<Backlog>,
+    /// The disk has failed under a write or a flush.
+    has_failed: AtomicBool,
     /// Where the last block begins, also one that `known` does not know of: a power cut or a full disk may leave it.
     end: AtomicU64,
     /// Whether all of it was read once since it was opened: only then is what is not found not there.
     is_checked: AtomicBool,
     /// What was odd about it when it was opened, though it can be used.
     oddity: Option<String>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Known {
-    last: u64,
-    gaps: Gaps,
-    /// Revisions that never were: they are neither here nor missing.
-    leaps: Gaps,
-}
-
-impl Known {
-    fn miss(&mut self, from: u64, to: u64) {
-        self.gaps.add(from, to);
-        self.leave_out_leaps();
-    }
-
-    fn leave_out_leaps(&mut self) {
-        for (from, to) in self.leaps.to_pairs() {
-            self.gaps.remove(from, to);
-        }
-    }
-
-    /// The first revision from one on that ever was.
-    fn real(&self, revision: u64) -> u64 {
-        self.leaps.end_of(revision).map_or(revision, |to| to + 1)
-    }
-}
-
-#[derive(Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Meta {
-    /// How the trees are laid out; 1 had no blocks.
-    #[serde(default = "first")]
-    layout: u32,
-    last: u64,
-    gaps: Vec<(u64, u64)>,
-    #[serde(default)]
-    leaps: Vec<(u64, u64)>,
-}
-
-const LAYOUT: u32 = 2;
-
-fn first() -> u32 {
-    1
 }
 
 impl Store {
@@ -112,7 +75,7 @@ impl Store {
         let file = file.map_err(disk("opening the store's file"))?;
         let trickle = Trickle::open(&inside.join("db")).map_err(disk("opening the store's file"))?;
         let mut store = Store {
-            audit: db.open_tree("audit")?,
+            audit: AuditIndex::open(&db)?,
             operations: db.open_tree("operations")?,
             blocks: db.open_tree("blocks")?,
             meta: db.open_tree("meta")?,
@@ -123,20 +86,18 @@ impl Store {
             trickle,
             cipher,
             known: Mutex::default(),
+            backlog: Mutex::default(),
+            has_failed: AtomicBool::new(false),
             end: AtomicU64::new(0),
             is_checked: AtomicBool::new(false),
             oddity: None,
         };
         let end = store.blocks.last()?.and_then(|(key, _)| revision(&key));
         store.end = AtomicU64::new(end.unwrap_or_default());
-        let fresh = Meta {
-            layout: LAYOUT,
-            ..Meta::default()
-        };
-        let meta = store.known()?.unwrap_or(fresh);
-        match meta.layout {
-            ..LAYOUT => return Err(ArchiveError::Earlier(meta.layout)),
-            LAYOUT => {}
+        let known = store.kept()?.unwrap_or_default();
+        match known.layout {
+            ..SINGLES => return Err(ArchiveError::Earlier(known.layout)),
+            SINGLES..=PAGES => {}
             later => return Err(ArchiveError::later(later)),
         }
         // A mark that cannot be read says nothing; the check that follows each opening reads all there is.
@@ -147,26 +108,20 @@ impl Store {
                 0
             }
         };
-        if meta.last < durable {
-            return Err(ArchiveError::Short {
-                found: meta.last,
-                durable,
-            });
+        let last = known.last;
+        if last < durable {
+            return Err(ArchiveError::Short { found: last, durable });
         }
-        let gaps = Gaps::from_pairs(meta.gaps);
-        let leaps = Gaps::from_pairs(meta.leaps);
-        if meta.last > 0 && !gaps.holds(meta.last) {
-            store.change(meta.last)?.ok_or(ArchiveError::Short {
-                found: meta.last - 1,
-                durable: meta.last,
+        if last > 0 && !known.gaps.holds(last) {
+            store.change(last)?.ok_or(ArchiveError::Short {
+                found: last - 1,
+                durable: last,
             })?;
         }
-        *store.known.lock() = Known {
-            last: meta.last,
-            gaps,
-            leaps,
-        };
-        store.is_checked.store(meta.last == 0, Ordering::Relaxed);
+        // A process that was killed may have left what it fetched in the machine's memory alone.
+        store.file.sync_data().map_err(disk("syncing the store"))?;
+        *store.known.lock() = known;
+        store.is_checked.store(last == 0, Ordering::Relaxed);
         Ok(store)
     }
 
@@ -183,30 +138,43 @@ impl Store {
     }
 
     /// Writes changes as a cluster of this version may; the ones that are here already are passed over.
-    pub(super) fn write(&self, changes: &[Change], version: u32) -> Result<(), ArchiveError> {
+    pub(super) fn write(&self, changes: &[Change], version: u32, now: Instant) -> Result<(), ArchiveError> {
+        self.unless_failed(|| self.append(changes, version, now))
+    }
+
+    /// Once the disk has failed nothing is tried again: blocks would be appended that nobody can be told of, and a sync
+    /// might succeed without having written anything.
+    fn unless_failed(&self, work: impl FnOnce() -> Result<(), ArchiveError>) -> Result<(), ArchiveError> {
+        if self.has_failed.load(Ordering::Relaxed) {
+            // sled says why, if it was there.
+            self.db.flush()?;
+            return Err(ArchiveError::disk("writing to the store")(Errno::IO.into()));
+        }
+        work().inspect_err(|error| {
+            self.has_failed.fetch_or(error.is_for_good(), Ordering::Relaxed);
+        })
+    }
+
+    fn append(&self, changes: &[Change], version: u32, now: Instant) -> Result<(), ArchiveError> {
         self.hold_room()?;
         let is_apart = version >= version::BLOCK_FILE || !self.block_file.is_empty();
         if is_apart {
             self.make_ready_to_append()?;
         }
+        self.write_down(|backlog| backlog.is_due(now))?;
         let mut known = self.known.lock().clone();
-        let mut fresh: Vec<&Change> = Vec::new();
-        for change in changes {
-            let revision = change.revision.0;
-            if revision <= known.last && !known.gaps.holds(revision) {
-                continue;
-            }
-            if revision > known.last {
-                known.miss(known.last + 1, revision - 1);
-                known.last = revision;
-            }
-            known.gaps.fill(revision);
-            fresh.push(change);
+        if version >= version::INDEX_PAGES {
+            known.layout = PAGES;
+        }
+        let is_fresh = |change: &&Change| known.take(change.revision.0);
+        let fresh: Vec<&Change> = changes.iter().filter(is_fresh).collect();
+        if fresh.is_empty() {
+            return Ok(());
         }
         // One by one and in this order, `known` last: a power cut leaves a beginning of it. A batch of sled's would seal
         // and write half a megabyte each time.
         let blocks = block::pack(fresh.iter().copied())?;
-        let mut written = fresh.len() * INDEXED_BYTES;
+        let mut written = 0;
         for (block, value) in blocks.iter().zip(self.values(&blocks, is_apart)?) {
             // An older block that begins inside of this one would be found before it.
             for inside in
@@ -215,21 +183,55 @@ impl Store {
                 self.blocks.remove(inside)?;
             }
             self.end.fetch_max(block.first, Ordering::Relaxed);
-            written += value.len();
+            written += INDEXED_BYTES + value.len();
             self.blocks.insert(block.first.to_be_bytes(), value)?;
         }
-        for change in fresh {
-            let at = change.revision.0.to_be_bytes();
-            if let Some(record) = &change.record {
-                self.audit
-                    .insert(audit_key(&record.shard, record.sequence), &at)?;
-            }
+        for change in &fresh {
             for operation in &change.retired {
-                self.operations.insert(operation.id.as_str(), &at)?;
+                written += INDEXED_BYTES;
+                self.operations
+                    .insert(operation.id.as_str(), &change.revision.0.to_be_bytes())?;
             }
         }
-        self.know(known)?;
         self.trickle.wrote(written as u64);
+        self.index(&fresh, known, now)
+    }
+
+    /// Has the records of these changes found, and knows of them from then on.
+    fn index(&self, changes: &[&Change], known: Known, now: Instant) -> Result<(), ArchiveError> {
+        let records = changes
+            .iter()
+            .filter_map(|change| Some((change.record.as_deref()?, change.revision.0)));
+        if known.layout < PAGES {
+            for (record, at) in records {
+                self.audit.write_single(&record.shard, record.sequence, at)?;
+            }
+            self.trickle.wrote((changes.len() * INDEXED_BYTES) as u64);
+            return self.know(known);
+        }
+        let firsts = records.filter(|(record, at)| self.audit.note(&record.shard, record.sequence, *at));
+        self.owe(Owed {
+            at: now,
+            records: changes.len(),
+            shards: firsts.map(|(record, _)| record.shard.clone()).collect(),
+            known,
+        });
+        Ok(())
+    }
+
+    /// Brings the index's pages up to date, oldest writes first and while more are wanted, and then what is known.
+    pub(super) fn write_down(&self, is_wanted: impl Fn(&Backlog) -> bool) -> Result<(), ArchiveError> {
+        let mut backlog = self.backlog.lock();
+        while let Some(owed) = backlog.oldest().filter(|_| is_wanted(&backlog)) {
+            self.hold_room()?;
+            let mut written = INDEXED_BYTES;
+            for shard in &owed.shards {
+                written += INDEXED_BYTES + self.audit.write_down(shard)?;
+            }
+            self.keep(&owed.known)?;
+            backlog.pop();
+            self.trickle.wrote(written as u64);
+        }
         Ok(())
     }
 
@@ -264,13 +266,31 @@ impl Store {
     }
 
     /// Sees to it that a record is found at its revision; true when it was not.
-    pub(super) fn index_audit(&self, key: &[u8], revision: u64) -> Result<bool, ArchiveError> {
-        set(&self.audit, key, revision)
+    pub(super) fn index_audit(&self, record: &Record, revision: u64) -> Result<bool, ArchiveError> {
+        let (shard, sequence) = (record.shard.as_str(), record.sequence);
+        if self.audit.find(shard, sequence)? == Some(revision) {
+            return Ok(false);
+        }
+        if self.known.lock().layout < PAGES {
+            self.audit.write_single(shard, sequence, revision)?;
+        } else {
+            self.audit.write_page(shard, &[(sequence, revision)])?;
+        }
+        Ok(true)
     }
 
     /// The same for an operation.
     pub(super) fn index_operation(&self, id: &OperationId, revision: u64) -> Result<bool, ArchiveError> {
-        set(&self.operations, id.as_str().as_bytes(), revision)
+        let at = revision.to_be_bytes();
+        if self
+            .operations
+            .get(id.as_str())?
+            .is_some_and(|there| *there == at)
+        {
+            return Ok(false);
+        }
+        self.operations.insert(id.as_str(), &at)?;
+        Ok(true)
     }
 
     /// Leaves a block behind that `known` does not know of, as a power cut does.
@@ -287,19 +307,24 @@ impl Store {
     /// Says of itself that it is laid out in another way.
     #[cfg(test)]
     pub(super) fn claim_layout(&self, layout: u32) {
-        let plain = rmp_serde::to_vec_named(&Meta {
+        let known = Known {
             layout,
-            ..Meta::default()
-        });
-        let sealed = self.seal("meta", b"known", &plain.unwrap()).unwrap();
-        self.meta.insert(b"known", sealed).unwrap();
+            ..Known::default()
+        };
+        self.know(known).unwrap();
+        self.db.flush().unwrap();
+    }
+
+    /// Has sled write what it was given, as it does when a buffer is full.
+    #[cfg(test)]
+    pub(super) fn empty_buffers(&self) {
         self.db.flush().unwrap();
     }
 
     /// Loses an index entry as sled does: without a word.
     #[cfg(test)]
     pub(super) fn lose(&self, record: (&str, u64), operation: &OperationId) {
-        self.audit.remove(audit_key(record.0, record.1)).unwrap().unwrap();
+        self.audit.lose(record.0, record.1);
         self.operations.remove(operation.as_str()).unwrap().unwrap();
     }
 
@@ -379,18 +404,22 @@ impl Store {
         self.known.lock().last
     }
 
+    /// After a crash the indexes may name more than is known to be here.
+    fn has(&self, revision: u64) -> bool {
+        let known = self.known.lock();
+        revision <= known.last && !known.gaps.holds(revision)
+    }
+
     /// A shard's records up to the first hole.
     pub(super) fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<Record>, ArchiveError> {
         let (mut found, mut blocks): (Vec<Record>, _) = (Vec::new(), Blocks::new(self));
-        let range = audit_key(shard, from)..=audit_key(shard, u64::MAX);
-        for (expected, pair) in (from..).zip(self.audit.range(range).take(limit)) {
-            let (key, at) = pair?;
-            if *key != *audit_key(shard, expected) {
+        for expected in (from..=u64::MAX).take(limit) {
+            let Some(at) = self.audit.find(shard, expected)?.filter(|at| self.has(*at)) else {
                 break;
-            }
+            };
             let damaged = || ArchiveError::damaged(format!("record {expected} of shard {shard}"));
             let record = blocks
-                .change(revision(&at).ok_or_else(damaged)?)?
+                .change(at)?
                 .and_then(|change| change.record.as_deref().cloned())
                 .ok_or_else(damaged)?;
             let in_place = record.shard == shard && record.sequence == expected;
@@ -408,9 +437,11 @@ impl Store {
             return Ok(None);
         };
         let damaged = || ArchiveError::damaged(format!("operation {id}"));
-        let change = self
-            .change(revision(&at).ok_or_else(damaged)?)?
-            .ok_or_else(damaged)?;
+        let at = revision(&at).ok_or_else(damaged)?;
+        if !self.has(at) {
+            return Ok(None);
+        }
+        let change = self.change(at)?.ok_or_else(damaged)?;
         let retired = change.retired.into_iter().find(|operation| operation.id == *id);
         retired.map(Some).ok_or_else(damaged)
     }
@@ -432,11 +463,17 @@ impl Store {
 
     /// Returns when all that was written is on the disk.
     pub(super) fn flush(&self) -> Result<(), ArchiveError> {
+        self.unless_failed(|| self.sync())
+    }
+
+    fn sync(&self) -> Result<(), ArchiveError> {
         self.hold_room()?;
+        self.write_down(|_| true)?;
         let last = self.last();
         self.db.flush()?;
         self.file
             .sync_data()
+            .inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
             .map_err(ArchiveError::disk("syncing the store"))?;
         sync_folder(&self.dir.join("sled").join("blobs")).map_err(ArchiveError::disk("syncing the blobs"))?;
         sync_folder_itself(&self.dir.join("sled")).map_err(ArchiveError::disk("syncing the folder"))?;
@@ -475,16 +512,26 @@ impl Store {
         Ok(Some((first, changes, sealed.len() as u64)))
     }
 
+    /// Knows this from now on, and says so on the disk, or else as soon as it can.
     fn know(&self, known: Known) -> Result<(), ArchiveError> {
-        let meta = Meta {
-            layout: LAYOUT,
-            last: known.last,
-            gaps: known.gaps.to_pairs(),
-            leaps: known.leaps.to_pairs(),
-        };
-        let plain = rmp_serde::to_vec_named(&meta).map_err(|e| ArchiveError::Seal(e.to_string()))?;
+        self.owe(Owed {
+            at: Instant::now(),
+            records: 0,
+            shards: Vec::new(),
+            known,
+        });
+        self.write_down(|_| true)
+    }
+
+    fn owe(&self, owed: Owed) {
+        *self.known.lock() = owed.known.clone();
+        self.backlog.lock().push(owed);
+    }
+
+    fn keep(&self, known: &Known) -> Result<(), ArchiveError> {
+        let plain =
+            rmp_serde::to_vec_named(&known.to_meta()).map_err(|e| ArchiveError::Seal(e.to_string()))?;
         self.meta.insert(b"known", self.seal("meta", b"known", &plain)?)?;
-        *self.known.lock() = known;
         Ok(())
     }
 
@@ -501,13 +548,14 @@ impl Store {
             .map_err(damaged)
     }
 
-    fn known(&self) -> Result<Option<Meta>, ArchiveError> {
+    fn kept(&self) -> Result<Option<Known>, ArchiveError> {
         let Some(sealed) = self.meta.get(b"known")? else {
             return Ok(None);
         };
         let plain = self.unseal("meta", b"known", &sealed)?;
         let damaged = |_| ArchiveError::damaged("meta known");
-        rmp_serde::from_slice(&plain).map(Some).map_err(damaged)
+        let meta: Meta = rmp_serde::from_slice(&plain).map_err(damaged)?;
+        Ok(Some(meta.into()))
     }
 }
 
@@ -546,20 +594,6 @@ pub(super) fn bytes_in(dir: &Path) -> u64 {
 
 fn revision(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
-}
-
-/// Writes an index entry unless it is there; whether it was not.
-fn set(index: &Tree, key: &[u8], revision: u64) -> Result<bool, ArchiveError> {
-    let at = revision.to_be_bytes();
-    if index.get(key)?.is_some_and(|there| *there == at) {
-        return Ok(false);
-    }
-    index.insert(key, &at)?;
-    Ok(true)
-}
-
-pub(super) fn audit_key(shard: &str, sequence: u64) -> Vec<u8> {
-    [shard.as_bytes(), &[0], &sequence.to_be_bytes()].concat()
 }
 
 fn place(tree: &[u8], key: &[u8]) -> Vec<u8> {

@@ -17,6 +17,7 @@ use super::store::Store;
 use super::suspect::{odd_file, place};
 use super::{ArchiveError, Change, Shared};
 use crate::damage::{Part, chain};
+use crate::mutant::Mutant;
 
 /// Changes written at once.
 const BATCH_MAX: usize = 512;
@@ -82,6 +83,7 @@ pub(super) fn spawn(
         shared,
         inbox,
         batch: Vec::new(),
+        is_whole_before_flush: Mutant::WholeBeforeFlush.is_planted(),
     };
     let thread = thread::Builder::new().name("archive".to_owned());
     let running = thread
@@ -95,6 +97,7 @@ pub(super) struct Worker {
     inbox: Receiver<Job>,
     /// Taken and not in the store yet; kept while the store fails, and tried again with the next job.
     batch: Vec<Change>,
+    is_whole_before_flush: bool,
 }
 
 impl Worker {
@@ -134,6 +137,8 @@ impl Worker {
             }
             self.write().unwrap_or_else(told);
         }
+        self.on_store(|store| store.write_down(|_| true))
+            .unwrap_or_else(told);
     }
 
     /// Gathers changes, and does any other job behind those that have gathered; whether more of them may gather.
@@ -152,11 +157,31 @@ impl Worker {
     }
 
     fn write(&mut self) -> Result<(), ArchiveError> {
+        self.write_batch()?;
+        if let Err(failure) = self.flush_fetched() {
+            error!(%failure, "what was fetched is not on the disk, and the archive does not count as whole");
+        }
+        Ok(())
+    }
+
+    /// Once the last gap has closed. After a failure, whoever asks for gaps next has it tried again.
+    fn flush_fetched(&self) -> Result<(), ArchiveError> {
+        if self.shared.is_flush_due() {
+            self.on_store(Store::flush)?;
+            self.shared.owes_flush.store(false, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    fn write_batch(&mut self) -> Result<(), ArchiveError> {
         if self.batch.is_empty() {
             return Ok(());
         }
+        if self.shared.store()?.gap().is_some() && !self.is_whole_before_flush {
+            self.shared.owes_flush.store(true, Ordering::SeqCst);
+        }
         let version = self.shared.version();
-        let written = self.on_store(|store| store.write(&self.batch, version));
+        let written = self.on_store(|store| store.write(&self.batch, version, Instant::now()));
         self.shared.is_behind.store(written.is_err(), Ordering::SeqCst);
         written?;
         self.shared
@@ -180,8 +205,9 @@ impl Worker {
                 done.send(()).ok();
             }
             Job::Reach(revision, leaps) => {
-                written
-                    .and_then(|()| self.on_store(|store| store.reach(revision.0, &leaps)))
+                written.unwrap_or_else(told);
+                // Whatever has failed: an archive that did not know what it lacks would say that it is whole.
+                self.on_store(|store| store.reach(revision.0, &leaps))
                     .unwrap_or_else(told);
                 self.shared.written.fetch_add(1, Ordering::SeqCst);
                 self.shared.reaching.fetch_sub(1, Ordering::SeqCst);
@@ -193,7 +219,8 @@ impl Worker {
             }
             Job::Replace(broken, cause) => self.replace(&broken, &cause).unwrap_or_else(told),
         }
-        if self.shared.store().is_ok_and(|store| store.gap().is_some()) {
+        let can_keep = !self.shared.is_behind.load(Ordering::SeqCst);
+        if can_keep && self.shared.store().is_ok_and(|store| store.gap().is_some()) {
             self.shared.missing.notify_one();
         }
     }

@@ -9,6 +9,7 @@ use reeve_domain::version::BLOCK_FILE;
 use reeve_domain::{OperationId, Revision};
 
 use super::{Checked, Fleet, at, checked, close, copy_folder, follow, open, open_at, write};
+use crate::archive::known::PAGES;
 use crate::archive::{Archive, ArchiveError, Change, Cipher, mark};
 
 fn file(dir: &Path) -> PathBuf {
@@ -104,7 +105,7 @@ fn one_that_has_lost_its_end_or_is_gone_is_named_and_nothing_of_it_is_served() {
 fn the_archive_of_a_later_program_is_refused_and_left_where_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let archive = open(dir.path());
-    archive.shared.store().unwrap().claim_layout(3);
+    archive.shared.store().unwrap().claim_layout(PAGES + 1);
     close(archive);
     let refused = Archive::open(dir.path().join("archive"), Arc::new(Checked)).err();
     assert!(matches!(refused, Some(ArchiveError::Later(_))), "{refused:?}");
@@ -132,4 +133,14 @@ fn while_changes_cannot_be_written_nobody_is_told_that_an_operation_never_was() 
     assert_eq!(archive.operation(&id).unwrap(), None);
     write(&archive, &Fleet::default().changes(1));
     assert!(matches!(archive.operation(&id), Err(ArchiveError::Behind)));
+}
+
+#[test]
+fn while_nothing_can_be_written_an_archive_still_knows_what_it_lacks() {
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let archive = Archive::open(dir.path().join("archive"), Arc::new(Failing)).unwrap();
+    write(&archive, &fleet.changes(10)[..1]);
+    follow(&archive, &fleet);
+    assert_eq!(archive.gap().unwrap(), Some((Revision(1), Revision(10))));
+    assert!(archive.is_behind() && !archive.seems_whole());
 }

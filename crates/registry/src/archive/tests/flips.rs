@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use reeve_domain::operation::{Kind, Operation, Status};
-use reeve_domain::version::BLOCK_FILE;
+use reeve_domain::version::{BLOCK_FILE, INDEX_PAGES};
 use reeve_domain::words::Slug;
 use reeve_domain::{Epoch, Event, OperationId, Revision, Stamp, TenantId};
 
@@ -49,14 +49,15 @@ fn operation(number: u64) -> Operation {
     }
 }
 
-/// An archive on the disk, written in several sessions, the first of them before there was a block file; and what is in it.
+/// An archive on the disk, written in several sessions, the first of them before there was a block file and the second
+/// before there were pages; and what is in it.
 fn written() -> (tempfile::TempDir, Fleet, Vec<Change>) {
     let mut fleet = Fleet::default();
     let changes = fleet.changes(CHANGES);
     stored(
         fleet,
         changes,
-        [BLOCK_FILE - 1, BLOCK_FILE, BLOCK_FILE, BLOCK_FILE],
+        [BLOCK_FILE - 1, BLOCK_FILE, INDEX_PAGES, INDEX_PAGES],
     )
 }
 
@@ -300,13 +301,18 @@ fn a_check_finds_what_vanished_and_nothing_else() {
     checked(&archive).unwrap();
 
     let gone = &changes[7].retired[0].id;
-    store.lose(("fleet", 300), gone);
+    store.lose(("fleet", 150), gone);
     checked(&archive).unwrap();
     let told = archive.damages().places().join("\n");
     assert!(
-        told.contains("lost record 300 of shard fleet") && told.contains(gone.as_str()),
+        told.contains("lost record 150 of shard fleet") && told.contains(gone.as_str()),
         "{told}"
     );
+    // With all of its page.
+    store.audit.lose("fleet", 319);
+    checked(&archive).unwrap();
+    let told = archive.damages().places().join("\n");
+    assert!(told.contains("lost record 319 of shard fleet"), "{told}");
     assert!(archive.is_whole() && is_all_there(&archive, &changes).unwrap());
 }
 

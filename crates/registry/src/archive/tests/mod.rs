@@ -14,7 +14,9 @@ use crate::files::tests::open_to_others;
 
 mod block_file;
 mod early;
+mod fetched;
 mod flips;
+mod pages;
 
 /// Binds to the place and finds every flip, without keeping anything secret.
 struct Checked;
@@ -44,11 +46,11 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn record(&mut self) -> Record {
+    fn record(&mut self, shard: &str) -> Record {
         self.revision += 1;
         let shown = Shown {
             version: 0,
-            shard: "fleet".to_owned(),
+            shard: shard.to_owned(),
             sequence: 0,
             stamp: Stamp(self.revision),
             revision: Revision(self.revision),
@@ -70,7 +72,11 @@ impl Fleet {
     }
 
     fn change(&mut self) -> Change {
-        let record = self.record();
+        self.change_of("fleet")
+    }
+
+    fn change_of(&mut self, shard: &str) -> Change {
+        let record = self.record(shard);
         Change {
             revision: Revision(self.revision),
             events: [Event::Node].into(),
@@ -372,4 +378,11 @@ fn an_archive_that_lacks_what_a_snapshot_spoke_of_never_seems_whole() {
     write(&archive, &changes[5..]);
     assert!(archive.gap().unwrap().is_none());
     assert!(archive.seems_whole());
+}
+
+/// The folder as a process would leave it that ends now.
+fn after_a_kill(dir: &Path) -> tempfile::TempDir {
+    let left = tempfile::tempdir().unwrap();
+    copy_folder(&dir.join("archive"), &left.path().join("archive"));
+    left
 }

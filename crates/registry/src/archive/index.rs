@@ -1,0 +1,180 @@
+//! Where each audit record lies: the revision of a shard's sequence.
+//!
+//! ```text
+//! note ─► memory ─ write_down, a shard at a time ─► `pages`: (shard, sequence / 64) → 64 revisions at the most
+//! find ◄─ memory, else its page, else `audit`: (shard, sequence) → revision, as earlier programs write it
+//! ```
+//! What changes a tenant comes in bursts: an onboarding is some nine records within seconds, and one write to sled.
+//! Nothing here is sealed or believed: a record that is found is held against what was asked for.
+
+use std::collections::{BTreeMap, HashMap};
+
+use parking_lot::Mutex;
+use sled::{Db, Tree};
+
+use super::ArchiveError;
+
+/// Sequences of a page.
+const PAGE: u64 = 64;
+const REVISION_BYTES: usize = 8;
+
+/// Revisions by sequence.
+type Noted = BTreeMap<u64, u64>;
+
+/// One thread writes, and any may read.
+pub(super) struct AuditIndex {
+    singles: Tree,
+    pages: Tree,
+    /// By shard: what is not in a page yet.
+    noted: Mutex<HashMap<String, Noted>>,
+}
+
+impl AuditIndex {
+    pub(super) fn open(db: &Db) -> Result<AuditIndex, ArchiveError> {
+        Ok(AuditIndex {
+            singles: db.open_tree("audit")?,
+            pages: db.open_tree("pages")?,
+            noted: Mutex::default(),
+        })
+    }
+
+    /// Writes an entry that every program can read.
+    pub(super) fn write_single(&self, shard: &str, sequence: u64, revision: u64) -> Result<(), ArchiveError> {
+        self.singles
+            .insert(key(shard, sequence), &revision.to_be_bytes())?;
+        Ok(())
+    }
+
+    /// It is found from now on. Whether it is the first of its shard that waits to be written down.
+    pub(super) fn note(&self, shard: &str, sequence: u64, revision: u64) -> bool {
+        let mut noted = self.noted.lock();
+        if let Some(others) = noted.get_mut(shard) {
+            others.insert(sequence, revision);
+            return false;
+        }
+        noted.insert(shard.to_owned(), Noted::from([(sequence, revision)]));
+        true
+    }
+
+    /// Writes all that was noted of a shard into its pages; how many bytes these have.
+    pub(super) fn write_down(&self, shard: &str) -> Result<usize, ArchiveError> {
+        let noted: Vec<(u64, u64)> = match self.noted.lock().get(shard) {
+            Some(noted) => noted.iter().map(|(sequence, at)| (*sequence, *at)).collect(),
+            None => return Ok(0),
+        };
+        let mut written = 0;
+        for together in noted.chunk_by(|one, next| one.0 / PAGE == next.0 / PAGE) {
+            written += self.write_page(shard, together)?;
+        }
+        // Only now: a reader looks here first.
+        self.noted.lock().remove(shard);
+        Ok(written)
+    }
+
+    /// Writes revisions by sequence into the one page that they belong to; how many bytes it has.
+    pub(super) fn write_page(&self, shard: &str, records: &[(u64, u64)]) -> Result<usize, ArchiveError> {
+        let Some((first, _)) = records.first() else {
+            return Ok(0);
+        };
+        let key = key(shard, first / PAGE);
+        let mut page = self.pages.get(&key)?.map_or_else(Vec::new, |page| page.to_vec());
+        for (sequence, revision) in records {
+            set(&mut page, *sequence, *revision);
+        }
+        self.pages.insert(key, &page[..])?;
+        Ok(page.len())
+    }
+
+    /// The revision of a record.
+    pub(super) fn find(&self, shard: &str, sequence: u64) -> Result<Option<u64>, ArchiveError> {
+        let noted = self.noted.lock();
+        if let Some(revision) = noted.get(shard).and_then(|noted| noted.get(&sequence)) {
+            return Ok(Some(*revision));
+        }
+        drop(noted);
+        let page = self.pages.get(key(shard, sequence / PAGE))?;
+        if let Some(revision) = page.and_then(|page| get(&page, sequence)) {
+            return Ok(Some(revision));
+        }
+        let single = self.singles.get(key(shard, sequence))?;
+        Ok(single.and_then(|revision| get(&revision, 0)))
+    }
+
+    /// Loses a record's entry, or all of its page, as sled does: without a word.
+    #[cfg(test)]
+    pub(super) fn lose(&self, shard: &str, sequence: u64) {
+        let single = self.singles.remove(key(shard, sequence)).unwrap();
+        let lost = single.or_else(|| self.pages.remove(key(shard, sequence / PAGE)).unwrap());
+        assert!(lost.is_some());
+    }
+
+    /// How many single entries and pages sled has.
+    #[cfg(test)]
+    pub(super) fn entries(&self) -> (usize, usize) {
+        (self.singles.len(), self.pages.len())
+    }
+}
+
+fn key(shard: &str, number: u64) -> Vec<u8> {
+    [shard.as_bytes(), &[0], &number.to_be_bytes()].concat()
+}
+
+fn offset(sequence: u64) -> usize {
+    (sequence % PAGE) as usize * REVISION_BYTES
+}
+
+/// A page ends with its last revision, and has 0 where it knows of none.
+fn get(page: &[u8], sequence: u64) -> Option<u64> {
+    let bytes = page.get(offset(sequence)..)?.first_chunk()?;
+    Some(u64::from_be_bytes(*bytes)).filter(|revision| *revision > 0)
+}
+
+fn set(page: &mut Vec<u8>, sequence: u64, revision: u64) {
+    let (begin, end) = (offset(sequence), offset(sequence) + REVISION_BYTES);
+    page.resize(page.len().max(end), 0);
+    page[begin..end].copy_from_slice(&revision.to_be_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_revisions_of_eight_bytes_with_zeroes_between() {
+        let mut page = Vec::new();
+        set(&mut page, PAGE + 2, 0x0102);
+        set(&mut page, PAGE, 7);
+        assert_eq!(
+            hex::encode(&page),
+            "000000000000000700000000000000000000000000000102"
+        );
+        let found = [0, 1, 2, 3].map(|at| get(&page, PAGE + at));
+        assert_eq!(found, [Some(7), None, Some(0x0102), None]);
+        assert_eq!(get(&page[..23], PAGE + 2), None);
+        assert_eq!(key("t", 1), b"t\0\0\0\0\0\0\0\0\x01");
+    }
+
+    #[test]
+    fn a_record_is_found_wherever_it_stands_and_in_whatever_order_it_came() {
+        let db = sled::Config::new().temporary(true).open().unwrap();
+        let index = AuditIndex::open(&db).unwrap();
+        let found = |shard| {
+            (1..=200)
+                .map(|at| index.find(shard, at).unwrap())
+                .collect::<Vec<_>>()
+        };
+        let expected: Vec<_> = (1..=200).map(|at| (at <= 150).then_some(1_000 + at)).collect();
+        (1..10).for_each(|at| index.write_single("a", at, 1_000 + at).unwrap());
+        // The end first, as a node has it that began with a snapshot.
+        let firsts = (100..=150).filter(|at| index.note("a", *at, 1_000 + at));
+        assert_eq!(firsts.count(), 1);
+        index.write_down("a").unwrap();
+        let firsts = (10..100).filter(|at| index.note("a", *at, 1_000 + at));
+        assert_eq!(firsts.count(), 1);
+        assert_eq!((found("a"), index.entries()), (expected.clone(), (9, 2)));
+        index.write_down("a").unwrap();
+        assert_eq!((found("a"), index.entries()), (expected, (9, 3)));
+        assert!(index.noted.lock().is_empty());
+        assert_eq!(found("b"), [None; 200]);
+    }
+}

@@ -1,0 +1,76 @@
+//! The index in pages: since when, what it saves, and what a crash leaves while records gather.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use reeve_domain::version::INDEX_PAGES;
+
+use super::{Checked, Fleet, after_a_kill, checked, close, open, open_at, write};
+use crate::archive::backlog::GATHERING;
+use crate::archive::store::Store;
+use crate::archive::{Archive, Change};
+
+/// All records are found, and a check has nothing to mend.
+fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
+    let records = archive.records("fleet", 1, 1_000).unwrap();
+    checked(archive).unwrap();
+    let written = changes.iter().filter_map(|change| change.record.as_deref());
+    records.iter().eq(written) && archive.damages().places().is_empty()
+}
+
+#[test]
+fn pages_are_used_once_every_program_knows_them_and_what_was_written_before_stays() {
+    let dir = tempfile::tempdir().unwrap();
+    let changes = Fleet::default().changes(300);
+    // The last is a start, before any State is known.
+    let sessions = [
+        (INDEX_PAGES - 1, (100, 0)),
+        (INDEX_PAGES, (100, 3)),
+        (0, (100, 4)),
+    ];
+    for (upto, (version, entries)) in (100..).step_by(100).zip(sessions) {
+        let archive = open_at(dir.path(), version);
+        write(&archive, &changes[upto - 100..upto]);
+        assert!(is_sound(&archive, &changes[..upto]));
+        archive.flush_durable().unwrap();
+        assert_eq!(archive.shared.store().unwrap().audit.entries(), entries);
+        close(archive);
+    }
+}
+
+#[test]
+fn the_disk_never_says_that_it_has_what_its_index_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    // Three shards in turns, so that writes share some and not others.
+    let mut shards = ["fleet", "a", "b"].map(|name| (name, Fleet::default()));
+    let mut change = |revision: u64| {
+        let (name, shard) = &mut shards[(revision / 7 % 3) as usize];
+        shard.revision = revision - 1;
+        shard.change_of(name)
+    };
+    let changes: Vec<Change> = (1..=60).map(&mut change).collect();
+    let store = Store::open(&dir.path().join("archive"), Arc::new(Checked)).unwrap();
+    let began = Instant::now();
+    for (step, some) in (0u32..).zip(changes.chunks(10)) {
+        store
+            .write(some, INDEX_PAGES, began + GATHERING / 2 * step)
+            .unwrap();
+        store.empty_buffers();
+        let left = after_a_kill(dir.path());
+        let archive = open(left.path());
+        let (has, upto) = (10 * step.saturating_sub(1) as usize, 10 * (step as usize + 1));
+        assert_eq!(archive.shared.store().unwrap().last(), has as u64);
+        checked(&archive).unwrap();
+        assert_eq!(archive.damages().places(), [""; 0], "step {step}");
+
+        // From the log again, in other portions. Its pages may name records whose block the first has replaced.
+        archive.write(changes[has].clone()).unwrap();
+        for shard in ["fleet", "a", "b"] {
+            archive.records(shard, 1, 1_000).unwrap();
+        }
+        archive.write_all(changes[..upto].to_vec()).unwrap();
+        let of_fleet = |change: &&Change| change.record.as_ref().is_some_and(|r| r.shard == "fleet");
+        let expected: Vec<Change> = changes[..upto].iter().filter(of_fleet).cloned().collect();
+        assert!(is_sound(&archive, &expected), "step {step}");
+    }
+}

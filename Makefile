@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build demo dev test chaos sim coverage bench bench-databases alerts deny buf docs
+.PHONY: help setup build release demo dev test chaos sim coverage bench bench-databases alerts deny buf docs
 .DEFAULT_GOAL := help
 
 help: ## what can be made
@@ -14,6 +14,10 @@ setup: ## install the missing Debian packages, or name them
 
 build: setup ## the three programs, development profile
 	@cargo build --locked --workspace --bins
+
+release: ## the three programs as they are meant to run; an hour on two cores
+	@scripts/setup.sh bench
+	@scripts/release.sh
 
 demo: build ## a fleet, eight hospitals and a bad day, in under 90 s
 	@cargo build --locked -p reeve-client --example clinic

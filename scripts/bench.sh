@@ -2,7 +2,7 @@
 # A registry and an etcd of three nodes each on this machine, measured in turns; prints ratios, draws plots and
 # flamegraphs, and says where they are kept.
 #   scripts/bench.sh                 about half an hour after the build; keep the machine quiet
-#   scripts/bench.sh --quick         whether it works at all
+#   scripts/bench.sh --quick         whether it works at all, with a registry that is built once and not guided
 #   scripts/bench.sh --part profile  only where the nodes' processor time goes
 #   scripts/bench.sh --plot SUMMARY --to DIR   draws a kept summary, and measures nothing
 #   scripts/bench.sh --write-docs    what the last whole run and the last profile found goes into docs/benchmarks.md
@@ -57,11 +57,19 @@ if [ "${1-}" = --write-docs ]; then
     exit 0
 fi
 
-scripts/bench-build.sh reeve-registry reeve-bench
+scripts/bench-build.sh reeve-bench
 case " $* " in
 *" --plot"[\ =]*)
     "$CARGO_TARGET_DIR/release/reeve-bench" "$@"
     exit
+    ;;
+*" --quick "* | *" --help "* | *" -h "*)
+    scripts/bench-build.sh reeve-registry
+    programs=$CARGO_TARGET_DIR/release
+    ;;
+*)
+    scripts/release.sh reeve-registry
+    programs=$CARGO_TARGET_DIR/dist
     ;;
 esac
 
@@ -69,7 +77,7 @@ etcd=$(scripts/etcd.sh "$results/etcd")
 commit=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)
 [ -z "$(git status --porcelain 2>/dev/null)" ] || commit+=-dirty
 memory=$(awk '/^MemTotal/ { printf "%.0f GiB", $2 / 1048576 }' /proc/meminfo)
-"$CARGO_TARGET_DIR/release/reeve-bench" --etcd "$etcd" --bin-dir "$CARGO_TARGET_DIR/release" \
+"$CARGO_TARGET_DIR/release/reeve-bench" --etcd "$etcd" --bin-dir "$programs" \
     --commit "$commit" --out "$results/summary.json" "$@"
 case " $* " in
 *" --part"[\ =]* | *" --help "* | *" -h "*) ;;

@@ -4,8 +4,8 @@
 #   scripts/setup.sh test     and to measure coverage, trace system calls, set clocks, lose packets, run clients in
 #                             Python and Node, and complete words in every shell
 #   scripts/setup.sh ci       the same: npm also brings what lints the proto files
-#   scripts/setup.sh bench    to build and to measure beside etcd (scripts/etcd.sh fetches that one), and to profile where
-#                             perf can be had
+#   scripts/setup.sh bench    to build a release and to measure it beside etcd (scripts/etcd.sh fetches that one), and to
+#                             profile where perf can be had
 # Says nothing and changes nothing when all is there.
 set -euo pipefail
 
@@ -44,6 +44,7 @@ wanted=()
 command -v cc >/dev/null || missing+=(gcc libc6-dev)
 if [ "$purpose" = bench ]; then
     command -v protoc >/dev/null || missing+=(protobuf-compiler)
+    "$(dirname "$0")/llvm.sh" profdata >/dev/null 2>&1 || missing+=("llvm-$llvm")
     command -v perf >/dev/null || wanted+=(linux-perf)
 else
     postgres_found || missing+=(postgresql-15 postgresql-client-15)

@@ -6,6 +6,7 @@
 //!                                    └─► kills: the leader, over and over ─┬─► Summary ─► draw (SVG)
 //! scale: many tenants, in a registry of their own ───────────────────────────┘
 //! profile: perf on the nodes, in a registry of their own ─► flamegraphs, where the time goes
+//! train: a little of every load, before the registry is built for the last time
 //! ```
 
 mod copies;
@@ -18,6 +19,7 @@ mod profile;
 mod registry;
 mod rounds;
 mod scale;
+mod train;
 mod watchers;
 
 use std::path::{Path, PathBuf};
@@ -62,6 +64,9 @@ pub struct Args {
     /// Onboard 1 000 of those and copy the others, as is done anyway for more than 200 000
     #[arg(long)]
     copies: bool,
+    /// Measure nothing; give a registry that counts what it does some of every load
+    #[arg(long, conflicts_with_all = ["part", "plot", "out"])]
+    train: bool,
     /// etcd's server
     #[arg(long, default_value = "etcd", value_name = "FILE")]
     etcd: PathBuf,
@@ -72,7 +77,7 @@ pub struct Args {
     #[arg(long, default_value = "unknown", value_name = "TEXT")]
     commit: String,
     /// Where the summary goes, and beside it the rest
-    #[arg(long, value_name = "FILE", required_unless_present = "plot")]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["plot", "train"])]
     out: Option<PathBuf>,
     /// How perf walks a stack: `fp` is cheaper, and needs nodes built with frame pointers
     #[arg(long, default_value = "dwarf,65528", value_name = "MODE")]
@@ -135,12 +140,15 @@ async fn run(args: &Args) -> Result<()> {
         return draw::run(summary, to);
     }
     let bin_dir = args.bin_dir.as_ref().context("--bin-dir is missing")?;
+    let program = bin_dir.join("reeve-registry");
+    if args.train {
+        return train::run(&Plan::of(args, String::new()), &program).await;
+    }
     let out = args.out.as_ref().context("--out is missing")?;
     let plan = Plan::of(args, etcd::version(&args.etcd)?);
     if plan.is_copied && args.part != Some(Part::Scale) {
         bail!("copied tenants lack rows that a whole run has; add --part scale, or ask for fewer");
     }
-    let program = bin_dir.join("reeve-registry");
     let wanted = |part| args.part.is_none_or(|only| only == part);
 
     let mut rows = Vec::new();

@@ -87,6 +87,16 @@ impl Registry {
         self.fleet.wait_whole().await
     }
 
+    /// Stops and starts one node after the other.
+    pub async fn restart_each(&self) -> Result<()> {
+        for node in self.fleet.nodes() {
+            node.stop().await?;
+            node.start()?;
+            self.wait_whole().await?;
+        }
+        Ok(())
+    }
+
     /// What one resolve brings, in bytes, to a caller that has the CA.
     pub async fn resolved(&self) -> Result<Vec<u8>> {
         let asked = ResolveRequest {

@@ -35,7 +35,7 @@ const ONBOARDING: usize = 256;
 /// Requests of one principal are remembered and bounded; some room is left.
 pub const PER_PRINCIPAL: usize = 90_000;
 const PAGE: u32 = 1_000;
-/// Tenants that the same is measured with before the others come.
+/// Tenants that come in first, and always by the API. Resolves over all are set beside resolves over these.
 const FEW: usize = 1_000;
 /// Writes a second while snapshots are built and while none is: far below what the nodes bear.
 const WRITES_PER_SECOND: u32 = 300;
@@ -71,7 +71,6 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     let few = FEW.min(count);
     let mut onboarded = Onboarded::default();
     load(&fleet, 0, few, &mut onboarded).await?;
-    let resolves_of_few = resolves(&fleet, plan, few).await?;
     let began = Instant::now();
     if plan.is_copied {
         drop(hands);
@@ -84,7 +83,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
         began.elapsed().as_secs_f64()
     ));
     let loaded = resident(&fleet)?;
-    let resolves_of_all = resolves(&fleet, plan, count).await?;
+    let [resolves_of_few, resolves_of_all] = resolves(&fleet, plan, [few, count]).await?;
     let listed = list(&fleet, count).await?;
     let first_start = start_all(&fleet, count).await?;
     let stall = stall(&fleet, plan, &listed.first).await?;
@@ -283,23 +282,26 @@ async fn onboard(api: &Api, number: usize) -> Result<Duration> {
     Ok(waited.unwrap_or_default())
 }
 
-/// Resolves a second, over all of so many tenants.
-async fn resolves(fleet: &Fleet, plan: &Plan, count: usize) -> Result<f64> {
-    let claims = (0..count).map(|number| v1::Claim {
+/// Resolves a second over the first so many tenants, each number in turns with the other. Each turn goes on where the
+/// last one of its kind ended.
+async fn resolves(fleet: &Fleet, plan: &Plan, counts: [usize; 2]) -> Result<[f64; 2]> {
+    let claim = |number| v1::Claim {
         kind: claim::Kind::Domain.into(),
         key: domain(number),
-    });
-    let target = Target::new(fleet.addresses(), fleet.admin().clone())?;
-    let channels = target.channels(CONNECTIONS)?;
-    let tally = resolve::measure(
-        &channels,
-        claims.collect(),
-        resolve::Level::Bounded,
-        &plan.reading(),
-    )
-    .await;
-    ensure!(tally.count() > 0, "no resolve succeeded: {:?}", tally.errors());
-    Ok(tally.per_second())
+    };
+    let mut claims: [Vec<v1::Claim>; 2] = counts.map(|count| (0..count).map(claim).collect());
+    let channels = Target::new(fleet.addresses(), fleet.admin().clone())?.channels(CONNECTIONS)?;
+    let ((turn, turns), mut means) = (plan.reading_in_turns(), [0.0; 2]);
+    for _ in 0..turns {
+        for (claims, mean) in claims.iter_mut().zip(&mut means) {
+            let tally = resolve::measure(&channels, claims[..].into(), resolve::Level::Bounded, &turn).await;
+            ensure!(tally.count() > 0, "no resolve succeeded: {:?}", tally.errors());
+            *mean += tally.per_second() / turns as f64;
+            let asked = tally.count() as usize % claims.len();
+            claims.rotate_left(asked);
+        }
+    }
+    Ok(means)
 }
 
 struct Listed {

@@ -57,6 +57,8 @@ if [ "${1-}" = --write-docs ]; then
     exit 0
 fi
 
+commit=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)
+[ -z "$(git status --porcelain 2>/dev/null)" ] || commit+=-dirty
 scripts/bench-build.sh reeve-bench
 case " $* " in
 *" --plot"[\ =]*)
@@ -74,8 +76,6 @@ case " $* " in
 esac
 
 etcd=$(scripts/etcd.sh "$results/etcd")
-commit=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)
-[ -z "$(git status --porcelain 2>/dev/null)" ] || commit+=-dirty
 memory=$(awk '/^MemTotal/ { printf "%.0f GiB", $2 / 1048576 }' /proc/meminfo)
 "$CARGO_TARGET_DIR/release/reeve-bench" --etcd "$etcd" --bin-dir "$programs" \
     --commit "$commit" --out "$results/summary.json" "$@"

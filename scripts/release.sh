@@ -29,9 +29,9 @@ guided_registry() {
     local profdata counts=$guided/counts profile=$guided/registry.profdata counting=$guided/counting/$host/release
     profdata=$(scripts/llvm.sh profdata)
     registry_with counting "-Cprofile-generate=$counts" -Cdebuginfo=0
+    scripts/bench-build.sh reeve-bench
     # The same sources are not trained twice: other counts would build all of it anew.
-    if [ "$counting/reeve-registry" -nt "$profile" ]; then
-        scripts/bench-build.sh reeve-bench
+    if [ "$counting/reeve-registry" -nt "$profile" ] || [ "$target/release/reeve-bench" -nt "$profile" ]; then
         rm -rf "$counts"
         env -u LLVM_PROFILE_FILE "$target/release/reeve-bench" --train --bin-dir "$counting"
         "$profdata" merge --output "$profile.new" "$counts"/*.profraw

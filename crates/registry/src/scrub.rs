@@ -16,6 +16,8 @@ use crate::config::Scrub;
 
 /// Whoever met damage asks again soon; the archive is not read for each of them.
 const DOUBT_PAUSE: Duration = Duration::from_secs(1);
+/// An archive that could not be read to its end, as on a full disk, says of nothing that it never was until it has been.
+const AGAIN: Duration = Duration::from_secs(60);
 
 /// Reads until told to stop.
 pub async fn run(rooms: Rooms, settings: Scrub, stop: CancellationToken) {
@@ -24,6 +26,8 @@ pub async fn run(rooms: Rooms, settings: Scrub, stop: CancellationToken) {
         rooms.archive.opened().await;
         loop {
             let archive = check_archive(&rooms, bytes_per_second).await;
+            let every = Duration::from_millis(settings.every_ms);
+            let pause = if archive.is_ok() { every } else { every.min(AGAIN) };
             let log = rooms.consensus.check_log(bytes_per_second).await;
             let snapshots = rooms.consensus.check_snapshots(bytes_per_second).await;
             match archive
@@ -44,7 +48,7 @@ pub async fn run(rooms: Rooms, settings: Scrub, stop: CancellationToken) {
                     "not everything on this node's disk could be read again"
                 ),
             }
-            wait(&rooms, Duration::from_millis(settings.every_ms), bytes_per_second).await;
+            wait(&rooms, pause, bytes_per_second).await;
         }
     };
     stop.run_until_cancelled(rounds).await;

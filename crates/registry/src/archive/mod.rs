@@ -294,11 +294,12 @@ impl Archive {
     /// An ended operation that has left State.
     pub fn operation(&self, id: &OperationId) -> Result<Option<Operation>, ArchiveError> {
         self.settle()?;
-        let is_behind = self.is_behind();
+        // Before the look, too: the gap that it was in may close right behind it.
+        let (is_behind, was_whole) = (self.is_behind(), self.whole());
         match self.read(|store| store.operation(id))? {
             Some(operation) => Ok(Some(operation)),
             None if is_behind => Err(ArchiveError::Behind),
-            None if self.shared.store()?.is_checked() => self.whole().map(|()| None),
+            None if self.shared.store()?.is_checked() => was_whole.and(self.whole()).map(|()| None),
             None => Err(ArchiveError::Unchecked),
         }
     }
@@ -348,13 +349,13 @@ impl Archive {
         Ok(self.shared.store()?.gap())
     }
 
-    /// Whether nothing is missing: only then does this node count as caught up.
+    /// Whether nothing is missing, and what was fetched is on the disk: only then does this node count as caught up.
     pub fn is_whole(&self) -> bool {
-        self.gap().is_ok_and(|gap| gap.is_none())
+        self.gap().is_ok_and(|gap| gap.is_none()) && !self.shared.owes_flush.load(Ordering::SeqCst)
     }
 
-    /// The same as far as it is known, without waiting for what is being written, and what was fetched is on the disk: who
-    /// gave it may be let go on this word.
+    /// The same as far as it is known, without waiting for what is being written. Who gave what was fetched may be let go on
+    /// this word.
     pub fn seems_whole(&self) -> bool {
         self.shared.reaching.load(Ordering::SeqCst) == 0
             && self.shared.store().is_ok_and(|store| store.gap().is_none())

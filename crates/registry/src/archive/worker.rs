@@ -268,7 +268,8 @@ impl Worker {
         );
         set_aside(&self.shared.dir)?;
         let store = open(&self.shared.dir, &self.shared.cipher)?;
-        store.reach(before.last(), &before.leaps())?;
+        // It knows what it lacks also where it has no room to say so, and the broken one must go.
+        store.reach(before.last(), &before.leaps()).unwrap_or_else(told);
         self.shared
             .store
             .get()

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatvfs};
 use rustix::io::Errno;
 
 /// Room that a file which grows holds behind its end; with less than half of it left it takes more.
@@ -88,6 +88,14 @@ pub fn hold_ahead(file: &File) -> io::Result<()> {
         // Some file systems hold no room ahead.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
         held => Ok(held?),
+    }
+}
+
+/// What the disk did not take the kernel keeps in memory as if it were written, and the next process would believe it.
+/// From now on what is read of this file is what the disk has.
+pub fn forget_cached(file: &File) {
+    if let Err(error) = fadvise(file, 0, None, Advice::DontNeed) {
+        tracing::warn!(%error, "a file may be read as it never was on the disk, until the machine starts again");
     }
 }
 

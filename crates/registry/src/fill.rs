@@ -26,12 +26,9 @@ pub async fn run(rooms: Rooms, stop: CancellationToken) {
 /// Fetches a piece of the first gap from any peer; false when there is none, nobody had it, or it could not be kept.
 async fn fill_once(rooms: &Rooms) -> bool {
     let archive = rooms.archive.clone();
-    let Ok(Ok(Some((from, to)))) = tokio::task::spawn_blocking(move || archive.gap()).await else {
+    let Ok(Ok(Some((from, to)))) = tokio::task::spawn_blocking(move || archive.wanted()).await else {
         return false;
     };
-    if rooms.archive.is_behind() {
-        return false;
-    }
     let me = rooms.node_id.0;
     let peers = rooms
         .consensus

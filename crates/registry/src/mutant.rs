@@ -35,6 +35,10 @@ pub enum Mutant {
     ArchiveBehind,
     /// An archive counts as whole while what it fetched is in memory alone.
     WholeBeforeFlush,
+    /// An archive writes down that it has records before its index has them.
+    KnownBeforePages,
+    /// A sync of the archive that failed for want of room is tried again.
+    SyncAgain,
     /// A command is written whatever the nodes know.
     SkipVersionGate,
     /// The cluster version rises without asking the others.
@@ -94,6 +98,8 @@ impl Mutant {
             Mutant::WaitForWhole => "wait_for_whole",
             Mutant::ArchiveBehind => "archive_behind",
             Mutant::WholeBeforeFlush => "whole_before_flush",
+            Mutant::KnownBeforePages => "known_before_pages",
+            Mutant::SyncAgain => "sync_again",
             Mutant::SkipVersionGate => "skip_version_gate",
             Mutant::RaiseAlone => "raise_alone",
             Mutant::ReuseRevision => "reuse_revision",

@@ -196,8 +196,10 @@ async fn build(
         let recalled = side.spawn(|| Consensus::recall(&settings, &sealer, &fatal));
         let cipher = Arc::new(ArchiveCipher::new(sealer.clone()));
         let fatal = fatal.clone();
-        let failed =
-            move |error: ArchiveError| fatal.raise_for("the archive cannot be opened", &error.into());
+        let failed = move |error| match error {
+            ArchiveError::Failed(cause) => fatal.raise_for("the archive cannot be flushed", &cause),
+            other => fatal.raise_for("the archive cannot be opened", &other.into()),
+        };
         let archive = Archive::open_soon(config.data_dir.join("archive"), cipher, failed);
         (
             archive,

@@ -18,10 +18,20 @@ const SLOW: Duration = Duration::from_millis(20);
 const STANDSTILL: Duration = Duration::from_secs(2);
 /// How a node ends when it may not go on.
 const FATAL: i32 = 70;
+/// And when it may be started again as it is.
+const FOR_NOW: i32 = 75;
 
 fn registry() -> Builder {
     let no_regions: [&str; 0] = [];
     Fleet::builder().regions(no_regions)
+}
+
+/// One that has made a snapshot before all `WRITES` are done.
+fn snapshotting() -> Builder {
+    registry().node_settings(toml::toml! {
+        [raft]
+        snapshot_entries = 20
+    })
 }
 
 /// One audited command.
@@ -117,31 +127,91 @@ async fn a_flush_that_fails_ends_the_node_and_is_not_tried_again() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flush_of_the_archives_blocks_that_fails_is_not_tried_again_and_no_record_is_lost() -> Result<()> {
-    let settings = toml::toml! {
-        [raft]
-        snapshot_entries = 20
-    };
-    let fleet = registry().node_settings(settings).start().await?;
+    // No snapshot is due: it ends at once.
+    let failed = fail_archive(registry(), "blocks", "fdatasync:error=EIO").await?;
+    ensure!(failed.is_once(FATAL, "Input/output error"), "{failed:?}");
+    Ok(())
+}
+
+/// As a volume says it that was promised more room than there is. What was to be written is given up all the same.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_of_the_archives_index_that_finds_no_room_is_not_tried_again_nor_believed() -> Result<()> {
+    // sled asks first, and we ask behind it.
+    for call in ["sync_file_range", "fdatasync"] {
+        let failed = fail_archive(snapshotting(), "sled/db", &format!("{call}:error=ENOSPC")).await?;
+        ensure!(failed.is_once(FOR_NOW, "No space left"), "{call}: {failed:?}");
+        ensure!(
+            failed.is_forgotten,
+            "{call}: the next process would read what the disk lacks"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_that_is_tried_again_is_found() -> Result<()> {
+    let planted = snapshotting().node_env("REEVE_MUTANT", "sync_again");
+    let failed = fail_archive(planted, "sled/db", "fdatasync:error=ENOSPC").await?;
+    ensure!(failed.tries > 1, "{failed:?}");
+    Ok(())
+}
+
+/// What a node did whose flushes of a file failed.
+#[derive(Debug)]
+struct Failed {
+    tries: usize,
+    /// The kernel was told to forget what it holds of the file.
+    is_forgotten: bool,
+    status: Option<i32>,
+    last_words: String,
+}
+
+impl Failed {
+    fn is_once(&self, status: i32, why: &str) -> bool {
+        let says_why =
+            self.last_words.contains("the archive cannot be flushed") && self.last_words.contains(why);
+        self.tries == 1 && self.status == Some(status) && says_why
+    }
+}
+
+/// Fails the flushes of one file of a follower's archive until the node ends, or has given two snapshots up. Then it is
+/// started again, and must have every record.
+async fn fail_archive(registry: Builder, file: &str, fault: &str) -> Result<Failed> {
+    let fleet = registry.start().await?;
     let leader = fleet.leader().await?.id();
     let victim = fleet.node(if leader == 3 { 2 } else { 3 })?;
-    let blocks = victim.data_dir().join("archive/blocks").display().to_string();
-    let fault = ["-P", &blocks, "-e", "inject=fdatasync:error=EIO"];
-    let trace = Trace::attach(victim.pid().unwrap_or_default(), "fdatasync", &fault)?;
-    // Until a snapshot is due.
+    let file = victim.data_dir().join("archive").join(file).display().to_string();
+    let fault = ["-P", &file, "-e", &format!("inject={fault}")];
+    let trace = Trace::attach(
+        victim.pid().unwrap_or_default(),
+        "fdatasync,sync_file_range,fadvise64",
+        &fault,
+    )?;
     for n in 0..WRITES {
         write(&fleet, &format!("while-{n}")).await?;
     }
-    ended(victim).await?;
+    let log = until("a node to end, or to try again", PATIENCE, async || {
+        let has_ended = !victim.is_running();
+        let log = std::fs::read_to_string(victim.log())?;
+        Ok((has_ended || log.matches("no snapshot could be made").count() > 1).then_some(log))
+    })
+    .await?;
     let calls = trace.end()?;
-    let failed = calls.iter().filter(|call| !call.is_ok).count();
-    ensure!(failed == 1, "it was tried again: {calls:?}");
-    let log = std::fs::read_to_string(victim.log())?;
-    ensure!(log.contains("the archive cannot be flushed"), "{log}");
+    let last_words = log.lines().find(|line| line.contains("this node cannot go on"));
+    let failed = Failed {
+        tries: calls.iter().filter(|call| !call.is_ok).count(),
+        is_forgotten: calls.iter().any(|call| call.name == "fadvise64"),
+        status: victim.exit_code(),
+        last_words: last_words.unwrap_or_default().to_owned(),
+    };
 
-    victim.start()?;
+    if !victim.is_running() {
+        victim.start()?;
+    }
     fleet.wait_whole().await?;
     audit_chain_whole::hold(&fleet).await?;
-    fleet.shutdown().await
+    fleet.shutdown().await?;
+    Ok(failed)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -22,6 +22,9 @@ pub enum ArchiveError {
     /// The folder or a file of ours failed.
     #[error("archive: {what} failed")]
     Disk { what: &'static str, source: io::Error },
+    /// The disk failed under a write or a flush, and what it has is not known.
+    #[error("archive takes nothing more since its disk has failed")]
+    Failed(#[source] io::Error),
     /// The store failed.
     #[error("archive's store failed")]
     Store(#[from] sled::Error),
@@ -82,6 +85,7 @@ impl ArchiveError {
             ArchiveError::Incomplete { .. }
             | ArchiveError::Later(_)
             | ArchiveError::Disk { .. }
+            | ArchiveError::Failed(_)
             | ArchiveError::Seal(_)
             | ArchiveError::Behind
             | ArchiveError::Unchecked
@@ -102,7 +106,10 @@ impl ArchiveError {
     /// Whether the disk failed under it. sled takes nothing more after that until it is opened again, and of what a flush
     /// that failed left behind nobody knows.
     pub fn is_for_good(&self) -> bool {
-        matches!(self, ArchiveError::Store(sled::Error::Io(_))) || files::has_failed(self)
+        matches!(
+            self,
+            ArchiveError::Failed(_) | ArchiveError::Store(sled::Error::Io(_))
+        ) || files::has_failed(self)
     }
 
     /// Of the kind that ends a node for good.
@@ -124,6 +131,7 @@ impl From<ArchiveError> for io::Error {
     fn from(error: ArchiveError) -> io::Error {
         let kind = match &error {
             ArchiveError::Disk { source, .. }
+            | ArchiveError::Failed(source)
             | ArchiveError::Later(source)
             | ArchiveError::Store(sled::Error::Io(source)) => source.kind(),
             _ => io::ErrorKind::Other,

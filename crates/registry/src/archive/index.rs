@@ -108,6 +108,12 @@ impl AuditIndex {
         assert!(lost.is_some());
     }
 
+    /// The earliest revision that is in no page yet.
+    #[cfg(test)]
+    pub(super) fn first_noted(&self) -> Option<u64> {
+        self.noted.lock().values().flat_map(Noted::values).min().copied()
+    }
+
     /// How many single entries and pages sled has.
     #[cfg(test)]
     pub(super) fn entries(&self) -> (usize, usize) {

@@ -24,7 +24,6 @@ mod mark;
 mod open;
 mod store;
 mod suspect;
-mod trickle;
 mod worker;
 
 #[cfg(test)]
@@ -173,21 +172,29 @@ impl Shared {
 impl Archive {
     /// Opens the archive in a folder of its own. One that cannot be trusted is set aside and begun anew.
     pub fn open(dir: PathBuf, cipher: Arc<dyn Cipher>) -> Result<Archive, ArchiveError> {
+        Archive::open_now(dir, cipher, drop)
+    }
+
+    fn open_now(
+        dir: PathBuf,
+        cipher: Arc<dyn Cipher>,
+        failed: impl FnOnce(ArchiveError) + Send + 'static,
+    ) -> Result<Archive, ArchiveError> {
         let shared = Shared::closed(dir, cipher);
         shared.open()?;
         shared.opened.cancel();
-        Archive::start(shared, Worker::run)
+        Archive::start(shared, |worker| worker.run(failed))
     }
 
     /// The same, without waiting for one that is large: that is opened once `follow` was called. Until it is open changes
-    /// wait in memory, and readers hear `Opening`; `failed` hears why it never will be.
+    /// wait in memory, and readers hear `Opening`; `failed` hears why it never will be, or later that its disk has failed.
     pub fn open_soon(
         dir: PathBuf,
         cipher: Arc<dyn Cipher>,
         failed: impl FnOnce(ArchiveError) + Send + 'static,
     ) -> Result<Archive, ArchiveError> {
         match store::bytes_in(&dir) <= SMALL_BYTES_MAX {
-            true => Archive::open(dir, cipher),
+            true => Archive::open_now(dir, cipher, failed),
             false => Archive::open_behind(dir, cipher, failed),
         }
     }
@@ -200,7 +207,7 @@ impl Archive {
         info!("the archive is large, and is opened beside everything else");
         Archive::start(Shared::closed(dir, cipher), |worker| {
             match worker.open() {
-                Ok(worker) => worker.run(),
+                Ok(worker) => worker.run(failed),
                 // Nobody needs it any more.
                 Err(ArchiveError::Stopped) => {}
                 Err(error) => failed(error),
@@ -349,9 +356,14 @@ impl Archive {
         Ok(self.shared.store()?.gap())
     }
 
+    /// What to fetch next. Nothing while it could not be kept: it would pile up in memory.
+    pub fn wanted(&self) -> Result<Option<(Revision, Revision)>, ArchiveError> {
+        Ok(self.gap()?.filter(|_| !self.is_behind()))
+    }
+
     /// Whether nothing is missing, and what was fetched is on the disk: only then does this node count as caught up.
     pub fn is_whole(&self) -> bool {
-        self.gap().is_ok_and(|gap| gap.is_none()) && !self.shared.owes_flush.load(Ordering::SeqCst)
+        self.settle().is_ok() && self.seems_whole()
     }
 
     /// The same as far as it is known, without waiting for what is being written. Who gave what was fetched may be let go on

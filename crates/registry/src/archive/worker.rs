@@ -17,6 +17,7 @@ use super::store::Store;
 use super::suspect::{odd_file, place};
 use super::{ArchiveError, Change, Shared};
 use crate::damage::{Part, chain};
+use crate::files;
 use crate::mutant::Mutant;
 
 /// Changes written at once.
@@ -24,6 +25,8 @@ const BATCH_MAX: usize = 512;
 /// How long the first of them waits for others: what is written together fills whole blocks, and whoever asks for it
 /// meanwhile is not kept waiting. Those others wake nobody: who applies them has callers that wait for an answer.
 pub(super) const LINGER: Duration = Duration::from_millis(50);
+/// Between two tries to flush what was fetched. Each write and each look at the archive would try, and say that it failed.
+pub(super) const AGAIN: Duration = Duration::from_secs(1);
 
 pub(super) enum Job {
     Write(Vec<Change>),
@@ -83,6 +86,7 @@ pub(super) fn spawn(
         shared,
         inbox,
         batch: Vec::new(),
+        flush_failed: None,
         is_whole_before_flush: Mutant::WholeBeforeFlush.is_planted(),
     };
     let thread = thread::Builder::new().name("archive".to_owned());
@@ -97,6 +101,8 @@ pub(super) struct Worker {
     inbox: Receiver<Job>,
     /// Taken and not in the store yet; kept while the store fails, and tried again with the next job.
     batch: Vec<Change>,
+    /// When what was fetched could not be flushed the last time.
+    flush_failed: Option<Instant>,
     is_whole_before_flush: bool,
 }
 
@@ -127,8 +133,9 @@ impl Worker {
         Ok(self)
     }
 
-    /// Ends when the last handle is gone.
-    pub(super) fn run(mut self) {
+    /// Ends when the last handle is gone. `failed` hears of a disk that has failed, as soon as it has.
+    pub(super) fn run(mut self, failed: impl FnOnce(ArchiveError)) {
+        let mut failed = Some(failed);
         while let Ok(first) = self.inbox.recv() {
             let until = Instant::now() + LINGER;
             let mut next = Some(first);
@@ -136,9 +143,20 @@ impl Worker {
                 next = linger(&self.inbox, until);
             }
             self.write().unwrap_or_else(told);
+            if let Some(failure) = self.failure()
+                && let Some(failed) = failed.take()
+            {
+                failed(failure);
+            }
         }
         self.on_store(|store| store.write_down(|_| true))
             .unwrap_or_else(told);
+    }
+
+    /// Not one that was full: reads go on there, and who flushes next hears of it.
+    fn failure(&self) -> Option<ArchiveError> {
+        let failure = self.shared.store().ok()?.check_sound().err();
+        failure.filter(|failure| !matches!(failure, ArchiveError::Failed(cause) if files::is_full(cause)))
     }
 
     /// Gathers changes, and does any other job behind those that have gathered; whether more of them may gather.
@@ -158,19 +176,22 @@ impl Worker {
 
     fn write(&mut self) -> Result<(), ArchiveError> {
         self.write_batch()?;
-        if let Err(failure) = self.flush_fetched() {
-            error!(%failure, "what was fetched is not on the disk, and the archive does not count as whole");
-        }
+        self.flush_fetched();
         Ok(())
     }
 
-    /// Once the last gap has closed. After a failure, whoever asks for gaps next has it tried again.
-    fn flush_fetched(&self) -> Result<(), ArchiveError> {
-        if self.shared.is_flush_due() {
-            self.on_store(Store::flush)?;
-            self.shared.owes_flush.store(false, Ordering::SeqCst);
+    /// Once the last gap has closed. After a failure, whoever asks for gaps a while later has it tried again.
+    fn flush_fetched(&mut self) {
+        if !self.shared.is_flush_due() || self.flush_failed.is_some_and(|at| at.elapsed() < AGAIN) {
+            return;
         }
-        Ok(())
+        match self.on_store(Store::flush) {
+            Ok(()) => self.shared.owes_flush.store(false, Ordering::SeqCst),
+            Err(failure) => {
+                self.flush_failed = Some(Instant::now());
+                error!(%failure, "what was fetched is not on the disk, and the archive does not count as whole");
+            }
+        }
     }
 
     fn write_batch(&mut self) -> Result<(), ArchiveError> {
@@ -209,8 +230,9 @@ impl Worker {
                 // Whatever has failed: an archive that did not know what it lacks would say that it is whole.
                 self.on_store(|store| store.reach(revision.0, &leaps))
                     .unwrap_or_else(told);
-                self.shared.written.fetch_add(1, Ordering::SeqCst);
+                // In this order: who has seen it written looks at the other next.
                 self.shared.reaching.fetch_sub(1, Ordering::SeqCst);
+                self.shared.written.fetch_add(1, Ordering::SeqCst);
             }
             Job::Check(reading, done) => {
                 let read = written.and_then(|()| self.check(reading));
@@ -261,6 +283,9 @@ impl Worker {
         if !Arc::ptr_eq(&before, broken) {
             return Ok(());
         }
+        // Its disk has failed, and what it could not write is gone from under it. The node ends of that, and the log brings
+        // it again; a new store would lack all that was ever durable, and hide the failure.
+        broken.check_sound()?;
         let place = odd_file(&self.shared.dir);
         self.shared.damages.found(
             Part::Archive,

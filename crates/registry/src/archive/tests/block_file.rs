@@ -5,12 +5,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use reeve_domain::Revision;
 use reeve_domain::version::BLOCK_FILE;
-use reeve_domain::{OperationId, Revision};
 
 use super::{Checked, Fleet, at, checked, close, copy_folder, follow, open, open_at, write};
 use crate::archive::known::PAGES;
-use crate::archive::{Archive, ArchiveError, Change, Cipher, mark};
+use crate::archive::{Archive, ArchiveError, Change, mark};
 
 fn file(dir: &Path) -> PathBuf {
     dir.join("archive/blocks")
@@ -110,37 +110,4 @@ fn the_archive_of_a_later_program_is_refused_and_left_where_it_is() {
     let refused = Archive::open(dir.path().join("archive"), Arc::new(Checked)).err();
     assert!(matches!(refused, Some(ArchiveError::Later(_))), "{refused:?}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "it was set aside");
-}
-
-/// Seals nothing, so nothing can be written.
-struct Failing;
-
-impl Cipher for Failing {
-    fn seal(&self, _: &[u8], _: &[u8]) -> Result<Vec<u8>, String> {
-        Err("not now".to_owned())
-    }
-
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
-        Checked.open(place, sealed)
-    }
-}
-
-#[test]
-fn while_changes_cannot_be_written_nobody_is_told_that_an_operation_never_was() {
-    let dir = tempfile::tempdir().unwrap();
-    let archive = Archive::open(dir.path().join("archive"), Arc::new(Failing)).unwrap();
-    let id = OperationId::from_random(1);
-    assert_eq!(archive.operation(&id).unwrap(), None);
-    write(&archive, &Fleet::default().changes(1));
-    assert!(matches!(archive.operation(&id), Err(ArchiveError::Behind)));
-}
-
-#[test]
-fn while_nothing_can_be_written_an_archive_still_knows_what_it_lacks() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
-    let archive = Archive::open(dir.path().join("archive"), Arc::new(Failing)).unwrap();
-    write(&archive, &fleet.changes(10)[..1]);
-    follow(&archive, &fleet);
-    assert_eq!(archive.gap().unwrap(), Some((Revision(1), Revision(10))));
-    assert!(archive.is_behind() && !archive.seems_whole());
 }

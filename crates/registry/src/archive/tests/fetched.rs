@@ -1,15 +1,13 @@
 //! What was fetched from a peer is in no log of this node, and that peer may be let go once this archive says it is whole.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use reeve_domain::Revision;
 
-use super::{Fleet, after_a_kill, follow, open, write};
+use super::{Fleet, PATIENCE, after_a_kill, follow, open, write};
 use crate::archive::mark;
 use crate::mutant::Mutant;
 use crate::mutant::simulated::PLANTED;
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A new node gets a snapshot, fetches all before it, and says that it is whole. How far it has synced then, and what it
 /// lacks when it is started again at that moment.

@@ -1,19 +1,21 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use reeve_domain::audit::{Head, Record, Shown, append};
 use reeve_domain::restore::Leap;
 use reeve_domain::version::BLOCK_FILE;
 use reeve_domain::{Event, OperationId, Revision, Stamp, State, Versions};
 
-use super::trickle::UNSYNCED_MAX;
+use super::store::UNSYNCED_MAX;
 use super::worker::Jobs;
 use super::{Archive, ArchiveError, Change, Cipher, Reading, mark};
 use crate::files::tests::open_to_others;
 
 mod block_file;
 mod early;
+mod failing;
 mod fetched;
 mod flips;
 mod pages;
@@ -37,6 +39,26 @@ impl Cipher for Checked {
             .ok_or_else(|| "changed".to_owned())
     }
 }
+
+/// The same, and before each value is sealed somebody sees its place and its bytes, and may refuse it.
+struct Watched<F>(F);
+
+impl<F: Fn(&[u8], &[u8]) -> bool + Send + Sync> Cipher for Watched<F> {
+    fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+        match (self.0)(place, plain) {
+            true => Checked.seal(place, plain),
+            false => Err("not now".to_owned()),
+        }
+    }
+
+    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
+        Checked.open(place, sealed)
+    }
+}
+
+/// Where a store says how far it reaches.
+const KNOWN: &[u8] = b"archive/meta/known";
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A fleet that changes: the changes, and the State whose heads name them.
 #[derive(Default)]
@@ -187,7 +209,7 @@ fn what_is_written_does_not_wait_for_a_snapshot_to_reach_the_disk() {
     }
     write(&archive, &changes);
     assert!(archive.is_whole());
-    let unsynced = archive.shared.store().unwrap().trickle.unsynced();
+    let unsynced = archive.shared.store().unwrap().unsynced.load(Ordering::Relaxed);
     assert!(unsynced < UNSYNCED_MAX, "{unsynced} bytes wait");
 }
 

@@ -1,14 +1,18 @@
 //! The index in pages: since when, what it saves, and what a crash leaves while records gather.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use reeve_domain::version::INDEX_PAGES;
 
-use super::{Checked, Fleet, after_a_kill, checked, close, open, open_at, write};
+use super::{Checked, Fleet, KNOWN, Watched, after_a_kill, checked, close, open, open_at, write};
 use crate::archive::backlog::GATHERING;
+use crate::archive::known::{Known, Meta};
 use crate::archive::store::Store;
 use crate::archive::{Archive, Change};
+use crate::mutant::Mutant;
+use crate::mutant::simulated::PLANTED;
 
 /// All records are found, and a check has nothing to mend.
 fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
@@ -38,17 +42,20 @@ fn pages_are_used_once_every_program_knows_them_and_what_was_written_before_stay
     }
 }
 
-#[test]
-fn the_disk_never_says_that_it_has_what_its_index_lacks() {
-    let dir = tempfile::tempdir().unwrap();
-    // Three shards in turns, so that writes share some and not others.
+/// Of three shards in turns, so that writes of ten share some and not others.
+fn mixed() -> Vec<Change> {
     let mut shards = ["fleet", "a", "b"].map(|name| (name, Fleet::default()));
     let mut change = |revision: u64| {
         let (name, shard) = &mut shards[(revision / 7 % 3) as usize];
         shard.revision = revision - 1;
         shard.change_of(name)
     };
-    let changes: Vec<Change> = (1..=60).map(&mut change).collect();
+    (1..=60).map(&mut change).collect()
+}
+
+#[test]
+fn the_disk_never_says_that_it_has_what_its_index_lacks() {
+    let (dir, changes) = (tempfile::tempdir().unwrap(), mixed());
     let store = Store::open(&dir.path().join("archive"), Arc::new(Checked)).unwrap();
     let began = Instant::now();
     for (step, some) in (0u32..).zip(changes.chunks(10)) {
@@ -73,4 +80,46 @@ fn the_disk_never_says_that_it_has_what_its_index_lacks() {
         let expected: Vec<Change> = changes[..upto].iter().filter(of_fleet).cloned().collect();
         assert!(is_sound(&archive, &expected), "step {step}");
     }
+}
+
+/// A power cut leaves any beginning of what sled was given. How often it was told how far the store reaches, and how
+/// often a record up to there was in no page at that moment.
+fn told_and_too_early() -> [u32; 2] {
+    let dir = tempfile::tempdir().unwrap();
+    let watched: Arc<OnceLock<Weak<Store>>> = Arc::default();
+    let counts: Arc<[AtomicU32; 2]> = Arc::default();
+    let (seen, counted) = (watched.clone(), counts.clone());
+    let look = move |place: &[u8], plain: &[u8]| {
+        if place == KNOWN {
+            let known = Known::from(rmp_serde::from_slice::<Meta>(plain).unwrap());
+            let waiting = seen.get().unwrap().upgrade().unwrap().audit.first_noted();
+            let is_early = waiting.is_some_and(|first| first <= known.last);
+            counted[0].fetch_add(1, Ordering::Relaxed);
+            counted[1].fetch_add(is_early.into(), Ordering::Relaxed);
+        }
+        true
+    };
+    let store = Arc::new(Store::open(&dir.path().join("archive"), Arc::new(Watched(look))).unwrap());
+    watched.get_or_init(|| Arc::downgrade(&store));
+    let began = Instant::now();
+    for (step, some) in (0u32..).zip(mixed().chunks(10)) {
+        store
+            .write(some, INDEX_PAGES, began + GATHERING / 2 * step)
+            .unwrap();
+    }
+    store.flush().unwrap();
+    counts.each_ref().map(|count| count.load(Ordering::Relaxed))
+}
+
+#[test]
+fn within_a_write_the_pages_come_before_the_word_that_they_are_there() {
+    assert_eq!(told_and_too_early(), [6, 0]);
+}
+
+#[test]
+fn a_word_that_comes_before_its_pages_is_found() {
+    PLANTED.set(Some(Mutant::KnownBeforePages));
+    let [_, early] = told_and_too_early();
+    PLANTED.set(None);
+    assert!(early > 0);
 }

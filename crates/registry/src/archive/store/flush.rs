@@ -1,0 +1,106 @@
+//! How the store reaches the disk, and what it does when the disk fails: nothing, ever again.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use super::{Store, UNSYNCED_MAX};
+use crate::archive::{ArchiveError, mark};
+use crate::files;
+use crate::mutant::Mutant;
+
+impl Store {
+    /// Returns when all that was written is on the disk.
+    pub fn flush(&self) -> Result<(), ArchiveError> {
+        self.unless_failed(|| self.sync())
+    }
+
+    fn sync(&self) -> Result<(), ArchiveError> {
+        let disk = ArchiveError::disk;
+        self.hold_room()?;
+        self.write_down(|_| true)?;
+        let last = self.last();
+        self.db.flush()?;
+        self.sync_with(File::sync_data, &self.file)?;
+        // sled syncs neither its large values nor their folder.
+        let inside = self.dir.join("sled");
+        for path in with_folder(&inside.join("blobs")).map_err(disk("listing the blobs"))? {
+            self.sync_with(File::sync_all, &File::open(path).map_err(disk("opening a blob"))?)?;
+        }
+        self.sync_with(
+            File::sync_all,
+            &File::open(inside).map_err(disk("opening the folder"))?,
+        )?;
+        mark::write(&self.dir, last).map_err(disk("setting the durable mark"))
+    }
+
+    /// Whatever it fails with, a lack of room too, the kernel has given those pages up.
+    pub(super) fn sync_with(
+        &self,
+        sync: fn(&File) -> io::Result<()>,
+        file: &File,
+    ) -> Result<(), ArchiveError> {
+        sync(file).map_err(|error| {
+            if Mutant::SyncAgain.is_planted() {
+                return ArchiveError::disk("syncing the store")(error);
+            }
+            files::forget_cached(file);
+            self.fail(error)
+        })
+    }
+
+    /// What is written reaches the disk a little at a time. Left until the next snapshot it would all go at once: the log's
+    /// flushes would wait behind it, and applying behind a full queue.
+    pub(super) fn wrote(&self, bytes: usize) -> Result<(), ArchiveError> {
+        if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes < UNSYNCED_MAX {
+            return Ok(());
+        }
+        self.unsynced.store(0, Ordering::Relaxed);
+        self.sync_with(File::sync_data, &self.file)
+    }
+
+    /// Once the disk has failed nothing is tried again: blocks would be appended that nobody can be told of, and a sync
+    /// might succeed without having written anything.
+    pub(super) fn unless_failed(
+        &self,
+        work: impl FnOnce() -> Result<(), ArchiveError>,
+    ) -> Result<(), ArchiveError> {
+        self.check_sound()?;
+        work().map_err(|error| match error.is_for_good() {
+            true => self.fail(error.into()),
+            false => error,
+        })
+    }
+
+    /// Says how the disk has failed, if it has.
+    pub fn check_sound(&self) -> Result<(), ArchiveError> {
+        self.failure.get().map_or(Ok(()), |first| Err(failed(first)))
+    }
+
+    /// The first cause is the one that counts.
+    pub fn fail(&self, cause: io::Error) -> ArchiveError {
+        let first = self.failure.get_or_init(|| cause);
+        files::forget_cached(&self.file);
+        failed(first)
+    }
+
+    /// One write that finds no room, and sled takes nothing more until it is opened again: it gets room first.
+    pub(super) fn hold_room(&self) -> Result<(), ArchiveError> {
+        files::hold_ahead(&self.file).map_err(ArchiveError::disk("holding room for the store"))
+    }
+}
+
+fn failed(cause: &io::Error) -> ArchiveError {
+    ArchiveError::Failed(io::Error::new(cause.kind(), cause.to_string()))
+}
+
+/// The files in a folder, and then the folder; nothing where there is none.
+fn with_folder(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let files = entries.map(|entry| Ok(entry?.path()));
+    files.chain([Ok(folder.to_owned())]).collect()
+}

@@ -1,0 +1,206 @@
+//! The trees of the archive. Every value but those of indexes is sealed and bound to its tree and key.
+//!
+//! `blocks` first revision → all that a run of revisions left behind, or its extent in the block file ·
+//! `audit` and `pages` (shard, sequence) → revision · `operations` id → revision · `meta` last revision, gaps
+
+mod flush;
+mod read;
+#[cfg(test)]
+mod tamper;
+mod write;
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use reeve_domain::Revision;
+use sled::{Db, Mode, Tree};
+
+use super::backlog::Backlog;
+use super::block_file::BlockFile;
+use super::index::AuditIndex;
+use super::known::{Known, Meta, PAGES, SINGLES};
+use super::{ArchiveError, mark};
+
+const CACHE_BYTES: u64 = 16 << 20;
+/// Written between two syncs.
+pub(super) const UNSYNCED_MAX: usize = 1 << 20;
+
+/// Seals values at rest; `place` binds a value to where it lies.
+pub trait Cipher: Send + Sync {
+    fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String>;
+    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String>;
+}
+
+pub(super) struct Store {
+    pub(super) dir: PathBuf,
+    db: Db,
+    /// Our own descriptor: the store's flush does not reach the disk.
+    file: File,
+    /// Bytes that were written to it since its last sync.
+    pub(super) unsynced: AtomicUsize,
+    block_file: BlockFile,
+    cipher: Arc<dyn Cipher>,
+    pub(super) audit: AuditIndex,
+    operations: Tree,
+    blocks: Tree,
+    meta: Tree,
+    /// What readers go by. On the disk it is behind by the backlog.
+    known: Mutex<Known>,
+    backlog: Mutex<Backlog>,
+    /// How the disk has failed under a write or a flush.
+    failure: OnceLock<io::Error>,
+    /// Where the last block begins, also one that `known` does not know of: a power cut or a full disk may leave it.
+    end: AtomicU64,
+    /// Whether all of it was read once since it was opened: only then is what is not found not there.
+    is_checked: AtomicBool,
+    /// What was odd about it when it was opened, though it can be used.
+    oddity: Option<String>,
+}
+
+impl Store {
+    /// Opens the trees and checks the tail: nothing that was durable may be gone, and the last change opens.
+    pub fn open(dir: &Path, cipher: Arc<dyn Cipher>) -> Result<Store, ArchiveError> {
+        let disk = ArchiveError::disk;
+        let inside = dir.join("sled");
+        fs::create_dir_all(&inside).map_err(disk("making the folder"))?;
+        let db = sled::Config::new()
+            .path(&inside)
+            .cache_capacity(CACHE_BYTES)
+            .mode(Mode::LowSpace)
+            .flush_every_ms(None)
+            .open()?;
+        let file = OpenOptions::new().read(true).write(true).open(inside.join("db"));
+        let file = file.map_err(disk("opening the store's file"))?;
+        let mut store = Store {
+            audit: AuditIndex::open(&db)?,
+            operations: db.open_tree("operations")?,
+            blocks: db.open_tree("blocks")?,
+            meta: db.open_tree("meta")?,
+            block_file: BlockFile::open(dir).map_err(disk("opening the block file"))?,
+            dir: dir.to_owned(),
+            db,
+            file,
+            unsynced: AtomicUsize::new(0),
+            cipher,
+            known: Mutex::default(),
+            backlog: Mutex::default(),
+            failure: OnceLock::new(),
+            end: AtomicU64::new(0),
+            is_checked: AtomicBool::new(false),
+            oddity: None,
+        };
+        let end = store.blocks.last()?.and_then(|(key, _)| revision(&key));
+        store.end = AtomicU64::new(end.unwrap_or_default());
+        let known = store.kept()?.unwrap_or_default();
+        match known.layout {
+            ..SINGLES => return Err(ArchiveError::Earlier(known.layout)),
+            SINGLES..=PAGES => {}
+            later => return Err(ArchiveError::later(later)),
+        }
+        // A mark that cannot be read says nothing; the check that follows each opening reads all there is.
+        let durable = match mark::read(dir).map_err(disk("reading the durable mark"))? {
+            Ok(durable) => durable,
+            Err(odd) => {
+                store.oddity = Some(odd);
+                0
+            }
+        };
+        let last = known.last;
+        if last < durable {
+            return Err(ArchiveError::Short { found: last, durable });
+        }
+        if last > 0 && !known.gaps.holds(last) {
+            store.change(last)?.ok_or(ArchiveError::Short {
+                found: last - 1,
+                durable: last,
+            })?;
+        }
+        // A process that was killed may have left what it fetched in the machine's memory alone.
+        store.sync_with(File::sync_data, &store.file)?;
+        *store.known.lock() = known;
+        store.is_checked.store(last == 0, Ordering::Relaxed);
+        Ok(store)
+    }
+
+    pub fn oddity(&self) -> Option<String> {
+        self.oddity.clone()
+    }
+
+    pub fn is_checked(&self) -> bool {
+        self.is_checked.load(Ordering::Relaxed)
+    }
+
+    pub fn set_checked(&self) {
+        self.is_checked.store(true, Ordering::Relaxed);
+    }
+
+    pub fn leaps(&self) -> Vec<(u64, u64)> {
+        self.known.lock().leaps.to_pairs()
+    }
+
+    /// The first revision from one on that ever was.
+    pub fn real(&self, revision: u64) -> u64 {
+        self.known.lock().real(revision)
+    }
+
+    /// The end of the gap that a revision lies in.
+    pub fn gap_end(&self, revision: u64) -> Option<u64> {
+        self.known.lock().gaps.end_of(revision)
+    }
+
+    /// The first range that is missing.
+    pub fn gap(&self) -> Option<(Revision, Revision)> {
+        let (from, to) = self.known.lock().gaps.first()?;
+        Some((Revision(from), Revision(to)))
+    }
+
+    /// Whether so many revisions from one on were written, and nothing is missing.
+    pub fn holds(&self, from: u64, count: u64) -> bool {
+        let known = self.known.lock();
+        known.gaps.first().is_none() && from.saturating_add(count) <= known.last + 1
+    }
+
+    pub fn last(&self) -> u64 {
+        self.known.lock().last
+    }
+
+    fn seal(&self, tree: &str, key: &[u8], plain: &[u8]) -> Result<Vec<u8>, ArchiveError> {
+        self.cipher
+            .seal(&place(tree.as_bytes(), key), plain)
+            .map_err(ArchiveError::Seal)
+    }
+
+    fn unseal(&self, tree: &str, key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, ArchiveError> {
+        let damaged = |_| ArchiveError::damaged(format!("{tree} {}", hex::encode(key)));
+        self.cipher
+            .open(&place(tree.as_bytes(), key), sealed)
+            .map_err(damaged)
+    }
+
+    fn kept(&self) -> Result<Option<Known>, ArchiveError> {
+        let Some(sealed) = self.meta.get(b"known")? else {
+            return Ok(None);
+        };
+        let plain = self.unseal("meta", b"known", &sealed)?;
+        let damaged = |_| ArchiveError::damaged("meta known");
+        let meta: Meta = rmp_serde::from_slice(&plain).map_err(damaged)?;
+        Ok(Some(meta.into()))
+    }
+}
+
+/// How large the store in this folder is; nothing where none can be seen.
+pub(super) fn bytes_in(dir: &Path) -> u64 {
+    fs::metadata(dir.join("sled").join("db")).map_or(0, |file| file.len())
+}
+
+fn revision(bytes: &[u8]) -> Option<u64> {
+    bytes.try_into().ok().map(u64::from_be_bytes)
+}
+
+fn place(tree: &[u8], key: &[u8]) -> Vec<u8> {
+    [b"archive/", tree, b"/", key].concat()
+}

@@ -1,0 +1,138 @@
+//! What comes out of the store: only what it knows to have, and nothing that is not what its key says.
+
+use reeve_domain::{Operation, OperationId, Revision, audit::Record};
+use sled::IVec;
+
+use super::{Store, revision};
+use crate::archive::block_file::Extent;
+use crate::archive::{ArchiveError, Change, block};
+
+impl Store {
+    /// A shard's records up to the first hole.
+    pub fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<Record>, ArchiveError> {
+        let (mut found, mut blocks): (Vec<Record>, _) = (Vec::new(), Blocks::new(self));
+        for expected in (from..=u64::MAX).take(limit) {
+            let Some(at) = self.audit.find(shard, expected)?.filter(|at| self.has(*at)) else {
+                break;
+            };
+            let damaged = || ArchiveError::damaged(format!("record {expected} of shard {shard}"));
+            let record = blocks
+                .change(at)?
+                .and_then(|change| change.record.as_deref().cloned())
+                .ok_or_else(damaged)?;
+            let in_place = record.shard == shard && record.sequence == expected;
+            let linked = found.last().is_none_or(|before| before.chain == record.previous);
+            if !in_place || !linked {
+                return Err(damaged());
+            }
+            found.push(record);
+        }
+        Ok(found)
+    }
+
+    pub fn operation(&self, id: &OperationId) -> Result<Option<Operation>, ArchiveError> {
+        let Some(at) = self.operations.get(id.as_str().as_bytes())? else {
+            return Ok(None);
+        };
+        let damaged = || ArchiveError::damaged(format!("operation {id}"));
+        let at = revision(&at).ok_or_else(damaged)?;
+        if !self.has(at) {
+            return Ok(None);
+        }
+        let change = self.change(at)?.ok_or_else(damaged)?;
+        let retired = change.retired.into_iter().find(|operation| operation.id == *id);
+        retired.map(Some).ok_or_else(damaged)
+    }
+
+    /// Whole revisions, up to the first that is missing.
+    pub fn changes(&self, from: Revision, limit: usize) -> Result<Vec<Change>, ArchiveError> {
+        let known = self.known.lock().clone();
+        let (mut found, mut blocks) = (Vec::new(), Blocks::new(self));
+        let mut revision = known.real(from.0);
+        while found.len() < limit && !known.gaps.holds(revision) {
+            let Some(change) = blocks.change(revision)? else {
+                break;
+            };
+            found.push(change.clone());
+            revision = known.real(revision + 1);
+        }
+        Ok(found)
+    }
+
+    pub(super) fn change(&self, revision: u64) -> Result<Option<Change>, ArchiveError> {
+        Ok(Blocks::new(self).change(revision)?.cloned())
+    }
+
+    /// The block that a revision is in, should it be here, and how large it lies there.
+    pub fn block(&self, revision: u64) -> Result<Option<(u64, Vec<Change>, u64)>, ArchiveError> {
+        let Some(nearest) = self.blocks.range(..=revision.to_be_bytes()).next_back() else {
+            return Ok(None);
+        };
+        let (key, value) = nearest?;
+        let extent = Extent::from_bytes(&value);
+        let damaged = || ArchiveError::Damaged {
+            what: format!("blocks {}", hex::encode(&key)),
+            offset: extent.map(|extent| extent.offset),
+        };
+        let first = self::revision(&key).ok_or_else(damaged)?;
+        let sealed = match extent {
+            Some(extent) => self.block_file.read(extent),
+            None => Ok(Some(value.to_vec())),
+        };
+        let sealed = sealed.map_err(ArchiveError::disk("reading the block file"))?;
+        let sealed = sealed.ok_or_else(damaged)?;
+        let bytes = self.unseal("blocks", &key, &sealed).map_err(|_| damaged())?;
+        let changes = block::unpack(first, &bytes).ok_or_else(damaged)?;
+        Ok(Some((first, changes, sealed.len() as u64)))
+    }
+
+    /// Where what is missing from a revision on ends: before the next block, or with the archive.
+    pub fn end_of_hole(&self, from: u64) -> Result<u64, ArchiveError> {
+        let behind = self.blocks.range((from + 1).to_be_bytes()..).next();
+        let next = behind.transpose()?.and_then(|(key, _)| revision(&key));
+        let last = self.last();
+        Ok(next.map_or(last, |next| last.min(next - 1)))
+    }
+
+    pub fn keys_within(&self, from: u64, to: u64) -> Result<Vec<IVec>, ArchiveError> {
+        if from > to {
+            return Ok(Vec::new());
+        }
+        let within = self.blocks.range(from.to_be_bytes()..=to.to_be_bytes());
+        Ok(within.keys().collect::<Result<_, _>>()?)
+    }
+
+    /// After a crash the indexes may name more than is known to be here.
+    fn has(&self, revision: u64) -> bool {
+        let known = self.known.lock();
+        revision <= known.last && !known.gaps.holds(revision)
+    }
+}
+
+/// Reads change after change, and opens each block once.
+struct Blocks<'a> {
+    store: &'a Store,
+    open: Option<(u64, Vec<Change>)>,
+}
+
+impl<'a> Blocks<'a> {
+    fn new(store: &'a Store) -> Blocks<'a> {
+        Blocks { store, open: None }
+    }
+
+    fn change(&mut self, revision: u64) -> Result<Option<&Change>, ArchiveError> {
+        if self.index(revision).is_none() {
+            let block = self.store.block(revision)?;
+            self.open = block.map(|(first, changes, _)| (first, changes));
+        }
+        let at = self.index(revision);
+        Ok(at.and_then(|at| self.open.as_ref()?.1.get(at)))
+    }
+
+    /// Where it is in the open block.
+    fn index(&self, revision: u64) -> Option<usize> {
+        let (first, changes) = self.open.as_ref()?;
+        let at = usize::try_from(revision.checked_sub(*first)?).ok()?;
+        (at < changes.len()).then_some(at)
+    }
+}

@@ -1,0 +1,218 @@
+//! What goes into the store, and in which order: blocks, indexes, and last the word that they are there.
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use reeve_domain::{OperationId, audit::Record, version};
+
+use super::Store;
+use crate::archive::backlog::{Backlog, Owed};
+use crate::archive::block::{self, Block};
+use crate::archive::block_file::Extent;
+use crate::archive::known::{Known, PAGES};
+use crate::archive::{ArchiveError, Change, mark};
+use crate::mutant::Mutant;
+
+/// About what the store writes for an entry of an index.
+const INDEXED_BYTES: usize = 128;
+
+impl Store {
+    /// Writes changes as a cluster of this version may; the ones that are here already are passed over.
+    pub fn write(&self, changes: &[Change], version: u32, now: Instant) -> Result<(), ArchiveError> {
+        self.unless_failed(|| self.append(changes, version, now))
+    }
+
+    fn append(&self, changes: &[Change], version: u32, now: Instant) -> Result<(), ArchiveError> {
+        self.hold_room()?;
+        let is_apart = version >= version::BLOCK_FILE || !self.block_file.is_empty();
+        if is_apart {
+            self.make_ready_to_append()?;
+        }
+        self.write_down(|backlog| backlog.is_due(now))?;
+        let mut known = self.known.lock().clone();
+        if version >= version::INDEX_PAGES {
+            known.layout = PAGES;
+        }
+        let is_fresh = |change: &&Change| known.take(change.revision.0);
+        let fresh: Vec<&Change> = changes.iter().filter(is_fresh).collect();
+        if fresh.is_empty() {
+            return Ok(());
+        }
+        // One by one and in this order, `known` last: a power cut leaves a beginning of it. A batch of sled's would seal
+        // and write half a megabyte each time.
+        let blocks = block::pack(fresh.iter().copied())?;
+        let mut written = 0;
+        for (block, value) in blocks.iter().zip(self.values(&blocks, is_apart)?) {
+            // An older block that begins inside of this one would be found before it.
+            for inside in
+                self.keys_within(block.first + 1, block.last.min(self.end.load(Ordering::Relaxed)))?
+            {
+                self.blocks.remove(inside)?;
+            }
+            self.end.fetch_max(block.first, Ordering::Relaxed);
+            written += INDEXED_BYTES + value.len();
+            self.blocks.insert(block.first.to_be_bytes(), value)?;
+        }
+        for change in &fresh {
+            for operation in &change.retired {
+                written += INDEXED_BYTES;
+                self.operations
+                    .insert(operation.id.as_str(), &change.revision.0.to_be_bytes())?;
+            }
+        }
+        self.wrote(written)?;
+        self.index(&fresh, known, now)
+    }
+
+    /// Has the records of these changes found, and knows of them from then on.
+    fn index(&self, changes: &[&Change], known: Known, now: Instant) -> Result<(), ArchiveError> {
+        let records = changes
+            .iter()
+            .filter_map(|change| Some((change.record.as_deref()?, change.revision.0)));
+        if known.layout < PAGES {
+            for (record, at) in records {
+                self.audit.write_single(&record.shard, record.sequence, at)?;
+            }
+            self.wrote(changes.len() * INDEXED_BYTES)?;
+            return self.know(known);
+        }
+        let firsts = records.filter(|(record, at)| self.audit.note(&record.shard, record.sequence, *at));
+        self.owe(Owed {
+            at: now,
+            records: changes.len(),
+            shards: firsts.map(|(record, _)| record.shard.clone()).collect(),
+            known,
+        });
+        Ok(())
+    }
+
+    /// Brings the index's pages up to date, oldest writes first and while more are wanted, and then what is known.
+    pub fn write_down(&self, is_wanted: impl Fn(&Backlog) -> bool) -> Result<(), ArchiveError> {
+        let mut backlog = self.backlog.lock();
+        while let Some(owed) = backlog.oldest().filter(|_| is_wanted(&backlog)) {
+            self.hold_room()?;
+            if Mutant::KnownBeforePages.is_planted() {
+                self.keep(&owed.known)?;
+            }
+            let mut written = INDEXED_BYTES;
+            for shard in &owed.shards {
+                written += INDEXED_BYTES + self.audit.write_down(shard)?;
+            }
+            self.keep(&owed.known)?;
+            backlog.pop();
+            self.wrote(written)?;
+        }
+        Ok(())
+    }
+
+    /// Before anything is packed: while this fails, more and more changes wait, and each that comes tries again.
+    fn make_ready_to_append(&self) -> Result<(), ArchiveError> {
+        let disk = ArchiveError::disk;
+        self.block_file
+            .hold_room()
+            .map_err(disk("holding room for blocks"))?;
+        if self.block_file.is_empty() {
+            mark::shut_out_earlier_programs(&self.dir).map_err(disk("moving the durable mark"))?;
+        }
+        Ok(())
+    }
+
+    /// What the tree holds of each block: all of it, or its extent in the block file.
+    fn values(&self, blocks: &[Block], is_apart: bool) -> Result<Vec<Vec<u8>>, ArchiveError> {
+        let seal = |block: &Block| self.seal("blocks", &block.first.to_be_bytes(), &block.bytes);
+        let sealed: Vec<_> = blocks.iter().map(seal).collect::<Result<_, _>>()?;
+        if sealed.is_empty() || !is_apart {
+            return Ok(sealed);
+        }
+        let extents = self.block_file.append(&sealed);
+        let extents = extents.map_err(ArchiveError::disk("appending to the block file"))?;
+        Ok(extents.into_iter().map(Extent::to_bytes).collect())
+    }
+
+    /// Takes a block away that should not be there.
+    pub fn forget_block(&self, key: &[u8]) -> Result<(), ArchiveError> {
+        self.blocks.remove(key)?;
+        Ok(())
+    }
+
+    /// Sees to it that a record is found at its revision; true when it was not.
+    pub fn index_audit(&self, record: &Record, revision: u64) -> Result<bool, ArchiveError> {
+        let (shard, sequence) = (record.shard.as_str(), record.sequence);
+        if self.audit.find(shard, sequence)? == Some(revision) {
+            return Ok(false);
+        }
+        if self.known.lock().layout < PAGES {
+            self.audit.write_single(shard, sequence, revision)?;
+        } else {
+            self.audit.write_page(shard, &[(sequence, revision)])?;
+        }
+        Ok(true)
+    }
+
+    /// The same for an operation.
+    pub fn index_operation(&self, id: &OperationId, revision: u64) -> Result<bool, ArchiveError> {
+        let at = revision.to_be_bytes();
+        if self
+            .operations
+            .get(id.as_str())?
+            .is_some_and(|there| *there == at)
+        {
+            return Ok(false);
+        }
+        self.operations.insert(id.as_str(), &at)?;
+        Ok(true)
+    }
+
+    /// Everything up to a revision belongs here, but for what never was; what is not, is missing.
+    pub fn reach(&self, revision: u64, leaps: &[(u64, u64)]) -> Result<(), ArchiveError> {
+        let mut known = self.known.lock().clone();
+        let before = known.leaps.clone();
+        for (from, to) in leaps {
+            known.leaps.add(*from, *to);
+        }
+        if revision <= known.last && known.leaps == before {
+            return Ok(());
+        }
+        known.leave_out_leaps();
+        if revision > known.last {
+            known.miss(known.last + 1, revision);
+            known.last = revision;
+        }
+        self.know(known)
+    }
+
+    /// These are damaged or gone: they are fetched again, over what is here.
+    pub fn miss(&self, ranges: &[(u64, u64)]) -> Result<(), ArchiveError> {
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        let mut known = self.known.lock().clone();
+        for (from, to) in ranges {
+            known.miss(*from, *to);
+        }
+        self.know(known)
+    }
+
+    /// Knows this from now on, and says so on the disk, or else as soon as it can.
+    pub(super) fn know(&self, known: Known) -> Result<(), ArchiveError> {
+        self.owe(Owed {
+            at: Instant::now(),
+            records: 0,
+            shards: Vec::new(),
+            known,
+        });
+        self.write_down(|_| true)
+    }
+
+    fn owe(&self, owed: Owed) {
+        *self.known.lock() = owed.known.clone();
+        self.backlog.lock().push(owed);
+    }
+
+    fn keep(&self, known: &Known) -> Result<(), ArchiveError> {
+        let plain =
+            rmp_serde::to_vec_named(&known.to_meta()).map_err(|e| ArchiveError::Seal(e.to_string()))?;
+        self.meta.insert(b"known", self.seal("meta", b"known", &plain)?)?;
+        Ok(())
+    }
+}

@@ -11,7 +11,7 @@ use reeve_client::v1::{
     GetClusterRequest, ResumeTenantRequest, SuspendTenantRequest, WatchRequest, WatchResponse,
 };
 use reeve_client::{Error, grpc::Api, request_id};
-use reeve_local::{Fleet, hand, tenants};
+use reeve_local::{Fleet, hand, tenants, until};
 use reeve_proto::identity::{Expect, Tuning, channel, connector};
 use tonic::Streaming;
 use tonic::transport::Channel;
@@ -41,8 +41,8 @@ async fn open(channel: Channel, after_revision: u64) -> Result<Streaming<WatchRe
 }
 
 /// Suspends or resumes the tenant; the revision of it.
-async fn change(api: &Api, tenant: &str, number: usize) -> Result<u64> {
-    let (tenant, request_id) = (tenant.to_owned(), request_id());
+async fn change(api: &Api, tenant: &str, number: usize, request_id: &str) -> Result<u64> {
+    let (tenant, request_id) = (tenant.to_owned(), request_id.to_owned());
     let mut api = api.tenants();
     let answer = if number.is_multiple_of(2) {
         let order = SuspendTenantRequest {
@@ -110,7 +110,10 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
 
     let mut changes = Vec::new();
     for number in 0..CHANGES {
-        changes.push(change(fleet.api(), "watched", number).await?);
+        // A node that is starved may answer too late. Under one id the change is made once, however often it is asked for.
+        let id = request_id();
+        let make = async || change(fleet.api(), "watched", number, &id).await.map(Some);
+        changes.push(until("a change", PATIENCE, make).await?);
     }
     let last = *changes.last().context("no change")?;
     let hearing = try_join_all(streams.into_iter().map(|stream| hear(stream, last)));

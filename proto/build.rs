@@ -30,6 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let redacted: Vec<String> = redacted.collect();
     tonic_prost_build::configure()
         .bytes(".reeve.internal")
+        .codec_path("crate::codec::Protobuf")
         .skip_debug(redacted)
         .compile_fds(set)?;
     Ok(())

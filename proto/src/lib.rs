@@ -1,5 +1,6 @@
 //! The wire: generated code, who is at the other end, and wire ⇄ domain conversions.
 
+pub mod codec;
 pub mod convert;
 pub mod error;
 pub mod identity;

@@ -24,6 +24,7 @@ const HANDS: usize = 4;
 const CREATING: usize = 32;
 const QUEUE_PAUSE: Duration = Duration::from_millis(100);
 const ONBOARD_PATIENCE: Duration = Duration::from_secs(600);
+const WHOLE_PATIENCE: Duration = Duration::from_secs(300);
 
 pub struct Registry {
     fleet: Fleet,
@@ -89,12 +90,7 @@ impl Registry {
 
     /// Stops and starts one node after the other.
     pub async fn restart_each(&self) -> Result<()> {
-        for node in self.fleet.nodes() {
-            node.stop().await?;
-            node.start()?;
-            self.wait_whole().await?;
-        }
-        Ok(())
+        restart_each(&self.fleet).await
     }
 
     /// What one resolve brings, in bytes, to a caller that has the CA.
@@ -146,6 +142,24 @@ pub async fn growing(program: &Path, cluster: &str, later: u64) -> Result<Fleet>
         .binaries(binaries)
         .direct();
     fleet.start().await.context("starting the registry")
+}
+
+/// Stops and starts one node after the other.
+pub async fn restart_each(fleet: &Fleet) -> Result<()> {
+    for node in fleet.nodes() {
+        node.stop().await?;
+        node.start()?;
+        wait_whole(fleet).await?;
+    }
+    Ok(())
+}
+
+/// With more patience than a fleet has of itself.
+pub async fn wait_whole(fleet: &Fleet) -> Result<()> {
+    until("every node to vote", WHOLE_PATIENCE, async || {
+        fleet.wait_whole().await.map(Some)
+    })
+    .await
 }
 
 /// Room for what a row says of failures.

@@ -25,7 +25,7 @@ use reeve_client::{grpc::Api, v1};
 use reeve_local::{Fleet, Node, hand, tenants, until};
 
 use crate::plan::{CONNECTIONS, NODES, Plan};
-use crate::registry::{self, REGION};
+use crate::registry::{self, REGION, wait_whole};
 use crate::{copies, say};
 
 /// Databases that one group may hold.
@@ -211,14 +211,6 @@ async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
         ));
     }
     Ok(())
-}
-
-/// With more patience than a fleet has of itself.
-async fn wait_whole(fleet: &Fleet) -> Result<()> {
-    until("every node to vote", PATIENCE, async || {
-        fleet.wait_whole().await.map(Some)
-    })
-    .await
 }
 
 /// Onboardings that came to their end.
@@ -511,12 +503,7 @@ async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
 /// Starts one node after the other anew with another number of entries between snapshots.
 async fn restart_all(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
     set(fleet, "raft", "snapshot_entries", Some(snapshot_entries))?;
-    for node in fleet.nodes() {
-        node.stop().await?;
-        node.start()?;
-        wait_whole(fleet).await?;
-    }
-    Ok(())
+    registry::restart_each(fleet).await
 }
 
 /// The same, until they have done what follows a start: each opens its archive, and reads all of its files again. That

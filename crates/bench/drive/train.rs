@@ -14,6 +14,8 @@ use crate::say;
 
 /// One at a time takes other ways than many do.
 const WRITING: [usize; 3] = [1, 16, 256];
+/// Of all tenants.
+const LISTINGS: usize = 100;
 
 pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
     let registry = Registry::start(program.to_owned(), plan.tenants).await?;
@@ -31,6 +33,11 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
         let written = write::measure(&channels, registry.changes.clone(), &load).await;
         told(&format!("writes, {in_flight} in flight"), &written)?;
     }
+    let lister = registry.target().await?;
+    for _ in 0..LISTINGS {
+        lister.tenants().await?;
+    }
+    say(&format!("trained: {LISTINGS} listings"));
     let watcher = registry.target_as("watcher").await?;
     let channels = watcher.channels(watcher_connections(WATCHERS[0]))?;
     let watched = watch::measure(&channels, registry.tenants.clone(), &plan.watching(WATCHERS[0])).await?;

@@ -7,9 +7,9 @@ use axum::routing::post;
 use futures::future::BoxFuture;
 use prost::Message;
 use reeve_proto::Rpc;
+use reeve_proto::codec::Protobuf;
 use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
-use tonic_prost::ProstCodec;
 
 /// What answers one call.
 #[tonic::async_trait]
@@ -27,7 +27,7 @@ pub(super) trait Unary: Send + Sync + 'static {
 pub(super) fn route<U: Unary>(router: Router, handler: Arc<U>, request_bytes: usize) -> Router {
     let serve = move |request: axum::extract::Request| async move {
         let mut grpc =
-            Grpc::new(ProstCodec::default()).apply_max_message_size_config(Some(request_bytes), None);
+            Grpc::new(Protobuf::default()).apply_max_message_size_config(Some(request_bytes), None);
         grpc.unary(Serving(handler), request).await
     };
     router.route(U::RPC.path(), post(serve))

@@ -119,6 +119,8 @@ impl Told {
         };
         let changed = seen.diff(&state.tenants).filter_map(|change| match change {
             DiffItem::Add(id, _) | DiffItem::Remove(id, _) => Some(id),
+            // Every agent looks at every change, and most are of other groups.
+            DiffItem::Update { new, .. } if new.1.placement.group != group.name => None,
             // What was seen was told.
             DiffItem::Update { old, new } if record::says_the_same(old.1, new.1) => None,
             DiffItem::Update { new: (id, _), .. } => Some(id),

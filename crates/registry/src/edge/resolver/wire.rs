@@ -12,9 +12,9 @@ use bytes::{BufMut, Bytes};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use prost::Message;
-use reeve_proto::Rpc;
 use reeve_proto::v1::{WatchRequest, WatchResponse};
-use tonic::codec::{Codec, EncodeBuf, Encoder};
+use reeve_proto::{Rpc, codec};
+use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic::server::{Grpc, ServerStreamingService};
 use tonic::{Response, Status};
 use tonic_prost::ProstDecoder;
@@ -70,7 +70,7 @@ impl Codec for Frames {
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::default()
+        ProstDecoder::new(codec::buffers())
     }
 }
 
@@ -88,5 +88,9 @@ impl Encoder for Frames {
                 Ok(())
             }
         }
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        codec::buffers()
     }
 }

@@ -56,10 +56,36 @@ run_newest() {
     fi
     [ $status = 0 ] || return $status
     "$bin/postgres" --version
-    REEVE_TEST_PG_BIN=$bin instrument cargo test --locked --no-fail-fast "${packages[@]}" \
-        --test steps --test walls --test allowlist --test logins --test second_wall --test readiness --test leavings --test neighbours 2>&1 | tee -a "$said"
+    local tests=(--test={steps,walls,allowlist,logins,second_wall,readiness,leavings,neighbours})
+    REEVE_TEST_PG_BIN=$bin in_lanes "${tests[*]}" "${tests[*]}"
 }
 run_cargo() { instrument cargo test --locked --no-fail-fast "${packages[@]}" "$@" 2>&1; }
+# What cargo says, without the programs that it has only passed over.
+without_passed_over() {
+    local line named=
+    while IFS= read -r line; do
+        case $line in
+        "     Running "* | "   Doc-tests "*) named=$line$'\n' ;;
+        *) printf '%s\n' "$named$line" && named= ;;
+        esac
+    done
+}
+# Two `cargo test` at once, each with its arguments, that share the programs between them (scripts/lane.sh). What the second
+# one says comes last, but for where it is: a test that hangs there is named.
+in_lanes() {
+    local first second taken status=0 other=$profiles/lane.txt
+    read -ra first <<<"$1"
+    read -ra second <<<"$2"
+    taken=$(mktemp -d "$profiles/taken.XXXXXX")
+    local runner=(--config "target.$(rustc --print host-tuple).runner = ['$PWD/scripts/lane.sh', '$taken']")
+    run_cargo "${runner[@]}" "${second[@]}" | without_passed_over | tee "$other" |
+        sed -nuE 's/^ *(Running .*|test .* has been running .*)/== second lane: \1/p' &
+    local lane=$!
+    run_cargo "${runner[@]}" "${first[@]}" | without_passed_over | tee -a "$said" || status=$?
+    wait $lane || status=$?
+    tee -a "$said" <"$other"
+    return $status
+}
 # How long the short set of faults took (docs/testing.md), as its tests say themselves. One that is slow is told of, and has
 # passed all the same.
 time_faults() {
@@ -93,8 +119,9 @@ run_tests() {
         # Asked for by kind, tests run of a package that has none of its own, too.
         run_cargo --exclude reeve-client-bare --lib -- ::sim:: ::flips::
     ) >"$reckoned" &
-    run_cargo -- --skip ::sim:: --skip ::flips:: | tee "$said" || status=$?
-    wait $! || status=$?
+    local reckoning=$! others="-- --skip ::sim:: --skip ::flips::"
+    in_lanes "$others" "--tests $others" || status=$?
+    wait $reckoning || status=$?
     tee -a "$said" <"$reckoned"
     return $status
 }

@@ -117,7 +117,8 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
             let writes = write::measure(&channels, registry.changes.clone(), &load);
             book.enter(&writing(in_flight), &registry.pids(), writes).await?;
         }
-        by_the_clock(&mut book, plan, registry, etcd, round).await?;
+        write_by_the_clock(&mut book, plan, registry, etcd, round).await?;
+        read_by_the_clock(&mut book, plan, registry, etcd).await?;
     }
     rows(&book, plan, registry, etcd).await
 }
@@ -151,23 +152,32 @@ async fn read(book: &mut Book, plan: &Plan, registry: &Registry, etcd: &Etcd) ->
     Ok(())
 }
 
-/// Each at the same part of what it has just reached itself.
-async fn by_the_clock(
+/// Each at the same part of what it reaches right before: a minute later a shared machine may be a third slower, and 70 % are
+/// then more than all.
+async fn read_by_the_clock(book: &mut Book, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
+    let clients = etcd.clients(CONNECTIONS).await?;
+    let reached = etcd::get(&clients, &etcd.keys, true, &plan.reading()).await;
+    let load = plan.open_loop(reached.per_second(), None);
+    let gets = etcd::get(&clients, &etcd.keys, true, &load);
+    book.enter(OPEN_GET, &etcd.pids(), gets).await?;
+
+    let channels = registry.target().await?.channels(CONNECTIONS)?;
+    let level = resolve::Level::Bounded;
+    let reached = resolve::measure(&channels, registry.claims.clone(), level, &plan.reading()).await;
+    let load = plan.open_loop(reached.per_second(), None);
+    let resolves = resolve::measure(&channels, registry.claims.clone(), level, &load);
+    book.enter(OPEN_RESOLVE, &registry.pids(), resolves).await
+}
+
+/// Likewise, of what the round has just reached: a registry has no room to remember more writes.
+async fn write_by_the_clock(
     book: &mut Book,
     plan: &Plan,
     registry: &Registry,
     etcd: &Etcd,
     round: usize,
 ) -> Result<()> {
-    let load = plan.open_loop(book.last(SERIALIZABLE_GET), None);
     let clients = etcd.clients(CONNECTIONS).await?;
-    let gets = etcd::get(&clients, &etcd.keys, true, &load);
-    book.enter(OPEN_GET, &etcd.pids(), gets).await?;
-    let load = plan.open_loop(book.last(BOUNDED), None);
-    let channels = registry.target().await?.channels(CONNECTIONS)?;
-    let resolves = resolve::measure(&channels, registry.claims.clone(), resolve::Level::Bounded, &load);
-    book.enter(OPEN_RESOLVE, &registry.pids(), resolves).await?;
-
     let calls_max = Some(plan.changes_max());
     let load = plan.open_loop(book.last(&putting(CAPACITY)), calls_max);
     let puts = etcd::put(&clients, etcd, &load);

@@ -70,6 +70,8 @@ without_passed_over() {
         esac
     done
 }
+# Two are meant to take all that a machine has. The third has temporary files of its own, and sees nobody's locks on ports.
+alone=(flood many_watchers two_commands)
 # Two `cargo test` at once, each with its arguments, that share the programs between them (scripts/lane.sh). What the second
 # one says comes last, but for where it is: a test that hangs there is named.
 in_lanes() {
@@ -77,6 +79,7 @@ in_lanes() {
     read -ra first <<<"$1"
     read -ra second <<<"$2"
     taken=$(mktemp -d "$profiles/taken.XXXXXX")
+    touch "${alone[@]/#/$taken/}"
     local runner=(--config "target.$(rustc --print host-tuple).runner = ['$PWD/scripts/lane.sh', '$taken']")
     run_cargo "${runner[@]}" "${second[@]}" | without_passed_over | tee "$other" |
         sed -nuE 's/^ *(Running .*|test .* has been running .*)/== second lane: \1/p' &
@@ -121,6 +124,7 @@ run_tests() {
     ) >"$reckoned" &
     local reckoning=$! others="-- --skip ::sim:: --skip ::flips::"
     in_lanes "$others" "--tests $others" || status=$?
+    run_cargo "${alone[@]/#/--test=}" | tee -a "$said" || status=$?
     wait $reckoning || status=$?
     tee -a "$said" <"$reckoned"
     return $status

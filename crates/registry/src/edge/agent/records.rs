@@ -117,10 +117,11 @@ impl Told {
             let placed = state.placed.get(&group.name).into_iter().flatten();
             return placed.chain(self.tenants.keys()).cloned().collect();
         };
+        let is_elsewhere = |tenant: &Tenant| tenant.placement.group != group.name;
         let changed = seen.diff(&state.tenants).filter_map(|change| match change {
             DiffItem::Add(id, _) | DiffItem::Remove(id, _) => Some(id),
             // Every agent looks at every change, and most are of other groups.
-            DiffItem::Update { new, .. } if new.1.placement.group != group.name => None,
+            DiffItem::Update { old, new } if is_elsewhere(old.1) && is_elsewhere(new.1) => None,
             // What was seen was told.
             DiffItem::Update { old, new } if record::says_the_same(old.1, new.1) => None,
             DiffItem::Update { new: (id, _), .. } => Some(id),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access;
 use crate::alert;
-use crate::audit::{self, Record, Shown};
+use crate::audit::{self, Record, Shown, object};
 use crate::command::{Answer, Command, Found, Witness};
 use crate::credential;
 use crate::digest::{self, Hash};
@@ -321,9 +321,10 @@ fn commit(
     given: Answer,
 ) -> Applied {
     state.revision = state.revision.next();
-    let record = record(before, state, at, entry, &change);
+    let turned = turned(before, state, &change);
+    let record = record(before, state, at, entry, &change, &turned);
     let retired = retire(state);
-    let events = events(before, state, entry, &change);
+    let events = events(before, state, entry, &change, &turned);
     Applied {
         revision: state.revision,
         outcome: Ok(given),
@@ -337,10 +338,18 @@ fn shard_of(change: &Change) -> String {
     change
         .tenant
         .as_ref()
-        .map_or_else(|| "fleet".to_owned(), ToString::to_string)
+        .map_or("fleet", TenantId::as_str)
+        .to_owned()
 }
 
-fn record(before: &Before, state: &mut State, at: Stamp, entry: &Entry, change: &Change) -> Record {
+fn record(
+    before: &Before,
+    state: &mut State,
+    at: Stamp,
+    entry: &Entry,
+    change: &Change,
+    turned: &[Arc<Operation>],
+) -> Record {
     let shard = shard_of(change);
     let salt = entry.seed.salt;
     let (action, detail) = action_of(&entry.command);
@@ -362,7 +371,7 @@ fn record(before: &Before, state: &mut State, at: Stamp, entry: &Entry, change: 
             } else {
                 &detail
             };
-            let told = format!("{told}{}", beside(&turned(before, state, change)));
+            let told = format!("{told}{}", beside(turned));
             told.trim_start_matches("; ").to_owned()
         },
         request_id: entry
@@ -382,18 +391,14 @@ fn record(before: &Before, state: &mut State, at: Stamp, entry: &Entry, change: 
 }
 
 fn personal_bytes(sealed: &crate::secret::Sealed) -> Vec<u8> {
-    let mut out = Vec::new();
     let sealed = sealed.parts();
-    for part in [
+    let parts = [
         sealed.kid.as_bytes(),
         sealed.nonce,
         sealed.aad.as_bytes(),
         sealed.ciphertext,
-    ] {
-        out.extend((part.len() as u32).to_be_bytes());
-        out.extend(part);
-    }
-    out
+    ];
+    audit::with_lengths(&[], &parts)
 }
 
 /// The word of a command in audit records, and what it says of itself.
@@ -482,25 +487,6 @@ fn action_of(command: &Command) -> (String, String) {
     (word.to_owned(), detail)
 }
 
-fn object(state: &State, change: &Change) -> Hash {
-    let tenant = change.tenant.as_ref().and_then(|id| state.tenants.get(id));
-    let operation = change.operation.as_ref().and_then(|id| state.operations.get(id));
-    let group = change.group.as_ref().and_then(|name| state.groups.get(name));
-    let reckon = || digest::of(&(&change.resource, tenant, operation, group));
-    match tenant {
-        Some(alone) if operation.is_none() && group.is_none() && is_named(&change.resource, &alone.id) => {
-            let hash = alone.digest.get_or_reckon(reckon);
-            debug_assert_eq!(hash, reckon(), "{} was changed without a copy", alone.id);
-            hash
-        }
-        _ => reckon(),
-    }
-}
-
-fn is_named(resource: &str, tenant: &TenantId) -> bool {
-    resource.strip_prefix("tenant/") == Some(tenant.as_str())
-}
-
 fn salted(salt: &[u8; 16], object: Hash) -> Hash {
     digest::of_bytes(&[salt, &object])
 }
@@ -519,7 +505,13 @@ fn retire(state: &mut State) -> Vec<Operation> {
     retired
 }
 
-fn events(before: &Before, state: &State, entry: &Entry, change: &Change) -> Vec<Event> {
+fn events(
+    before: &Before,
+    state: &State,
+    entry: &Entry,
+    change: &Change,
+    turned: &[Arc<Operation>],
+) -> Vec<Event> {
     let mut events: Vec<_> = change.group.iter().cloned().map(Event::Group).collect();
     for (id, was) in &before.resolved {
         let is = state.tenants.get(id).map(|tenant| resolve::of(state, tenant));
@@ -530,7 +522,8 @@ fn events(before: &Before, state: &State, entry: &Entry, change: &Change) -> Vec
         }
     }
     events.extend(change.operation.clone().map(Event::Operation));
-    for operation in turned(before, state, change) {
+    // While log time stands still, one that has just ended may be the oldest, and has left for the archive.
+    for operation in turned.iter().filter(|o| state.operations.contains_key(&o.id)) {
         events.push(Event::Operation(operation.id.clone()));
         // Nobody is sent to it any more, whoever's change that came with.
         let leaves = operation.kind == Kind::Offboard && change.tenant.as_ref() != Some(&operation.tenant);
@@ -551,20 +544,21 @@ fn events(before: &Before, state: &State, entry: &Entry, change: &Change) -> Vec
 }
 
 /// Operations whose turn came with the change, or never will.
-fn turned<'a>(before: &Before, state: &'a State, change: &Change) -> Vec<&'a Operation> {
+fn turned(before: &Before, state: &State, change: &Change) -> Vec<Arc<Operation>> {
     if !before.touches_others {
         return Vec::new();
     }
     let ended = state.ended.iter().rev().take_while(|(at, _)| *at == state.clock);
     let all = state.open.iter().chain(ended.map(|(_, id)| id));
-    let known = all.filter_map(|id| state.operations.get(id)).map(AsRef::as_ref);
-    let now = known.filter(|operation: &&Operation| operation.modified == state.revision);
+    let known = all.filter_map(|id| state.operations.get(id));
+    let now = known.filter(|operation| operation.modified == state.revision);
     now.filter(|operation| Some(&operation.id) != change.operation.as_ref())
+        .cloned()
         .collect()
 }
 
 /// What came with a change besides, as the audit log tells it.
-fn beside(turned: &[&Operation]) -> String {
+fn beside(turned: &[Arc<Operation>]) -> String {
     let told = turned
         .iter()
         .take(BESIDE_MAX)

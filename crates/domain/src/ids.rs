@@ -1,5 +1,6 @@
 //! Numbers and opaque names that cannot be mixed up.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
@@ -65,8 +66,23 @@ macro_rules! hex_id {
     ($(#[$doc:meta])* $name:ident, $prefix:literal, $digits:literal) => {
         $(#[$doc])*
         // Held in place: maps copy their keys with each change, and a shared text would be counted up and down for each.
-        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+        #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
         pub struct $name(ArrayString<{ $prefix.len() + $digits }>);
+
+        /// The order of their texts.
+        impl Ord for $name {
+            #[inline]
+            fn cmp(&self, other: &$name) -> Ordering {
+                rank::<$digits>(&self.0).cmp(&rank::<$digits>(&other.0))
+            }
+        }
+
+        impl PartialOrd for $name {
+            #[inline]
+            fn partial_cmp(&self, other: &$name) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
 
         impl $name {
             /// Reads an id: the prefix and the exact number of lowercase hex digits.
@@ -113,6 +129,16 @@ macro_rules! hex_id {
             }
         }
     };
+}
+
+/// The digits that an id ends with, as one number: a map compares a dozen keys to find one, and texts are compared by a call.
+#[inline]
+fn rank<const DIGITS: usize>(id: &str) -> u128 {
+    let mut rank = [0; size_of::<u128>()];
+    if let Some(digits) = id.as_bytes().last_chunk::<DIGITS>() {
+        rank[..DIGITS].copy_from_slice(digits);
+    }
+    u128::from_be_bytes(rank)
 }
 
 /// Reads a text where it lies, by its parser.
@@ -229,6 +255,31 @@ mod tests {
             assert!(TenantId::parse(odd).is_err(), "{odd}");
         }
         assert_eq!(OperationId::from_random(1).as_str(), "op_0000000000000001");
+    }
+
+    #[test]
+    fn ids_are_in_the_order_of_their_texts() {
+        fn hold<T: Ord + fmt::Display>(make: fn(u64) -> T) {
+            // Each place with the least and the greatest of both kinds of digit.
+            let numbers = (0..16).flat_map(|place| [0, 1, 9, 10, 15].map(|digit| digit << (4 * place)));
+            let ids: Vec<T> = numbers
+                .flat_map(|number: u64| [number, !number])
+                .map(make)
+                .collect();
+            for (one, other) in ids
+                .iter()
+                .flat_map(|one| ids.iter().map(move |other| (one, other)))
+            {
+                assert_eq!(
+                    one.cmp(other),
+                    one.to_string().cmp(&other.to_string()),
+                    "{one}, {other}"
+                );
+            }
+        }
+        hold(TenantId::from_random);
+        hold(OperationId::from_random);
+        hold(TokenId::from_random);
     }
 
     #[test]

@@ -148,7 +148,7 @@ impl Change {
     pub fn tenant(id: &TenantId) -> Change {
         Change {
             tenant: Some(id.clone()),
-            ..Change::of(format!("tenant/{id}"))
+            ..Change::of(["tenant/", id.as_str()].concat())
         }
     }
 

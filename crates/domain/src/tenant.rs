@@ -54,7 +54,7 @@ pub struct Tenant {
     /// Its services would not come in. Left out while they do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready: Option<Box<Unready>>,
-    /// What its last change showed as, which is what the next one was before.
+    /// Of its row, once an audit record has needed it.
     #[serde(skip)]
     pub(crate) digest: Memo,
 }

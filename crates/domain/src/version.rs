@@ -30,7 +30,7 @@ pub struct Versions {
 
 impl Versions {
     /// What this program knows.
-    pub const KNOWN: Versions = Versions { min: 1, max: 7 };
+    pub const KNOWN: Versions = Versions { min: 1, max: 8 };
 
     /// Whether a cluster at this version may be taken part in.
     pub fn holds(self, version: u32) -> bool {
@@ -63,6 +63,8 @@ pub const PIECES: u32 = 5;
 pub const BLOCK_FILE: u32 = 6;
 /// Since here a node's archive keeps the index of audit records in pages.
 pub const INDEX_PAGES: u32 = 7;
+/// Since here an audit record shows a tenant by the hash of its row.
+pub const ROW_DIGEST: u32 = 8;
 
 /// Layouts of a log entry, and since which version each is written.
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];

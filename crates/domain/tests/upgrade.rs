@@ -10,9 +10,10 @@ use reeve_domain::group::Region;
 use reeve_domain::ids::TokenId;
 use reeve_domain::plan::raise::{Reason, Verdict, plan};
 use reeve_domain::policy::Role;
+use reeve_domain::tenant::Update;
 use reeve_domain::version::{self, RaiseVersion};
-use reeve_domain::{Actor, Applied, Command, NodeId, Refusal, Versions};
-use world::{World, name};
+use reeve_domain::{Actor, Applied, Command, NodeId, Refusal, Versions, apply};
+use world::{ADMIN, World, name};
 
 fn known(of: &[(u64, u32, u32)]) -> BTreeMap<NodeId, Versions> {
     of.iter()
@@ -51,6 +52,33 @@ fn join(world: &mut World, token: &str, port: u8, known: Versions) -> Applied {
 fn raise(world: &mut World, to: u32, of: &[(u64, u32, u32)]) -> Applied {
     let order = RaiseVersion { to, known: known(of) };
     world.say_as(Actor::Pilot, Command::RaiseVersion(order))
+}
+
+/// A node remembers hashes of tenants that one which has just started lacks.
+#[test]
+fn a_node_that_has_restarted_writes_the_same_records_before_a_raise_and_after() {
+    let mut world = World::with_regions(&["vn"]);
+    world.state.cluster.version = version::ROW_DIGEST - 1;
+    world.create(1, "cho-ray", "vn", None);
+    let rename = |world: &mut World, to: &str| {
+        let order = Update {
+            tenant: world.state.find_tenant("cho-ray").unwrap().id.clone(),
+            etag: String::new(),
+            display_name: Some(to.to_owned()),
+            labels: None,
+            settings: None,
+        };
+        let entry = world.entry(Actor::Principal(ADMIN.into()), None, Command::UpdateTenant(order));
+        let stored = rmp_serde::to_vec_named(&world.state).unwrap();
+        let restarted = apply(&mut rmp_serde::from_slice(&stored).unwrap(), &entry);
+        assert!(restarted.record.is_some(), "{restarted:?}");
+        assert_eq!(world.run(entry), restarted, "{to}");
+    };
+    rename(&mut world, "before");
+    let raised = raise(&mut world, version::ROW_DIGEST, &[(1, 1, version::ROW_DIGEST)]);
+    assert!(raised.outcome.is_ok(), "{raised:?}");
+    rename(&mut world, "right after");
+    rename(&mut world, "later");
 }
 
 #[test]

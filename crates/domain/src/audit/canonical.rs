@@ -15,8 +15,6 @@ pub enum DecodeError {
 }
 
 pub(super) fn encode(shown: &Shown) -> Vec<u8> {
-    let mut out = Vec::with_capacity(512);
-    out.extend(shown.version.to_be_bytes());
     let certificate: &[u8] = shown.certificate.as_ref().map_or(&[], |c| c);
     let fields: [&[u8]; 17] = [
         shown.shard.as_bytes(),
@@ -37,9 +35,17 @@ pub(super) fn encode(shown: &Shown) -> Vec<u8> {
         &shown.personal,
         &shown.previous,
     ];
+    with_lengths(&shown.version.to_be_bytes(), &fields)
+}
+
+/// A beginning, and then each field behind its length.
+pub(crate) fn with_lengths(beginning: &[u8], fields: &[&[u8]]) -> Vec<u8> {
+    let bytes: usize = fields.iter().map(|field| size_of::<u32>() + field.len()).sum();
+    let mut out = Vec::with_capacity(beginning.len() + bytes);
+    out.extend(beginning);
     for field in fields {
         out.extend((field.len() as u32).to_be_bytes());
-        out.extend(field);
+        out.extend(*field);
     }
     out
 }

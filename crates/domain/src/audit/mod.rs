@@ -8,10 +8,13 @@
 
 mod canonical;
 mod chain;
+mod object;
 mod record;
 mod told;
 
 pub use canonical::decode;
+pub(crate) use canonical::with_lengths;
 pub use chain::{Break, Verifier};
+pub(crate) use object::object;
 pub use record::{Head, Record, Seed, Shown, append};
 pub(crate) use told::told;

@@ -295,9 +295,8 @@ pub(crate) fn end_restored(state: &mut State, at: Stamp) {
     }
 }
 
-/// Where an operation works.
-fn place<'a>(state: &'a State, operation: &Operation) -> Option<(&'a Name, &'a Name)> {
-    let tenant = state.tenants.get(&operation.tenant)?;
+/// Where a tenant's operations work.
+fn place<'a>(state: &'a State, tenant: &Tenant) -> Option<(&'a Name, &'a Name)> {
     let group = state.groups.get(&tenant.placement.group)?;
     Some((&group.primary, &group.region))
 }
@@ -327,7 +326,8 @@ impl<'a> Load<'a> {
 
     /// One more.
     pub(crate) fn add(&mut self, state: &'a State, operation: &Operation, counts: impl Fn(&Name) -> bool) {
-        if let Some((server, region)) = place(state, operation) {
+        let tenant = state.tenants.get(&operation.tenant);
+        if let Some((server, region)) = tenant.and_then(|tenant| place(state, tenant)) {
             *self.servers.entry(server).or_default() += 1;
             *self.regions.entry(region).or_default() += u32::from(counts(server));
         }
@@ -335,7 +335,11 @@ impl<'a> Load<'a> {
 
     /// What an operation that holds its tenant has to wait for; none: nothing.
     pub(crate) fn full(&self, state: &'a State, operation: &Operation) -> Option<Full> {
-        let (server, region) = place(state, operation)?;
+        self.full_for(state, state.tenants.get(&operation.tenant)?)
+    }
+
+    fn full_for(&self, state: &'a State, tenant: &Tenant) -> Option<Full> {
+        let (server, region) = place(state, tenant)?;
         self.full_at(state, server, region)
     }
 
@@ -377,8 +381,12 @@ pub(crate) fn is_begun(state: &State, tenant: &TenantId) -> bool {
 
 /// Whether it has its tenant.
 pub(crate) fn holds_its_tenant(state: &State, operation: &Operation) -> bool {
-    let tenant = state.tenants.get(&operation.tenant);
-    tenant.is_some_and(|tenant| tenant.operation.as_ref() == Some(&operation.id))
+    held_by(state, operation).is_some()
+}
+
+fn held_by<'a>(state: &'a State, operation: &Operation) -> Option<&'a Tenant> {
+    let tenant = state.tenants.get(&operation.tenant)?;
+    (tenant.operation.as_ref() == Some(&operation.id)).then_some(tenant)
 }
 
 /// Begins all that have their tenant and room, in one pass.
@@ -391,7 +399,7 @@ fn begin_ready(state: &mut State, at: Stamp) {
         if !has_room {
             break;
         }
-        if holds_its_tenant(state, operation) && load.full(state, operation).is_none() {
+        if held_by(state, operation).is_some_and(|tenant| load.full_for(state, tenant).is_none()) {
             load.add(state, operation, |_| true);
             ready.push(operation.clone());
             has_room = load.has_room(state);

@@ -20,7 +20,8 @@ use crate::request::{AnswerRow, Recalling, Requests};
 use crate::state::State;
 use crate::tenant::Tenant;
 use crate::words::Claim;
-use row::{HeadRow, TenantRow};
+use row::HeadRow;
+pub(crate) use row::TenantRow;
 
 /// Rows in a piece: few enough to stay in the processor's cache from being opened to being read.
 const ROWS_MAX: usize = 64;

@@ -1,4 +1,6 @@
 //! A tenant and the head of an audit chain as rows. Both name every field: a new one does not build without its column.
+//!
+//! Audit records hash a tenant's row: clusters at an earlier version must go on hashing the columns that they had.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,7 +20,7 @@ use crate::tenant::{AccessMode, Class, Placement, Schema, Setting, Status, Tenan
 use crate::words::{Cidr, Claim, Name, Slug};
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct TenantRow<'a>(
+pub(crate) struct TenantRow<'a>(
     Who<'a>,
     Where<'a>,
     Terms<'a>,
@@ -71,7 +73,7 @@ type Life<'a> = (
 );
 
 impl<'a> TenantRow<'a> {
-    pub(super) fn of(tenant: &'a Tenant) -> TenantRow<'a> {
+    pub(crate) fn of(tenant: &'a Tenant) -> TenantRow<'a> {
         use Cow::Borrowed as B;
         let Tenant {
             id,

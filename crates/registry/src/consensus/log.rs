@@ -19,7 +19,7 @@ use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{Config, RaftLog};
 
 use super::mark::{End, Mark};
-use super::recent::Recent;
+use super::recent::{self, Recent};
 use super::tail;
 use super::types::{C, Entry, LogId, Vote};
 use super::wal::{Flushed, Untold, Wal, from_wal, to_wal, vote_from_wal, vote_to_wal};
@@ -341,7 +341,8 @@ impl Shared {
     }
 
     fn seal(&self, entry: &Entry) -> io::Result<Vec<u8>> {
-        let plain = rmp_serde::to_vec_named(&entry.payload).map_err(io::Error::other)?;
+        let mut plain = Vec::with_capacity(recent::size(entry));
+        rmp_serde::encode::write_named(&mut plain, &entry.payload).map_err(io::Error::other)?;
         self.sealer
             .seal(&place(entry.log_id.index), &plain)
             .map_err(io::Error::other)

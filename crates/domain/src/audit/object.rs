@@ -1,0 +1,29 @@
+//! What a record shows of the thing that was changed: one hash of it before, and one after.
+
+use serde_bytes::ByteArray;
+
+use crate::digest::{self, Hash};
+use crate::pieces::TenantRow;
+use crate::state::{Change, State};
+use crate::tenant::Tenant;
+use crate::version;
+
+/// Of all that a change names, as this State has it.
+pub(crate) fn object(state: &State, change: &Change) -> Hash {
+    let tenant = change.tenant.as_ref().and_then(|id| state.tenants.get(id));
+    let operation = change.operation.as_ref().and_then(|id| state.operations.get(id));
+    let group = change.group.as_ref().and_then(|name| state.groups.get(name));
+    if state.cluster.version < version::ROW_DIGEST {
+        return digest::of(&(&change.resource, tenant, operation, group));
+    }
+    let tenant = tenant.map(|tenant| ByteArray::new(of_row(tenant)));
+    digest::of(&(&change.resource, tenant, operation, group))
+}
+
+/// Reckoned once for each edit: what one change leaves is what the next one finds, and most steps leave it alone.
+fn of_row(tenant: &Tenant) -> Hash {
+    let reckon = || digest::of(&TenantRow::of(tenant));
+    let hash = tenant.digest.get_or_reckon(reckon);
+    debug_assert_eq!(hash, reckon(), "{} was changed without a copy", tenant.id);
+    hash
+}

@@ -55,8 +55,8 @@ use crate::damage::{Damages, chain};
 
 /// Times that something was applied, and may wait to be written; a full queue slows applying down.
 const QUEUE_MAX: usize = 8_192;
-/// A store up to this size is open in about a second at the most.
-const SMALL_BYTES_MAX: u64 = 128 << 20;
+/// A store up to this size is open in less time than an election takes.
+const SMALL_BYTES_MAX: u64 = 32 << 20;
 /// Most records or changes in one answer.
 pub const LIMIT_MAX: usize = 1_000;
 

@@ -69,6 +69,8 @@ pub enum Mutant {
     SnapshotInsideLog,
     /// Entries of a later leader than a snapshot's last stay in the log that it replaces.
     KeepLaterTail,
+    /// A leader is believed when it says what a later one has committed.
+    BelieveLaterCommit,
     /// openraft hears an answer that it takes for that of a later request.
     EveryAnswer,
     /// A stream's silence counts from its last answer, however late the next request was sent.
@@ -115,6 +117,7 @@ impl Mutant {
             Mutant::SnapshotBeforeFlush => "snapshot_before_flush",
             Mutant::SnapshotInsideLog => "snapshot_inside_log",
             Mutant::KeepLaterTail => "keep_later_tail",
+            Mutant::BelieveLaterCommit => "believe_later_commit",
             Mutant::EveryAnswer => "every_answer",
             Mutant::SilenceFromAnswer => "silence_from_answer",
             Mutant::DenyByRoll => "deny_by_roll",

@@ -17,7 +17,7 @@ use crate::config::Scrub;
 /// Whoever met damage asks again soon; the archive is not read for each of them.
 const DOUBT_PAUSE: Duration = Duration::from_secs(1);
 /// An archive that could not be read to its end, as on a full disk, says of nothing that it never was until it has been.
-const AGAIN: Duration = Duration::from_secs(60);
+const AGAIN: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 60_000 });
 
 /// Reads until told to stop.
 pub async fn run(rooms: Rooms, settings: Scrub, stop: CancellationToken) {

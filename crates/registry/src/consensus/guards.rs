@@ -14,7 +14,7 @@ pub(super) fn without_later_commit(mut request: AppendEntriesRequest<C>) -> Appe
     let sender = request.vote.leader_id;
     request
         .leader_commit
-        .take_if(|id| *id.committed_leader_id() > sender);
+        .take_if(|id| *id.committed_leader_id() > sender && !Mutant::BelieveLaterCommit.is_planted());
     request
 }
 

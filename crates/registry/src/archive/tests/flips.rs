@@ -4,12 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use reeve_domain::operation::{Kind, Operation, Status};
 use reeve_domain::version::{BLOCK_FILE, INDEX_PAGES};
-use reeve_domain::words::Slug;
-use reeve_domain::{Epoch, Event, OperationId, Revision, Stamp, TenantId};
+use reeve_domain::{Event, OperationId, Revision};
 
-use super::{Fleet, checked, close, copy_folder, follow, open, open_at, write};
+use super::{Fleet, checked, close, copy_folder, follow, open, open_at, operation, write};
 use crate::archive::{Archive, ArchiveError, Change};
 
 const CHANGES: usize = 400;
@@ -21,33 +19,6 @@ const BLOBS: usize = 3;
 const BLOB_PLACES: usize = 16;
 /// Places that are tried in a file that is too large for all of them.
 const PLACES: usize = 300;
-
-fn operation(number: u64) -> Operation {
-    Operation {
-        id: OperationId::from_random(number),
-        kind: Kind::Onboard,
-        status: Status::Done,
-        tenant: TenantId::from_random(number),
-        slug: Slug::parse("cho-ray").unwrap(),
-        steps: vec![],
-        cursor: 0,
-        epoch: Epoch(1),
-        reason: String::new(),
-        detail: String::new(),
-        actor: String::new(),
-        created: Stamp(number),
-        ended: Some(Stamp(number + 1)),
-        parent: None,
-        children: vec![],
-        locks: vec![],
-        wait: None,
-        wanted: None,
-        ends_all: false,
-        priority: reeve_domain::operation::Priority::Normal,
-        entered: None,
-        modified: Revision(number),
-    }
-}
 
 /// An archive on the disk, written in several sessions, the first of them before there was a block file and the second
 /// before there were pages; and what is in it.

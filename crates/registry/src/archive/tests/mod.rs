@@ -4,9 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reeve_domain::audit::{Head, Record, Shown, append};
+use reeve_domain::operation::{Kind, Operation, Priority, Status};
 use reeve_domain::restore::Leap;
 use reeve_domain::version::BLOCK_FILE;
-use reeve_domain::{Event, OperationId, Revision, Stamp, State, Versions};
+use reeve_domain::words::Slug;
+use reeve_domain::{Epoch, Event, OperationId, Revision, Stamp, State, TenantId, Versions};
 
 use super::store::UNSYNCED_MAX;
 use super::worker::Jobs;
@@ -118,6 +120,33 @@ impl Fleet {
         };
         state.heads.insert("fleet".into(), self.head);
         Arc::new(state)
+    }
+}
+
+fn operation(number: u64) -> Operation {
+    Operation {
+        id: OperationId::from_random(number),
+        kind: Kind::Onboard,
+        status: Status::Done,
+        tenant: TenantId::from_random(number),
+        slug: Slug::parse("cho-ray").unwrap(),
+        steps: vec![],
+        cursor: 0,
+        epoch: Epoch(1),
+        reason: String::new(),
+        detail: String::new(),
+        actor: String::new(),
+        created: Stamp(number),
+        ended: Some(Stamp(number + 1)),
+        parent: None,
+        children: vec![],
+        locks: vec![],
+        wait: None,
+        wanted: None,
+        ends_all: false,
+        priority: Priority::Normal,
+        entered: None,
+        modified: Revision(number),
     }
 }
 

@@ -185,19 +185,23 @@ fn with_a_later_field(state: &State) -> Vec<u8> {
 #[tokio::test]
 async fn a_snapshot_of_a_later_release_is_no_damage_and_is_not_taken_in() {
     let plain = |state: &State| rmp_serde::to_vec_named(state).unwrap();
+    let next = Versions::KNOWN.max + 1;
     let cases = [
-        (plain(&founded(9)), "this cluster is at version 9"),
         (
-            with_a_later_field(&founded(9)),
-            "a State of cluster version 9, which",
+            plain(&founded(next)),
+            format!("this cluster is at version {next}"),
+        ),
+        (
+            with_a_later_field(&founded(next)),
+            format!("a State of cluster version {next}, which"),
         ),
     ];
-    for (bytes, what) in cases {
+    for (bytes, what) in &cases {
         // Its own, as it starts.
         let folder = tempfile::tempdir().unwrap();
         let make = |folder: &TempDir| {
             let mut writer = store(folder).writer(&at(7)).unwrap();
-            std::io::Write::write_all(&mut writer, &bytes).unwrap();
+            std::io::Write::write_all(&mut writer, bytes).unwrap();
             writer.finish().unwrap()
         };
         store(&folder).take_in(&make(&folder), &at(7)).unwrap();

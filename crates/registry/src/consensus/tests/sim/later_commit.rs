@@ -12,6 +12,7 @@ use super::roll;
 use super::world::{Size, World};
 use crate::consensus::links::Line;
 use crate::consensus::types::{C, Entry, LogId, Vote, log_id};
+use crate::mutant::Mutant;
 
 const THREE: Size = Size {
     nodes: 3,
@@ -57,7 +58,11 @@ async fn a_leader_speaks_of_a_later_one(world: World) {
             client.append(wire::AppendRequest { envelope }).await.is_ok()
         });
         assert_eq!(sent.await, Some(true));
-        assert_eq!(committed(&world, to).await, believed);
+        assert_eq!(
+            committed(&world, to).await,
+            believed,
+            "what it takes for committed"
+        );
     }
 }
 
@@ -67,4 +72,12 @@ fn a_follower_takes_the_entry_and_not_the_commit() {
         scene(1, None, || THREE, a_leader_speaks_of_a_later_one).wrong,
         None
     );
+}
+
+#[test]
+fn a_follower_that_takes_the_commit_of_a_later_leader_is_found() {
+    let planted = Some((Mutant::BelieveLaterCommit, None));
+    let wrong = scene(1, planted, || THREE, a_leader_speaks_of_a_later_one).wrong;
+    let wrong = wrong.unwrap_or_default();
+    assert!(wrong.contains("what it takes for committed"), "{wrong:?}");
 }

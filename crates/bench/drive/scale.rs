@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use reeve_bench::memory;
+use reeve_bench::pairing::Pairing;
 use reeve_bench::summary::{Row, Settings, Unit};
 use reeve_cli::bench::load::Load;
 use reeve_cli::bench::tally::Tally;
@@ -96,7 +97,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     let settings = Settings {
         tenants: count,
         note: Some(format!(
-            "{}; {} KiB a node when empty; 99.9 % of writes within {:.1} ms without snapshots and {:.1} ms with, the longest {:.1} and {:.1} ms; first page {:.1} ms, last {:.1} ms; {resolves_of_all:.0} resolves a second",
+            "{}; {} KiB a node when empty; 99.9 % of writes within {:.1} ms without snapshots and {:.1} ms with; first page {:.1} ms, last {:.1} ms; {resolves_of_all:.0} resolves a second",
             match plan.is_copied {
                 true => format!("{few} loaded through the API and the others copied, without agents"),
                 false => "loaded through the API".to_owned(),
@@ -104,8 +105,6 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
             empty as u64 / 1_024,
             stall.without.quantile_ms(0.999),
             stall.with.quantile_ms(0.999),
-            stall.without.max_ms(),
-            stall.with.max_ms(),
             listed.first_page.as_secs_f64() * 1e3,
             listed.last_page.as_secs_f64() * 1e3,
         )),
@@ -126,10 +125,10 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
         let ms = onboarded.waited.quantile_ms(part);
         Row::alone(ms, Unit::Milliseconds, operated.clone())
     };
-    let more = (stall.with.max_ms() - stall.without.max_ms()).max(0.0);
+    let longest = Pairing::of(&[stall.with.max_ms()], &[stall.without.max_ms()])?;
     let beside = |ours: f64, peer: f64, unit| {
         anyhow::Ok(Row::paired(
-            reeve_bench::pairing::Pairing::of(&[ours], &[peer])?,
+            Pairing::of(&[ours], &[peer])?,
             unit,
             settings.clone(),
         ))
@@ -160,7 +159,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
         ("tenants_100k_snapshot_s", row(stall.snapshot_s, Unit::Seconds)),
         (
             "tenants_100k_snapshot_write_stall_max_ms",
-            Row::alone(more, Unit::Milliseconds, stalled),
+            Row::paired(longest, Unit::Milliseconds, stalled),
         ),
         (
             "tenants_100k_list_all_s",

@@ -11,7 +11,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed bench")]
 
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/integration/support/mod.rs"]
 mod support;
 
 use std::time::{Duration, Instant};

@@ -5,6 +5,7 @@
     reason = "an allocator that counts is one line around the system's"
 )]
 
+#[path = "integration/world/mod.rs"]
 mod world;
 
 use std::alloc::{GlobalAlloc, Layout, System};

@@ -19,7 +19,7 @@ pub mod files;
 pub mod fill;
 pub mod found;
 #[cfg(test)]
-#[path = "../../domain/tests/gold/mod.rs"]
+#[path = "../../domain/tests/integration/gold/mod.rs"]
 mod gold;
 pub mod http;
 pub mod hub;

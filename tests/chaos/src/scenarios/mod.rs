@@ -1,5 +1,5 @@
 //! Stories: each hurts a registry in one way, on purpose and in its order, and says what must hold meanwhile.
-//! `tests/scenarios.rs` plays every one of them.
+//! `tests/integration/scenarios.rs` plays every one of them.
 
 pub mod bridge;
 pub mod certificates_rotate;

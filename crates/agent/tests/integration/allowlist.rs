@@ -1,0 +1,350 @@
+//! From where a tenant's services may come: changed on a running instance, for those who are inside, too.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use reeve_agent::host::ident::Ending;
+use reeve_agent::host::{Host, Knock, Said};
+use reeve_agent::mend;
+use reeve_agent::steps::{Outcome, undo};
+use reeve_domain::TenantId;
+use reeve_domain::isolation::Rule;
+use reeve_domain::words::Cidr;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{ConnectOptions, PgConnection};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::Barrier;
+
+use crate::bench::{self, Bench, Case, FORWARD, allowed};
+
+fn cidrs(all: &[&str]) -> Vec<Cidr> {
+    all.iter().map(|cidr| Cidr::parse(cidr).unwrap()).collect()
+}
+
+/// To a port of this machine's, from 127.0.0.2.
+async fn from_elsewhere(to: u16) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
+    let to = SocketAddr::from(([127, 0, 0, 1], to));
+    socket.connect(to).await.unwrap()
+}
+
+/// A port on this machine behind which everything comes from 127.0.0.2.
+async fn elsewhere(to: u16) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((mut from, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let mut to = from_elsewhere(to).await;
+                // Either side may hang up; that is what the test looks at.
+                let _ = tokio::io::copy_bidirectional(&mut from, &mut to).await;
+            });
+        }
+    });
+    port
+}
+
+/// The same for one client, of whom so many words are passed on, and no more before `still` has been reached twice.
+async fn haltingly(to: u16, words: usize, still: Arc<Barrier>) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        let (mut from, _) = listener.accept().await.unwrap();
+        let mut to = from_elsewhere(to).await;
+        let (mut asked, mut answered) = ([0; 8192], [0; 8192]);
+        let mut said = 0;
+        while said < words {
+            tokio::select! {
+                bytes = from.read(&mut asked) => {
+                    let _ = to.write_all(&asked[..bytes.unwrap_or(0)]).await;
+                    said += 1;
+                }
+                bytes = to.read(&mut answered) => match bytes.unwrap_or(0) {
+                    0 => break,
+                    bytes => drop(from.write_all(&answered[..bytes]).await),
+                }
+            }
+        }
+        still.wait().await;
+        still.wait().await;
+        // Either side may hang up; that is what the test looks at.
+        let _ = tokio::io::copy_bidirectional(&mut from, &mut to).await;
+    });
+    port
+}
+
+async fn log_in(bench: &Bench, case: &Case, port: u16) -> Result<PgConnection, sqlx::Error> {
+    log_in_at(bench, case, "127.0.0.1", port).await
+}
+
+async fn log_in_at(bench: &Bench, case: &Case, host: &str, port: u16) -> Result<PgConnection, sqlx::Error> {
+    login(bench, case, host, port).connect().await
+}
+
+fn login(bench: &Bench, case: &Case, host: &str, port: u16) -> PgConnectOptions {
+    PgConnectOptions::new_without_pgpass()
+        .host(host)
+        .port(port)
+        .username(&format!("{}_a", case.tenant.id))
+        .password(&case.login.password)
+        .database(case.tenant.id.as_str())
+        .ssl_mode(PgSslMode::VerifyFull)
+        .ssl_root_cert(&bench.settings.tls.ca)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_that_shrinks_ends_the_sessions_that_do_not_fit_and_one_that_grows_lets_in() {
+    let bench = Bench::new().await;
+    let (mut case, neighbour) = (Case::new(&bench, "ehr"), Case::new(&bench, "ehr"));
+    case.tenant.allowlist = cidrs(&["127.0.0.2/32", "2001:db8::/32"]);
+    for case in [&case, &neighbour] {
+        for step in FORWARD {
+            case.forward(step).await.unwrap();
+        }
+    }
+    let far = elsewhere(bench.settings.port).await;
+    all_are_ended_only_when_that_is_meant(&bench, &mut case, far).await;
+    let mut outside = log_in(&bench, &case, far).await.unwrap();
+    let mut inside = log_in(&bench, &case, bench.settings.port).await.unwrap();
+    let mut beside = log_in(&bench, &neighbour, bench.settings.port).await.unwrap();
+    let from: String = sqlx::query_scalar("SELECT host(inet_client_addr())")
+        .fetch_one(&mut outside)
+        .await
+        .unwrap();
+    assert_eq!(from, "127.0.0.2");
+
+    case.tenant.allowlist = cidrs(&["10.0.0.0/8", "2001:db8::/32"]);
+    let Outcome::Done(proof) = case.forward("change_doors").await.unwrap() else {
+        panic!("doors are always set anew")
+    };
+    assert!(
+        proof.lines[0].contains("2 ranges") && proof.lines[0].contains("1 sessions"),
+        "{proof:?}"
+    );
+    assert!(
+        sqlx::query("SELECT 1").execute(&mut outside).await.is_err(),
+        "it goes on"
+    );
+    for session in [&mut inside, &mut beside] {
+        sqlx::query("SELECT 1").execute(session).await.unwrap();
+    }
+    let refused = log_in(&bench, &case, far).await.unwrap_err();
+    assert_eq!(
+        refused.as_database_error().and_then(|e| e.code()).as_deref(),
+        Some("28000")
+    );
+    case.forward("probe").await.unwrap();
+
+    case.tenant.allowlist = cidrs(&["127.0.0.0/8"]);
+    case.forward("change_doors").await.unwrap();
+    log_in(&bench, &case, far).await.unwrap();
+}
+
+/// A list under which no session of its services could stay may be a slip.
+async fn all_are_ended_only_when_that_is_meant(bench: &Bench, case: &mut Case, far: u16) {
+    let (former, others) = (case.tenant.allowlist.clone(), cidrs(&["10.0.0.0/8"]));
+    // The agent may always stay, and is no service.
+    let probe = bench
+        .host
+        .as_tenant(&case.tenant.id, Ending::A, &case.login.password);
+    let _probe = probe.await.unwrap();
+    let mut outside = log_in(bench, case, far).await.unwrap();
+    case.tenant.allowlist = others.clone();
+    let refused = case.forward("change_doors").await.unwrap_err();
+    assert!(
+        refused.is_permanent() && refused.code() == "ENDS_ALL",
+        "{refused}"
+    );
+    assert!(refused.to_string().contains("1 from 127.0.0.0/24"), "{refused}");
+    assert_eq!(bench.host.doors_of(&case.tenant.id).as_ref(), Some(&former));
+    sqlx::query("SELECT 1").execute(&mut outside).await.unwrap();
+
+    case.ends_all = true;
+    case.forward("change_doors").await.unwrap();
+    let said = sqlx::query("SELECT 1").execute(&mut outside).await;
+    assert!(said.is_err(), "it was meant");
+
+    case.ends_all = false;
+    case.tenant.allowlist = former.clone();
+    case.forward("change_doors").await.unwrap();
+    let mut outside = log_in(bench, case, far).await.unwrap();
+    case.tenant.allowlist = others;
+    undo("change_doors", &case.context()).await.unwrap();
+    let said = sqlx::query("SELECT 1").execute(&mut outside).await;
+    assert!(said.is_err(), "going back is held up by nobody");
+    case.tenant.allowlist = former;
+    case.forward("change_doors").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was() {
+    /// On the shortest way in: it asks for TLS, greets, ends that and says who it is, offers a proof, and gives it.
+    const WORDS: usize = 5;
+    let bench = Bench::new().await;
+    let mut case = Case::new(&bench, "ehr");
+    case.tenant.allowlist = cidrs(&["127.0.0.2/32"]);
+    for step in ["create_roles", "create_database", "open_doors"] {
+        case.forward(step).await.unwrap();
+    }
+    // Nobody waits for ten seconds here.
+    let hurry = "ALTER SYSTEM SET authentication_timeout = '2s'";
+    bench.host.alone(hurry.to_owned()).await.unwrap();
+    bench.reload().await;
+
+    let still = Arc::new(Barrier::new(WORDS + 2));
+    let mut logins = Vec::new();
+    for words in 0..=WORDS {
+        let port = haltingly(bench.settings.port, words, still.clone()).await;
+        logins.push(login(&bench, &case, "127.0.0.1", port));
+    }
+    case.tenant.allowlist = cidrs(&["10.0.0.0/8"]);
+    case.ends_all = true;
+    let change = async {
+        still.wait().await;
+        case.forward("change_doors").await.unwrap();
+        still.wait().await;
+    };
+    let coming = join_all(logins.iter().map(|login| login.connect()));
+    let (came, ()) = tokio::join!(coming, change);
+    for mut session in came.into_iter().flatten() {
+        let said = sqlx::query("SELECT 1").execute(&mut session).await;
+        assert!(said.is_err(), "it came in, and stays");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_is_inside_from_where_nobody_may_come_is_put_out_by_mending() {
+    let bench = Bench::new().await;
+    let mut case = Case::new(&bench, "ehr");
+    case.tenant.allowlist = cidrs(&["127.0.0.2/32"]);
+    for step in ["create_roles", "create_database", "open_doors"] {
+        case.forward(step).await.unwrap();
+    }
+    let far = elsewhere(bench.settings.port).await;
+    let mut outside = log_in(&bench, &case, far).await.unwrap();
+    let mut inside = log_in(&bench, &case, bench.settings.port).await.unwrap();
+    let id = &case.tenant.id;
+    let mended = async || mend::tenant(&bench.host, &allowed(), id, &[Rule::Session].into(), None).await;
+    assert_eq!(mended().await, Ok(false), "both may be there");
+
+    // Without the step that ends who does not fit.
+    let list = Some(cidrs(&["10.0.0.0/8"]));
+    bench.host.set_doors(id, list).await.unwrap();
+    assert_eq!(mended().await, Ok(true));
+    let said = sqlx::query("SELECT 1").execute(&mut outside).await;
+    assert!(said.is_err(), "it goes on");
+    sqlx::query("SELECT 1").execute(&mut inside).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn where_it_listens_at_a_name_the_names_address_is_its_own() {
+    // Nothing is sent: this asks for the address that others would see.
+    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    let seen = socket
+        .connect("198.51.100.1:9")
+        .and_then(|()| socket.local_addr());
+    let Ok(IpAddr::V4(own)) = seen.map(|seen| seen.ip()) else {
+        let test = "where_it_listens_at_a_name_the_names_address_is_its_own";
+        return bench::not_played(test, "this machine has no address but the loopback's");
+    };
+    // Its last two numbers as one: PostgreSQL looks that up, as it does a name.
+    let [a, b, c, d] = own.octets();
+    let name = format!("{a}.{b}.{}", u32::from(c) * 256 + u32::from(d));
+    let bench = Bench::set(|settings| settings.listen = name).await;
+    let from = bench.host.lets_in(&[]);
+    assert!(from.contains(&Cidr::parse(&own.to_string()).unwrap()), "{from:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn over_ipv6_only_who_is_listed_comes_in_and_stays() {
+    if std::net::TcpListener::bind("[::1]:0").is_err() {
+        let test = "over_ipv6_only_who_is_listed_comes_in_and_stays";
+        return bench::not_played(test, "this machine has no IPv6");
+    }
+    let bench = Bench::set(|settings| settings.listen = "*".into()).await;
+    let mut case = Case::new(&bench, "ehr");
+    case.tenant.allowlist = cidrs(&["::1/128", "10.0.0.0/8"]);
+    for step in FORWARD {
+        case.forward(step).await.unwrap();
+    }
+    let mut inside = log_in_at(&bench, &case, "::1", bench.settings.port)
+        .await
+        .unwrap();
+    let from: String = sqlx::query_scalar("SELECT host(inet_client_addr())")
+        .fetch_one(&mut inside)
+        .await
+        .unwrap();
+    assert_eq!(from, "::1");
+    case.tenant.allowlist = cidrs(&["2001:db8::/32", "10.0.0.0/8"]);
+    case.ends_all = true;
+    let Outcome::Done(proof) = case.forward("change_doors").await.unwrap() else {
+        panic!("doors are always set anew")
+    };
+    assert!(proof.lines[0].contains("1 sessions"), "{proof:?}");
+    assert!(
+        sqlx::query("SELECT 1").execute(&mut inside).await.is_err(),
+        "it goes on"
+    );
+    let refused = log_in_at(&bench, &case, "::1", bench.settings.port)
+        .await
+        .unwrap_err();
+    let code = refused.as_database_error().and_then(|error| error.code());
+    assert_eq!(code.as_deref(), Some("28000"));
+}
+
+/// The quickest of many knocks: what else this machine does is not in it.
+async fn quickest(knock: &Knock) -> Duration {
+    let mut quickest = Duration::MAX;
+    for _ in 0..50 {
+        let began = Instant::now();
+        knock.go().await.unwrap();
+        quickest = quickest.min(began.elapsed());
+    }
+    quickest
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn five_thousand_tenants_are_as_good_as_five() {
+    const TENANTS: u64 = 5_000;
+    let bench = Bench::new().await;
+    let doors: BTreeMap<TenantId, Vec<Cidr>> = (1..=TENANTS)
+        .map(|serial| {
+            (
+                TenantId::from_random(serial),
+                cidrs(&["10.1.0.0/16", "2001:db8::/32"]),
+            )
+        })
+        .collect();
+    let file = bench.settings.state_dir.join("doors.json");
+    std::fs::create_dir_all(&bench.settings.state_dir).unwrap();
+    std::fs::write(file, serde_json::to_vec(&doors).unwrap()).unwrap();
+    let last = TenantId::from_random(TENANTS);
+    let knock = Knock::at(&bench.settings, &last);
+    let alone = quickest(&knock).await;
+    let host = Host::start(bench.settings.clone()).await.unwrap();
+    // The tenant has no role; the rules speak before that is looked up, and a stranger's are the wall's.
+    assert_eq!(knock.go().await.unwrap(), Said::AsksForPassword);
+    let stranger = Knock::at(&bench.settings, &TenantId::from_random(TENANTS + 1));
+    assert_eq!(stranger.go().await.unwrap(), Said::Refused("28000".into()));
+
+    let began = Instant::now();
+    host.set_doors(&last, Some(cidrs(&["10.2.0.0/16"])))
+        .await
+        .unwrap();
+    let (changed, among_all) = (began.elapsed(), quickest(&knock).await);
+    println!(
+        "{TENANTS} tenants: changed in {changed:?}, a knock takes {among_all:?}, and {alone:?} without them"
+    );
+    assert!(changed < Duration::from_secs(5), "{changed:?} to change one");
+    assert!(
+        among_all < alone + Duration::from_millis(30),
+        "{among_all:?} to come in, and {alone:?} without them"
+    );
+    host.set_doors(&last, None).await.unwrap();
+    assert_eq!(knock.go().await.unwrap(), Said::Refused("28000".into()));
+}

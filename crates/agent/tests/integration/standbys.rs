@@ -1,0 +1,337 @@
+//! A standby of the house's own streams from the instance: a login is changed there, too, before anybody is told of it.
+
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_agent::fence::Fence;
+use reeve_agent::host::{STANDBY, Standbys, random_password, verifier};
+use reeve_agent::journal::Journal;
+use reeve_agent::perform::Performer;
+use reeve_agent::steps::{Login, Outcome, Slot, undo};
+use reeve_domain::words::Cidr;
+use reeve_proto::v1::step_report::Outcome as Reported;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+use crate::bench::{self, Bench, Case, FORWARD, Given, free_port, order};
+
+/// Turned away for its password: the login has none, or another one.
+const WRONG_PASSWORD: &str = "28P01";
+/// Nothing here takes longer, unless it hangs.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A PostgreSQL that follows the bench's.
+struct Standby {
+    folder: tempfile::TempDir,
+    port: u16,
+    process: Option<Child>,
+}
+
+impl Standby {
+    /// Copies the instance over TLS with the password of `ctl_standby`, and follows it from there.
+    async fn of(bench: &Bench, name: &str) -> Standby {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+        let mut standby = Standby {
+            folder,
+            port: free_port(),
+            process: None,
+        };
+        let owner = std::fs::metadata(&bench.settings.data_dir).unwrap();
+        for path in [standby.data(), standby.sockets()] {
+            std::fs::create_dir(&path).unwrap();
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700)).unwrap();
+            chown(&path, Some(owner.uid()), Some(owner.gid())).unwrap();
+        }
+        let password = random_password();
+        let given = format!("ALTER ROLE {STANDBY} PASSWORD '{}'", verifier(&password));
+        bench.host.in_one_transaction("postgres", &[given]).await.unwrap();
+
+        // Of the version that the instance runs.
+        let pid = std::fs::read_to_string(bench.settings.data_dir.join("postmaster.pid")).unwrap();
+        let running = std::fs::read_link(format!("/proc/{}/exe", pid.lines().next().unwrap())).unwrap();
+        let program = |name: &str| {
+            let mut command = Command::new(running.with_file_name(name));
+            command
+                .uid(owner.uid())
+                .gid(owner.gid())
+                .current_dir("/")
+                .env("HOME", standby.folder.path())
+                .arg("-D")
+                .arg(standby.data());
+            command
+        };
+        let from = format!(
+            "host=127.0.0.1 port={} user={STANDBY} application_name={name} sslmode=verify-ca sslrootcert={}",
+            bench.settings.port,
+            bench.settings.tls.ca.display()
+        );
+        let copied = program("pg_basebackup")
+            .args(["-R", "-c", "fast", "-C", "-S", name, "-d", &from])
+            .env("PGPASSWORD", password.as_str())
+            .output()
+            .unwrap();
+        assert!(
+            copied.status.success(),
+            "{}",
+            String::from_utf8_lossy(&copied.stderr)
+        );
+        let process = program("postgres")
+            .arg("-k")
+            .arg(standby.sockets())
+            .args(["-p", &standby.port.to_string()])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        standby.process = Some(process);
+        let until = Instant::now() + PATIENCE;
+        while let Err(error) = standby.control().await {
+            assert!(Instant::now() < until, "standby {name} lets nobody in: {error}");
+            tokio::task::yield_now().await;
+        }
+        standby
+    }
+
+    fn data(&self) -> PathBuf {
+        self.folder.path().join("pg")
+    }
+
+    fn sockets(&self) -> PathBuf {
+        self.folder.path().join("s")
+    }
+
+    async fn control(&self) -> Result<PgConnection, sqlx::Error> {
+        let options = PgConnectOptions::new_without_pgpass()
+            .socket(self.sockets())
+            .port(self.port)
+            .username("ctl_agent")
+            .database("postgres")
+            .ssl_mode(PgSslMode::Disable);
+        options.connect().await
+    }
+
+    /// Stops or resumes replaying, and waits until it is so.
+    async fn replay(&self, goes_on: bool) {
+        let (say, state) = match goes_on {
+            true => ("SELECT pg_wal_replay_resume()", "not paused"),
+            false => ("SELECT pg_wal_replay_pause()", "paused"),
+        };
+        let mut session = self.control().await.unwrap();
+        sqlx::raw_sql(AssertSqlSafe(say))
+            .execute(&mut session)
+            .await
+            .unwrap();
+        let until = Instant::now() + PATIENCE;
+        loop {
+            let is: String = sqlx::query_scalar("SELECT pg_get_wal_replay_pause_state()")
+                .fetch_one(&mut session)
+                .await
+                .unwrap();
+            if is == state {
+                return;
+            }
+            assert!(Instant::now() < until, "replaying is {is}, and not {state}");
+        }
+    }
+}
+
+impl Drop for Standby {
+    fn drop(&mut self) {
+        bench::quit(&self.data());
+        if let Some(process) = &mut self.process {
+            // However it ended.
+            let _ = process.wait();
+        }
+    }
+}
+
+struct Ward {
+    bench: Bench,
+    standby: Standby,
+    case: Case,
+}
+
+impl Ward {
+    async fn new(late: &[&str]) -> Ward {
+        let standbys = Standbys {
+            from: vec![Cidr::parse("127.0.0.1/32").unwrap()],
+            late: late.iter().map(|name| (*name).to_owned()).collect(),
+        };
+        let bench = Bench::set(|settings| settings.standbys = standbys).await;
+        let case = Case::new(&bench, "ehr");
+        for step in FORWARD {
+            case.forward(step).await.unwrap();
+        }
+        let standby = Standby::of(&bench, "ward").await;
+        Ward { bench, standby, case }
+    }
+
+    /// Whether a login opens a session on the standby, over TLS; else the code that it is turned away with.
+    async fn enters_standby(&self, login: &Login) -> Result<(), String> {
+        let database = self.case.tenant.id.as_str();
+        let entered = self
+            .bench
+            .enter_at(self.standby.port, &self.case, login, database);
+        let mut session = entered.await?;
+        let follows: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()")
+            .fetch_one(&mut session)
+            .await
+            .unwrap();
+        assert!(follows, "that is no standby");
+        Ok(())
+    }
+
+    /// Draws the next login; the one in use is given back.
+    fn draw(&mut self) -> Login {
+        let next = Login {
+            slot: self.case.tenant.active_slot.other(),
+            password: random_password(),
+        };
+        std::mem::replace(&mut self.case.login, next)
+    }
+
+    fn publish(&mut self) {
+        self.case.tenant.active_slot = self.case.login.slot;
+        self.case.tenant.credential_version += 1;
+    }
+}
+
+fn lines(outcome: Outcome) -> String {
+    let (Outcome::Done(proof) | Outcome::AlreadyTrue(proof)) = outcome;
+    proof.lines.join("\n")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_password_is_changed_on_every_standby_before_it_is_published_and_before_the_change_is_over() {
+    let mut ward = Ward::new(&[]).await;
+    ward.case.forward("audit").await.unwrap();
+    ward.standby.replay(false).await;
+    let former = ward.draw();
+    let behind = ward.case.forward("prepare_login").await.unwrap_err();
+    assert!(
+        !behind.is_permanent() && behind.code() == "STANDBY_BEHIND",
+        "{behind}"
+    );
+    assert_eq!(
+        behind.to_string(),
+        "1 of 1 standbys are behind: ward at 127.0.0.1"
+    );
+    let lags = ward.bench.host.standby_lags().await.unwrap();
+    assert!(
+        matches!(&lags[..], [ward] if ward.name == "ward" && ward.bytes > 0),
+        "{lags:?}"
+    );
+    assert_eq!(
+        ward.enters_standby(&ward.case.login).await,
+        Err(WRONG_PASSWORD.to_owned())
+    );
+    ward.enters_standby(&former).await.unwrap();
+    // What was not published is taken back although nobody there hears of it.
+    undo("prepare_login", &ward.case.context()).await.unwrap();
+
+    ward.draw();
+    ward.standby.replay(true).await;
+    ward.case.patience = Duration::from_secs(60);
+    let told = lines(ward.case.forward("prepare_login").await.unwrap());
+    assert!(
+        told.ends_with("standbys: 1 of 1 have it: ward at 127.0.0.1"),
+        "{told}"
+    );
+    ward.enters_standby(&ward.case.login).await.unwrap();
+    ward.publish();
+
+    ward.standby.replay(false).await;
+    ward.case.patience = Duration::from_secs(1);
+    let behind = ward.case.forward("retire_login").await.unwrap_err();
+    assert_eq!(behind.code(), "STANDBY_BEHIND");
+    ward.enters_standby(&former).await.unwrap();
+    ward.standby.replay(true).await;
+    ward.case.patience = Duration::from_secs(60);
+    let told = lines(ward.case.forward("retire_login").await.unwrap());
+    let id = &ward.case.tenant.id;
+    let inside = format!("standbys: sessions of {id}_a that are open there go on until they end");
+    assert!(
+        told.contains("1 of 1 have it") && told.ends_with(&inside),
+        "{told}"
+    );
+    assert_eq!(ward.enters_standby(&former).await, Err(WRONG_PASSWORD.to_owned()));
+    ward.enters_standby(&ward.case.login).await.unwrap();
+    // Who streams by the settings breaks no wall.
+    ward.case.forward("audit").await.unwrap();
+    ward.case.forward("probe").await.unwrap();
+
+    // One that goes away while it is waited for holds nobody up.
+    ward.standby.replay(false).await;
+    ward.draw();
+    let data = ward.standby.data();
+    let leaves = async {
+        let (case, until) = (&ward.case, Instant::now() + PATIENCE);
+        while let Err(code) = ward.bench.enter(case, &case.login, case.tenant.id.as_str()).await {
+            assert!(Instant::now() < until, "the next login lets nobody in: {code}");
+        }
+        bench::quit(&data);
+    };
+    let (prepared, ()) = tokio::join!(ward.case.forward("prepare_login"), leaves);
+    let told = lines(prepared.unwrap());
+    assert!(
+        told.contains("standby ward") && told.contains(": away, and not waited for"),
+        "{told}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_on_purpose() {
+    let mut ward = Ward::new(&["safety"]).await;
+    ward.standby.replay(false).await;
+    ward.draw();
+    let folder = tempfile::tempdir().unwrap();
+    let performer = Performer::new(
+        ward.bench.host.clone(),
+        Journal::open(folder.path()).unwrap(),
+        Fence::open(folder.path()).unwrap(),
+        ward.case.schemas.clone(),
+        Arc::new(Given(Login {
+            slot: Slot::B,
+            password: Zeroizing::new(ward.case.login.password.to_string()),
+        })),
+        ward.bench.allowed(),
+    );
+    let step = (0, "prepare_login");
+    let mut asked = order(&ward.case, step, 1, Duration::from_secs(6));
+    let behind = performer.perform(&asked).await.unwrap();
+    assert_eq!(
+        (behind.outcome(), behind.code.as_str()),
+        (Reported::Retry, "STANDBY_BEHIND"),
+        "{behind:?}"
+    );
+    asked = order(&ward.case, step, 2, Duration::from_secs(6));
+    asked.leaked = true;
+    let told = performer.perform(&asked).await.unwrap();
+    assert_eq!(told.outcome(), Reported::AlreadyTrue, "{told:?}");
+    let named = "standby ward at 127.0.0.1: behind, and not waited for";
+    assert!(told.proof.iter().any(|line| line == named), "{told:?}");
+
+    // Another one is late on purpose; the first is not, and follows.
+    let safety = Standby::of(&ward.bench, "safety").await;
+    safety.replay(false).await;
+    ward.standby.replay(true).await;
+    ward.draw();
+    ward.case.patience = Duration::from_secs(60);
+    let told = lines(ward.case.forward("prepare_login").await.unwrap());
+    assert!(
+        told.contains("1 of 2 have it: ward at 127.0.0.1")
+            && told.contains("standby safety at 127.0.0.1: behind, and not waited for"),
+        "{told}"
+    );
+    let lags = ward.bench.host.standby_lags().await.unwrap();
+    let names: Vec<&str> = lags.iter().map(|lag| lag.name.as_str()).collect();
+    assert_eq!(names, ["ward"]);
+}

@@ -1,0 +1,33 @@
+//! Integration tests of the `reeve` command, against real fleets.
+
+// Fixtures.
+mod admin;
+mod ashes;
+mod nowhere;
+mod page;
+mod pty;
+#[path = "../../../agent/tests/integration/seeds/mod.rs"]
+#[allow(dead_code, reason = "these tests do not revert what they seed")]
+mod seeds;
+mod webhook;
+
+// Tests.
+mod alerts;
+mod bundle;
+mod completion;
+mod health;
+mod isolation;
+mod live;
+mod members;
+mod mirror;
+mod networks;
+mod nouns;
+mod operations;
+mod records;
+mod secrets;
+mod secrets_nowhere;
+mod terminal;
+mod total_loss;
+mod transcripts;
+mod turns;
+mod waiting;

@@ -1,0 +1,128 @@
+//! What a service is bound to: all of it is listed, tonic is in one module of it, and data that will grow can grow.
+
+mod walk;
+
+use std::{collections::BTreeSet, env, fs, path::Path};
+
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use walk::{Shown, named, shown, sources, spelled_out, words};
+
+const LISTED: &str = include_str!("../../surface/api.txt");
+/// Public data that callers make themselves, and therefore cannot be kept open: settings, and what a verifier says.
+const CLOSED: [&str; 6] = ["Access", "Head", "Issuer", "Limits", "Peer", "Verified"];
+/// Crates whose types are let out here, and where those are written.
+const LENDERS: [(&str, &str); 2] = [
+    ("reeve_domain", "../domain/src"),
+    ("reeve_proto::identity", "../../proto/src/identity"),
+];
+
+fn folder() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn all() -> Vec<Shown> {
+    shown(&sources(&folder().join("src")))
+}
+
+/// What those types can do, of all that is shown: who changes it changes this crate.
+fn lent(all: &[Shown]) -> Vec<Shown> {
+    let of = |(lender, place): (&str, &str)| {
+        let from = format!("pub use {lender}::");
+        let lines = all.iter().filter(|one| one.text.starts_with(&from));
+        let names: BTreeSet<String> = lines
+            .flat_map(|one| words(&one.text))
+            .map(str::to_owned)
+            .collect();
+        let mut sources = sources(&folder().join(place));
+        sources.values_mut().for_each(|text| *text = spelled_out(text));
+        let mut found = named(&names, &sources);
+        found.retain(|one| names.contains(&one.of));
+        found
+    };
+    LENDERS.into_iter().flat_map(of).collect()
+}
+
+#[test]
+fn what_callers_stand_on_changes_only_on_purpose() {
+    let all = all();
+    let now: BTreeSet<String> = all
+        .iter()
+        .chain(&lent(&all))
+        .map(|one| format!("{}: {}", one.of, one.text))
+        .collect();
+    assert!(now.len() > 150, "only {} things were seen", now.len());
+    if env::var_os("UPDATE").is_some() {
+        let lines: Vec<&str> = now.iter().map(String::as_str).collect();
+        return fs::write(folder().join("tests/surface/api.txt"), lines.join("\n") + "\n").unwrap();
+    }
+    let listed: BTreeSet<String> = LISTED.lines().map(str::to_owned).collect();
+    let gone: Vec<_> = listed.difference(&now).collect();
+    let new: Vec<_> = now.difference(&listed).collect();
+    assert!(
+        gone.is_empty() && new.is_empty(),
+        "the public API has changed.\ngone: {gone:#?}\nnew: {new:#?}\n\
+         What is gone, or is another one now, breaks callers: that needs the next minor version before 1.0, and the next \
+         major one after it.\nTo accept it: UPDATE=1 cargo test -p reeve-client --test integration surface"
+    );
+}
+
+/// What is tonic's in a file, by its name there; and what was generated for it.
+fn is_tonics(source: &str, word: &str) -> bool {
+    let imports = source.split("use tonic::").skip(1);
+    let mut imported = imports.flat_map(|rest| words(rest.split(';').next().unwrap_or_default()));
+    let is_generated = word.ends_with("ServiceClient") || word.ends_with("ServiceServer");
+    // `http` is named through tonic here and there, and is not tonic's.
+    word == "tonic" || is_generated || word != "http" && imported.any(|one| one == word)
+}
+
+#[test]
+fn tonic_is_seen_in_one_module() {
+    let planted = "use tonic::{Status, body::Body};";
+    assert!(is_tonics(planted, "Status") && is_tonics("", "tonic") && is_tonics("", "AuditServiceClient"));
+    assert!(!is_tonics(planted, "StatusCode"));
+
+    let sources = sources(&folder().join("src"));
+    let all = all();
+    let odd = |one: &&Shown| words(&one.text).any(|word| is_tonics(&sources[&one.file], word));
+    let (inside, outside): (Vec<_>, Vec<_>) = all
+        .iter()
+        .filter(odd)
+        .partition(|one| one.file.starts_with("grpc/"));
+    assert!(outside.is_empty(), "tonic is seen outside of grpc: {outside:#?}");
+    assert!(inside.len() > 5, "it is not even seen inside: {inside:#?}");
+}
+
+/// The messages are shown without what was generated beside them.
+#[test]
+fn no_client_and_no_server_comes_with_the_messages() {
+    let set = FileDescriptorSet::decode(reeve_proto::DESCRIPTORS).unwrap();
+    let own = set.file.iter().filter(|file| file.package() == "reeve.v1");
+    let services = own.flat_map(|file| &file.service).map(|service| {
+        let name = service.name().chars().flat_map(|letter| {
+            let parts = letter.is_ascii_uppercase().then_some('_');
+            parts.into_iter().chain([letter.to_ascii_lowercase()])
+        });
+        name.skip(1).collect::<String>()
+    });
+    let made: BTreeSet<String> = services
+        .flat_map(|service| [format!("{service}_client"), format!("{service}_server")])
+        .collect();
+    let hidden = all().into_iter().find(|one| one.of == "hidden!").unwrap();
+    let hidden: BTreeSet<String> = words(&hidden.text).map(str::to_owned).collect();
+    assert_eq!(hidden, made);
+}
+
+#[test]
+fn public_data_can_grow() {
+    let all = all();
+    let is_data = |one: &&Shown| {
+        ["pub enum ", "{ pub ", "(pub "]
+            .iter()
+            .any(|sign| one.text.contains(sign))
+    };
+    let is_open = |one: &&Shown| one.text.contains("#[non_exhaustive]") || CLOSED.contains(&one.of.as_str());
+    let (open, closed): (Vec<_>, Vec<_>) = all.iter().filter(is_data).partition(is_open);
+    assert!(open.len() > 10, "{open:#?}");
+    assert!(closed.is_empty(), "not open, and not listed: {closed:#?}");
+}

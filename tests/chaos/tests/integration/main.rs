@@ -1,0 +1,28 @@
+//! Fault injection against real processes, and checks of the workspace's architecture.
+
+// Fixtures.
+mod held;
+mod house;
+
+// Tests.
+mod bucket;
+mod compare;
+mod corruption;
+mod disk;
+mod disk_full;
+mod first_tenants;
+mod flood;
+mod house_arrows;
+mod house_walls;
+mod kill_matrix;
+mod linear;
+mod many_watchers;
+mod once;
+mod power_cut;
+mod promises;
+mod recovering;
+mod rotation;
+mod scenarios;
+mod two_commands;
+mod upgrade;
+mod watch;

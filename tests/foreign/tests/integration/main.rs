@@ -1,0 +1,62 @@
+//! Rust, Python and Node are told the same of every tenant; and while the leader dies, a service in Python or Node
+//! resolves without an error, watches without a loss, and follows its tenant's credential; a node that hangs costs no more.
+
+mod contract;
+mod live;
+mod pages;
+mod shown;
+mod walls;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use reeve_foreign::{Language, Tools, World, cases, root};
+
+const LANGUAGES: [Language; 2] = [Language::Python, Language::Node];
+const DOMAIN: &str = "cho-ray.example";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> Result<()> {
+    let tools = Tools::ready()?;
+    let world = World::start().await?;
+    let cases = cases(world.known())?;
+    contract::agrees("Rust", &cases, &contract::asked_by_rust(&world, &cases).await?)?;
+    for language in LANGUAGES {
+        let seen = contract::asked_by(&world, &tools, language, &cases).await?;
+        contract::agrees(&format!("{language:?}"), &cases, &seen)?;
+        walls::verifies(&world, &tools, language).await?;
+    }
+    contract::only_python_asks_for_health(&world, &tools, &cases).await?;
+    shown::rust(&world).await?;
+    for language in LANGUAGES {
+        shown::follows_a_change(&world, &tools, language)
+            .await
+            .with_context(|| format!("{language:?}, as it is shown"))?;
+        live::lives(&world, &tools, language)
+            .await
+            .with_context(|| format!("{language:?}"))?;
+    }
+    // Last: these do not say that they leave.
+    for language in LANGUAGES {
+        live::leaves_a_node_that_is_alone(&world, &tools, language)
+            .await
+            .with_context(|| format!("{language:?}, at a node that is alone"))?;
+    }
+    world.fleet.shutdown().await
+}
+
+/// What is shipped for every gRPC client.
+fn service_config() -> PathBuf {
+    root().join("deploy/clients/service-config.json")
+}
+
+/// What every program is told first. Node holds a node's identity against the cluster's name; Python, its host.
+fn places(world: &World, language: Language, identity: &Path, config: &Path) -> Vec<OsString> {
+    let mut all = vec![world.nodes().into(), identity.into()];
+    if language == Language::Node {
+        all.push(world.fleet.cluster().into());
+    }
+    all.push(config.into());
+    all
+}

@@ -5,14 +5,14 @@
 #   scripts/bench.sh --quick         whether it works at all, with a registry that is built once and not guided
 #   scripts/bench.sh --part profile  only where the nodes' processor time goes
 #   scripts/bench.sh --plot SUMMARY --to DIR   draws a kept summary, and measures nothing
-#   scripts/bench.sh --write-docs    what the last whole run and the last profile found goes into docs/benchmarks.md
+#   scripts/bench.sh --write-docs    what the last whole run and the last profile found goes into docs/performance.md
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 : "${CARGO_TARGET_DIR:=$HOME/.cache/reeve/target}"
 export CARGO_TARGET_DIR
 results=$CARGO_TARGET_DIR/bench
-docs=docs/benchmarks.md
+docs=docs/performance.md
 
 # Puts a text between two marks of the page: `<!-- NAME: …` and `<!-- end of NAME -->`.
 put() {
@@ -21,8 +21,8 @@ put() {
         sed -n "1,/^<!-- $name:/p" $docs
         printf '%s\n' "$text"
         sed -n "/^<!-- end of $name -->/,\$p" $docs
-    } >"$results/benchmarks.md"
-    cat "$results/benchmarks.md" >$docs
+    } >"$results/performance.md"
+    cat "$results/performance.md" >$docs
 }
 
 # Pictures of a kind, by the pattern of their names, replace those that the page had.

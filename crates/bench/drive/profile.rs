@@ -141,7 +141,7 @@ fn circumstances(plan: &Plan) -> String {
     format!("{quick}commit {commit}, {cores} cores, {tenants} tenants, {CONNECTIONS} connections")
 }
 
-/// How docs/benchmarks.md shows it.
+/// How docs/performance.md shows it.
 fn page(profiles: &[Profile], plan: &Plan, call_graph: &str) -> String {
     let samples: Vec<_> = profiles.iter().map(|p| p.stacks.count().to_string()).collect();
     let mut text = format!(

@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 
 use crate::pairing::{Pairing, Rounds};
 
-/// Every row, in the order of the table. docs/benchmarks.md says what each means.
+/// Every row, in the order of the table. docs/performance.md says what each means.
 pub const KEYS: [&str; 45] = [
     "resolve_bounded_vs_empty",
     "resolve_linearizable_vs_empty",
@@ -253,7 +253,7 @@ impl Summary {
         show::table(head, self.rows.iter().map(|(key, row)| row.cells(key))).plain()
     }
 
-    /// The same for docs/benchmarks.md; the settings of each row stay in the JSON.
+    /// The same for docs/performance.md; the settings of each row stay in the JSON.
     pub fn markdown(&self) -> String {
         let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
         let mut text =
@@ -281,7 +281,7 @@ impl Serialize for Summary {
 mod tests {
     use super::*;
 
-    const DOCS: &str = include_str!("../../../docs/benchmarks.md");
+    const DOCS: &str = include_str!("../../../docs/performance.md");
 
     fn row() -> Row {
         let settings = Settings {
@@ -334,7 +334,7 @@ mod tests {
         for key in KEYS {
             assert!(
                 DOCS.contains(&format!("`{key}`")),
-                "docs/benchmarks.md lacks {key}"
+                "docs/performance.md lacks {key}"
             );
         }
     }

@@ -62,7 +62,7 @@ pub fn all(seen: &Seen) -> [Plot; 5] {
     ]
 }
 
-/// How docs/benchmarks.md shows those that were drawn.
+/// How docs/performance.md shows those that were drawn.
 pub fn markdown(plots: &[Plot]) -> String {
     let drawn = plots.iter().filter(|plot| plot.drawn.is_ok());
     drawn

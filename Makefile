@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release demo dev test chaos sim coverage bench bench-databases alerts deny buf docs
+.PHONY: help setup build release demo dev test test-all chaos sim coverage bench bench-databases alerts deny buf docs
 .DEFAULT_GOAL := help
 
 help: ## what can be made
@@ -26,11 +26,15 @@ demo: build ## a fleet, eight hospitals and a bad day, in under 90 s
 dev: build ## a whole fleet on this machine, until Ctrl-C
 	@$(reeve) dev $(ARGS)
 
-test: ## format, lints, every test, coverage
+test: ## format, lints, all but the long tests, coverage; ARGS='-p CRATE' selects tests
 	@scripts/setup.sh test
 	@scripts/test.sh $(ARGS)
 
-coverage: test ## the same, then every line as HTML
+test-all: ## the same with the long tests and the newest PostgreSQL; ARGS=--long runs only those
+	@scripts/setup.sh test
+	@scripts/test.sh --all $(ARGS)
+
+coverage: test ## `make test`, then every line as HTML
 	@scripts/coverage-html.sh "$(CARGO_TARGET_DIR)/profiles"
 
 bench: ## the registry beside an etcd of this machine, as ratios, plots and flamegraphs; ARGS=--quick only looks whether it works

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Reads the profiles of an instrumented run, prints coverage by crate, and fails below the gate.
 #   scripts/coverage.sh PROFILES OBJECTS [--no-gate]      OBJECTS: a file naming one instrumented binary per line
-#   scripts/coverage.sh --readable OBJECTS                says at once, before any test runs, if llvm-cov cannot read one
 # What is generated (OUT_DIR), what only tests (tests/) and what is not ours is left out.
 set -euo pipefail
 
@@ -9,14 +8,14 @@ here=$(cd "$(dirname "$0")/.." && pwd)
 cov=$("$here/scripts/llvm.sh" cov)
 foreign='(/build/[^/]+/out/|/tests/)'
 
-if [ "$1" = --readable ]; then
+# llvm-cov crashes without saying which binary it could not read.
+name_unreadable() {
     while IFS= read -r object; do
         "$cov" export --summary-only --empty-profile --ignore-filename-regex="$foreign" --object "$object" >/dev/null 2>&1 && continue
         echo "coverage: llvm-cov cannot read $object: see scripts/rustc.sh on branches in async traits" >&2
-        exit 1
-    done <"$2"
-    exit 0
-fi
+    done <"$objects"
+    exit 1
+}
 
 profiles=$1
 objects=$2
@@ -29,11 +28,12 @@ find "$profiles" -name '*.profraw' -size +0 >"$profiles/list"
 
 args=()
 while IFS= read -r object; do args+=(--object "$object"); done <"$objects"
-"$cov" export --summary-only --instr-profile="$merged" --ignore-filename-regex="$foreign" "${args[@]}" >"$profiles/summary.json"
+"$cov" export --summary-only --instr-profile="$merged" --ignore-filename-regex="$foreign" "${args[@]}" >"$profiles/summary.json" ||
+    name_unreadable
 
 # One record per file; in each, the counts of a kind are the numbers after its name.
 awk -v root="$here/" -v gate="$gate" '
-    BEGIN { RS = "\"filename\":\""; lines_min = 80; functions_min = 80; domain_min = 90 }
+    BEGIN { RS = "\"filename\":\""; lines_min = 80; functions_min = 80; branches_min = 80; domain_min = 90 }
     function number(text, kind, field,    rest) {
         if (!match(text, "\"" kind "\":[{][^}]*")) return 0
         rest = substr(text, RSTART, RLENGTH)
@@ -74,6 +74,7 @@ awk -v root="$here/" -v gate="$gate" '
         if (gate == "--no-gate") exit 0
         demand("workspace", "lines", lines_min)
         demand("workspace", "functions", functions_min)
+        demand("workspace", "branches", branches_min)
         demand("domain", "lines", domain_min)
         demand("domain", "functions", domain_min)
         exit short

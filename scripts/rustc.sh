@@ -17,7 +17,7 @@ case " $* " in
 esac
 # Branches are counted behind an unstable option: for these crates alone the stable compiler is told to allow it. Not for the
 # registry: llvm-cov (22.1) crashes on the branches inside its async service traits, so its branches stay uncounted. Elsewhere
-# the bodies of async traits only delegate, and scripts/coverage.sh --readable says so as soon as one does not.
+# the bodies of async traits only delegate, and scripts/coverage.sh names the binary when one does not.
 branches=(-Zcoverage-options=branch)
 case " $* " in
 *" --crate-name reeve_registry "*) branches=() ;;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Makes this machine ready to build and run Reeve: installs missing Debian packages if it may, names them if it may not.
 #   scripts/setup.sh demo     to build and run
-#   scripts/setup.sh test     and to measure coverage, trace system calls, set clocks, lose packets, run clients in
+#   scripts/setup.sh test     and to run nextest, measure coverage, trace system calls, set clocks, lose packets, run clients in
 #                             Python and Node, and complete words in every shell
 #   scripts/setup.sh ci       the same: npm also brings what lints the proto files
 #   scripts/setup.sh bench    to build a release and to measure it beside etcd (scripts/etcd.sh fetches that one), and to
@@ -28,6 +28,18 @@ if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
     cargo fmt --version >/dev/null 2>&1 || rustup --quiet component add rustfmt
     cargo clippy --version >/dev/null 2>&1 || rustup --quiet component add clippy
 fi
+
+# Built from source, so it comes after the C compiler. The version is the one that .config/nextest.toml requires.
+install_nextest() {
+    [ "$purpose" = test ] || [ "$purpose" = ci ] || return 0
+    local root version
+    root=$(dirname "$0")/..
+    cargo nextest show-config version --manifest-path "$root/Cargo.toml" >/dev/null 2>&1 && return
+    version=$(sed -n 's/^nextest-version = "\(.*\)"/\1/p' "$root/.config/nextest.toml")
+    echo "setup: building cargo-nextest $version; this takes several minutes, once"
+    env -u CARGO_TARGET_DIR cargo install --locked --force --quiet cargo-nextest --version "$version" \
+        --no-default-features --features default-no-update || fail "cargo could not install cargo-nextest $version"
+}
 
 # --- Debian packages ------------------------------------------------------------------------------
 postgres_found() {
@@ -64,7 +76,7 @@ if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
     command -v zsh >/dev/null || missing+=(zsh)
     command -v fish >/dev/null || missing+=(fish)
 fi
-[ ${#missing[@]} -gt 0 ] || [ ${#wanted[@]} -gt 0 ] || exit 0
+[ ${#missing[@]} -gt 0 ] || [ ${#wanted[@]} -gt 0 ] || { install_nextest; exit 0; }
 
 by_hand="apt-get install --no-install-recommends ${missing[*]} ${wanted[*]}"
 can_install() { command -v apt-get >/dev/null && { [ "$(id -u)" -eq 0 ] || sudo -n true 2>/dev/null; }; }
@@ -114,3 +126,4 @@ done
 for package in "${wanted[@]}"; do
     (install "$package" 2>/dev/null) || echo "setup: apt-get could not install $package, going on without it"
 done
+install_nextest

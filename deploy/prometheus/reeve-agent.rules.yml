@@ -1,5 +1,5 @@
 # Alerts of the agents, each beside its PostgreSQL (docs/metrics.md shows how to scrape them). The registry raises some of
-# them by itself and sends them by webhook (docs/alerts.md); these see them also while no registry does.
+# them by itself and sends them by webhook (docs/guides/monitoring.md); these see them also while no registry does.
 groups:
   - name: reeve-agent
     rules:

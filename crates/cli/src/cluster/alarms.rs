@@ -84,7 +84,7 @@ impl Found {
         let quorum = voters / 2 + 1;
         if picture.leader().is_none() {
             let what = "nobody leads: nothing can be written".to_owned();
-            let fix = "start the nodes that are down; when they are lost for good, see docs/operations.md, \"Lose everything\"";
+            let fix = "start the nodes that are down; when they are lost for good, see docs/guides/disaster-recovery.md";
             self.add(Level::Failure, "no_leader", 0, what, fix);
         }
         if well < quorum {
@@ -150,7 +150,7 @@ impl Found {
             .map(ago_ms)
             .max()
         else {
-            let fix = "schedule them with [backup], see docs/operations.md";
+            let fix = "schedule them with [backup], see docs/guides/disaster-recovery.md";
             self.add(
                 Level::Note,
                 "no_backup",

@@ -237,6 +237,6 @@ pub(super) fn version(theirs: &str) -> Check {
         true => Check::ok("node_version", VERSION, ours),
         false => Check::new("node_version", VERSION, Level::Warning)
             .told(format!("it runs {theirs}, and this program is {ours}"))
-            .fix("take the program of the nodes' version; docs/operations.md, \"Upgrade\""),
+            .fix("take the program of the nodes' version; docs/guides/upgrades.md"),
     }
 }

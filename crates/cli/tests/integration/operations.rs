@@ -1,4 +1,4 @@
-//! docs/operations.md is carried out: its commands, in its order, with the real programs, on one machine.
+//! The guides in docs/guides are carried out: their commands, in order, with the real programs, on one machine.
 //!
 //! What stands for what is in three tables: hosts become ports, `systemctl` becomes this test's own hand, and what needs
 //! root or PostgreSQL is left out, and said.
@@ -14,11 +14,9 @@ use reeve_local::{free_ports, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::page::{self, Step};
+use crate::page::{self, DESK, Step};
 
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Whoever has no machine of their own on the page.
-const DESK: &str = "your machine";
 const HOSTS: [&str; 4] = ["n1", "n2", "n3", "n4"];
 
 /// What is left out, and why.
@@ -41,12 +39,12 @@ const LEFT_OUT: [(&str, &str); 7] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_is_carried_out_from_the_first_node_to_the_loss_of_all() -> Result<()> {
     let mut operator = Operator::new()?;
-    operator.play("Begin", &[]).await?;
-    operator.play("Add nodes", &[]).await?;
-    operator.play("Add nodes", &[("n2", "n3")]).await?;
+    operator.play("Create the cluster", &[]).await?;
+    operator.play("Add a node", &[]).await?;
+    operator.play("Add a node", &[("n2", "n3")]).await?;
     ensure!(operator.voters().await? == [1, 2, 3].into(), "three nodes vote");
-    operator.play("Add a PostgreSQL instance", &[]).await?;
-    operator.play("Let services and people in", &[]).await?;
+    operator.play("Add a PostgreSQL server", &[]).await?;
+    operator.play("Enroll services and people", &[]).await?;
 
     // One node at a time, the leader last.
     let leader = operator.status().await?["leader_id"]
@@ -54,7 +52,9 @@ async fn the_page_is_carried_out_from_the_first_node_to_the_loss_of_all() -> Res
         .context("nobody leads")?;
     let others = (1..=3).filter(|id| *id != leader);
     for id in others.chain([leader]) {
-        operator.play("Upgrade", &[("n2", &format!("n{id}"))]).await?;
+        operator
+            .play("Upgrade the registry", &[("n2", &format!("n{id}"))])
+            .await?;
     }
     let after = operator.status().await?;
     ensure!(
@@ -62,13 +62,13 @@ async fn the_page_is_carried_out_from_the_first_node_to_the_loss_of_all() -> Res
         "whoever stops hands leadership over: {after}"
     );
 
-    operator.play("Add nodes", &[("n2", "n4")]).await?;
+    operator.play("Add a node", &[("n2", "n4")]).await?;
     operator.play("Replace a node", &[]).await?;
     ensure!(
         operator.voters().await? == [2, 3, 4].into(),
         "the new one is there for the old one"
     );
-    operator.play("Bring a damaged node back", &[]).await?;
+    operator.play("Rejoin a damaged node", &[]).await?;
     ensure!(
         operator.voters().await? == [3, 4, 5].into(),
         "it came back under a new id"
@@ -77,7 +77,7 @@ async fn the_page_is_carried_out_from_the_first_node_to_the_loss_of_all() -> Res
 
     let before = operator.status().await?;
     operator.lose_everything()?;
-    let blocks = page::steps("Lose everything and come back")?;
+    let blocks = page::steps("Recover from total loss")?;
     let second = blocks
         .iter()
         .position(|step| step.words.starts_with("reeve cluster recover"));
@@ -153,7 +153,7 @@ impl Operator {
         let steps = page::steps(heading)?;
         self.carry_out(&steps, renamed)
             .await
-            .with_context(|| format!("docs/operations.md, {heading}"))
+            .with_context(|| format!("docs/guides, {heading}"))
     }
 
     async fn carry_out(&mut self, steps: &[Step], renamed: &[(&str, &str)]) -> Result<()> {
@@ -344,6 +344,6 @@ fn in_foreground(words: &str) -> Option<&str> {
 
 #[test]
 fn a_section_that_is_not_there_is_said() {
-    assert!(page::steps("Begin").is_ok_and(|steps| steps.len() > 3));
+    assert!(page::steps("Create the cluster").is_ok_and(|steps| steps.len() > 3));
     assert!(page::steps("Sing").is_err());
 }

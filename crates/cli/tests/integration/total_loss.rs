@@ -366,7 +366,10 @@ fn the_page_says_what_is_done_here() -> Result<()> {
         ("cluster snapshot restore", &restore),
         ("cluster recover", &recover),
     ] {
-        ensure!(ashes::documented(verb)? == options, "docs/operations.md: {verb}");
+        ensure!(
+            ashes::documented(verb)? == options,
+            "docs/guides/disaster-recovery.md: {verb}"
+        );
     }
     Ok(())
 }

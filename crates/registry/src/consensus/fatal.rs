@@ -15,7 +15,7 @@ enum End {
 }
 
 impl End {
-    /// What the process ends with; docs/operations.md says who starts it again after which.
+    /// What the process ends with; docs/guides/install.md says who starts it again after which.
     fn status(self) -> i32 {
         match self {
             End::ForGood => 70,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// How a node comes back whose own data cannot be believed.
 pub(super) const REJOIN: &str = "it comes back as a new node by `reeve-registry --config FILE rejoin` \
-                                 (docs/operations.md, \"Bring a damaged node back\")";
+                                 (docs/guides/nodes.md, \"Rejoin a damaged node\")";
 
 const OWNER: &str = "owner.json";
 pub(super) const LOCK: &str = "lock";

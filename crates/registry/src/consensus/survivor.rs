@@ -21,7 +21,7 @@ use crate::vault::Sealer;
 
 /// The way back when the others are too few to let a folder's node in again.
 pub(super) const RECOVER: &str = "when no quorum is left for that, `reeve cluster recover` begins anew \
-                                  from the folder (docs/operations.md, \"Lose everything and come back\")";
+                                  from the folder (docs/guides/disaster-recovery.md)";
 
 /// Entries read at once.
 const CHUNK: u64 = 1_000;

@@ -183,7 +183,7 @@ impl Ashes {
         Ok(Restored(child))
     }
 
-    /// Joins one more node, as docs/operations.md says, and starts it.
+    /// Joins one more node, as docs/guides/nodes.md says, and starts it.
     pub async fn join(&self, fleet: &Fleet, number: u64) -> Result<Restored> {
         let dir = self.dir().join(format!("joined-{number}"));
         let [api, peer] = ports();
@@ -434,13 +434,13 @@ pub fn kept(shelf: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// The options of a command as docs/operations.md shows it.
+/// The options of a command as docs/guides/disaster-recovery.md shows it.
 pub fn documented(verb: &str) -> Result<Vec<String>> {
-    let page = include_str!("../../../../../docs/operations.md").replace("\\\n", " ");
+    let page = include_str!("../../../../../docs/guides/disaster-recovery.md").replace("\\\n", " ");
     let line = page
         .lines()
         .find(|line| line.starts_with(&format!("reeve {verb} ")));
-    let line = line.with_context(|| format!("docs/operations.md does not show {verb}"))?;
+    let line = line.with_context(|| format!("docs/guides/disaster-recovery.md does not show {verb}"))?;
     let options = line.split_whitespace().filter(|word| word.starts_with("--"));
     Ok(options.map(str::to_owned).collect())
 }

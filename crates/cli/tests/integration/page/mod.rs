@@ -1,10 +1,19 @@
-//! The commands of docs/operations.md, by section, each with the machine that it is for.
+//! The commands of the guides in docs/guides, by section, each with the machine that it is for.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 
-const PAGE: &str = include_str!("../../../../../docs/operations.md");
+const PAGE: &str = concat!(
+    include_str!("../../../../../docs/guides/install.md"),
+    include_str!("../../../../../docs/guides/nodes.md"),
+    include_str!("../../../../../docs/guides/access.md"),
+    include_str!("../../../../../docs/guides/upgrades.md"),
+    include_str!("../../../../../docs/guides/disaster-recovery.md"),
+);
+
+/// Where a command runs when its block names no host.
+pub const DESK: &str = "your machine";
 
 /// One command.
 #[derive(Clone, Debug)]
@@ -18,17 +27,14 @@ impl Step {
     /// One that stands elsewhere on the page, said once more.
     pub fn at_desk(words: &str) -> Step {
         let found = all().into_iter().find(|step| step.words == words);
-        found.unwrap_or_else(|| panic!("docs/operations.md does not say {words}"))
+        found.unwrap_or_else(|| panic!("no guide says {words}"))
     }
 }
 
 /// The commands of a section, in their order.
 pub fn steps(heading: &str) -> Result<Vec<Step>> {
     let steps: Vec<Step> = all().into_iter().filter(|step| step.heading == heading).collect();
-    ensure!(
-        !steps.is_empty(),
-        "docs/operations.md says nothing to do under {heading:?}"
-    );
+    ensure!(!steps.is_empty(), "no guide has commands under {heading:?}");
     Ok(steps)
 }
 
@@ -44,7 +50,7 @@ fn all() -> Vec<Step> {
     let mut steps = Vec::new();
     for line in page.lines() {
         match line {
-            "```sh" => (is_shell, machine) = (true, super::DESK.to_owned()),
+            "```sh" => (is_shell, machine) = (true, DESK.to_owned()),
             "```" => is_shell = false,
             line if is_shell => match line.strip_prefix("# on ") {
                 Some(other) => machine = other.to_owned(),

@@ -214,7 +214,7 @@ async fn what_a_later_leader_overwrote_is_not_brought_back() {
     assert_eq!(missing, lacks(7..=20));
 }
 
-/// The last resort of docs/operations.md, "Lose everything and come back".
+/// The last resort of docs/guides/disaster-recovery.md.
 #[tokio::test]
 async fn a_damaged_log_that_was_cut_off_by_hand_is_read_up_to_there() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,0 +1,131 @@
+//! Works out a folder's layout from its names and, where those do not decide, from its content.
+
+use std::fs;
+use std::path::Path;
+
+use super::listing::{Entry, check_limits};
+use super::{MANIFEST, PRISMA_LOCK};
+use crate::names::{leading_digits, number_and_title, without_suffix};
+use crate::sections::Markers;
+use crate::{Error, Layout, flyway};
+
+/// How far above the folder a project file is looked for.
+const PARENTS_MAX: usize = 5;
+
+pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>) -> Result<Layout, Error> {
+    let has = |path| entries.iter().any(|entry| entry.path == path);
+    let is_prisma = |entry: &Entry| {
+        entry
+            .path
+            .split_once('/')
+            .is_some_and(|(_, rest)| rest == "migration.sql")
+    };
+    let top: Vec<&Entry> = entries
+        .iter()
+        .filter(|entry| !entry.is_nested() && entry.stem().is_some())
+        .collect();
+    let numbered: Vec<&Entry> = top
+        .iter()
+        .copied()
+        .filter(|entry| !leading_digits(entry.name()).is_empty())
+        .collect();
+    let mut flyway_files = entries
+        .iter()
+        .filter(|entry| entry.stem().and_then(flyway::Name::parse).is_some());
+
+    if has(MANIFEST) {
+        Ok(Layout::Manifest)
+    } else if has(PRISMA_LOCK) || entries.iter().any(is_prisma) {
+        Ok(Layout::Prisma)
+    } else if flyway_files.any(|entry| numbered.is_empty() || !entry.is_nested()) {
+        Ok(Layout::Flyway)
+    } else if !numbered.is_empty() {
+        check_limits(root, numbered.iter().copied())?;
+        numbered_layout(root, &numbered, warnings)
+    } else if top.len() > 1 {
+        Ok(Layout::Numbered)
+    } else {
+        Ok(Layout::Dump)
+    }
+}
+
+fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) -> Result<Layout, Error> {
+    let stems: Vec<&str> = entries.iter().filter_map(|entry| entry.stem()).collect();
+    let is_half = |stem: &&str| {
+        without_suffix(stem, ".up")
+            .or(without_suffix(stem, ".down"))
+            .is_some()
+    };
+    let are_pairs = stems.iter().all(is_half);
+    let (mut has_sqlx_comment, mut has_other_markers) = (false, false);
+    for entry in entries {
+        let file = entry.read()?;
+        // A file that is not text is refused later, unless it is a down script.
+        let text = file.text().unwrap_or_default();
+        match Markers::find(text).filter(|_| !are_pairs) {
+            Some(Markers::Dbmate) => return Ok(Layout::Dbmate),
+            Some(Markers::Goose) => return Ok(Layout::Goose),
+            Some(Markers::Other) => has_other_markers = true,
+            None => {}
+        }
+        // The last two are what `sqlx migrate add` writes into a new file.
+        let comments = [
+            "-- no-transaction",
+            "-- Add migration script here",
+            "-- Add up migration script here",
+        ];
+        has_sqlx_comment |= comments.iter().any(|comment| text.starts_with(comment));
+    }
+    if has_other_markers || !stems.iter().all(|stem| number_and_title(stem).is_some()) {
+        return Ok(Layout::Numbered);
+    }
+
+    let have_digits = |count| stems.iter().all(|stem| leading_digits(stem).len() == count);
+    // What is inside the folder comes first, so that a copy of it is read in the same way.
+    let (layout, evidence) = if has_sqlx_comment {
+        (Layout::Sqlx, "a file starts with a comment of sqlx")
+    } else if are_pairs && have_digits(6) {
+        (
+            Layout::GolangMigrate,
+            "the files are up and down scripts with six-digit numbers",
+        )
+    } else {
+        match project_tool(root) {
+            Some(Layout::GolangMigrate) if are_pairs => {
+                (Layout::GolangMigrate, "there is a go.mod above the folder")
+            }
+            _ if have_digits(14) => (Layout::Sqlx, "the names start with 14-digit timestamps"),
+            Some(Layout::Sqlx) => (Layout::Sqlx, "a Cargo.toml above the folder names sqlx"),
+            _ if are_pairs => (Layout::GolangMigrate, "the files are up and down scripts"),
+            _ => (Layout::Numbered, "nothing shows which tool wrote the files"),
+        }
+    };
+    let others: Vec<String> = [Layout::Sqlx, Layout::GolangMigrate, Layout::Numbered]
+        .into_iter()
+        .filter(|other| *other != layout && (are_pairs || *other != Layout::GolangMigrate))
+        .map(|other| format!("--layout {other}"))
+        .collect();
+    warnings.push(format!(
+        "the layout is taken to be {layout} (history table: {}) because {evidence}; if that is wrong, use {}",
+        layout.history_table().unwrap_or("none"),
+        others.join(" or "),
+    ));
+    Ok(layout)
+}
+
+/// The tool that the nearest project file suggests, inside the folder's repository.
+fn project_tool(root: &Path) -> Option<Layout> {
+    for folder in root.canonicalize().ok()?.ancestors().take(1 + PARENTS_MAX) {
+        if folder.join("go.mod").is_file() {
+            return Some(Layout::GolangMigrate);
+        }
+        let cargo = folder.join("Cargo.toml");
+        if cargo.is_file() && fs::read_to_string(cargo).is_ok_and(|text| text.contains("sqlx")) {
+            return Some(Layout::Sqlx);
+        }
+        if folder.join(".git").exists() {
+            break;
+        }
+    }
+    None
+}

@@ -1,0 +1,315 @@
+//! Reads a migration folder: lists it, chooses its files by its layout, checks the limits, then parses each file.
+
+mod detect;
+mod listing;
+mod manifest;
+mod tools;
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+
+use self::listing::{Entry, check_limits, list, unreadable};
+use crate::error::Problems;
+use crate::flyway::Settings;
+use crate::names::{natural_key, without_suffix};
+use crate::{Error, File, Kind, Layout, Migration};
+
+const MANIFEST: &str = "versions.toml";
+const PRISMA_LOCK: &str = "migration_lock.toml";
+const WARNINGS_MAX: usize = 20;
+
+#[derive(Clone, Debug)]
+pub struct Folder {
+    pub layout: Layout,
+    /// In the order in which they run, as are the repeatables and the seeds. Never empty.
+    pub versions: Vec<Migration>,
+    pub repeatables: Vec<Migration>,
+    pub seeds: Vec<Migration>,
+    /// `channel` in versions.toml.
+    pub manifest_channel: Option<String>,
+    /// A guessed layout, and files that were ignored.
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Detected if not given.
+    pub layout: Option<Layout>,
+    /// An SQL file, or a folder of them.
+    pub seed: Option<PathBuf>,
+}
+
+impl Folder {
+    /// Reads and checks a folder, or one dump file.
+    pub fn read(path: &Path, options: &Options) -> Result<Folder, Error> {
+        let real = |path: &Path| {
+            path.canonicalize()
+                .map_err(|error| unreadable(&path.display().to_string(), &error))
+        };
+        let real_path = real(path)?;
+        let real_seed = options.seed.as_deref().map(real).transpose()?;
+        if real_seed.as_ref().is_some_and(|seed| real_path.starts_with(seed)) {
+            let what = "the seed path includes the migrations, which would run twice";
+            return Err(Error::new(
+                &path.display().to_string(),
+                what,
+                "give the seeds a file or folder of their own",
+            ));
+        }
+        let mut plan = if path.is_dir() {
+            Plan::of_folder(path, options.layout, real_seed.as_deref())?
+        } else {
+            Plan::of_file(path, options.layout)?
+        };
+        if let Some(seed) = &options.seed {
+            plan.add_seeds(seed)?;
+        }
+        check_limits(path, plan.entries())?;
+        plan.read()
+    }
+}
+
+/// The files to read, in order.
+struct Plan {
+    layout: Layout,
+    files: Vec<Planned>,
+    /// Each `.sql.conf` file, by the path of its script.
+    flyway_settings: HashMap<String, Entry>,
+    manifest_channel: Option<String>,
+    warnings: Vec<String>,
+}
+
+struct Planned {
+    kind: Kind,
+    name: String,
+    up: Entry,
+    down: Option<Entry>,
+    /// What versions.toml says the checksum is.
+    sha256: Option<String>,
+}
+
+impl Planned {
+    fn new(kind: Kind, name: String, up: Entry) -> Planned {
+        Planned {
+            kind,
+            name,
+            up,
+            down: None,
+            sha256: None,
+        }
+    }
+
+    /// Named after its path.
+    fn whole_file(kind: Kind, entry: Entry) -> Planned {
+        let name = without_suffix(&entry.path, ".sql")
+            .filter(|name| !name.is_empty())
+            .unwrap_or(&entry.path);
+        Planned::new(kind, name.to_owned(), entry)
+    }
+}
+
+impl Plan {
+    fn new(layout: Layout, warnings: Vec<String>) -> Plan {
+        Plan {
+            layout,
+            files: Vec::new(),
+            flyway_settings: HashMap::new(),
+            manifest_channel: None,
+            warnings,
+        }
+    }
+
+    fn of_file(path: &Path, layout: Option<Layout>) -> Result<Plan, Error> {
+        let entry = Entry::single(path)?;
+        if layout.is_some_and(|layout| layout != Layout::Dump)
+            || entry.path.ends_with(".toml")
+            || entry.path.ends_with(".prisma")
+        {
+            return Err(Error::new(
+                &entry.path,
+                "only a dump is read as a single file",
+                "name the migrations folder",
+            ));
+        }
+        let mut plan = Plan::new(Layout::Dump, Vec::new());
+        plan.files.push(Planned::whole_file(Kind::Version, entry));
+        Ok(plan)
+    }
+
+    fn of_folder(root: &Path, chosen: Option<Layout>, seed: Option<&Path>) -> Result<Plan, Error> {
+        let entries = list(root, seed)?;
+        let mut warnings = Vec::new();
+        let layout = chosen.map_or_else(|| detect::detect(root, &entries, &mut warnings), Ok)?;
+        let mut plan = Plan::new(layout, warnings);
+        match layout {
+            Layout::Manifest => manifest::plan(root, &entries, &mut plan),
+            Layout::Prisma => tools::prisma(&entries, &mut plan),
+            Layout::Flyway => tools::flyway(&entries, &mut plan),
+            Layout::Dump => tools::dump(&entries, &mut plan),
+            Layout::Sqlx | Layout::GolangMigrate | Layout::Dbmate | Layout::Goose | Layout::Numbered => {
+                tools::numbered(&entries, &mut plan)
+            }
+        }?;
+        if layout == Layout::Manifest && chosen.is_none() {
+            manifest::recognise_prisma(&entries, &mut plan)?;
+        } else if layout != Layout::Manifest
+            && let Some(manifest) = entries.iter().find(|entry| entry.path == MANIFEST)
+        {
+            plan.ignore(manifest, "another layout was chosen");
+        }
+        if plan.files.iter().all(|file| file.kind != Kind::Version) {
+            let advice = match entries
+                .iter()
+                .find(|entry| entry.is_nested() && entry.stem().is_some())
+            {
+                _ if !plan.files.is_empty() => "add one, such as V1__init.sql".to_owned(),
+                Some(nested) => format!(
+                    "name the folder that holds the migrations; {} is not read from here",
+                    nested.path
+                ),
+                None => "name the folder that holds the .sql files, or a pg_dump file".to_owned(),
+            };
+            return Err(Error::new(
+                &root.display().to_string(),
+                "the folder has no versioned migration",
+                advice,
+            ));
+        }
+        Ok(plan)
+    }
+
+    fn add_seeds(&mut self, path: &Path) -> Result<(), Error> {
+        let refuse = |what, advice| Err(Error::new(&path.display().to_string(), what, advice));
+        if self.files.iter().any(|file| file.kind == Kind::Seed) {
+            return refuse(
+                "versions.toml lists seeds already",
+                "list this one there too, and leave out --seed",
+            );
+        }
+        let mut entries = Vec::new();
+        if path.is_dir() {
+            for entry in list(path, None)? {
+                match entry.stem() {
+                    Some(stem) if without_suffix(stem, ".down").is_none() => entries.push(entry),
+                    Some(_) => self.ignore(&entry, "a seed has no down script"),
+                    None if is_code_or_data(&entry) => {
+                        self.ignore(&entry, "only .sql files are run as seeds")
+                    }
+                    None => {}
+                }
+            }
+        } else {
+            entries.push(Entry::single(path)?);
+        }
+        if entries.is_empty() || entries.iter().any(is_code_or_data) {
+            return refuse(
+                "there is no SQL file here",
+                "write the seed as INSERT or COPY ... FROM stdin in a .sql file",
+            );
+        }
+        entries.sort_by_cached_key(|entry| natural_key(&entry.path));
+        let mut prefix = "seed/".to_owned();
+        while self.entries().any(|entry| entry.path.starts_with(&prefix)) {
+            prefix.insert(0, '_');
+        }
+        for entry in entries {
+            let mut seed = Planned::whole_file(Kind::Seed, entry);
+            seed.up.path.insert_str(0, &prefix);
+            self.files.push(seed);
+        }
+        Ok(())
+    }
+
+    fn ignore(&mut self, entry: &Entry, why: &str) {
+        self.warnings.push(format!(
+            "{} is ignored: {why}",
+            entry.path.replace(char::is_control, " ")
+        ));
+    }
+
+    fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.files
+            .iter()
+            .flat_map(|file| [&file.up].into_iter().chain(&file.down))
+    }
+
+    fn read(mut self) -> Result<Folder, Error> {
+        let mut problems = Problems::default();
+        let (mut versions, mut repeatables, mut seeds) = (Vec::new(), Vec::new(), Vec::new());
+        for planned in &self.files {
+            let list = match planned.kind {
+                Kind::Version => &mut versions,
+                Kind::Repeatable => &mut repeatables,
+                Kind::Seed => &mut seeds,
+            };
+            list.extend(problems.keep(self.migration(planned)));
+        }
+        problems.finish()?;
+        if self.warnings.len() > WARNINGS_MAX {
+            let more = self.warnings.drain(WARNINGS_MAX..).count();
+            self.warnings.push(format!("{more} more files are ignored"));
+        }
+        if let (Layout::Dump, [dump]) = (self.layout, versions.as_slice()) {
+            let path = &dump.file.path;
+            if dump.up.statements.is_empty() {
+                return Err(Error::new(
+                    path,
+                    "the dump has no statements",
+                    "check that pg_dump succeeded",
+                ));
+            }
+            if is_cut_short(&dump.file) {
+                self.warnings.push(format!(
+                    "{path} lacks pg_dump's closing comment; check that the file is complete"
+                ));
+            }
+        }
+        let Plan {
+            layout,
+            manifest_channel,
+            warnings,
+            ..
+        } = self;
+        Ok(Folder {
+            layout,
+            versions,
+            repeatables,
+            seeds,
+            manifest_channel,
+            warnings,
+        })
+    }
+
+    fn migration(&self, planned: &Planned) -> Result<Migration, Error> {
+        let file = self.file(&planned.up)?;
+        if planned
+            .sha256
+            .as_ref()
+            .is_some_and(|listed| !file.matches(listed))
+        {
+            return Err(manifest::changed(&file.path, planned.kind));
+        }
+        let down = planned.down.as_ref().map(|down| self.file(down)).transpose()?;
+        Migration::parse(self.layout, planned.kind, planned.name.clone(), file, down)
+    }
+
+    fn file(&self, entry: &Entry) -> Result<File, Error> {
+        let mut file = entry.read()?;
+        if let Some(conf) = self.flyway_settings.get(&entry.path) {
+            Settings::parse(&conf.read()?)?.attach(&mut file);
+        }
+        Ok(file)
+    }
+}
+
+fn is_code_or_data(entry: &Entry) -> bool {
+    tools::is_code(entry)
+        || [".csv", ".tsv", ".json"]
+            .iter()
+            .any(|ending| without_suffix(&entry.path, ending).is_some())
+}
+
+fn is_cut_short(dump: &File) -> bool {
+    dump.has_dump_header()
+        && memchr::memmem::rfind(&dump.bytes, b"-- PostgreSQL database dump complete").is_none()
+}

@@ -1,0 +1,336 @@
+//! Chooses and orders a folder's files by the rules of its tool.
+
+use std::collections::BTreeMap;
+
+use super::listing::Entry;
+use super::{PRISMA_LOCK, Plan, Planned};
+use crate::error::Problems;
+use crate::flyway::{self, Prefix};
+use crate::migration::misnamed;
+use crate::names::{Version, leading_digits, without_suffix};
+use crate::{Error, Kind, Layout};
+
+const CODE_EXTENSIONS: &[&str] = &[
+    "bash", "bat", "cjs", "class", "clj", "cmd", "cs", "exs", "go", "groovy", "java", "js", "kt", "mjs",
+    "php", "ps1", "py", "rb", "rs", "scala", "sh", "ts",
+];
+
+/// The Flyway callbacks that run during a successful `flyway migrate`.
+const MIGRATE_CALLBACKS: &[&str] = &[
+    "afterConnect",
+    "afterEachMigrate",
+    "afterEachMigrateStatement",
+    "afterMigrate",
+    "afterMigrateApplied",
+    "afterValidate",
+    "afterVersioned",
+    "beforeConnect",
+    "beforeCreateSchema",
+    "beforeEachMigrate",
+    "beforeEachMigrateStatement",
+    "beforeMigrate",
+    "beforeRepeatables",
+    "beforeValidate",
+    "createSchema",
+];
+
+const OTHER_CALLBACKS: &[&str] = &[
+    "afterBaseline",
+    "afterBaselineError",
+    "afterClean",
+    "afterCleanError",
+    "afterEachMigrateError",
+    "afterEachMigrateStatementError",
+    "afterEachUndo",
+    "afterEachUndoError",
+    "afterEachUndoStatement",
+    "afterEachUndoStatementError",
+    "afterInfo",
+    "afterInfoError",
+    "afterMigrateError",
+    "afterRepair",
+    "afterRepairError",
+    "afterUndo",
+    "afterUndoError",
+    "afterValidateError",
+    "beforeBaseline",
+    "beforeClean",
+    "beforeEachUndo",
+    "beforeEachUndoStatement",
+    "beforeInfo",
+    "beforeRepair",
+    "beforeUndo",
+];
+
+pub(super) fn prisma(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
+    let mut problems = Problems::default();
+    let mut scripts = Scripts::default();
+    for entry in entries {
+        match entry.path.split_once('/') {
+            Some((folder, "migration.sql")) => scripts.add_up(folder, folder, entry, &mut problems),
+            Some((folder, "down.sql")) => scripts.add_down(folder, entry, &mut problems),
+            Some(_) if entry.stem().is_some() || is_code(entry) => {
+                plan.ignore(entry, "Prisma runs only migration.sql")
+            }
+            None if entry.stem().is_some() => problems.add(misnamed(Layout::Prisma, &entry.path)),
+            None if entry.path == PRISMA_LOCK => drop(problems.keep(check_provider(entry))),
+            _ => {}
+        }
+    }
+    for entry in entries
+        .iter()
+        .filter(|entry| entry.stem().is_some() || is_code(entry))
+    {
+        if let Some((folder, rest)) = entry.path.split_once('/')
+            && rest != "down.sql"
+            && !scripts.ups.contains_key(folder)
+        {
+            problems.add(Error::new(
+                &entry.path,
+                "its folder has no migration.sql",
+                "add that file, or move the folder out",
+            ));
+        }
+    }
+    plan.files = scripts.pair(Kind::Version, &mut problems);
+    problems.finish()
+}
+
+pub(super) fn check_provider(lock: &Entry) -> Result<(), Error> {
+    for (line, number) in lock.read()?.text()?.lines().zip(1..) {
+        if let Some((key, value)) = line.split_once('=')
+            && key.trim() == "provider"
+            && let Some(provider) = value.split(['"', '\'']).nth(1)
+            && !matches!(provider, "postgresql" | "postgres")
+        {
+            let what = format!("these migrations were made for {provider}");
+            return Err(Error::at(
+                &lock.path,
+                number,
+                what,
+                "generate them again with provider = \"postgresql\"",
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn flyway(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
+    let mut problems = Problems::default();
+    let (mut versions, mut baselines, mut repeatables) =
+        (Scripts::default(), Scripts::default(), Scripts::default());
+    for entry in entries {
+        let stem = entry.name().rsplit_once('.').map_or("", |(stem, _)| stem);
+        let event = stem.split("__").next().unwrap_or_default();
+        let name = flyway::Name::parse(stem);
+        if is_code(entry) && (name.is_some() || MIGRATE_CALLBACKS.contains(&event)) {
+            problems.add(code_step(entry));
+        }
+        if entry.stem().is_none() {
+            continue;
+        }
+        match name {
+            Some(name) => match name.prefix {
+                Prefix::Versioned => versions.add_up(name.order(), stem, entry, &mut problems),
+                Prefix::Undo => versions.add_down(name.order(), entry, &mut problems),
+                Prefix::Baseline => baselines.add_up(name.order(), stem, entry, &mut problems),
+                Prefix::Repeatable => repeatables.add_up(name.description, stem, entry, &mut problems),
+            },
+            None if MIGRATE_CALLBACKS.contains(&event) => problems.add(Error::new(
+                &entry.path,
+                "Flyway callbacks are not run",
+                "make it a repeatable migration (R__name.sql), pass it as --seed, or move it out of the folder",
+            )),
+            None if OTHER_CALLBACKS.contains(&event) => plan.ignore(entry, "a successful migration does not run this callback"),
+            None => problems.add(misnamed(Layout::Flyway, &entry.path)),
+        }
+    }
+    // On an empty database Flyway starts at the newest baseline, and skips everything up to its version.
+    if let Some((version, (name, entry))) = baselines.ups.pop_last() {
+        let skipped = versions.ups.range(..=&version).count() + baselines.ups.len();
+        if skipped > 0 {
+            plan.warnings.push(format!(
+                "{}: this baseline replaces {skipped} earlier files, which are not run",
+                entry.path
+            ));
+        }
+        versions.ups.retain(|other, _| *other > version);
+        versions.downs.retain(|other, _| *other > version);
+        versions.ups.insert(version, (name, entry));
+    }
+    plan.files = versions.pair(Kind::Version, &mut problems);
+    plan.files
+        .extend(repeatables.pair(Kind::Repeatable, &mut problems));
+    for entry in entries {
+        if let Some(script) = entry
+            .path
+            .strip_suffix(".conf")
+            .filter(|script| without_suffix(script, ".sql").is_some())
+        {
+            plan.flyway_settings.insert(script.to_owned(), entry.clone());
+        }
+    }
+    problems.finish()
+}
+
+/// sqlx, golang-migrate, dbmate, goose and plain files: one flat folder of names that start with a number.
+pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
+    let layout = plan.layout;
+    let has_down_files = !matches!(layout, Layout::Dbmate | Layout::Goose);
+    let mut problems = Problems::default();
+    let mut scripts = Scripts::default();
+    for entry in entries {
+        let Some(stem) = entry.stem() else {
+            let is_step = !entry.is_nested() && !leading_digits(entry.name()).is_empty();
+            if is_step && is_code(entry) {
+                problems.add(code_step(entry));
+            } else if is_step && entry.name().rsplit('.').skip(1).any(|part| part == "up") {
+                plan.ignore(entry, "its name does not end in .sql");
+            }
+            continue;
+        };
+        if entry.is_nested() {
+            plan.ignore(entry, "this layout has no subfolders");
+            continue;
+        }
+        let half = |direction: &str| {
+            let separators: &[char] = if layout == Layout::Numbered {
+                &['.', '_', '-']
+            } else {
+                &['.']
+            };
+            without_suffix(stem, direction)?
+                .strip_suffix(separators)
+                .filter(|name| {
+                    // Without its other half, 003_scale_down.sql is an ordinary name.
+                    let is_sibling = |other: &Entry| other.path != entry.path && other.path.starts_with(name);
+                    has_down_files && (stem[name.len()..].starts_with('.') || entries.iter().any(is_sibling))
+                })
+        };
+        let (up, down) = (half("up"), half("down"));
+        let name = up.or(down).unwrap_or(stem);
+        match Version::of(layout, name) {
+            Some(version) if down.is_some() => scripts.add_down(version, entry, &mut problems),
+            Some(version) if up.is_some() || layout != Layout::GolangMigrate => {
+                scripts.add_up(version, name, entry, &mut problems)
+            }
+            _ => problems.add(misnamed(layout, &entry.path)),
+        }
+    }
+    plan.files = scripts.pair(Kind::Version, &mut problems);
+    if layout == Layout::Dbmate {
+        plan.files.sort_by(|a, b| a.up.path.cmp(&b.up.path));
+    }
+    problems.finish()
+}
+
+pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
+    let top = || entries.iter().filter(|entry| !entry.is_nested());
+    let mut dumps: Vec<&Entry> = top().filter(|entry| entry.stem().is_some()).collect();
+    if dumps.is_empty() {
+        // An archive is chosen so that reading it explains how to convert it.
+        let endings = [
+            ".dump", ".dmp", ".backup", ".pgdump", ".psql", ".pgsql", ".tar", ".sql.gz", "toc.dat",
+        ];
+        dumps.extend(top().filter(|entry| {
+            endings
+                .iter()
+                .any(|ending| without_suffix(&entry.path, ending).is_some())
+        }));
+    }
+    if let Some(step) = top().find(|entry| is_code(entry) && !leading_digits(entry.name()).is_empty()) {
+        return Err(code_step(step));
+    }
+    match dumps[..] {
+        [] => return Ok(()),
+        [dump] => plan.files.push(Planned::whole_file(Kind::Version, dump.clone())),
+        [first, second, ..] => {
+            let what = format!(
+                "the pg_dump layout has one file, and there is also {}",
+                first.path
+            );
+            return Err(Error::new(
+                &second.path,
+                what,
+                "name the file itself, or number the files",
+            ));
+        }
+    }
+    for entry in entries
+        .iter()
+        .filter(|entry| entry.is_nested() && entry.stem().is_some())
+    {
+        plan.ignore(
+            entry,
+            "only the file at the top is read; to use a subfolder's files, name that folder",
+        );
+    }
+    Ok(())
+}
+
+pub(super) fn is_code(entry: &Entry) -> bool {
+    let extension = entry.name().rsplit_once('.').map(|(_, extension)| extension);
+    extension.is_some_and(|extension| CODE_EXTENSIONS.contains(&extension))
+        && !entry.path.ends_with("_test.go")
+}
+
+fn code_step(entry: &Entry) -> Error {
+    Error::new(
+        &entry.path,
+        "this migration is a program, and only SQL can be run",
+        "write it as SQL, or move it out of the folder if a new database does not need it",
+    )
+}
+
+/// Up and down scripts by their version.
+struct Scripts<'a, K> {
+    ups: BTreeMap<K, (&'a str, &'a Entry)>,
+    downs: BTreeMap<K, &'a Entry>,
+}
+
+impl<K> Default for Scripts<'_, K> {
+    fn default() -> Self {
+        Scripts {
+            ups: BTreeMap::new(),
+            downs: BTreeMap::new(),
+        }
+    }
+}
+
+impl<'a, K: Ord> Scripts<'a, K> {
+    fn add_up(&mut self, version: K, name: &'a str, entry: &'a Entry, problems: &mut Problems) {
+        if let Some((_, other)) = self.ups.insert(version, (name, entry)) {
+            problems.add(duplicate(entry, other));
+        }
+    }
+
+    fn add_down(&mut self, version: K, entry: &'a Entry, problems: &mut Problems) {
+        if let Some(other) = self.downs.insert(version, entry) {
+            problems.add(duplicate(entry, other));
+        }
+    }
+
+    fn pair(mut self, kind: Kind, problems: &mut Problems) -> Vec<Planned> {
+        let pairs = self.ups.into_iter().map(|(version, (name, up))| Planned {
+            down: self.downs.remove(&version).cloned(),
+            ..Planned::new(kind, name.to_owned(), up.clone())
+        });
+        let pairs = pairs.collect();
+        for down in self.downs.values() {
+            problems.add(Error::new(
+                &down.path,
+                "this down script has no up script",
+                "add the up script, or remove this file",
+            ));
+        }
+        pairs
+    }
+}
+
+fn duplicate(entry: &Entry, other: &Entry) -> Error {
+    Error::new(
+        &entry.path,
+        format!("it has the same version as {}", other.path),
+        "rename the newer of the two",
+    )
+}

@@ -1,0 +1,88 @@
+//! The folder layouts that Reeve reads.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::Error;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    Prisma,
+    Flyway,
+    Sqlx,
+    GolangMigrate,
+    Dbmate,
+    Goose,
+    /// Numbered files of no known tool.
+    Numbered,
+    /// One SQL file, as pg_dump writes it.
+    Dump,
+    /// The files that `versions.toml` lists.
+    Manifest,
+}
+
+impl Layout {
+    pub const ALL: [Layout; 9] = [
+        Layout::Prisma,
+        Layout::Flyway,
+        Layout::Sqlx,
+        Layout::GolangMigrate,
+        Layout::Dbmate,
+        Layout::Goose,
+        Layout::Numbered,
+        Layout::Dump,
+        Layout::Manifest,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Layout::Prisma => "prisma",
+            Layout::Flyway => "flyway",
+            Layout::Sqlx => "sqlx",
+            Layout::GolangMigrate => "golang-migrate",
+            Layout::Dbmate => "dbmate",
+            Layout::Goose => "goose",
+            Layout::Numbered => "numbered",
+            Layout::Dump => "pg_dump",
+            Layout::Manifest => "versions.toml",
+        }
+    }
+
+    /// Whether the tool, with its default settings, applies a new migration that sorts before an applied one.
+    pub fn allows_out_of_order(self) -> bool {
+        matches!(self, Layout::Prisma | Layout::Sqlx | Layout::Dbmate)
+    }
+
+    /// The table in schema `public` in which the tool records applied migrations.
+    pub fn history_table(self) -> Option<&'static str> {
+        match self {
+            Layout::Prisma => Some("_prisma_migrations"),
+            Layout::Flyway => Some("flyway_schema_history"),
+            Layout::Sqlx => Some("_sqlx_migrations"),
+            Layout::GolangMigrate | Layout::Dbmate => Some("schema_migrations"),
+            Layout::Goose => Some("goose_db_version"),
+            Layout::Numbered | Layout::Dump | Layout::Manifest => None,
+        }
+    }
+}
+
+impl fmt::Display for Layout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+impl FromStr for Layout {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Layout, Error> {
+        let wanted = text.trim().replace('_', "-");
+        Layout::ALL
+            .into_iter()
+            .find(|layout| layout.name().replace('_', "-").eq_ignore_ascii_case(&wanted))
+            .ok_or_else(|| {
+                let names = Layout::ALL.map(Layout::name).join(", ");
+                Error::new(text, "there is no such layout", format!("use one of {names}"))
+            })
+    }
+}

@@ -1,0 +1,30 @@
+//! Reads migration folders as their tools wrote them, and splits their files into statements as psql does.
+//!
+//! [`Folder::read`] finds and checks the files of a folder. [`Migration::parse`] makes the same per-file checks on
+//! files that were stored elsewhere. Nothing here connects to a database.
+
+pub mod chunks;
+mod error;
+mod file;
+mod flyway;
+mod folder;
+pub mod history;
+mod layout;
+mod migration;
+mod names;
+mod sections;
+mod sql;
+
+pub use error::Error;
+pub use file::File;
+pub use folder::{Folder, Options};
+pub use layout::Layout;
+pub use migration::{Kind, Migration};
+pub use sql::{Action, Extension, Script, Statement};
+
+/// The most that one folder may hold, with its down scripts and seeds.
+pub mod limits {
+    pub const FILES_MAX: usize = 5_000;
+    pub const FILE_BYTES_MAX: u64 = 64 << 20;
+    pub const FOLDER_BYTES_MAX: u64 = 128 << 20;
+}

@@ -1,0 +1,167 @@
+//! One migration: its files and the statements to run.
+
+use crate::flyway::{self, Settings};
+use crate::limits::FILE_BYTES_MAX;
+use crate::names::Version;
+use crate::sections::{Halves, Markers, Section};
+use crate::{Error, File, Layout, Script, sql};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Version,
+    /// Flyway's `R__` file: runs after the versions, and again when it has changed.
+    Repeatable,
+    Seed,
+}
+
+#[derive(Clone, Debug)]
+pub struct Migration {
+    pub kind: Kind,
+    /// Unique in its kind, such as `20240611_add_orders`.
+    pub name: String,
+    pub file: File,
+    /// A separate down script.
+    pub down_file: Option<File>,
+    /// Whether there is a down script, separate or as a section of `file`.
+    pub has_down: bool,
+    pub up: Script,
+}
+
+impl Migration {
+    /// Splits the up script into statements, and refuses what cannot run in a tenant's database.
+    pub fn parse(
+        layout: Layout,
+        kind: Kind,
+        name: String,
+        file: File,
+        down_file: Option<File>,
+    ) -> Result<Migration, Error> {
+        let rules = rules(layout, kind);
+        let has_version = match rules {
+            Layout::Flyway => flyway::Name::parse(&name).is_some(),
+            Layout::Sqlx | Layout::GolangMigrate | Layout::Dbmate | Layout::Goose => {
+                Version::of(rules, &name).is_some()
+            }
+            Layout::Prisma | Layout::Numbered | Layout::Dump | Layout::Manifest => true,
+        };
+        if !has_version {
+            return Err(misnamed(layout, &file.path));
+        }
+        for file in [&file].into_iter().chain(&down_file) {
+            check_size(&file.path, file.bytes.len() as u64)?;
+        }
+        let halves = halves(rules, &file)?;
+        let has_down = down_file.is_some() || !halves.down.is_empty();
+        let up = script(rules, &file, &halves.up)?;
+        Ok(Migration {
+            kind,
+            name,
+            file,
+            down_file,
+            has_down,
+            up,
+        })
+    }
+
+    /// Parses the down script, if there is one.
+    pub fn down(&self, layout: Layout) -> Result<Option<Script>, Error> {
+        let rules = rules(layout, self.kind);
+        if let Some(file) = &self.down_file {
+            return script(rules, file, &[whole(rules, file)?]).map(Some);
+        }
+        let sections = halves(rules, &self.file)?.down;
+        (!sections.is_empty())
+            .then(|| script(rules, &self.file, &sections))
+            .transpose()
+    }
+}
+
+/// The layout whose rules apply. A seed is not a file of the folder's tool.
+fn rules(layout: Layout, kind: Kind) -> Layout {
+    if kind == Kind::Seed {
+        Layout::Numbered
+    } else {
+        layout
+    }
+}
+
+fn halves(layout: Layout, file: &File) -> Result<Halves<'_>, Error> {
+    let markers = match layout {
+        Layout::Dbmate => Some(Markers::Dbmate),
+        Layout::Goose => Some(Markers::Goose),
+        // In a real dump, such a line is part of a function or a row.
+        Layout::Dump if file.has_dump_header() => None,
+        // Without this, a file that came from such a tool would run its down section too.
+        Layout::Numbered | Layout::Manifest | Layout::Dump => Markers::find(file.text()?),
+        Layout::Prisma | Layout::Flyway | Layout::Sqlx | Layout::GolangMigrate => None,
+    };
+    match markers {
+        Some(markers) => markers.split(&file.path, file.text()?),
+        None => Ok(Halves {
+            up: vec![whole(layout, file)?],
+            down: Vec::new(),
+        }),
+    }
+}
+
+fn whole(layout: Layout, file: &File) -> Result<Section<'_>, Error> {
+    let text = file.text()?;
+    let no_transaction = match layout {
+        Layout::Flyway => Settings::detach(file).0.no_transaction,
+        Layout::Sqlx | Layout::Numbered | Layout::Manifest | Layout::Dump => {
+            text.starts_with("-- no-transaction")
+        }
+        Layout::Prisma | Layout::GolangMigrate | Layout::Dbmate | Layout::Goose => false,
+    };
+    Ok(Section::whole(text, no_transaction))
+}
+
+fn script(layout: Layout, file: &File, sections: &[Section<'_>]) -> Result<Script, Error> {
+    if layout == Layout::Flyway && !Settings::detach(file).0.no_placeholders {
+        refuse_placeholders(file)?;
+    }
+    sql::parse(&file.path, sections)
+}
+
+/// Flyway replaces placeholders everywhere, in strings too. One in a comment changes nothing, so it may stay.
+fn refuse_placeholders(file: &File) -> Result<(), Error> {
+    let text = file.text()?;
+    let mut is_comment = sql::comment_test(text);
+    match flyway::placeholders(text).find(|(at, _)| !is_comment(*at)) {
+        None => Ok(()),
+        Some((at, placeholder)) => Err(Error::at(
+            &file.path,
+            1 + crate::file::newlines(&text.as_bytes()[..at]),
+            format!("the Flyway placeholder {placeholder} has no value here"),
+            "write the value in, or if it is plain text put placeholderReplacement=false in the file's .sql.conf",
+        )),
+    }
+}
+
+pub(crate) fn check_size(path: &str, bytes: u64) -> Result<(), Error> {
+    if bytes <= FILE_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Error::new(
+        path,
+        format!(
+            "the file has {bytes} bytes, and at most {FILE_BYTES_MAX} ({} MiB) are allowed",
+            FILE_BYTES_MAX >> 20
+        ),
+        "split it, or load bulk data after onboarding",
+    ))
+}
+
+pub(crate) fn misnamed(layout: Layout, path: &str) -> Error {
+    let example = match layout {
+        Layout::Prisma => "20240611120000_name/migration.sql",
+        Layout::Flyway => "V1.2__name.sql or R__name.sql",
+        Layout::GolangMigrate => "000001_name.up.sql",
+        _ => "001_name.sql",
+    };
+    Error::new(
+        path,
+        format!("the name does not fit the {layout} layout"),
+        format!("name it like {example}, move it out of the folder, or pass it as --seed"),
+    )
+}

@@ -1,0 +1,200 @@
+//! Cuts SQL into tokens by PostgreSQL's lexical rules, as far as they decide where a statement ends.
+
+use memchr::{memchr, memchr2, memmem};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    /// A keyword, or an identifier without quotes.
+    Word,
+    QuotedName,
+    /// A string in single quotes, with its prefix.
+    String,
+    DollarString,
+    Number,
+    /// Any other single character, and `::`.
+    Symbol,
+    Comment,
+    /// A quote or comment without an end. It reaches to the end of the text.
+    Unterminated,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Token<'a> {
+    pub(super) class: Class,
+    pub(super) start: usize,
+    pub(super) text: &'a str,
+}
+
+impl<'a> Token<'a> {
+    /// Whether this is the given keyword or symbol.
+    pub(super) fn is(&self, text: &str) -> bool {
+        self.text.eq_ignore_ascii_case(text)
+    }
+
+    pub(super) fn end(&self) -> usize {
+        self.start + self.text.len()
+    }
+
+    /// The name or string that the token stands for. Backslash escapes are left as they are.
+    pub(super) fn value(&self) -> String {
+        let quote = match self.class {
+            Class::QuotedName => "\"",
+            Class::String => "'",
+            Class::DollarString => return self.dollar_body().to_owned(),
+            _ => return self.text.to_ascii_lowercase(),
+        };
+        let start = self.text.find(quote).map_or(0, |at| at + 1);
+        self.text[start..self.text.len() - 1].replace(&quote.repeat(2), quote)
+    }
+
+    fn dollar_body(&self) -> &'a str {
+        let tag = self.text[1..].find('$').map_or(0, |at| at + 2);
+        &self.text[tag..self.text.len() - tag]
+    }
+}
+
+pub(super) struct Lexer<'a> {
+    text: &'a str,
+    pub(super) position: usize,
+    /// `standard_conforming_strings`. Without it, a backslash escapes in every string.
+    pub(super) standard_strings: bool,
+}
+
+impl<'a> Lexer<'a> {
+    pub(super) fn new(text: &'a str) -> Lexer<'a> {
+        Lexer {
+            text,
+            position: 0,
+            standard_strings: true,
+        }
+    }
+}
+
+impl<'a> Iterator for Lexer<'a> {
+    type Item = Token<'a>;
+
+    fn next(&mut self) -> Option<Token<'a>> {
+        let bytes = self.text.as_bytes();
+        let mut start = self.position;
+        while start < bytes.len() && matches!(bytes[start], b' ' | b'\t'..=b'\r') {
+            start += 1;
+        }
+        let (_, text) = self.text.split_at(start);
+        let rest = text.as_bytes();
+        let (class, length) = match rest {
+            [] => return None,
+            [b'-', b'-', ..] => (Class::Comment, Some(line_comment(rest))),
+            [b'/', b'*', ..] => (Class::Comment, block_comment(rest)),
+            [b'\'', ..] if self.standard_strings => (Class::String, quoted(rest, 0)),
+            [b'\'', ..] => (Class::String, escape_string(rest, 0)),
+            [b'e' | b'E', b'\'', ..] => (Class::String, escape_string(rest, 1)),
+            [b'u' | b'U', b'&', b'\'', ..] => (Class::String, quoted(rest, 2)),
+            [b'u' | b'U', b'&', b'"', ..] => (Class::QuotedName, quoted(rest, 2)),
+            [b'"', ..] => (Class::QuotedName, quoted(rest, 0)),
+            [b':', b':', ..] => (Class::Symbol, Some(2)),
+            [b'$', ..] => match dollar_tag(rest) {
+                Some(tag) => (
+                    Class::DollarString,
+                    memmem::find(&rest[tag.len()..], tag).map(|at| at + 2 * tag.len()),
+                ),
+                None => (Class::Symbol, Some(1)),
+            },
+            [b'0'..=b'9', ..] => (Class::Number, Some(number(rest))),
+            [b'a'..=b'z' | b'A'..=b'Z' | b'_' | 0x80.., ..] => (Class::Word, Some(word(rest))),
+            _ => (Class::Symbol, Some(1)),
+        };
+        let (class, text) = match length {
+            Some(length) => (class, text.split_at(length).0),
+            None => (Class::Unterminated, text),
+        };
+        self.position = start + text.len();
+        Some(Token { class, start, text })
+    }
+}
+
+// Each function below returns the length of the token that `rest` starts with, or `None` if it has no end.
+
+fn word(rest: &[u8]) -> usize {
+    let mut at = 1;
+    while at < rest.len()
+        && matches!(rest[at], b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'$' | 0x80..)
+    {
+        at += 1;
+    }
+    at
+}
+
+fn number(rest: &[u8]) -> usize {
+    let mut at = 1;
+    while at < rest.len() && matches!(rest[at], b'0'..=b'9' | b'.') {
+        at += 1;
+    }
+    at
+}
+
+fn line_comment(rest: &[u8]) -> usize {
+    memchr2(b'\n', b'\r', rest).unwrap_or(rest.len())
+}
+
+fn block_comment(rest: &[u8]) -> Option<usize> {
+    let (mut at, mut depth) = (2, 1usize);
+    while depth > 0 {
+        at += memchr2(b'/', b'*', &rest[at..])?;
+        match &rest[at..] {
+            [b'/', b'*', ..] => (at, depth) = (at + 2, depth + 1),
+            [b'*', b'/', ..] => (at, depth) = (at + 2, depth - 1),
+            _ => at += 1,
+        }
+    }
+    Some(at)
+}
+
+/// The quote character is at `open`. Inside, it is written twice.
+fn quoted(rest: &[u8], open: usize) -> Option<usize> {
+    let quote = rest[open];
+    let mut at = open + 1;
+    loop {
+        at += memchr(quote, &rest[at..])? + 1;
+        if at == rest.len() || rest[at] != quote {
+            return Some(at);
+        }
+        at += 1;
+    }
+}
+
+fn escape_string(rest: &[u8], open: usize) -> Option<usize> {
+    let mut at = open + 1;
+    loop {
+        at += memchr2(b'\'', b'\\', rest.get(at..)?)?;
+        match &rest[at..] {
+            [b'\\', ..] | [b'\'', b'\'', ..] => at += 2,
+            _ => match continuation(&rest[at + 1..]) {
+                Some(gap) => at += 1 + gap,
+                None => return Some(at + 1),
+            },
+        }
+    }
+}
+
+/// A string continues, with its escapes, if the next quote is on a later line and only space and comments precede it.
+fn continuation(rest: &[u8]) -> Option<usize> {
+    let (mut at, mut has_newline) = (0, false);
+    loop {
+        match &rest[at..] {
+            [b'\n' | b'\r', ..] => (at, has_newline) = (at + 1, true),
+            [b' ' | b'\t'..=b'\r', ..] => at += 1,
+            [b'-', b'-', ..] => at += line_comment(&rest[at..]),
+            [b'\'', ..] if has_newline => return Some(at + 1),
+            _ => return None,
+        }
+    }
+}
+
+/// `$$` or `$name$`.
+fn dollar_tag(rest: &[u8]) -> Option<&[u8]> {
+    let name = rest[1..]
+        .iter()
+        .take_while(|c| c.is_ascii_alphanumeric() || matches!(c, b'_' | 0x80..))
+        .count();
+    (rest.get(name + 1) == Some(&b'$') && !rest[1].is_ascii_digit()).then(|| &rest[..name + 2])
+}

@@ -1,0 +1,204 @@
+//! Turns SQL text into the statements that the agent sends one by one.
+
+mod lexer;
+mod refusals;
+mod split;
+mod transactions;
+mod words;
+
+use self::lexer::{Class, Lexer};
+use self::split::Splitter;
+use self::transactions::Transactions;
+use self::words::Words;
+use crate::Error;
+use crate::error::Problems;
+use crate::file::newlines;
+use crate::sections::{Piece, Section};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Script {
+    pub statements: Vec<Statement>,
+    /// False with the tool's no-transaction marker, with the script's own BEGIN and COMMIT, or with a statement that
+    /// no transaction may hold. A script that is exactly one `BEGIN ... COMMIT` block stays true: its COMMIT is
+    /// dropped, and its BEGIN too (it becomes `SET TRANSACTION` if it has modes).
+    pub in_transaction: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Statement {
+    /// The line of the first character of `sql`, in the file.
+    pub line: u32,
+    /// As written, without the comments before it and the semicolon.
+    pub sql: String,
+    pub action: Action,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    Execute,
+    /// `COPY ... FROM stdin`, with its rows up to the line `\.`.
+    CopyIn {
+        data: Vec<u8>,
+        first_line: u32,
+    },
+    CreateExtension(Extension),
+    /// Its failure is harmless: pg_dump's `SET transaction_timeout` on an older server, `COMMENT ON EXTENSION`,
+    /// `CREATE SCHEMA public`.
+    Optional,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Extension {
+    pub name: String,
+    pub schema: Option<String>,
+    pub version: Option<String>,
+    pub cascade: bool,
+}
+
+impl Statement {
+    fn execute(line: u32, sql: &str) -> Statement {
+        Statement {
+            line,
+            sql: sql.to_owned(),
+            action: Action::Execute,
+        }
+    }
+}
+
+pub(crate) fn parse(path: &str, sections: &[Section<'_>]) -> Result<Script, Error> {
+    if let [section] = sections {
+        return parse_section(path, section);
+    }
+    // dbmate commits each of a file's sections by itself.
+    let mut statements = Vec::new();
+    for section in sections {
+        let script = parse_section(path, section)?;
+        let line = script
+            .statements
+            .first()
+            .filter(|_| script.in_transaction)
+            .map(|first| first.line);
+        statements.extend(line.map(|line| Statement::execute(line, "BEGIN")));
+        statements.extend(script.statements);
+        statements.extend(line.map(|line| Statement::execute(line, "COMMIT")));
+    }
+    Ok(Script {
+        statements,
+        in_transaction: false,
+    })
+}
+
+fn parse_section(path: &str, section: &Section<'_>) -> Result<Script, Error> {
+    if let Some(line) = section.substitution {
+        let what = "goose's ENVSUB would put an environment variable here";
+        return Err(Error::at(
+            path,
+            line,
+            what,
+            "write the value in, and remove the ENVSUB annotations",
+        ));
+    }
+    let mut problems = Problems::default();
+    let mut transactions = Transactions::default();
+    let mut statements = Vec::new();
+    let mut standard_strings = true;
+    for piece in &section.pieces {
+        let mut splitter = Splitter::new(path, *piece);
+        splitter.lexer.standard_strings = standard_strings;
+        while let Some(raw) = problems.keep(splitter.next_statement()).flatten() {
+            problems.keep(refusals::check(path, &raw));
+            problems.keep(transactions.observe(path, &raw, statements.is_empty()));
+            let words = raw.words();
+            let action = if refusals::is_copy_in(words) {
+                let Some((rows, first_line)) = problems.keep(splitter.copy_rows(raw.line)) else {
+                    break;
+                };
+                Action::CopyIn {
+                    data: rows.into(),
+                    first_line,
+                }
+            } else if let Some(extension) = extension(words) {
+                Action::CreateExtension(extension)
+            } else if is_optional(words) {
+                Action::Optional
+            } else {
+                Action::Execute
+            };
+            standard_strings = sets_standard_strings(words).unwrap_or(standard_strings);
+            splitter.lexer.standard_strings = standard_strings;
+            statements.push(Statement {
+                line: raw.line,
+                sql: raw.sql.to_owned(),
+                action,
+            });
+        }
+    }
+    problems.finish()?;
+    transactions.finish(path, statements, section.no_transaction)
+}
+
+/// `None` also for a malformed statement, which PostgreSQL then reports.
+fn extension(words: Words<'_>) -> Option<Extension> {
+    let (name, rest) = words
+        .after(&["create", "extension"])?
+        .skip(&["if", "not", "exists"])
+        .value()?;
+    let mut extension = Extension {
+        name,
+        schema: None,
+        version: None,
+        cascade: false,
+    };
+    let mut rest = rest.skip(&["with"]);
+    while !rest.0.is_empty() {
+        if let Some(after) = rest.after(&["cascade"]) {
+            (extension.cascade, rest) = (true, after);
+            continue;
+        }
+        let (value, after) = rest.after_any(&["schema", "version"])?.value()?;
+        if rest.starts(&["schema"]) {
+            extension.schema = Some(value);
+        } else {
+            extension.version = Some(value);
+        }
+        rest = after;
+    }
+    Some(extension)
+}
+
+fn is_optional(words: Words<'_>) -> bool {
+    let schema = words.after(&["create", "schema"]).and_then(Words::value);
+    words.setting("transaction_timeout").is_some()
+        || words.starts(&["comment", "on", "extension"])
+        || schema.is_some_and(|(name, rest)| name == "public" && rest.0.is_empty())
+}
+
+fn sets_standard_strings(words: Words<'_>) -> Option<bool> {
+    const NAME: &str = "standard_conforming_strings";
+    if words
+        .after_any(&["reset", "discard"])
+        .is_some_and(|rest| rest.after_any(&["all", NAME]).is_some())
+    {
+        return Some(true);
+    }
+    let value = words.setting(NAME)?.value()?.0.to_ascii_lowercase();
+    Some(!matches!(
+        value.as_str(),
+        "off" | "false" | "f" | "no" | "n" | "0"
+    ))
+}
+
+/// The line of the first thing in a piece that is not a comment.
+pub(crate) fn first_statement_line(piece: Piece<'_>) -> Option<u32> {
+    let token = Lexer::new(piece.text).find(|token| token.class != Class::Comment)?;
+    Some(piece.line + newlines(&piece.text.as_bytes()[..token.start]))
+}
+
+/// Tests whether an offset of `text` is inside a comment. Offsets must not decrease from one call to the next.
+pub(crate) fn comment_test(text: &str) -> impl FnMut(usize) -> bool {
+    let mut tokens = Lexer::new(text).peekable();
+    move |offset| {
+        while tokens.next_if(|token| token.end() <= offset).is_some() {}
+        tokens.peek().is_some_and(|token| token.class == Class::Comment)
+    }
+}

@@ -1,0 +1,216 @@
+//! Recognises statements that a tenant's migration role may not run.
+//!
+//! A statement is refused only when that is certain. PostgreSQL's privileges stop the rest when the file runs.
+
+use super::split::RawStatement;
+use super::words::Words;
+use crate::Error;
+use crate::error::clip;
+
+const FOREIGN_ROLE: &str = "remove the statement, or dump again with pg_dump --no-owner --no-privileges";
+const ROLES: &str = "remove it; Reeve creates each tenant's roles";
+const SUPERUSER: &str = "remove it; migrations do not run as a superuser";
+
+/// What `CREATE`, `ALTER` and `DROP` may not be used on.
+const OBJECTS: &[(&[&str], &str)] = &[
+    (&["user", "mapping", "for"], SUPERUSER),
+    (&["role"], ROLES),
+    (&["user"], ROLES),
+    (&["group"], ROLES),
+    (
+        &["database"],
+        "remove it, or dump again without --create; Reeve creates and configures each tenant's database",
+    ),
+    (&["tablespace"], SUPERUSER),
+    (&["system"], SUPERUSER),
+    (&["event", "trigger"], SUPERUSER),
+    (
+        &["publication"],
+        "remove it, or dump again with pg_dump --no-publications",
+    ),
+    (
+        &["subscription"],
+        "remove it, or dump again with pg_dump --no-subscriptions",
+    ),
+    (&["server"], SUPERUSER),
+    (&["foreign", "data", "wrapper"], SUPERUSER),
+];
+
+pub(super) fn check(path: &str, statement: &RawStatement<'_>) -> Result<(), Error> {
+    let words = statement.words();
+    // A dump may have a million of these.
+    if words.starts(&["insert"]) {
+        return Ok(());
+    }
+    let refuse = |what: &str, advice: &str| {
+        let start = clip(statement.sql, 400)
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
+        Err(Error::at(
+            path,
+            statement.line,
+            format!("\"{}\" {what}", clip(&start, 70)),
+            advice,
+        ))
+    };
+    // These two do not quote the statement, which may hold a password or a connection string.
+    let refuse_command = |command: &str, advice: &str| {
+        Err(Error::at(
+            path,
+            statement.line,
+            format!("{} cannot run in a tenant's database", command.to_uppercase()),
+            advice,
+        ))
+    };
+
+    if let Some(object) = words.after_any(&["create", "alter", "drop"])
+        && let Some((name, advice)) = OBJECTS.iter().find(|(name, _)| object.starts(name))
+        && !is_harmless_drop(words)
+    {
+        return refuse_command(
+            &format!("{} {}", words.0[0].text, name.join(" ").trim_end_matches(" for")),
+            advice,
+        );
+    }
+    if let Some(copy) = words.after(&["copy"]).filter(|_| !is_copy_in(words)) {
+        if copy.has(&["to"]) {
+            return refuse_command("copy to", "remove it; a migration has no output");
+        }
+        if copy.has(&["from"]) {
+            return refuse_command(
+                "copy from a file or program",
+                "use COPY ... FROM stdin with the rows in this file",
+            );
+        }
+    }
+    if words
+        .after(&["prepare", "transaction"])
+        .is_some_and(|rest| rest.0.len() == 1)
+        || words
+            .after_any(&["commit", "rollback"])
+            .is_some_and(|rest| rest.starts(&["prepared"]))
+    {
+        return refuse("uses two-phase commit, which a migration cannot", "use COMMIT");
+    }
+    if words.after_any(&["grant", "revoke"]).is_some() && !words.has(&["on"]) {
+        return refuse("changes the members of a role", ROLES);
+    }
+    if let Some((clause, role)) = foreign_role(words) {
+        let what = format!(
+            "{clause} names the role {}, which a tenant does not have",
+            clip(&role, 63)
+        );
+        return Err(Error::at(path, statement.line, what, FOREIGN_ROLE));
+    }
+    if lets_everyone_create(words) {
+        return refuse(
+            "would let every role create objects in the schema",
+            "remove it or grant only USAGE, or dump again with pg_dump --no-privileges",
+        );
+    }
+    Ok(())
+}
+
+/// PostgreSQL reads `FROM stdout` as `FROM stdin`.
+pub(super) fn is_copy_in(words: Words<'_>) -> bool {
+    words
+        .after(&["copy"])
+        .and_then(|rest| rest.find(&["from"])?.after_any(&["stdin", "stdout"]))
+        .is_some()
+}
+
+/// Dropping, if it exists, an object of this database that no migration can have made.
+fn is_harmless_drop(words: Words<'_>) -> bool {
+    words.after(&["drop"]).is_some_and(|rest| {
+        rest.has(&["if", "exists"])
+            && rest
+                .after_any(&["event", "publication", "subscription", "server", "foreign"])
+                .is_some()
+    })
+}
+
+/// The clause that names a role other than the tenant's own, and that role.
+fn foreign_role(words: Words<'_>) -> Option<(&'static str, String)> {
+    let own = |clause, list: Option<Words<'_>>| Some((clause, roles(list?).next()?));
+    let grantee = |clause, list: Option<Words<'_>>| {
+        Some((
+            clause,
+            roles(list?).find(|role| role != "public" && !role.starts_with("pg_"))?,
+        ))
+    };
+    let defaults = words.after(&["alter", "default", "privileges"]);
+    if defaults.is_some() || words.after_any(&["grant", "revoke"]).is_some() {
+        let target = defaults.and_then(|rest| rest.find(&["for"])?.after_any(&["role", "user"]));
+        return own("ALTER DEFAULT PRIVILEGES FOR ROLE", target)
+            .or_else(|| grantee("GRANT", words.find(&["to"])))
+            .or_else(|| grantee("REVOKE", words.find(&["from"])));
+    }
+    if let Some(rest) = words.after(&["create", "schema"]) {
+        return own("AUTHORIZATION", rest.find(&["authorization"]));
+    }
+    if let Some(rest) = words.after_any(&["create", "alter"]) {
+        // RENAME stands alone in its statement, and its TO is followed by a new name.
+        if rest.has(&["rename"]) {
+            return None;
+        }
+        if rest.starts(&["policy"]) {
+            return grantee("the policy", rest.find(&["to"]));
+        }
+        return own(
+            "OWNER TO",
+            rest.find(&["owner", "to"]).filter(|_| words.starts(&["alter"])),
+        );
+    }
+    own("SET ROLE", words.setting("role"))
+        .or_else(|| {
+            own(
+                "SET SESSION AUTHORIZATION",
+                words.setting("session_authorization"),
+            )
+        })
+        .or_else(|| {
+            own(
+                "SET SESSION AUTHORIZATION",
+                words.after(&["set"])?.find(&["session", "authorization"]),
+            )
+        })
+        .filter(|(_, role)| role != "none" && role != "default")
+}
+
+/// The names in a list of roles, without the keywords for the current one.
+fn roles(list: Words<'_>) -> impl Iterator<Item = String> {
+    let mut rest = Some(list);
+    std::iter::from_fn(move || {
+        loop {
+            let item = rest?.skip(&["group"]);
+            let (name, after) = item.value()?;
+            rest = after.after(&[","]);
+            if item
+                .after_any(&["current_user", "current_role", "session_user"])
+                .is_none()
+            {
+                return Some(name);
+            }
+        }
+    })
+}
+
+fn lets_everyone_create(words: Words<'_>) -> bool {
+    let grant = match words.after(&["alter", "default", "privileges"]) {
+        Some(rest) if !rest.has(&["revoke"]) => rest.find(&["grant"]),
+        _ => words.after(&["grant"]),
+    };
+    grant.is_some_and(|grant| {
+        // In `ON schema TO`, schema is the name of a table.
+        let on_schema = grant
+            .find(&["on", "schema"])
+            .is_some_and(|names| names.after_any(&["to", ".", ","]).is_none());
+        let on_new_schemas = words.starts(&["alter"]) && grant.has(&["on", "schemas"]);
+        (on_schema || on_new_schemas)
+            && (grant.starts(&["all"]) || grant.has(&["create"]))
+            && grant
+                .find(&["to"])
+                .is_some_and(|list| roles(list).any(|role| role == "public"))
+    })
+}

@@ -1,0 +1,102 @@
+//! The values that go into each tool's history table.
+
+use std::time::Duration;
+
+use reeve_schema::{Kind, Layout, Migration, history};
+
+use crate::{file, read};
+
+const TOOK: Duration = Duration::from_millis(7);
+
+#[test]
+fn each_tool_gets_its_own_values_and_checksum() {
+    // The checksums are the published test vectors for "abc" (SHA-2) and "123456789" (CRC-32, 0xCBF43926).
+    for (layout, kind, name, text, expected) in [
+        (
+            Layout::Prisma,
+            Kind::Version,
+            "1_it's",
+            "abc",
+            "'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad', '1_it''s'",
+        ),
+        (
+            Layout::Sqlx,
+            Kind::Version,
+            "007_it's_a\\",
+            "abc",
+            "(7, 'it''s a\\', true, '\\xcb00753f45a35e8bb5a03d699ac65007272c32ab0eded163",
+        ),
+        (
+            Layout::Flyway,
+            Kind::Version,
+            "V01_2__a_b",
+            "\u{feff}123\r\n456\n789\r",
+            "'01.2', 'a b', 'SQL', 'sub/it''s.sql', -873187034,",
+        ),
+        (
+            Layout::Flyway,
+            Kind::Repeatable,
+            "R__a",
+            "",
+            "NULL, 'a', 'SQL', 'sub/it''s.sql', 0,",
+        ),
+        (
+            Layout::Flyway,
+            Kind::Version,
+            "B3__a",
+            "",
+            "'3', 'a', 'SQL_BASELINE'",
+        ),
+        (
+            Layout::GolangMigrate,
+            Kind::Version,
+            "000007_a",
+            "",
+            "VALUES (7, false)",
+        ),
+        (
+            Layout::Dbmate,
+            Kind::Version,
+            "007_a",
+            "-- migrate:up",
+            "VALUES ('007')",
+        ),
+        (
+            Layout::Goose,
+            Kind::Version,
+            "007_a",
+            "-- +goose Up",
+            "VALUES (7, true)",
+        ),
+    ] {
+        let migration =
+            Migration::parse(layout, kind, name.to_owned(), file("sub/it's.sql", text), None).unwrap();
+        let record = history::record(layout, &migration, TOOK).unwrap();
+        assert!(record.contains(expected), "{record}");
+        let table = format!("public.{} ", layout.history_table().unwrap());
+        assert!(record.contains(&table) && history::create_table(layout).unwrap().contains(&table));
+    }
+}
+
+#[test]
+fn flyway_settings_do_not_change_its_checksum() {
+    let folder = read(&[
+        ("V1__a.sql", "123456789"),
+        ("V1__a.sql.conf", "executeInTransaction=false"),
+    ])
+    .unwrap();
+    assert!(
+        history::record(Layout::Flyway, &folder.versions[0], TOOK)
+            .unwrap()
+            .contains("-873187034")
+    );
+}
+
+#[test]
+fn seeds_and_plain_files_are_not_recorded() {
+    for (layout, kind) in [(Layout::Prisma, Kind::Seed), (Layout::Numbered, Kind::Version)] {
+        let migration = Migration::parse(layout, kind, "1".to_owned(), file("1.sql", ""), None).unwrap();
+        assert_eq!(history::record(layout, &migration, TOOK), None);
+    }
+    assert_eq!(history::create_table(Layout::Dump), None);
+}

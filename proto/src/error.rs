@@ -34,6 +34,7 @@ pub fn code(reason: Reason) -> Code {
         | Reason::GroupNotFound
         | Reason::OperationNotFound
         | Reason::AlertNotFound
+        | Reason::SchemaNotFound
         | Reason::NodeNotFound
         | Reason::PrincipalNotFound => Code::NotFound,
         Reason::ClaimTaken | Reason::AlreadyExists => Code::AlreadyExists,

@@ -28,5 +28,6 @@ hidden! {
     group_service_client group_service_server
     operation_service_client operation_service_server
     resolver_service_client resolver_service_server
+    schema_service_client schema_service_server
     tenant_service_client tenant_service_server
 }

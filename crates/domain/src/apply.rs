@@ -21,6 +21,7 @@ use crate::policy::{Role, Scope};
 use crate::refusal::Refusal;
 use crate::request::Remembered;
 use crate::resolve::{self, Resolution};
+use crate::schema;
 use crate::state::{Change, ENDED_MAX, Node, State};
 use crate::tenant;
 use crate::version;
@@ -238,6 +239,11 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
             let (change, id) = alert::test(state, at, order)?;
             Ok((change, Answer::Alert(id)))
         }
+        Command::UploadSchemaChunks(order) => schema::upload(state, at, order).map(plain),
+        Command::PushSchema(order) => {
+            let (change, pushed) = schema::push(state, at, actor, &order)?;
+            Ok((change, Answer::Schema(Box::new(pushed))))
+        }
         Command::SetAllowlist(order) => {
             let answer = Answer::Operation {
                 operation: order.operation.clone(),
@@ -441,6 +447,8 @@ fn action_of(command: &Command) -> (String, String) {
             false => ("alert.acknowledge", order.note.clone()),
         },
         Command::TestAlert(order) => ("alert.test", order.note.clone()),
+        Command::UploadSchemaChunks(order) => ("schema.upload", order.summary()),
+        Command::PushSchema(order) => ("schema.push", order.summary()),
         Command::ScanTenant(_) => ("isolation.scan", String::new()),
         Command::SetAllowlist(order) => {
             let list: Vec<String> = order.allowlist.iter().map(ToString::to_string).collect();

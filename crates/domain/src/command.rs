@@ -10,6 +10,7 @@ use crate::health::ReportReadiness;
 use crate::ids::{AlertId, NodeId, OperationId, TenantId, TokenId};
 use crate::isolation::ReportFindings;
 use crate::operation::{Allow, Begin, Cancel, Report, Retry, Rotate, Scan, SetLimits, Timeout};
+use crate::schema::{Push, Pushed, Upload};
 use crate::secret::Sealed;
 use crate::tenant::{Create, Delete, Update};
 use crate::version::{self, RaiseVersion};
@@ -75,6 +76,8 @@ pub enum Command {
     NoteTold(NoteTold),
     AcknowledgeAlert(Acknowledge),
     TestAlert(TestAlert),
+    UploadSchemaChunks(Upload),
+    PushSchema(Push),
     /// What a later release might bring: a command that only rehearsals of an upgrade know.
     #[cfg(feature = "mutants")]
     Rehearse(Region),
@@ -143,4 +146,5 @@ pub enum Answer {
         sequence: u64,
     },
     Alert(AlertId),
+    Schema(Box<Pushed>),
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, Revision};
 use crate::refusal::Refusal;
+use crate::schema::Support;
 use crate::state::{Change, State};
 use crate::tenant::Class;
 use crate::words::Name;
@@ -68,6 +69,9 @@ pub struct Facts {
     /// Schema channels whose folders there are not as their lists say, and what is wrong. Left out while there is none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unusable_channels: BTreeMap<Name, String>,
+    /// `None` for an agent that cannot fetch pushed schemas and does not list its folders.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schemas: Option<Support>,
 }
 
 /// Where an instance can be reached from one network.

@@ -30,6 +30,7 @@ pub mod refusal;
 pub mod request;
 pub mod resolve;
 pub mod restore;
+pub mod schema;
 pub mod secret;
 pub mod state;
 pub mod tenant;

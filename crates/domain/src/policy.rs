@@ -61,6 +61,8 @@ pub enum Action {
     ReadAudit,
     ReadAlert,
     ChangeAlert,
+    ReadSchema,
+    PushSchema,
     /// Step orders, reports and heartbeats of an agent's own instance.
     ServeAsAgent,
     /// Renewing one's own certificate, asking who one is.
@@ -71,7 +73,7 @@ pub enum Action {
 
 impl Action {
     /// All of them.
-    pub const ALL: [Action; 20] = [
+    pub const ALL: [Action; 22] = [
         Action::ResolveTenant,
         Action::ReadCredential,
         Action::ReadTenant,
@@ -89,6 +91,8 @@ impl Action {
         Action::ReadAudit,
         Action::ReadAlert,
         Action::ChangeAlert,
+        Action::ReadSchema,
+        Action::PushSchema,
         Action::ServeAsAgent,
         Action::KnowSelf,
         Action::Join,
@@ -114,13 +118,15 @@ impl Action {
             Action::ReadAudit => "audit.read",
             Action::ReadAlert => "alert.read",
             Action::ChangeAlert => "alert.change",
+            Action::ReadSchema => "schema.read",
+            Action::PushSchema => "schema.push",
             Action::ServeAsAgent => "agent.serve",
             Action::KnowSelf => "self.know",
             Action::Join => "cluster.join",
         }
     }
 
-    /// Whether it is about one tenant, so that a caller's scope counts.
+    /// Whether it is about one tenant, so that a caller's scope counts. A push is about all tenants of a channel.
     pub fn is_scoped(self) -> bool {
         matches!(
             self,
@@ -130,6 +136,7 @@ impl Action {
                 | Action::CreateTenant
                 | Action::ChangeTenant
                 | Action::DeleteTenant
+                | Action::PushSchema
         )
     }
 }
@@ -139,7 +146,7 @@ pub fn allows(role: Role, action: Action) -> bool {
     use Action::*;
     match role {
         Role::Node => matches!(action, ReadCluster | KnowSelf),
-        Role::Agent => matches!(action, ServeAsAgent | ReadCredential | KnowSelf),
+        Role::Agent => matches!(action, ServeAsAgent | ReadCredential | ReadSchema | KnowSelf),
         Role::Service => matches!(action, ResolveTenant | ReadCredential | KnowSelf),
         Role::Auditor => {
             matches!(
@@ -168,6 +175,8 @@ pub fn allows(role: Role, action: Action) -> bool {
                 | ReadCluster
                 | ReadAlert
                 | ChangeAlert
+                | ReadSchema
+                | PushSchema
                 | KnowSelf
         ),
         Role::Admin => !matches!(action, ReadCredential | ServeAsAgent | Join),
@@ -251,6 +260,8 @@ mod tests {
              audit.read: auditor admin\n\
              alert.read: operator auditor admin\n\
              alert.change: operator admin\n\
+             schema.read: agent operator admin\n\
+             schema.push: operator admin\n\
              agent.serve: agent\n\
              self.know: node agent service operator auditor admin\n\
              cluster.join: \n"

@@ -213,7 +213,11 @@ pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision
 /// What an agent is to hear of its own group.
 pub fn of_group(state: &State, group: &Group) -> Option<(Revision, Said)> {
     let region = state.regions.get(&group.region)?.clone();
-    let group = group.clone();
+    let mut group = group.clone();
+    // An earlier release could not read a record with this field, and the agent reports it again after a restore.
+    for member in &mut group.members {
+        member.facts.schemas = None;
+    }
     Some((group.modified, Said::Group(Box::new(Hosting { group, region }))))
 }
 

@@ -18,6 +18,7 @@ use crate::packed;
 use crate::refusal::Refusal;
 use crate::request::Requests;
 use crate::restore::Leap;
+use crate::schema::{Channel, ChunkHash, StoredChunk};
 use crate::secret::Sealed;
 use crate::tenant::{Class, Status, Tenant};
 use crate::words::{Claim, Name};
@@ -73,6 +74,12 @@ pub struct State {
     /// The webhook knows of every turn of an alert up to here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alerts_told: Option<Revision>,
+    /// Pushed schema channels. Left out while empty, so that earlier states keep their hashes.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub schemas: OrdMap<Name, Arc<Channel>>,
+    /// The compressed content of their files. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub schema_chunks: OrdMap<ChunkHash, StoredChunk>,
 }
 
 /// The cluster itself.

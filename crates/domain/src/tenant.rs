@@ -215,7 +215,7 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
     let Some(home) = order.regions.first().cloned() else {
         return Err(Refusal::field("region_policy.home", "is required"));
     };
-    let group = group::place(state, &home, order.class, &order.channel)?
+    let group = group::place(state, &home, order.class, &order.channel, order.target)?
         .name
         .clone();
 

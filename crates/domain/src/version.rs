@@ -30,7 +30,7 @@ pub struct Versions {
 
 impl Versions {
     /// What this program knows.
-    pub const KNOWN: Versions = Versions { min: 1, max: 8 };
+    pub const KNOWN: Versions = Versions { min: 1, max: 9 };
 
     /// Whether a cluster at this version may be taken part in.
     pub fn holds(self, version: u32) -> bool {
@@ -65,6 +65,8 @@ pub const BLOCK_FILE: u32 = 6;
 pub const INDEX_PAGES: u32 = 7;
 /// Since here an audit record shows a tenant by the hash of its row.
 pub const ROW_DIGEST: u32 = 8;
+/// Since here the registry stores pushed schemas, agents list their schema folders, and a step keeps a longer error.
+pub const SCHEMAS: u32 = 9;
 
 /// Layouts of a log entry, and since which version each is written.
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];
@@ -86,6 +88,8 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
+        Command::UploadSchemaChunks(_) | Command::PushSchema(_) => SCHEMAS,
+        Command::ReportMember(order) if order.facts.schemas.is_some() => SCHEMAS,
         Command::SetAllowlist(Allow { ends_all: true, .. })
         | Command::MintToken(MintToken { former: Some(_), .. }) => TURNS,
         Command::ReportMember(order) if !order.facts.unusable_channels.is_empty() => TURNS,
@@ -170,6 +174,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::NoteTold(_) => "NoteTold",
         Command::AcknowledgeAlert(_) => "AcknowledgeAlert",
         Command::TestAlert(_) => "TestAlert",
+        Command::UploadSchemaChunks(_) => "UploadSchemaChunks",
+        Command::PushSchema(_) => "PushSchema",
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => "Rehearse",
     }

@@ -7,8 +7,9 @@ use reeve_domain::group::{Endpoint, Facts};
 use reeve_domain::ids::Epoch;
 use reeve_domain::operation::{Direction, Outcome, Report, Wanted};
 use reeve_domain::plan::operations::Order;
+use reeve_domain::schema::Support;
 use reeve_domain::words::Name;
-use reeve_domain::{OperationId, Tenant};
+use reeve_domain::{OperationId, State, Tenant};
 
 use crate::convert::text::plain;
 use crate::convert::{BadField, endpoint, line, time};
@@ -21,6 +22,7 @@ const NETWORK_BYTES_MAX: usize = 63;
 /// The longest word about a PostgreSQL.
 const FACT_BYTES_MAX: usize = 64;
 const UNUSABLE_MAX: usize = 16;
+const FOLDERS_MAX: usize = 1_000;
 const WHY_CHARS_MAX: usize = 300;
 
 /// Names one try at one step.
@@ -38,14 +40,14 @@ pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Directio
 }
 
 /// An order as the wire writes it.
-pub fn order(from: &Order, tenant: &Tenant) -> v1::StepOrder {
+pub fn order(state: &State, from: &Order, tenant: &Tenant) -> v1::StepOrder {
     v1::StepOrder {
         key: Some(key(&from.operation, from.step, from.attempt, from.direction)),
         name: from.goal.word().to_owned(),
         group: from.group.to_string(),
         epoch: from.epoch.0,
         timeout: Some(time::duration(Duration::from_millis(from.timeout_ms))),
-        tenant: Some(wanted_spec(tenant, from.wanted.as_ref())),
+        tenant: Some(wanted_spec(state, tenant, from.wanted.as_ref())),
         not_before: Some(time::timestamp(from.not_before)),
         leaked: from.leaked,
         ends_all: from.ends_all,
@@ -53,8 +55,8 @@ pub fn order(from: &Order, tenant: &Tenant) -> v1::StepOrder {
 }
 
 /// What an agent must know of a tenant as it is to be.
-fn wanted_spec(tenant: &Tenant, wanted: Option<&Wanted>) -> v1::TenantSpec {
-    let mut spec = spec(tenant);
+fn wanted_spec(state: &State, tenant: &Tenant, wanted: Option<&Wanted>) -> v1::TenantSpec {
+    let mut spec = spec(state, tenant);
     if let Some(Wanted::Allowlist(list)) = wanted {
         spec.allowlist_cidrs = list.iter().map(ToString::to_string).collect();
     }
@@ -62,7 +64,8 @@ fn wanted_spec(tenant: &Tenant, wanted: Option<&Wanted>) -> v1::TenantSpec {
 }
 
 /// What an agent must know of a tenant.
-pub fn spec(tenant: &Tenant) -> v1::TenantSpec {
+pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
+    let pushed = state.schemas.get(&tenant.schema.channel);
     v1::TenantSpec {
         tenant_id: tenant.id.to_string(),
         connection_limit: tenant.connections_max,
@@ -71,6 +74,7 @@ pub fn spec(tenant: &Tenant) -> v1::TenantSpec {
         schema_version: tenant.schema.target,
         active_slot: tenant.credential.active.letter().to_owned(),
         credential_version: tenant.credential.version,
+        schema_revision: pushed.map_or(0, |channel| channel.revision.0),
     }
 }
 
@@ -116,7 +120,14 @@ pub fn facts(from: &Facts) -> v1::MemberFacts {
         channel: channel.to_string(),
         why: why.clone(),
     };
+    let folder = |(channel, newest): (&Name, &u32)| v1::FolderChannel {
+        channel: channel.to_string(),
+        newest_version: *newest,
+    };
     v1::MemberFacts {
+        schemas: from.schemas.as_ref().map(|support| v1::SchemaSupport {
+            folders: support.folders.iter().map(folder).collect(),
+        }),
         endpoints: from.endpoints.iter().map(endpoint).collect(),
         postgres_version: from.postgres_version.clone(),
         postgres_up: from.postgres_up,
@@ -150,12 +161,21 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
         Some((Name::parse(&one.channel).ok()?, plain(&why)))
     });
     Ok(Facts {
+        schemas: wire.schemas.as_ref().map(support_from_wire),
         unusable_channels: unusable.take(UNUSABLE_MAX).collect(),
         endpoints: endpoints.into(),
         postgres_version: wire.postgres_version.clone(),
         postgres_up: wire.postgres_up,
         system_identifier: wire.system_identifier.clone(),
     })
+}
+
+/// Skips a folder whose name no channel can have.
+fn support_from_wire(wire: &v1::SchemaSupport) -> Support {
+    let read = |one: &v1::FolderChannel| Some((Name::parse(&one.channel).ok()?, one.newest_version));
+    Support {
+        folders: wire.folders.iter().filter_map(read).take(FOLDERS_MAX).collect(),
+    }
 }
 
 /// Services dial what is said here, and it is written into their files.

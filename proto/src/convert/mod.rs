@@ -11,6 +11,7 @@ mod health;
 mod isolation;
 mod operation;
 mod resolution;
+mod schema;
 mod tenant;
 mod text;
 pub mod time;
@@ -29,6 +30,7 @@ pub use operation::{
     wanted_limits_from_wire,
 };
 pub use resolution::{resolution, state as tenant_state};
+pub use schema::{chunk_hashes_from_wire, push_from_wire, schema_channel, schema_summary};
 pub use tenant::{
     DISPLAY_NAME_BYTES_MAX, Wanted, allowlist_from_wire, class_from_wire, settings, status_from_wire, tenant,
     wanted_from_wire,

@@ -7,7 +7,8 @@ use reeve_proto::{
         alert_service_client::AlertServiceClient, audit_service_client::AuditServiceClient,
         cluster_service_client::ClusterServiceClient, database_service_client::DatabaseServiceClient,
         group_service_client::GroupServiceClient, operation_service_client::OperationServiceClient,
-        resolver_service_client::ResolverServiceClient, tenant_service_client::TenantServiceClient,
+        resolver_service_client::ResolverServiceClient, schema_service_client::SchemaServiceClient,
+        tenant_service_client::TenantServiceClient,
     },
 };
 
@@ -73,5 +74,6 @@ services! {
     groups: GroupServiceClient,
     operations: OperationServiceClient,
     resolver: ResolverServiceClient,
+    schemas: SchemaServiceClient,
     tenants: TenantServiceClient,
 }

@@ -4,12 +4,19 @@ use serde_bytes::ByteArray;
 
 use crate::digest::{self, Hash};
 use crate::pieces::TenantRow;
+use crate::schema;
 use crate::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::version;
+use crate::words::Name;
 
 /// Of all that a change names, as this State has it.
 pub(crate) fn object(state: &State, change: &Change) -> Hash {
+    if let Some(name) = change.resource.strip_prefix(schema::RESOURCE_PREFIX) {
+        // The channel lists the hashes of its chunks, so this covers the content of every file.
+        let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));
+        return digest::of(&(&change.resource, channel));
+    }
     let tenant = change.tenant.as_ref().and_then(|id| state.tenants.get(id));
     let operation = change.operation.as_ref().and_then(|id| state.operations.get(id));
     let group = change.group.as_ref().and_then(|name| state.groups.get(name));

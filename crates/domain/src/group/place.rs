@@ -2,39 +2,103 @@
 
 use std::fmt;
 
-use super::{Group, MemberStatus};
+use super::{Facts, Group, MemberStatus};
 use crate::refusal::Refusal;
+use crate::schema;
 use crate::state::State;
 use crate::tenant::Class;
 use crate::words::Name;
 
-/// Chooses where a new database goes: in its home region, ready, unfenced, with room, with a folder of its schema that can
-/// be used, the emptiest first.
+/// Chooses where a new database goes: in its home region, ready, unfenced, with room, with an agent that can apply version
+/// `target` (0: the newest) of its schema channel, the emptiest first.
 pub fn place<'a>(
     state: &'a State,
     region: &'a Name,
     class: Class,
     channel: &Name,
+    target: u32,
 ) -> Result<&'a Group, Refusal> {
-    let flaw = |group: &'a Group| group.primary_member()?.facts.unusable_channels.get(channel);
+    let pushed = state.schemas.get(channel);
+    if let Some(newest) = pushed.map(|pushed| pushed.versions.len())
+        && target as usize > newest
+    {
+        let why = format!(
+            "channel {channel} has no version {target}, its newest is {newest}; `reeve schema show {channel}` lists them"
+        );
+        return Err(Refusal::field("schema.target_version", why));
+    }
+    let gap =
+        |group: &'a Group| schema_gap(&group.primary_member()?.facts, pushed.is_some(), channel, target);
     let fit = of_region(state, region).filter(|group| obstacle(state, group, class).is_none());
     let best = fit.min_by_key(|group| {
-        (
-            flaw(group).is_some(),
-            state.databases_in(&group.name),
-            &group.name,
-        )
+        let rank = gap(group).map(|gap| gap.rank());
+        (rank, state.databases_in(&group.name), &group.name)
     });
     let best = best.ok_or_else(|| Refusal::NoCapacity {
         region: region.clone(),
         class: class.word().to_owned(),
     })?;
-    match flaw(best) {
-        Some(why) => Err(Refusal::field(
-            "schema.channel",
-            format!("the folder of {channel} at agent {}: {why}", best.primary),
-        )),
+    match gap(best) {
+        Some(gap) => Err(gap.refusal(state, &best.primary, channel, target)),
         None => Ok(best),
+    }
+}
+
+/// Why an agent cannot apply a schema.
+enum SchemaGap<'a> {
+    /// The channel is pushed, and the agent's release cannot fetch it.
+    CannotFetch,
+    UnusableFolder(&'a str),
+    /// Its folder ends at this version.
+    OldFolder(u32),
+    NoFolder,
+}
+
+fn schema_gap<'a>(facts: &'a Facts, is_pushed: bool, channel: &Name, target: u32) -> Option<SchemaGap<'a>> {
+    if is_pushed {
+        return facts.schemas.is_none().then_some(SchemaGap::CannotFetch);
+    }
+    if let Some(why) = facts.unusable_channels.get(channel) {
+        return Some(SchemaGap::UnusableFolder(why));
+    }
+    // An agent that does not list its folders is assumed to have this one.
+    match facts.schemas.as_ref()?.folders.get(channel) {
+        None => Some(SchemaGap::NoFolder),
+        Some(newest) => (*newest < target).then_some(SchemaGap::OldFolder(*newest)),
+    }
+}
+
+impl SchemaGap<'_> {
+    /// When no group fits, the refusal is about the agent that comes closest: the lowest rank.
+    fn rank(&self) -> u8 {
+        match self {
+            SchemaGap::CannotFetch | SchemaGap::UnusableFolder(_) => 0,
+            SchemaGap::OldFolder(_) => 1,
+            SchemaGap::NoFolder => 2,
+        }
+    }
+
+    fn refusal(&self, state: &State, agent: &Name, channel: &Name, target: u32) -> Refusal {
+        let push = format!("`reeve schema push {channel} DIR`");
+        let why = match self {
+            SchemaGap::CannotFetch => format!(
+                "channel {channel} is stored in the registry, and agent {agent} is too old to fetch it; \
+                 upgrade agent {agent}"
+            ),
+            SchemaGap::UnusableFolder(why) => format!("the folder of {channel} at agent {agent}: {why}"),
+            SchemaGap::OldFolder(newest) => {
+                let why = format!(
+                    "the folder of {channel} at agent {agent} has no version {target}, its newest is {newest}; \
+                     update the folder, or run {push}"
+                );
+                return Refusal::field("schema.target_version", why);
+            }
+            SchemaGap::NoFolder if schema::channel_names(state).contains(channel) => format!(
+                "agent {agent} has no folder for channel {channel}; run {push} to make it available to every agent"
+            ),
+            SchemaGap::NoFolder => schema::unknown_channel(state, channel),
+        };
+        Refusal::field("schema.channel", why)
     }
 }
 

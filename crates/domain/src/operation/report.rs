@@ -51,6 +51,8 @@ const CANCELLED: &str = "CANCELLED";
 const WAITS: &str = "waits for a person: ";
 /// The longest line of proof or error kept.
 pub const LINE_BYTES_MAX: usize = 400;
+/// The longest error kept since cluster version 9: that of a migration names a file, a line and PostgreSQL's message.
+const ERROR_BYTES_MAX: usize = 2_000;
 
 /// Moves the operation on. A report that was counted already changes nothing; one of an older try is fenced.
 pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Refusal> {
@@ -88,7 +90,10 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     let step = &mut operation.steps[index];
     step.proof.extend(report.proof.iter().map(|line| clip(line)));
     step.proof.truncate(PROOF_LINES_MAX);
-    step.error = clip(&report.error);
+    step.error = match state.cluster.version >= crate::version::SCHEMAS {
+        true => clip_to(&report.error, ERROR_BYTES_MAX),
+        false => clip(&report.error),
+    };
     match report.outcome {
         Outcome::Done | Outcome::AlreadyTrue => {
             if direction == Direction::Forward && step.goal == Goal::Migrate {
@@ -415,7 +420,11 @@ pub(super) fn end(
 }
 
 fn clip(text: &str) -> String {
-    let mut end = text.len().min(LINE_BYTES_MAX);
+    clip_to(text, LINE_BYTES_MAX)
+}
+
+fn clip_to(text: &str, bytes_max: usize) -> String {
+    let mut end = text.len().min(bytes_max);
     while !text.is_char_boundary(end) {
         end -= 1;
     }

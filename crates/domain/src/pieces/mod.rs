@@ -1,7 +1,7 @@
 //! State cut into pieces, each of which is written and read by itself.
 //!
 //! ```text
-//! State ─► Rest, Tenants*, Claims*, Heads*, Answers* ─► Gathering ─► the same State
+//! State ─► Rest, Tenants*, Claims*, Heads*, Answers*, Chunk* ─► Gathering ─► the same State
 //! ```
 //! What makes a State large goes in rows, without the names of its fields; all else is in `Rest`, with them.
 //! A row is a format: golden bytes hold it, and another column needs another cluster version.
@@ -17,6 +17,7 @@ use crate::audit::Head;
 use crate::ids::TenantId;
 use crate::packed::{Names, fill};
 use crate::request::{AnswerRow, Recalling, Requests};
+use crate::schema::{ChunkHash, StoredChunk};
 use crate::state::State;
 use crate::tenant::Tenant;
 use crate::words::Claim;
@@ -40,6 +41,8 @@ enum Part<'a> {
     Heads(#[serde(borrow)] Vec<HeadRow<'a>>),
     /// What one principal was answered.
     Answers(&'a str, Vec<AnswerRow<'a>>),
+    /// One chunk of a schema file.
+    Chunk(ChunkHash, StoredChunk),
     /// Nothing follows. Pieces without it were cut short.
     End,
 }
@@ -56,6 +59,7 @@ pub fn of(state: &State) -> impl Iterator<Item = Piece<'_>> {
         claims: Default::default(),
         heads: Default::default(),
         requests: Requests::default(),
+        schema_chunks: Default::default(),
         ..state.clone()
     };
     let tenants = state.tenants.values().map(|tenant| TenantRow::of(tenant));
@@ -66,11 +70,13 @@ pub fn of(state: &State) -> impl Iterator<Item = Piece<'_>> {
         .requests
         .by_principal()
         .flat_map(|(principal, rows)| in_lots(rows).map(move |rows| Part::Answers(principal, rows)));
+    let chunks = state.schema_chunks.iter();
     std::iter::once(Part::Rest(Box::new(rest)))
         .chain(in_lots(tenants).map(Part::Tenants))
         .chain(in_lots(claims).map(Part::Claims))
         .chain(in_lots(heads).map(Part::Heads))
         .chain(answers)
+        .chain(chunks.map(|(hash, stored)| Part::Chunk(*hash, stored.clone())))
         .chain([Part::End])
         .map(Piece)
 }
@@ -91,6 +97,7 @@ pub struct Gathering {
     claims: Vec<(Claim, TenantId)>,
     heads: Vec<(Arc<str>, Head)>,
     answers: Recalling,
+    chunks: Vec<(ChunkHash, StoredChunk)>,
 }
 
 impl Gathering {
@@ -113,6 +120,8 @@ impl Gathering {
             }
             Part::Heads(rows) => self.heads.extend(rows.into_iter().map(HeadRow::into_head)),
             Part::Answers(principal, rows) => self.answers.take(principal, rows),
+            Part::Chunk(hash, stored) if stored.chunk.hash() == hash => self.chunks.push((hash, stored)),
+            Part::Chunk(..) => return Err(Unfit("a schema chunk does not match its hash")),
             Part::End => return std::mem::take(self).end().map(Some),
         }
         Ok(None)
@@ -126,6 +135,7 @@ impl Gathering {
             claims: fill(self.claims),
             heads: fill(self.heads),
             requests: self.answers.end()?,
+            schema_chunks: self.chunks.into_iter().collect(),
             ..*rest
         };
         match rows == [state.tenants.len(), state.claims.len(), state.heads.len()] {

@@ -19,6 +19,7 @@ use reeve_domain::operation::{
 };
 use reeve_domain::policy::Role;
 use reeve_domain::request::Key;
+use reeve_domain::schema::{Migration, Push, Support};
 use reeve_domain::tenant::{Create, Delete, Setting, Update};
 use reeve_domain::version::{self, RaiseVersion};
 use reeve_domain::words::{Cidr, Claim};
@@ -27,6 +28,7 @@ use reeve_domain::{
 };
 
 use crate::gold;
+use crate::world::schema::{file, migrations, push_of, upload};
 use crate::world::{ADMIN, World, name, sealed};
 
 fn commands() -> Vec<Command> {
@@ -230,6 +232,17 @@ fn commands() -> Vec<Command> {
             undo: true,
         }),
         Command::TestAlert(TestAlert { note: "drill".into() }),
+        upload("a d"),
+        Command::PushSchema(Push {
+            versions: vec![Migration {
+                down_file: Some(file("d")),
+                has_down: true,
+                ..migrations("a").remove(0)
+            }],
+            repeatables: migrations("r"),
+            seeds: Some(migrations("s")),
+            ..push_of("")
+        }),
         Command::SetOperationLimits(SetLimits {
             limits: Limits {
                 per_server: 4,
@@ -315,7 +328,16 @@ fn grown() -> Vec<(&'static str, Command)> {
         }
         _ => None,
     });
+    let schemas = commands().into_iter().find_map(|command| match command {
+        Command::ReportMember(mut order) => {
+            let folders = [(name("ehr"), 6)].into();
+            order.facts.schemas = Some(Support { folders });
+            Some(Command::ReportMember(order))
+        }
+        _ => None,
+    });
     let mut grown: Vec<_> = turned.collect();
+    grown.push(("ReportMember.schemas", schemas.unwrap()));
     grown.push(("ReportMember.unusable_channels", unusable.unwrap()));
     grown.push(("MintToken.former", former.unwrap()));
     grown.push(("Found.version", found.unwrap()));

@@ -240,6 +240,9 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         holders,
         alerts,
         alerts_told,
+        // Covered by the next test.
+        schemas: _,
+        schema_chunks: _,
     } = &state;
     let counts = [
         nodes.len(),
@@ -266,6 +269,17 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
     assert!(alerts_told.is_some());
     assert_ne!(requests, &Default::default());
     gold::check("state.v1/empty", &State::default());
+}
+
+#[test]
+fn a_state_with_schemas_is_read_as_it_was_written() {
+    let mut world = World::with_regions(&["vn"]);
+    world.report_folders("vn-1", &[("lab", 2)]);
+    world.push("a unused", world::schema::push_of("a")).unwrap();
+    let state = gold::kept("state.v9/schemas", &world.state);
+    assert_eq!(gold::paths(&state), gold::paths(&world.state));
+    assert_eq!(state.schemas, world.state.schemas);
+    assert_eq!(state.schema_chunks, world.state.schema_chunks);
 }
 
 #[test]
@@ -340,6 +354,7 @@ fn every_answer_is_read_as_it_was_written() {
                 sequence: 9,
             },
             Answer::Alert(AlertId::from_random(3)),
+            Answer::Schema(Box::default()),
         ],
     );
 }

@@ -26,6 +26,7 @@ mod replay;
 mod restore;
 mod retirement;
 mod rotation;
+mod schemas;
 mod stories;
 mod turn_histories;
 mod turns;

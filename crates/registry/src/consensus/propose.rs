@@ -34,6 +34,8 @@ const BATCH_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// An entry is metadata; one that is larger would hold up everything behind it.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
+/// A schema push lists thousands of files in one entry, and is rare.
+const PUSH_BYTES_MAX: usize = reeve_domain::schema::LIST_BYTES_MAX + ENTRY_BYTES_MAX;
 /// Batches under way at once.
 const BATCHES_MAX: usize = 4;
 /// Proposals that wait to be sent; more are held back at the door.
@@ -285,8 +287,12 @@ impl Consensus {
         let Ok(bytes) = encode(&entry) else {
             return Verdict::Again;
         };
-        if bytes.len() > ENTRY_BYTES_MAX {
-            let why = format!("it is {} bytes long; {ENTRY_BYTES_MAX} is the most", bytes.len());
+        let bytes_max = match entry.command {
+            reeve_domain::Command::PushSchema(_) => PUSH_BYTES_MAX,
+            _ => ENTRY_BYTES_MAX,
+        };
+        if bytes.len() > bytes_max {
+            let why = format!("it is {} bytes long; {bytes_max} is the most", bytes.len());
             return Verdict::Refused(Refusal::field("request", why));
         }
         self.under_way().write(self.term(), &entry);

@@ -36,6 +36,7 @@ mod relay;
 mod request;
 mod resolver;
 mod room;
+mod schema;
 mod snapshot;
 mod status;
 mod tenant;
@@ -50,6 +51,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use reeve_proto::identity::connector::MESSAGE_BYTES_MAX;
 use reeve_proto::v1::access_service_server::AccessServiceServer;
 use reeve_proto::v1::agent_service_server::AgentServiceServer;
 use reeve_proto::v1::alert_service_server::AlertServiceServer;
@@ -59,6 +61,7 @@ use reeve_proto::v1::database_service_server::DatabaseServiceServer;
 use reeve_proto::v1::group_service_server::GroupServiceServer;
 use reeve_proto::v1::operation_service_server::OperationServiceServer;
 use reeve_proto::v1::resolver_service_server::ResolverServiceServer;
+use reeve_proto::v1::schema_service_server::SchemaServiceServer;
 use reeve_proto::v1::tenant_service_server::TenantServiceServer;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -126,6 +129,11 @@ pub fn routes(rooms: Rooms, options: Options, leaving: CancellationToken) -> Res
         .add_service(serve!(ClusterServiceServer, cluster::Cluster { desk: desk_of() }))
         .add_service(serve!(AccessServiceServer, access::Access { desk: desk_of() }))
         .add_service(serve!(AlertServiceServer, alert::Alerts { desk: desk_of() }))
+        // A push may be larger than other requests; `room` holds each call to its own limit.
+        .add_service(
+            SchemaServiceServer::new(schema::Schemas { desk: desk_of() })
+                .max_decoding_message_size(request_bytes.max(MESSAGE_BYTES_MAX)),
+        )
         .add_service(serve!(AuditServiceServer, audit::Audit { desk: desk_of() }))
         .add_service(serve!(AgentServiceServer, agent::Agents { desk: desk_of() }));
     let router = resolver::route(routes.into_axum_router(), desk.clone(), request_bytes);

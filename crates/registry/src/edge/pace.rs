@@ -44,6 +44,7 @@ impl Class {
             | Action::ChangeGroup
             | Action::CancelOperation
             | Action::ChangeCluster
+            | Action::PushSchema
             | Action::ServeAsAgent
             | Action::KnowSelf => Class::Write,
             _ => Class::Read,

@@ -58,6 +58,8 @@ canonical!(
     SetOperationLimitsRequest,
     AcknowledgeAlertRequest,
     TestAlertRequest,
+    UploadSchemaChunksRequest,
+    PushSchemaRequest,
     ScanIsolationRequest,
     SetAllowlistRequest(etag),
     RotateCredentialRequest(etag),

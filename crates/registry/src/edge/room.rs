@@ -30,6 +30,11 @@ use crate::edge::weigh::{Terms, Weight};
 pub(super) const CALL_PAUSE: Duration = Duration::from_millis(100);
 /// Streams and connections stay.
 const STREAM_PAUSE: Duration = Duration::from_secs(2);
+/// The largest schema push.
+const PUSH_BYTES: Bound = Bound {
+    setting: "the limit of a schema push",
+    most: reeve_proto::identity::connector::MESSAGE_BYTES_MAX,
+};
 
 /// What a call takes while it is under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +42,8 @@ pub(super) enum Kind {
     Call,
     /// A call whose answer may be large.
     Page,
+    /// A schema push, whose list of files may be larger than other requests.
+    Push,
     /// Shows a join token, and perhaps no certificate.
     Join,
     /// Asks for health, by anybody's probe.
@@ -70,7 +77,11 @@ impl Kind {
             | Rpc::GroupListGroups
             | Rpc::GroupListRegions
             | Rpc::OperationListOperations
+            | Rpc::SchemaGetSchema
+            | Rpc::SchemaGetSchemaChunks
+            | Rpc::SchemaListSchemas
             | Rpc::TenantListTenants => Kind::Page,
+            Rpc::SchemaPushSchema => Kind::Push,
             _ => Kind::Call,
         }
     }
@@ -78,7 +89,7 @@ impl Kind {
     /// Whether it may go on for as long as its caller likes.
     fn stays(self) -> bool {
         match self {
-            Kind::Call | Kind::Page | Kind::Join | Kind::Renewal => false,
+            Kind::Call | Kind::Page | Kind::Push | Kind::Join | Kind::Renewal => false,
             // Health can be watched, and reflection is asked question by question.
             Kind::Health | Kind::Reflection | Kind::Stream | Kind::Session => true,
         }
@@ -183,7 +194,7 @@ impl Room {
     /// A place for a caller's call: a principal's, or that of the address of one who has no name.
     pub(super) fn enter(&self, kind: Kind, who: &Arc<str>) -> Result<Place, Status> {
         let seats = match kind {
-            Kind::Call | Kind::Page => &self.calls,
+            Kind::Call | Kind::Page | Kind::Push => &self.calls,
             Kind::Join => &self.joins,
             Kind::Health | Kind::Reflection => &self.probes,
             Kind::Renewal => &self.renewals,
@@ -206,7 +217,7 @@ impl Room {
 
     fn answer(&self, kind: Kind, who: &Arc<str>) -> Result<Option<Answer>, Full> {
         let bytes = match kind {
-            Kind::Page => SMALL_BYTES_MAX,
+            Kind::Page | Kind::Push => SMALL_BYTES_MAX,
             Kind::Call | Kind::Join | Kind::Renewal => 0,
             Kind::Health | Kind::Reflection | Kind::Stream | Kind::Session => return Ok(None),
         };
@@ -220,11 +231,16 @@ impl Room {
             Kind::Join | Kind::Health | Kind::Reflection => (self.bytes_joiner, None),
             Kind::Renewal | Kind::Session => (self.bytes_each, counted(&self.bytes_of_agents)),
             Kind::Call | Kind::Page | Kind::Stream => (self.bytes_each, counted(&self.bytes)),
+            Kind::Push => (PUSH_BYTES, counted(&self.bytes)),
         };
         let patience = match kind {
-            Kind::Call | Kind::Page | Kind::Join | Kind::Health | Kind::Renewal | Kind::Stream => {
-                Some(self.patience)
-            }
+            Kind::Call
+            | Kind::Page
+            | Kind::Push
+            | Kind::Join
+            | Kind::Health
+            | Kind::Renewal
+            | Kind::Stream => Some(self.patience),
             // A session bounds the time between two messages itself; reflection waits for the next question.
             Kind::Reflection | Kind::Session => None,
         };

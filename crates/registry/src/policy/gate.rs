@@ -171,6 +171,7 @@ fn needs(command: &Command) -> Needs<'_> {
             Needs::Action(Action::CancelOperation, None)
         }
         Command::AcknowledgeAlert(_) | Command::TestAlert(_) => Needs::Action(Action::ChangeAlert, None),
+        Command::UploadSchemaChunks(_) | Command::PushSchema(_) => Needs::Action(Action::PushSchema, None),
         Command::ReportMember(order) => Needs::Agent(&order.agent),
         Command::ReportStep(report) => Needs::Agent(&report.agent),
         Command::ReportFindings(order) => Needs::Agent(&order.agent),

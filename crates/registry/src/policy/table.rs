@@ -14,7 +14,8 @@ pub fn is_change(action: Action) -> bool {
         | Action::CancelOperation
         | Action::ChangeCluster
         | Action::ChangeAccess
-        | Action::ChangeAlert => true,
+        | Action::ChangeAlert
+        | Action::PushSchema => true,
         Action::ResolveTenant
         | Action::ReadCredential
         | Action::ReadTenant
@@ -24,6 +25,7 @@ pub fn is_change(action: Action) -> bool {
         | Action::ReadAccess
         | Action::ReadAudit
         | Action::ReadAlert
+        | Action::ReadSchema
         | Action::ServeAsAgent
         | Action::KnowSelf
         | Action::Join => false,
@@ -72,6 +74,9 @@ pub fn action(rpc: Rpc) -> Action {
 
         Rpc::AlertListAlerts => Action::ReadAlert,
         Rpc::AlertAcknowledgeAlert | Rpc::AlertTestAlert => Action::ChangeAlert,
+
+        Rpc::SchemaListSchemas | Rpc::SchemaGetSchema | Rpc::SchemaGetSchemaChunks => Action::ReadSchema,
+        Rpc::SchemaUploadSchemaChunks | Rpc::SchemaPushSchema => Action::PushSchema,
 
         Rpc::AuditTailRecords | Rpc::AuditListShards => Action::ReadAudit,
 

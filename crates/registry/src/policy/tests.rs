@@ -66,6 +66,11 @@ const MATRIX: &str = "\
 /reeve.v1.ResolverService/Watch                --so-a
 /reeve.v1.ResolverService/GetCredential        -gs---
 /reeve.v1.ResolverService/AcknowledgeCredential -gs---
+/reeve.v1.SchemaService/UploadSchemaChunks     ---o-a
+/reeve.v1.SchemaService/PushSchema             ---o-a
+/reeve.v1.SchemaService/ListSchemas            -g-o-a
+/reeve.v1.SchemaService/GetSchema              -g-o-a
+/reeve.v1.SchemaService/GetSchemaChunks        -g-o-a
 /reeve.v1.TenantService/CreateTenant           ---o-a
 /reeve.v1.TenantService/GetTenant              ---oua
 /reeve.v1.TenantService/ListTenants            ---oua

@@ -37,6 +37,7 @@ fn facts(part: &str) -> Fields {
         (path("facts.system_identifier"), TOLD),
         // Nothing of it is refused: it is left out, or cut.
         (path("facts.unusable_channels.*"), ANY),
+        (path("facts.schemas.*"), ANY),
     ]
 }
 

@@ -5,6 +5,7 @@
 
 pub mod agents;
 mod registry;
+mod schemas;
 mod tenants;
 
 use anyhow::{Result, ensure};
@@ -41,6 +42,7 @@ pub const NOT_ASKED: [(&str, &str); 2] = [
 pub fn doors(world: &World) -> Vec<Door> {
     let mut all = tenants::doors(world);
     all.extend(registry::doors(world));
+    all.extend(schemas::doors());
     all.extend(agents::doors());
     all
 }

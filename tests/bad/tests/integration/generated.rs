@@ -17,6 +17,7 @@ use crate::{Tally, Watch};
 /// Beyond what a request may have, and what one may have whose caller has no name yet.
 const TOO_LONG: usize = 1_100_000;
 const TOO_LONG_JOINER: usize = 70_000;
+const TOO_LONG_PUSH: usize = 4_200_000;
 /// A number that no message has, for a text.
 pub const UNKNOWN_FIELD: u32 = 5_000;
 const TRIED: &str = "validate_only";
@@ -168,6 +169,7 @@ impl Asking<'_> {
             .await?;
         let length = match self.door.who {
             Who::Nobody => TOO_LONG_JOINER,
+            _ if self.door.call == "SchemaService/PushSchema" => TOO_LONG_PUSH,
             _ => TOO_LONG,
         };
         let long = [bytes.clone(), text_field(UNKNOWN_FIELD, &vec![b'x'; length])].concat();

@@ -40,6 +40,8 @@ enum Repeat {
 
 const READ_PATIENCE: Duration = Duration::from_secs(2);
 const WRITE_PATIENCE: Duration = Duration::from_secs(5);
+/// For calls that carry megabytes of schema files.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const FRAME_HEAD_BYTES: usize = 5;
 
 static METHODS: LazyLock<HashMap<String, Method>> = LazyLock::new(|| {
@@ -130,6 +132,7 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
     let is_read = begins(&["Get", "List", "Resolve", "Batch", "Who"]);
     let patience = match name.starts_with("Wait") {
         true => None,
+        false if begins(&["GetSchema", "PushSchema", "UploadSchema"]) => Some(TRANSFER_TIMEOUT),
         false if is_read => Some(READ_PATIENCE),
         false => Some(WRITE_PATIENCE),
     };

@@ -11,10 +11,12 @@ use reeve_domain::operation::{
     Allow, Begin, Limits, Outcome, Priority, Report, Retry, Rotate, Scan, SetLimits, Turn,
 };
 use reeve_domain::request::Key;
+use reeve_domain::schema::{Push, UNUSED_KEEP_MS};
 use reeve_domain::tenant::{Create, Delete, Update};
 use reeve_domain::words::{Cidr, Slug};
 use reeve_domain::{Actor, Command, Entry, Epoch, OperationId, RequestId, Revision, TenantId};
 
+use crate::world::schema::{migrations, push_of};
 use crate::world::{World, name, sealed};
 
 const QUEUED: Turn = Turn {
@@ -31,6 +33,7 @@ pub fn told() -> Vec<Entry> {
     credentials(&mut world);
     walls(&mut world);
     alerts(&mut world);
+    schemas(&mut world);
     ends(&mut world);
     for (number, entry) in world.log.iter_mut().enumerate() {
         entry.request.get_or_insert_with(|| Key {
@@ -346,6 +349,42 @@ fn alerts(world: &mut World) {
     for through in [world.state.revision, Revision(1_000_000)] {
         world.say_as(Actor::Pilot, Command::NoteTold(NoteTold { through }));
     }
+}
+
+fn schemas(world: &mut World) {
+    let shop = |versions| Push {
+        channel: name("shop"),
+        seeds: Some(migrations("s")),
+        ..push_of(versions)
+    };
+    let create = |world: &mut World, serial: u64, channel, target| {
+        let order = world.order(serial, &format!("shop-{serial}"), "vn", None);
+        world.say(Command::CreateTenant(Create {
+            channel: name(channel),
+            target,
+            ..order
+        }));
+    };
+    // Accepted or refused, each answer is part of the kept State.
+    for versions in ["a c", "a c", "a2 c", "a", "a b c", "a c d"] {
+        let _ = world.push("a a2 b c s", shop(versions));
+    }
+    create(world, 60, "shop", 0);
+    world.report_folders("vn-1", &[("ehr", 6)]);
+    for (channel, target) in [("shop", 3), ("ehr", 7), ("lab", 0), ("shop", 1)] {
+        create(world, 60, channel, target);
+    }
+    world.now += UNUSED_KEEP_MS;
+    for versions in ["a2 c", "a c2"] {
+        let _ = world.push(
+            "c2",
+            Push {
+                replace: true,
+                ..shop(versions)
+            },
+        );
+    }
+    world.up("vn-1", true);
 }
 
 fn ends(world: &mut World) {

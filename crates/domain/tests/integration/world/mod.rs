@@ -1,6 +1,8 @@
 //! A cluster in memory, driven by words: what stories and properties share.
 #![allow(dead_code, reason = "each test uses its own part of it")]
 
+pub mod schema;
+
 use std::collections::BTreeMap;
 
 use reeve_domain::access::{Expect, MintToken, RedeemToken};

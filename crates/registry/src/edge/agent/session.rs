@@ -161,7 +161,7 @@ impl Session {
                 if let Some(tenant) = state.tenants.get(tenant)
                     && !sent.contains(&key)
                 {
-                    put(outbox, Down::Order(convert::order(&order, tenant))).await?;
+                    put(outbox, Down::Order(convert::order(&state, &order, tenant))).await?;
                 }
             }
             // What is closed is never opened again under the same key, so only open ones are remembered.
@@ -278,6 +278,10 @@ impl Session {
         let state = self.desk.state();
         if state.cluster.version < version::TURNS {
             facts.unusable_channels.clear();
+        }
+        // Every heartbeat carries the facts, so the first one after the version has risen reports this.
+        if state.cluster.version < version::SCHEMAS {
+            facts.schemas = None;
         }
         let group = self.group(&state)?;
         let status = match facts.postgres_up {

@@ -17,6 +17,7 @@ mod refusals;
 mod reserve;
 mod roll;
 mod rotation;
+mod schemas;
 mod scrubbed;
 mod secrets;
 mod slow;

@@ -10,6 +10,7 @@ use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
+use reeve_proto::v1::schema_service_client::SchemaServiceClient;
 use reeve_proto::v1::step_report::Outcome;
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 
@@ -263,6 +264,16 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, groups.unfence_group(unfence));
+
+    let mut schemas = SchemaServiceClient::new(world.channel_as(ADMIN));
+    let upload = v1::UploadSchemaChunksRequest {
+        chunks: vec![vec![1]],
+        ..Default::default()
+    };
+    let push = super::schemas::push_of(&upload.chunks);
+    try_and_mean!(world, seen, schemas.upload_schema_chunks(upload));
+    let (would, did) = try_and_mean!(world, seen, schemas.push_schema(push));
+    assert_eq!(would.added_versions, did.added_versions);
 
     let mut alerts = AlertServiceClient::new(world.channel_as(ADMIN));
     let (_, raised) = try_and_mean!(

@@ -1,0 +1,105 @@
+//! Schema channels that were pushed to the registry: their lists of migrations, and the chunks that hold the files.
+//!
+//! The registry never reads SQL. The CLI checks a folder before it pushes it, and agents parse the files again.
+
+mod chunk;
+mod push;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use chunk::{
+    CHUNK_BYTES_MAX, Chunk, ChunkHash, STORED_BYTES_MAX, STORED_CHUNKS_MAX, StoredChunk, UNUSED_KEEP_MS,
+    Upload, upload,
+};
+pub use push::{CHANNELS_MAX, LIST_BYTES_MAX, Push, Pushed, missing_chunks, push};
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Revision, Stamp};
+use crate::state::State;
+use crate::words::Name;
+
+/// How a channel's resource name begins in audit records.
+pub(crate) const RESOURCE_PREFIX: &str = "schema/";
+/// Channels named in one message.
+const NAMED_MAX: usize = 10;
+
+/// A pushed channel.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Channel {
+    pub layout: String,
+    /// In the order in which they are applied; the first is version 1.
+    pub versions: Vec<Migration>,
+    pub repeatables: Vec<Migration>,
+    pub seeds: Vec<Migration>,
+    /// Of the last push that changed it.
+    pub revision: Revision,
+    pub pushed_at: Stamp,
+    pub pushed_by: String,
+}
+
+/// A version, a repeatable migration or a seed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Migration {
+    pub name: String,
+    pub file: File,
+    pub down_file: Option<File>,
+    /// It has a down script: `down_file`, or a section of `file`.
+    pub has_down: bool,
+}
+
+/// One file, stored as compressed chunks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct File {
+    pub path: String,
+    /// Ignores a byte order mark and line endings, so it can be equal where the chunks differ.
+    pub checksum: String,
+    pub size_bytes: u64,
+    pub chunks: Vec<ChunkHash>,
+}
+
+/// What an agent that can fetch pushed channels reports about schemas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Support {
+    /// The channels that it has usable folders for, with the newest version of each.
+    pub folders: BTreeMap<Name, u32>,
+}
+
+impl Channel {
+    fn migrations(&self) -> impl Iterator<Item = &Migration> {
+        self.versions.iter().chain(&self.repeatables).chain(&self.seeds)
+    }
+
+    fn files(&self) -> impl Iterator<Item = &File> {
+        self.migrations()
+            .flat_map(|migration| std::iter::once(&migration.file).chain(&migration.down_file))
+    }
+
+    fn chunks(&self) -> impl Iterator<Item = &ChunkHash> {
+        self.files().flat_map(|file| &file.chunks)
+    }
+}
+
+/// Every channel that is pushed, or that an agent reports a usable folder for.
+pub fn channel_names(state: &State) -> BTreeSet<&Name> {
+    let members = state.groups.values().flat_map(|group| &group.members);
+    let folders = members
+        .filter_map(|member| member.facts.schemas.as_ref())
+        .flat_map(|support| support.folders.keys());
+    state.schemas.keys().chain(folders).collect()
+}
+
+/// Says that a channel does not exist, which ones do, and how to create it.
+pub fn unknown_channel(state: &State, channel: &Name) -> String {
+    let names = channel_names(state);
+    let named: Vec<&str> = names.iter().take(NAMED_MAX).map(|name| name.as_str()).collect();
+    let existing = match names.len() {
+        0 => "there is none yet".to_owned(),
+        1..=NAMED_MAX => format!("existing: {}", named.join(", ")),
+        all => format!("existing: {} and {} more", named.join(", "), all - NAMED_MAX),
+    };
+    format!("no schema channel {channel} ({existing}); create it with `reeve schema push {channel} DIR`")
+}

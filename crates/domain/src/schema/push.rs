@@ -1,0 +1,323 @@
+//! Merges a pushed folder into its channel: new versions are appended, and pushed ones stay as they are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Channel, ChunkHash, File, Migration, RESOURCE_PREFIX, chunk};
+use crate::ids::Stamp;
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::tenant::{Status, Tenant};
+use crate::words::Name;
+
+/// The most pushed channels.
+pub const CHANNELS_MAX: usize = 256;
+/// The largest list of one channel's files. It has to fit into one log entry and one response.
+pub const LIST_BYTES_MAX: usize = 3 << 20;
+/// What a file takes in an encoded list at most, beside its name, path and chunk hashes.
+const FILE_OVERHEAD_BYTES: usize = 160;
+/// What a chunk hash takes in an encoded list.
+const HASH_BYTES: usize = 34;
+
+/// The whole content of a migration folder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Push {
+    pub channel: Name,
+    pub layout: String,
+    /// In the tool's order.
+    pub versions: Vec<Migration>,
+    pub repeatables: Vec<Migration>,
+    /// `None` keeps the channel's.
+    pub seeds: Option<Vec<Migration>>,
+    /// A new version that sorts before a pushed one is appended last instead of being refused.
+    pub allow_out_of_order: bool,
+    /// Conflicting versions are replaced if no tenant has applied them.
+    pub replace: bool,
+}
+
+impl Push {
+    /// For the audit record, whose `after` hash covers the channel's content.
+    pub(crate) fn summary(&self) -> String {
+        let newest = self.versions.last().map_or("none", |version| &version.name);
+        let replace = if self.replace { ", replace" } else { "" };
+        let count = self.versions.len();
+        format!("{}, {count} versions, last {newest}{replace}", self.layout)
+    }
+}
+
+/// What a push did.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pushed {
+    pub changed: bool,
+    /// Versions that the channel had and still has.
+    pub kept: u32,
+    /// Versions appended after those.
+    pub added: u32,
+    /// How many of the first added versions sort before a kept one.
+    pub out_of_order: u32,
+    /// Versions that `replace` removed.
+    pub replaced: u32,
+    /// Down scripts of kept versions that were added or corrected.
+    pub down_scripts: u32,
+    pub repeatables_changed: bool,
+    pub seeds_changed: bool,
+}
+
+/// Creates or extends a channel. All chunks of its new files must be stored.
+pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(Change, Pushed), Refusal> {
+    let (mut channel, pushed) = merge(state, order)?;
+    if !pushed.changed {
+        return Ok((Change::none(), pushed));
+    }
+    let is_missing = |hash: &ChunkHash| !state.schema_chunks.contains_key(hash);
+    if let Some(file) = channel.files().find(|file| file.chunks.iter().any(is_missing)) {
+        let why = format!(
+            "a chunk of {} is not uploaded, or has expired; push again",
+            file.path
+        );
+        return Err(Refusal::field("chunk_hashes", why));
+    }
+    channel.revision = state.revision.next();
+    channel.pushed_at = at;
+    channel.pushed_by = actor.to_owned();
+    state.schemas.insert(order.channel.clone(), Arc::new(channel));
+    chunk::update_references(state, at);
+    Ok((Change::of(format!("{RESOURCE_PREFIX}{}", order.channel)), pushed))
+}
+
+/// The chunks to upload before this push; none if it would be refused anyway.
+pub fn missing_chunks(state: &State, order: &Push) -> BTreeSet<ChunkHash> {
+    let Ok((channel, _)) = merge(state, order) else {
+        return BTreeSet::new();
+    };
+    let missing = channel
+        .chunks()
+        .filter(|hash| !state.schema_chunks.contains_key(*hash));
+    missing.copied().collect()
+}
+
+/// The channel's content after the push.
+fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
+    check(state, order)?;
+    let empty = Channel {
+        layout: order.layout.clone(),
+        versions: Vec::new(),
+        repeatables: Vec::new(),
+        seeds: Vec::new(),
+        revision: state.revision,
+        pushed_at: state.clock,
+        pushed_by: String::new(),
+    };
+    let before = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
+    let incoming = by_name(&order.versions);
+    let kept = match first_conflict(before, order, &incoming) {
+        Some(conflict) => conflict.resolve(state, order)?,
+        None => before.versions.len(),
+    };
+    let mut pushed = Pushed {
+        kept: kept as u32,
+        replaced: (before.versions.len() - kept) as u32,
+        ..Pushed::default()
+    };
+
+    let mut versions = before.versions[..kept].to_vec();
+    for version in &mut versions {
+        let down_file = incoming
+            .get(version.name.as_str())
+            .and_then(|new| new.down_file.as_ref());
+        if down_file.is_some() && checksum(down_file) != checksum(version.down_file.as_ref()) {
+            version.down_file = down_file.cloned();
+            version.has_down = true;
+            pushed.down_scripts += 1;
+        }
+    }
+    let existing = by_name(&before.versions[..kept]);
+    let is_kept = |version: &Migration| existing.contains_key(version.name.as_str());
+    let last_kept = order.versions.iter().rposition(is_kept).unwrap_or(0);
+    for (position, version) in order.versions.iter().enumerate() {
+        if !is_kept(version) {
+            versions.push(version.clone());
+            pushed.added += 1;
+            pushed.out_of_order += u32::from(position < last_kept);
+        }
+    }
+
+    let seeds = order.seeds.as_deref().unwrap_or(&before.seeds);
+    let after = Channel {
+        layout: order.layout.clone(),
+        versions,
+        repeatables: reuse_stored(&before.repeatables, &order.repeatables),
+        seeds: reuse_stored(&before.seeds, seeds),
+        revision: before.revision,
+        pushed_at: before.pushed_at,
+        pushed_by: before.pushed_by.clone(),
+    };
+    check_size(&after)?;
+    pushed.repeatables_changed = after.repeatables != before.repeatables;
+    pushed.seeds_changed = after.seeds != before.seeds;
+    pushed.changed = after != *before;
+    Ok((after, pushed))
+}
+
+fn check(state: &State, order: &Push) -> Result<(), Refusal> {
+    if order.versions.is_empty() && order.repeatables.is_empty() {
+        return Err(Refusal::field(
+            "versions",
+            "is empty; push at least one migration",
+        ));
+    }
+    let lists = [
+        ("versions", order.versions.as_slice()),
+        ("repeatables", &order.repeatables),
+        ("seeds", order.seeds.as_deref().unwrap_or_default()),
+    ];
+    for (field, list) in lists {
+        let mut names = BTreeSet::new();
+        if let Some(twice) = list.iter().find(|migration| !names.insert(&migration.name)) {
+            return Err(Refusal::field(
+                field,
+                format!("has {} twice; rename one", twice.name),
+            ));
+        }
+    }
+    if !state.schemas.contains_key(&order.channel) && state.schemas.len() >= CHANNELS_MAX {
+        let why = format!("the registry stores at most {CHANNELS_MAX} channels; push to one that exists");
+        return Err(Refusal::field("channel", why));
+    }
+    Ok(())
+}
+
+fn check_size(channel: &Channel) -> Result<(), Refusal> {
+    let names: usize = channel.migrations().map(|migration| migration.name.len()).sum();
+    let size = |file: &File| FILE_OVERHEAD_BYTES + file.path.len() + HASH_BYTES * file.chunks.len();
+    let bytes = names + channel.files().map(size).sum::<usize>();
+    if bytes > LIST_BYTES_MAX {
+        let why = format!(
+            "the list of files takes {bytes} bytes, and at most {LIST_BYTES_MAX} are allowed; use fewer files or shorter names"
+        );
+        return Err(Refusal::field("versions", why));
+    }
+    Ok(())
+}
+
+/// The first pushed version that cannot stay as it is.
+struct Conflict {
+    /// Its index; it and all later versions would have to be replaced.
+    index: usize,
+    field: &'static str,
+    problem: String,
+    remedy: String,
+}
+
+fn first_conflict(before: &Channel, order: &Push, incoming: &BTreeMap<&str, &Migration>) -> Option<Conflict> {
+    let channel = &order.channel;
+    if before.layout != order.layout {
+        return Some(Conflict {
+            index: 0,
+            field: "layout",
+            problem: format!(
+                "channel {channel} has layout {}, not {}",
+                before.layout, order.layout
+            ),
+            remedy: "push this folder to another channel".to_owned(),
+        });
+    }
+    before.versions.iter().enumerate().find_map(|(index, old)| {
+        let version = format!("version {} of {channel}, {},", index + 1, old.name);
+        let in_its_place = order.versions.get(index).filter(|new| new.name != old.name);
+        let (problem, remedy) = match (incoming.get(old.name.as_str()), in_its_place) {
+            (None, _) => (
+                format!("{version} is missing from the folder"),
+                format!("restore {}, or update your checkout", old.file.path),
+            ),
+            (Some(new), _) if new.file.checksum != old.file.checksum => (
+                format!("{version} has changed since it was pushed"),
+                format!(
+                    "restore {} and put the change into a new migration",
+                    old.file.path
+                ),
+            ),
+            (_, Some(early)) if !order.allow_out_of_order => (
+                format!("{} sorts before {version} which is already pushed", early.name),
+                format!("renumber {} so that it comes last", early.name),
+            ),
+            _ => return None,
+        };
+        Some(Conflict {
+            index,
+            field: "versions",
+            problem,
+            remedy,
+        })
+    })
+}
+
+impl Conflict {
+    /// How many versions stay, if the others may be replaced.
+    fn resolve(self, state: &State, order: &Push) -> Result<usize, Refusal> {
+        let Conflict { problem, remedy, .. } = &self;
+        let user = state.tenants.values().find(|tenant| {
+            tenant.schema.channel == order.channel && highest_version(tenant) as usize > self.index
+        });
+        let why = match (user, order.replace) {
+            (None, true) => return Ok(self.index),
+            (None, false) => {
+                format!("{problem}; {remedy}. No tenant has applied it, so you can also push with --replace")
+            }
+            (Some(_), false) => format!("{problem}; {remedy}"),
+            (Some(tenant), true) => {
+                let uses = match tenant.schema.applied as usize > self.index {
+                    true => "has applied",
+                    false => "may be applying",
+                };
+                format!(
+                    "{problem}, and cannot be replaced because tenant {} {uses} it; {remedy}",
+                    tenant.slug
+                )
+            }
+        };
+        Err(Refusal::field(self.field, why))
+    }
+}
+
+/// The highest version that a tenant's database has, or may get from an onboarding that has not finished migrating.
+fn highest_version(tenant: &Tenant) -> u32 {
+    let may_migrate = matches!(tenant.status, Status::Provisioning | Status::Failed);
+    match (tenant.schema.applied, tenant.schema.target) {
+        (0, 0) if may_migrate => u32::MAX,
+        (0, target) if may_migrate => target,
+        (applied, _) => applied,
+    }
+}
+
+/// The incoming list, with the stored entry wherever only line endings or a byte order mark differ.
+fn reuse_stored(stored: &[Migration], incoming: &[Migration]) -> Vec<Migration> {
+    let stored = by_name(stored);
+    let choose = |new: &Migration| {
+        let is_same = |old: &&Migration| {
+            old.file.checksum == new.file.checksum
+                && checksum(old.down_file.as_ref()) == checksum(new.down_file.as_ref())
+        };
+        stored
+            .get(new.name.as_str())
+            .copied()
+            .filter(is_same)
+            .unwrap_or(new)
+            .clone()
+    };
+    incoming.iter().map(choose).collect()
+}
+
+fn by_name(list: &[Migration]) -> BTreeMap<&str, &Migration> {
+    list.iter()
+        .map(|migration| (migration.name.as_str(), migration))
+        .collect()
+}
+
+fn checksum(file: Option<&File>) -> Option<&str> {
+    file.map(|file| file.checksum.as_str())
+}

@@ -1,0 +1,175 @@
+//! Converts schema channels and pushes between the wire and the domain.
+
+use reeve_domain::State;
+use reeve_domain::schema::{Channel, ChunkHash, File, Migration, Push};
+use reeve_domain::words::Name;
+
+use crate::convert::{BadField, line, time};
+use crate::v1;
+
+const LAYOUT_BYTES_MAX: usize = 32;
+const NAME_BYTES_MAX: usize = 255;
+const PATH_BYTES_MAX: usize = 1024;
+const FILE_BYTES_MAX: u64 = 64 << 20;
+/// Agents named in a summary.
+const AGENTS_MAX: usize = 16;
+
+/// A pushed channel with its list of files.
+pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
+    let list = |migrations: &[Migration]| migrations.iter().map(migration).collect();
+    v1::SchemaChannel {
+        name: name.to_string(),
+        layout: from.layout.clone(),
+        revision: from.revision.0,
+        versions: list(&from.versions),
+        repeatables: list(&from.repeatables),
+        seeds: list(&from.seeds),
+        push_time: Some(time::timestamp(from.pushed_at)),
+        pushed_by: from.pushed_by.clone(),
+    }
+}
+
+/// A channel, pushed or not, without its list of files.
+pub fn schema_summary(state: &State, name: &Name, tenant_count: u32) -> v1::SchemaSummary {
+    let members = state.groups.values().flat_map(|group| &group.members);
+    let folders: Vec<(&Name, u32)> = members
+        .filter_map(|member| Some((&member.name, *member.facts.schemas.as_ref()?.folders.get(name)?)))
+        .collect();
+    let agents = folders
+        .iter()
+        .take(AGENTS_MAX)
+        .map(|(agent, _)| agent.to_string());
+    let summary = v1::SchemaSummary {
+        name: name.to_string(),
+        newest_version: folders.iter().map(|(_, newest)| *newest).max().unwrap_or(0),
+        tenant_count,
+        folder_agents: agents.collect(),
+        ..Default::default()
+    };
+    let Some(channel) = state.schemas.get(name) else {
+        return summary;
+    };
+    v1::SchemaSummary {
+        pushed: true,
+        layout: channel.layout.clone(),
+        newest_version: channel.versions.len() as u32,
+        newest_version_name: channel
+            .versions
+            .last()
+            .map(|last| last.name.clone())
+            .unwrap_or_default(),
+        repeatable_count: channel.repeatables.len() as u32,
+        seed_count: channel.seeds.len() as u32,
+        revision: channel.revision.0,
+        push_time: Some(time::timestamp(channel.pushed_at)),
+        pushed_by: channel.pushed_by.clone(),
+        ..summary
+    }
+}
+
+/// Reads a push.
+pub fn push_from_wire(wire: &v1::PushSchemaRequest) -> Result<Push, BadField> {
+    let channel = Name::parse(&wire.channel).map_err(|error| BadField::new("channel", error))?;
+    required_line("layout", &wire.layout, LAYOUT_BYTES_MAX)?;
+    if wire.remove_seeds && !wire.seeds.is_empty() {
+        return Err(BadField::new(
+            "remove_seeds",
+            "cannot be combined with seeds; send one of them",
+        ));
+    }
+    let seeds = list_from_wire("seeds", &wire.seeds)?;
+    Ok(Push {
+        channel,
+        layout: wire.layout.clone(),
+        versions: list_from_wire("versions", &wire.versions)?,
+        repeatables: list_from_wire("repeatables", &wire.repeatables)?,
+        seeds: (wire.remove_seeds || !seeds.is_empty()).then_some(seeds),
+        allow_out_of_order: wire.allow_out_of_order,
+        replace: wire.replace,
+    })
+}
+
+/// Reads a list of chunk hashes that must not be empty.
+pub fn chunk_hashes_from_wire(field: &str, wire: &[Vec<u8>]) -> Result<Vec<ChunkHash>, BadField> {
+    if wire.is_empty() {
+        return Err(BadField::new(field, "is required"));
+    }
+    let read = |(index, bytes): (usize, &Vec<u8>)| {
+        let hash = bytes.as_slice().try_into().map(ChunkHash);
+        hash.map_err(|_| BadField::new(format!("{field}[{index}]"), "must be a SHA-256 of 32 bytes"))
+    };
+    wire.iter().enumerate().map(read).collect()
+}
+
+fn migration(from: &Migration) -> v1::SchemaMigration {
+    v1::SchemaMigration {
+        name: from.name.clone(),
+        file: Some(file(&from.file)),
+        down_file: from.down_file.as_ref().map(file),
+        has_down: from.has_down,
+    }
+}
+
+fn file(from: &File) -> v1::SchemaFile {
+    v1::SchemaFile {
+        path: from.path.clone(),
+        checksum: from.checksum.clone(),
+        size_bytes: from.size_bytes,
+        chunk_hashes: from.chunks.iter().map(|hash| hash.0.to_vec()).collect(),
+    }
+}
+
+fn list_from_wire(field: &str, wire: &[v1::SchemaMigration]) -> Result<Vec<Migration>, BadField> {
+    let read =
+        |(index, one)| migration_from_wire(one).map_err(|bad| within(&format!("{field}[{index}]"), bad));
+    wire.iter().enumerate().map(read).collect()
+}
+
+fn migration_from_wire(wire: &v1::SchemaMigration) -> Result<Migration, BadField> {
+    required_line("name", &wire.name, NAME_BYTES_MAX)?;
+    let file = wire
+        .file
+        .as_ref()
+        .ok_or_else(|| BadField::new("file", "is required"))?;
+    let down_file = wire.down_file.as_ref().map(file_from_wire).transpose();
+    Ok(Migration {
+        name: wire.name.clone(),
+        file: file_from_wire(file).map_err(|bad| within("file", bad))?,
+        down_file: down_file.map_err(|bad| within("down_file", bad))?,
+        has_down: wire.has_down || wire.down_file.is_some(),
+    })
+}
+
+fn file_from_wire(wire: &v1::SchemaFile) -> Result<File, BadField> {
+    required_line("path", &wire.path, PATH_BYTES_MAX)?;
+    let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    if wire.checksum.len() != 64 || !wire.checksum.bytes().all(is_hex) {
+        return Err(BadField::new(
+            "checksum",
+            "must be a SHA-256 of 64 lowercase hex digits",
+        ));
+    }
+    if wire.size_bytes > FILE_BYTES_MAX {
+        return Err(BadField::new(
+            "size_bytes",
+            format!("must be at most {FILE_BYTES_MAX}"),
+        ));
+    }
+    Ok(File {
+        path: wire.path.clone(),
+        checksum: wire.checksum.clone(),
+        size_bytes: wire.size_bytes,
+        chunks: chunk_hashes_from_wire("chunk_hashes", &wire.chunk_hashes)?,
+    })
+}
+
+fn required_line(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField> {
+    match text.is_empty() {
+        true => Err(BadField::new(field, "is required")),
+        false => line(field, text, bytes_max),
+    }
+}
+
+fn within(parent: &str, bad: BadField) -> BadField {
+    BadField::new(format!("{parent}.{}", bad.field), bad.why)
+}

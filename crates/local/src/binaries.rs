@@ -1,8 +1,15 @@
-//! Where the real programs are.
+//! Finds the workspace's programs, and builds them first when the caller is a test.
+//!
+//! Cargo builds only the programs of the package under test, so a test of another package would otherwise run whatever
+//! an earlier build left in the target folder.
 
+use std::ffi::OsString;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 
 /// The programs a fleet is made of.
 #[derive(Clone, Debug)]
@@ -12,30 +19,39 @@ pub struct Binaries {
 }
 
 impl Binaries {
-    /// Looks in `REEVE_BIN_DIR`, then beside this executable and in the folder above (where cargo puts
-    /// programs when this is one of its tests or examples).
+    /// Finds both, as [`program`] does.
     pub fn find() -> Result<Binaries> {
-        let dirs = dirs()?;
         Ok(Binaries {
-            registry: find("reeve-registry", &dirs)?,
-            agent: find("reeve-agent", &dirs)?,
+            registry: program("reeve-registry")?,
+            agent: program("reeve-agent")?,
         })
     }
 }
 
 /// The registry's program alone: offline work on its files needs no agent.
 pub fn registry() -> Result<PathBuf> {
-    find("reeve-registry", &dirs()?)
+    program("reeve-registry")
 }
 
-fn dirs() -> Result<Vec<PathBuf>> {
-    let mut dirs = Vec::new();
-    if let Some(dir) = std::env::var_os("REEVE_BIN_DIR") {
-        dirs.push(PathBuf::from(dir));
-    }
+/// Looks for a program in `REEVE_BIN_DIR`, then beside this executable and in the folder above.
+///
+/// Called from a test binary without `REEVE_BIN_DIR`, it first has cargo bring the programs up to date.
+pub fn program(name: &str) -> Result<PathBuf> {
+    static BUILT: OnceLock<Result<(), String>> = OnceLock::new();
+
     let own = std::env::current_exe().context("finding this executable")?;
-    dirs.extend(own.ancestors().skip(1).take(2).map(Path::to_owned));
-    Ok(dirs)
+    let bin_dir = std::env::var_os("REEVE_BIN_DIR").map(PathBuf::from);
+    if let Some(build) = Build::needed_by(&own, bin_dir.as_deref()) {
+        let run_id = std::env::var("NEXTEST_RUN_ID").ok();
+        let run = || {
+            build
+                .run_once(run_id.as_deref())
+                .map_err(|error| format!("{error:#}"))
+        };
+        BUILT.get_or_init(run).clone().map_err(|error| anyhow!(error))?;
+    }
+    let beside = own.ancestors().skip(1).take(2).map(Path::to_owned);
+    find(name, &bin_dir.into_iter().chain(beside).collect::<Vec<_>>())
 }
 
 fn find(name: &str, dirs: &[PathBuf]) -> Result<PathBuf> {
@@ -47,6 +63,98 @@ fn find(name: &str, dirs: &[PathBuf]) -> Result<PathBuf> {
         "{name} is not in {}; build it, or name its folder in REEVE_BIN_DIR",
         looked.join(", ")
     )
+}
+
+/// A `cargo build` of the programs into the folder of the running test's profile.
+struct Build {
+    /// For example `target/debug`.
+    profile_dir: PathBuf,
+    /// Where cargo starts looking for the workspace. Tests run in the folder of their package.
+    working_dir: PathBuf,
+    args: Vec<&'static str>,
+}
+
+impl Build {
+    /// None unless `executable` is a test binary: only those run from `deps` in one of cargo's profile folders.
+    fn needed_by(executable: &Path, bin_dir: Option<&Path>) -> Option<Build> {
+        let deps = executable.parent().filter(|dir| dir.ends_with("deps"))?;
+        let profile_dir = deps.parent()?;
+        if bin_dir.is_some() || !profile_dir.join(".cargo-lock").exists() {
+            return None;
+        }
+        // The packages and features of `make test`, so that the two share their dependencies.
+        let mut args = vec![
+            "--workspace",
+            "--features=reeve-registry/mutants,reeve-agent/mutants",
+            "--bin=reeve-registry",
+            "--bin=reeve-agent",
+            "--example=clinic",
+        ];
+        // Cargo has just built `reeve` for its own package's tests, and others of them may be starting it right now.
+        if std::env::var_os("CARGO_PKG_NAME").is_none_or(|package| package != "reeve-cli") {
+            args.push("--bin=reeve");
+        }
+        Some(Build {
+            profile_dir: profile_dir.to_owned(),
+            working_dir: PathBuf::from("."),
+            args,
+        })
+    }
+
+    /// Runs the build, unless another test process of the same nextest run has done so.
+    fn run_once(&self, run_id: Option<&str>) -> Result<()> {
+        let Some(run_id) = run_id else {
+            return self.run();
+        };
+        let stamp = self.profile_dir.join(".reeve-programs");
+        let lock = File::options().create(true).append(true).open(&stamp);
+        let lock = lock.with_context(|| format!("opening {}", stamp.display()))?;
+        lock.lock()?;
+        let line = format!("{run_id} {}\n", self.args.join(" "));
+        let mut builds = fs::read_to_string(&stamp)?;
+        if builds.contains(&line) {
+            return Ok(());
+        }
+        self.run()?;
+        if !builds.starts_with(run_id) {
+            builds.clear();
+        }
+        Ok(fs::write(&stamp, builds + &line)?)
+    }
+
+    fn run(&self) -> Result<()> {
+        let target_dir = self.profile_dir.parent().context("no target folder")?;
+        let profile = self.profile_dir.file_name().filter(|name| *name != "debug");
+        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        cargo
+            .args(["build", "--quiet", "--profile"])
+            .arg(profile.unwrap_or("dev".as_ref()))
+            .arg("--target-dir")
+            .arg(target_dir)
+            .args(&self.args)
+            .current_dir(&self.working_dir)
+            .stdin(Stdio::null());
+        // Build scripts of dependencies watch some of these, and would run again each time the value changes.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| describes_test_package(name)) {
+            cargo.env_remove(name);
+        }
+        let output = cargo.output().context("starting cargo")?;
+        ensure!(
+            output.status.success(),
+            "building the programs that this test runs failed; fix the build, or name a folder of programs in \
+             REEVE_BIN_DIR\n{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(())
+    }
+}
+
+/// Whether cargo set this variable to describe the package under test.
+fn describes_test_package(name: &OsString) -> bool {
+    let name = name.to_string_lossy();
+    ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "OUT_DIR"]
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -62,5 +170,59 @@ mod tests {
             told.contains("reeve-nothing") && told.contains("/nowhere"),
             "{told}"
         );
+    }
+
+    #[test]
+    fn only_a_test_binary_without_a_bin_dir_builds() {
+        let own = std::env::current_exe().unwrap();
+        let profile_dir = own.ancestors().nth(2).unwrap();
+        assert_eq!(Build::needed_by(&own, None).unwrap().profile_dir, profile_dir);
+        assert!(Build::needed_by(&own, Some(profile_dir)).is_none());
+        for installed in [
+            profile_dir.join("reeve"),
+            profile_dir.join("examples/chaos"),
+            "/usr/local/bin/reeve".into(),
+            "/opt/deps/reeve".into(),
+        ] {
+            assert!(Build::needed_by(&installed, None).is_none(), "{installed:?}");
+        }
+    }
+
+    #[test]
+    fn an_edited_program_is_rebuilt_once_per_run_and_a_broken_one_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let manifest = "[workspace]\n[package]\nname = 'server'\nedition = '2024'\n\
+                        [[bin]]\nname = 'server'\npath = 'main.rs'\n";
+        fs::write(dir.path().join("Cargo.toml"), manifest).unwrap();
+        let build = Build {
+            profile_dir: dir.path().join("target/debug"),
+            working_dir: dir.path().to_owned(),
+            args: vec!["--bin=server", "--offline"],
+        };
+        fs::create_dir_all(&build.profile_dir).unwrap();
+        let edit = |body: &str| {
+            fs::write(dir.path().join("main.rs"), format!("fn main() {{ {body} }}")).unwrap();
+        };
+        let output_in_run = |run_id| {
+            build.run_once(run_id).unwrap();
+            let mut server = Command::new(build.profile_dir.join("server"));
+            // Under `make test` this program is instrumented too; its counters stay out of the coverage report.
+            server.env("LLVM_PROFILE_FILE", dir.path().join("server.profraw"));
+            String::from_utf8(server.output().unwrap().stdout).unwrap()
+        };
+
+        edit("print!(\"one\")");
+        assert_eq!(output_in_run(Some("run-1")), "one");
+        edit("print!(\"two\")");
+        assert_eq!(output_in_run(Some("run-1")), "one", "a run builds once");
+        assert_eq!(output_in_run(Some("run-2")), "two");
+        edit("print!(\"three\")");
+        assert_eq!(output_in_run(None), "three", "`cargo test` has no run id");
+
+        edit("no_such_function()");
+        for _ in 0..2 {
+            let error = build.run_once(Some("run-3")).unwrap_err().to_string();
+            assert!(error.contains("no_such_function"), "{error}");
+        }
     }
 }

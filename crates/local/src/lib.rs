@@ -29,7 +29,7 @@ mod schemas;
 pub mod tenants;
 
 pub use agent::Agent;
-pub use binaries::{Binaries, registry as registry_program};
+pub use binaries::{Binaries, program, registry as registry_program};
 pub use clinic::Clinic;
 pub use config::{Dial, Doors, NodeConfig};
 pub use fleet::{Builder, Fleet, Restart};

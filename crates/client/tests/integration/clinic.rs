@@ -5,10 +5,7 @@
 //!                      └────SQL, TLS───► PostgreSQL: t_… of cho-ray, t_… of bach-mai
 //! ```
 
-use std::{
-    path::PathBuf,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use aws_lc_rs::{
@@ -53,13 +50,6 @@ fn host(hospital: &str) -> String {
     format!("{hospital}.example")
 }
 
-/// Where cargo puts examples, beside the folder of its tests.
-fn program() -> Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    let target = own.ancestors().nth(2).context("not in a target folder")?;
-    Ok(target.join("examples/clinic"))
-}
-
 /// The latest patients of a hospital, which must answer by its own name.
 async fn visits(clinic: &Clinic, hospital: &str) -> Result<Vec<String>> {
     let (answering, numbers) = clinic.visits(&host(hospital)).await?;
@@ -92,7 +82,7 @@ async fn hospitals_meet_only_their_own_rows_whatever_becomes_of_the_registry() -
     std::fs::write(&jwks, signer.jwks()?)?;
     let jwks = jwks.display().to_string();
     let settings = [("CLINIC_ISSUER", ISSUER), ("CLINIC_JWKS", &jwks)];
-    let clinic = Clinic::start(&fleet, &program()?, &settings).await?;
+    let clinic = Clinic::start(&fleet, &reeve_local::program("examples/clinic")?, &settings).await?;
     reeve_local::until("both hospitals to be known", PATIENCE, async || {
         for hospital in HOSPITALS {
             visits(&clinic, hospital).await?;

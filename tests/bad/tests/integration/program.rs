@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use reeve_bad::world::{World, spoilt};
 use reeve_client::v1::Role;
 use reeve_client::{KeyRequest, join};
@@ -330,11 +330,7 @@ pub struct Program<'a> {
 
 impl Program<'_> {
     fn of(world: &World) -> Result<Program<'_>> {
-        let own = std::env::current_exe()?;
-        let beside = own.ancestors().skip(1).take(2).map(|dir| dir.join("reeve"));
-        let Some(path) = beside.into_iter().find(|path| path.is_file()) else {
-            bail!("reeve is not beside {}; build it", own.display());
-        };
+        let path = reeve_local::program("reeve")?;
         Ok(Program { world, path })
     }
 

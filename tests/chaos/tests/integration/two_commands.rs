@@ -2,33 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-
-/// The program beside this test's own.
-fn reeve() -> Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    let dirs = std::env::var_os("REEVE_BIN_DIR").map(PathBuf::from);
-    let dirs = dirs
-        .into_iter()
-        .chain(own.ancestors().skip(1).take(2).map(PathBuf::from));
-    let mut found = dirs.map(|dir| dir.join("reeve")).filter(|path| path.is_file());
-    found
-        .next()
-        .context("reeve is not built; build the workspace's programs first")
-}
-
-/// Where cargo puts the web service of the demonstration when it builds everything.
-fn clinic() -> Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    Ok(own
-        .ancestors()
-        .nth(2)
-        .context("not in a target folder")?
-        .join("examples/clinic"))
-}
+use reeve_local::program;
 
 /// Processes that run out of a folder: nodes, agents, PostgreSQL.
 fn running_in(dir: &str) -> Result<BTreeSet<String>> {
@@ -48,9 +25,9 @@ fn running_in(dir: &str) -> Result<BTreeSet<String>> {
 #[test]
 fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
     let home = tempfile::tempdir()?;
-    let output = Command::new(reeve()?)
+    let output = Command::new(program("reeve")?)
         .args(["demo", "--patients", "50", "--clinic"])
-        .arg(clinic()?)
+        .arg(program("examples/clinic")?)
         .env("TMPDIR", reachable(&home)?)
         .stdin(Stdio::null())
         .output()?;
@@ -70,7 +47,7 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
     let left = running_in(&home.path().display().to_string())?;
     ensure!(left.is_empty(), "still running: {left:?}");
 
-    let output = Command::new(reeve()?)
+    let output = Command::new(program("reeve")?)
         .args(["demo", "--examples", "/nowhere"])
         .output()?;
     let told = String::from_utf8_lossy(&output.stderr);
@@ -85,7 +62,7 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
 fn a_development_fleet_is_gone_after_an_interrupt() -> Result<()> {
     let home = tempfile::tempdir()?;
     let context = home.path().join("config.toml");
-    let mut dev = Command::new(reeve()?)
+    let mut dev = Command::new(program("reeve")?)
         .args(["dev", "--nodes", "1", "--regions", "vn", "--tenants", "1"])
         .env("TMPDIR", reachable(&home)?)
         .env("REEVE_CONFIG", &context)
@@ -103,7 +80,7 @@ fn a_development_fleet_is_gone_after_an_interrupt() -> Result<()> {
         !running_in(&home.path().display().to_string())?.is_empty(),
         "nothing runs"
     );
-    let listed = Command::new(reeve()?)
+    let listed = Command::new(program("reeve")?)
         .args(["tenant", "ls"])
         .env("REEVE_CONFIG", &context)
         .output()?;

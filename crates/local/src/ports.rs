@@ -3,15 +3,14 @@
 //! A port that nobody listens at now may be another fleet's whose node is dead for a moment. So a process locks the
 //! blocks that it takes ports from, for as long as it lives.
 
-use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
-use rustix::fs::{FlockOperation, flock};
-
-use crate::ledger;
 
 /// Below the range from which the kernel draws the ports of outgoing connections: a process that was
 /// killed finds its port still free when it comes back.
@@ -25,7 +24,7 @@ static OWN: Mutex<Own> = Mutex::new(Own {
 });
 
 struct Own {
-    locks: Vec<File>,
+    locks: Vec<UnixDatagram>,
     left: Vec<u16>,
 }
 
@@ -54,14 +53,15 @@ pub fn free(count: usize) -> Result<Vec<u16>> {
     }
 }
 
-/// None when another process has it.
-fn lock(first: u16) -> Result<Option<File>> {
-    let folder = ledger::folder()?.join("ports");
-    fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
-    let path = folder.join(first.to_string());
-    let file = File::create(&path).with_context(|| format!("opening {}", path.display()))?;
-    let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
-    Ok(locked.is_ok().then_some(file))
+/// None when another process has it. The lock is an abstract socket address: like a port, it is shared by every process
+/// in the network namespace, whatever its user or `TMPDIR`.
+fn lock(first: u16) -> Result<Option<UnixDatagram>> {
+    let address = SocketAddr::from_abstract_name(format!("reeve-ports-{first}"))?;
+    match UnixDatagram::bind_addr(&address) {
+        Ok(socket) => Ok(Some(socket)),
+        Err(error) if error.kind() == ErrorKind::AddrInUse => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("locking the ports from {first}")),
+    }
 }
 
 /// Whether somebody could listen there now.
@@ -77,7 +77,7 @@ mod tests {
     fn no_port_is_given_twice_and_a_block_has_one_owner() {
         let (one, two) = (free(60).unwrap(), free(60).unwrap());
         assert!(one.iter().all(|port| !two.contains(port)));
-        // A lock is its file's, so this process is as good as another one.
+        // A lock belongs to its socket, so this process is as good as another one.
         let block = RANGE
             .step_by(usize::from(BLOCK))
             .rfind(|first| *first <= one[0])

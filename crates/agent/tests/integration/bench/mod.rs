@@ -62,11 +62,7 @@ pub fn not_played(test: &str, why: &str) {
 }
 
 pub fn free_port() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .port()
+    reeve_local::free_ports(1).unwrap()[0]
 }
 
 fn write_tls(folder: &Path) -> TlsFiles {

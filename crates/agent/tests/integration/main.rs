@@ -6,6 +6,7 @@ mod seeds;
 
 // Tests.
 mod allowlist;
+mod last_release;
 mod leavings;
 mod logins;
 mod neighbours;

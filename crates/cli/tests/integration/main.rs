@@ -17,6 +17,7 @@ mod bundle;
 mod completion;
 mod health;
 mod isolation;
+mod last_release;
 mod live;
 mod members;
 mod mirror;

@@ -218,8 +218,8 @@ mod tests {
             .lines()
             .filter_map(|line| line.trim().strip_prefix("Mutant::")?.split_once(" => "));
         let names: BTreeSet<&str> = arms.map(|(_, name)| name.trim_matches(['"', ','])).collect();
-        let (_, planted) = PAGE.split_once("## Planted faults").unwrap();
-        let (table, _) = planted.split_once("\n## ").unwrap();
+        let (_, planted) = PAGE.split_once("## Injected bugs").unwrap();
+        let table = planted.split("\n## ").next().unwrap();
         let rows = table
             .lines()
             .filter_map(|row| row.strip_prefix("| `")?.split_once('`'));

@@ -19,12 +19,16 @@ release: ## the three programs as they are meant to run; an hour on two cores
 	@scripts/setup.sh bench
 	@scripts/release.sh
 
-demo: build ## a fleet, eight hospitals and a bad day, in under 90 s
+demo: build ## a fleet, eight hospitals and a bad day, in under 90 s; SCHEMA=DIR uses your migrations
+ifdef SCHEMA
+	@$(reeve) demo --schema "$$SCHEMA"
+else
 	@cargo build --locked -p reeve-client --example clinic
 	@$(reeve) demo --clinic $(CARGO_TARGET_DIR)/debug/examples/clinic
+endif
 
-dev: build ## a whole fleet on this machine, until Ctrl-C
-	@$(reeve) dev $(ARGS)
+dev: build ## a whole fleet on this machine, until Ctrl-C; SCHEMA=DIR uses your migrations
+	@$(reeve) dev $${SCHEMA:+--schema "$$SCHEMA"} $(ARGS)
 
 test: ## format, lints, all but the long tests, coverage; ARGS='-p CRATE' selects tests
 	@scripts/setup.sh test

@@ -9,13 +9,14 @@ use clap::{ArgMatches, Args as _, Command, CommandFactory, FromArgMatches, Parse
 use crate::fail::{Exit, Failure};
 use crate::session::{Colour, Globals, Link, Session};
 use crate::{
-    alert, audit, bench, cluster, completion, contexts, debug, demo, dev, doctor, explain, form, group,
-    isolation, mirror, op, principal, region, resolve, secret, tenant, version,
+    alert, audit, bench, cluster, completion, connect, contexts, debug, demo, dev, doctor, explain, form, group,
+    isolation, mirror, op, principal, region, resolve, schema, secret, tenant, version,
 };
 
 const AFTER_HELP: &str = "Examples:
   reeve dev                                     a whole fleet on this machine
   reeve tenant create cho-ray --region vn --domain cho-ray.example --channel ehr
+  reeve psql cho-ray
   reeve resolve cho-ray.example --explain
   reeve audit export audit.jsonl && reeve audit verify audit.jsonl
 
@@ -41,7 +42,11 @@ struct Cli {
 enum Noun {
     /// Customers, each with a database of its own
     Tenant(tenant::Tenant),
+    /// Migrations that new tenants get
+    Schema(schema::Schema),
     Resolve(resolve::Resolve),
+    Psql(connect::Psql),
+    Url(connect::Url),
     ServiceFile(mirror::ServiceFile),
     PgbouncerIni(mirror::PgbouncerIni),
     /// Durable jobs, step by step
@@ -73,11 +78,11 @@ enum Noun {
     Context(contexts::Context),
     /// Run a whole fleet on this machine until Ctrl-C
     #[command(
-        after_help = "Examples:\n  reeve dev\n  reeve dev --nodes 5 --regions vn,eu --tenants 8\n  reeve dev --persist ~/reeve-dev"
+        after_help = "Examples:\n  reeve dev\n  reeve dev --schema shop=prisma/migrations\n  reeve dev --nodes 5 --regions vn,eu --tenants 8\n  reeve dev --persist ~/reeve-dev"
     )]
     Dev(dev::Args),
     /// Show what the fleet bears: eight hospitals and a bad day
-    #[command(after_help = "Examples:\n  reeve demo\n  reeve demo --patients 100")]
+    #[command(after_help = "Examples:\n  reeve demo\n  reeve demo --schema db/migrations\n  reeve demo --patients 100")]
     Demo(demo::Args),
     Doctor(doctor::Doctor),
     Explain(explain::Explain),
@@ -89,9 +94,12 @@ enum Noun {
 }
 
 /// `dev` has a `--nodes` of its own (how many), so this one is given to the nouns that ask a registry.
-const ASKING: [&str; 17] = [
+const ASKING: [&str; 20] = [
     "tenant",
+    "schema",
     "resolve",
+    "psql",
+    "url",
     "service-file",
     "pgbouncer-ini",
     "op",
@@ -182,7 +190,10 @@ pub fn walk(command: &Command, path: &str, visit: &mut impl FnMut(&str, &Command
 async fn lead(noun: Noun, session: &Session) -> Result<(), Failure> {
     match noun {
         Noun::Tenant(tenant) => tenant::run(tenant, session).await,
+        Noun::Schema(schema) => schema::run(schema, session).await,
         Noun::Resolve(resolve) => resolve::run(resolve, session).await,
+        Noun::Psql(args) => connect::psql(args, session).await,
+        Noun::Url(args) => connect::url(args, session).await,
         Noun::ServiceFile(file) => mirror::service_file(file, session).await,
         Noun::PgbouncerIni(file) => mirror::pgbouncer_ini(file, session).await,
         Noun::Op(op) => op::run(op, session).await,
@@ -198,8 +209,8 @@ async fn lead(noun: Noun, session: &Session) -> Result<(), Failure> {
         Noun::Debug(verb) => debug::run(verb, session).await,
         Noun::Bench(bench) => bench::run(bench, session).await,
         Noun::Context(context) => contexts::run(context, session).await,
-        Noun::Dev(args) => Ok(dev::run(args).await?),
-        Noun::Demo(args) => Ok(demo::run(args).await?),
+        Noun::Dev(args) => dev::run(args).await,
+        Noun::Demo(args) => demo::run(args).await,
         Noun::Doctor(args) => doctor::run(args, session).await,
         Noun::Explain(args) => explain::run(&args, session),
         Noun::Completion(args) => completion::completion(&args, session),
@@ -244,7 +255,12 @@ mod tests {
             "tenant suspend",
             "tenant resume",
             "tenant delete",
+            "schema push",
+            "schema ls",
+            "schema show",
             "resolve",
+            "psql",
+            "url",
             "service-file",
             "pgbouncer-ini",
             "op ls",
@@ -318,6 +334,8 @@ mod tests {
                 "tenant ls",
                 "tenant get",
                 "tenant status",
+                "schema ls",
+                "schema show",
                 "resolve",
                 "op ls",
                 "op get",
@@ -361,7 +379,7 @@ mod tests {
         ),
         (
             "write what the registry gives them: passwords, of which they are holders from then on",
-            &["service-file", "pgbouncer-ini"],
+            &["psql", "url", "service-file", "pgbouncer-ini"],
         ),
         (
             "spends a token that somebody made; `cluster join-token` can be tried",

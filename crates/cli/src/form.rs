@@ -21,8 +21,9 @@ pub enum Form {
 }
 
 /// What lists things that have names.
-const NAMING: [&str; 10] = [
+const NAMING: [&str; 11] = [
     "tenant ls",
+    "schema ls",
     "op ls",
     "group ls",
     "region ls",
@@ -35,7 +36,8 @@ const NAMING: [&str; 10] = [
 ];
 
 /// What lists without names, or goes on and on.
-const LISTING: [&str; 5] = [
+const LISTING: [&str; 6] = [
+    "schema show",
     "isolation scan",
     "secret age",
     "audit tail",
@@ -44,7 +46,7 @@ const LISTING: [&str; 5] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 38] = [
+const SHOWING: [&str; 40] = [
     "tenant create",
     "tenant get",
     "tenant status",
@@ -53,6 +55,7 @@ const SHOWING: [&str; 38] = [
     "tenant suspend",
     "tenant resume",
     "tenant delete",
+    "schema push",
     "group get",
     "group fence",
     "group unfence",
@@ -60,6 +63,7 @@ const SHOWING: [&str; 38] = [
     "principal revoke",
     "whoami",
     "resolve",
+    "url",
     "op get",
     "op watch",
     "op wait",
@@ -86,7 +90,8 @@ const SHOWING: [&str; 38] = [
 ];
 
 /// What prints no result of its own.
-const SILENT: [&str; 8] = [
+const SILENT: [&str; 9] = [
+    "psql",
     "service-file",
     "pgbouncer-ini",
     "context use",

@@ -1,7 +1,7 @@
 //! `reeve resolve`: why does this request go to that database?
 
 use clap::Args;
-use reeve_client::{Selector, v1};
+use reeve_client::v1;
 
 use crate::fail::Failure;
 use crate::session::Session;
@@ -33,7 +33,7 @@ pub async fn run(resolve: Resolve, session: &Session) -> Result<(), Failure> {
         (Some(header), _) => format!("header:{header}"),
         (None, target) => target.unwrap_or_default(),
     };
-    let selector = Selector::parse(&text)?;
+    let selector = crate::claim::selector(&text)?;
     let asked = v1::ResolveRequest {
         claim: Some(reeve_proto::convert::claim(selector.claim())),
         network: resolve.network,

@@ -39,4 +39,4 @@ pub use node::Node;
 pub use ports::free as free_ports;
 pub use postgres::Postgres;
 pub use ready::until;
-pub use schemas::examples_dir;
+pub use schemas::{EXAMPLE_CHANNELS, examples_dir};

@@ -1,8 +1,53 @@
-//! Where the example schemas are.
+//! The example schemas: built into the program, and in the checkout for tests.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
+
+use crate::os;
+
+/// The channels of the example schemas, each in a folder of that name.
+pub const EXAMPLE_CHANNELS: [&str; 2] = ["ehr", "ehr-broken"];
+
+macro_rules! embed {
+    ($($path:literal,)*) => {
+        &[$(($path, include_str!(concat!("../../../deploy/examples/", $path)))),*]
+    };
+}
+
+const EXAMPLE_FILES: &[(&str, &str)] = embed![
+    "ehr-broken/schema/V001__people.sql",
+    "ehr-broken/schema/V002__encounters.sql",
+    "ehr-broken/schema/V003__results.sql",
+    "ehr-broken/seed/S001__departments.sql",
+    "ehr-broken/versions.toml",
+    "ehr/schema/V001__people.sql",
+    "ehr/schema/V002__places_and_encounters.sql",
+    "ehr/schema/V003__clinical_record.sql",
+    "ehr/schema/V004__orders_and_results.sql",
+    "ehr/schema/V005__billing.sql",
+    "ehr/schema/V006__consent_audit_views.sql",
+    "ehr/seed/S001__icd10.sql",
+    "ehr/seed/S002__drugs.sql",
+    "ehr/seed/S003__wards_departments.sql",
+    "ehr/seed/S004__laboratory_procedures.sql",
+    "ehr/seed/S005__allergens_vaccines_prices.sql",
+    "ehr/versions.toml",
+];
+
+/// Writes the built-in examples into a fleet's folder, replacing those of an earlier start. Returns channels and folders.
+pub(crate) fn write_examples(fleet_dir: &Path) -> Result<Vec<(String, PathBuf)>> {
+    let dir = fleet_dir.join("builtin-schemas");
+    if dir.exists() {
+        std::fs::remove_dir_all(&dir).with_context(|| format!("replacing {}", dir.display()))?;
+    }
+    for (path, text) in EXAMPLE_FILES {
+        os::write(&dir.join(path), text)?;
+    }
+    Ok(EXAMPLE_CHANNELS
+        .map(|channel| (channel.to_owned(), dir.join(channel)))
+        .into())
+}
 
 /// Finds `deploy/examples`: above the executable, above the working folder, or in the sources built from.
 pub fn examples_dir() -> Result<PathBuf> {
@@ -21,5 +66,27 @@ pub fn examples_dir() -> Result<PathBuf> {
             return Ok(found);
         }
     }
-    bail!("deploy/examples was not found; run inside the workspace, or name it with --examples")
+    bail!("deploy/examples was not found; run inside the workspace")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count_files(path: &Path) -> usize {
+        match std::fs::read_dir(path) {
+            Ok(entries) => entries.map(|entry| count_files(&entry.unwrap().path())).sum(),
+            Err(_) => 1,
+        }
+    }
+
+    #[test]
+    fn every_example_file_is_built_in_and_replaces_those_of_an_earlier_start() {
+        let fleet = tempfile::tempdir().unwrap();
+        os::write(&fleet.path().join("builtin-schemas/ehr/old.sql"), "").unwrap();
+        for (channel, dir) in write_examples(fleet.path()).unwrap() {
+            let original = examples_dir().unwrap().join(&channel);
+            assert_eq!(count_files(&dir), count_files(&original), "{channel}");
+        }
+    }
 }

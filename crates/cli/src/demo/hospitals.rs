@@ -11,8 +11,8 @@ use reeve_local::tenants;
 
 use super::live::Live;
 
-/// Real onboarding takes about a second; the rest is for a machine under load.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The example takes about a second; the rest is for a large schema on a machine under load.
+const PATIENCE: Duration = Duration::from_secs(15 * 60);
 const NAMES: [&str; 12] = [
     "cho-ray",
     "charite",

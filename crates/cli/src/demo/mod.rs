@@ -3,6 +3,7 @@
 //! ```text
 //! fleet ─► hospitals ─► patients ─► clinic ─► storm ─► trouble ─► walls ─► chain ─► table
 //! ```
+//! With `--schema`, a list of its tables takes the place of patients and clinic.
 //! Each stage proves something and fails with a sentence; nothing is left running whichever way it ends.
 
 mod chain;
@@ -12,23 +13,29 @@ pub mod live;
 mod patients;
 mod show;
 mod storm;
+mod tables;
 mod trouble;
 mod walls;
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow, bail};
-use reeve_local::{Clinic, Fleet, Restart, examples_dir, tenants};
+use reeve_local::{Clinic, Fleet, Restart, tenants};
 
 use self::hospitals::Hospital;
 use self::live::Live;
 use self::show::Show;
 use crate::dev::asked_to_end;
+use crate::dev::schemas::{self, SchemaArg, UserSchema};
+use crate::fail::Failure;
 
 /// Options of the demonstration.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Folder with the example schemas `ehr` and `ehr-broken`
+    /// Onboard the hospitals from your migration folder, and skip what needs the example's tables
+    #[arg(long, value_parser = schemas::parse, conflicts_with_all = ["patients", "clinic"], value_name = "[NAME=]DIR")]
+    pub schema: Option<SchemaArg>,
+    /// Folder with the example schemas `ehr` and `ehr-broken`, instead of the built-in ones
     #[arg(long, value_name = "DIR")]
     pub examples: Option<PathBuf>,
     /// Patients that each hospital gets
@@ -47,6 +54,8 @@ struct Tour {
     /// What an application of all hospitals would hold.
     service: reeve_client::Fleet,
     hospitals: Vec<Hospital>,
+    /// The user's schema, which the hospitals get instead of the example.
+    schema: Option<UserSchema>,
     show: Show,
     patients: usize,
     /// The web service's program, when it is to be played.
@@ -55,11 +64,16 @@ struct Tour {
 }
 
 /// Gives the demonstration.
-pub async fn run(args: Args) -> Result<()> {
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let schema = schemas::read(args.schema.as_slice())?.pop();
+    Ok(run_tour(&args, schema).await?)
+}
+
+async fn run_tour(args: &Args, schema: Option<UserSchema>) -> Result<()> {
     let end = asked_to_end();
     tokio::pin!(end);
     let mut tour = tokio::select! {
-        begun = Tour::begin(&args) => begun.context("starting the fleet")?,
+        begun = Tour::begin(args, schema) => begun.context("starting the fleet")?,
         _ = &mut end => bail!("interrupted"),
     };
     let played = tokio::select! {
@@ -83,16 +97,13 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 impl Tour {
-    async fn begin(args: &Args) -> Result<Tour> {
+    async fn begin(args: &Args, schema: Option<UserSchema>) -> Result<Tour> {
         let mut show = Show::new();
-        let examples = args.examples.clone().map_or_else(examples_dir, Ok)?;
         let regions = ["vn".to_owned(), "eu".to_owned()];
         show.stage("A fleet: three registry nodes, two regions, an agent and a PostgreSQL in each");
-        let fleet = Fleet::builder()
+        let fleet = schemas::with_examples(Fleet::builder(), args.examples.as_deref())?
             .cluster("demo")
             .regions(regions.clone())
-            .schema("ehr", examples.join("ehr"))
-            .schema("ehr-broken", examples.join("ehr-broken"))
             .restart(Restart::Agents)
             .on_stage(|stage, took| show::say(format!("{stage} after {:.1} s", took.as_secs_f64())))
             .start()
@@ -104,6 +115,7 @@ impl Tour {
             fleet,
             service,
             hospitals,
+            schema,
             show,
             patients: args.patients,
             program: args.clinic.clone(),
@@ -113,18 +125,36 @@ impl Tour {
 
     async fn play(&mut self) -> Result<()> {
         self.onboard().await.context("onboarding the hospitals")?;
-        self.patients().await.context("patients of all hospitals")?;
-        self.clinic().await.context("the web service")?;
+        if self.schema.is_some() {
+            self.tables().await.context("listing the tables")?;
+        } else {
+            self.patients().await.context("patients of all hospitals")?;
+            self.clinic().await.context("the web service")?;
+        }
         self.storm().await.context("the leader's death")?;
         self.trouble().await.context("what goes wrong")?;
         self.walls().await.context("the walls between hospitals")?;
         self.chain().await.context("the audit chain")
     }
 
+    fn channel(&self) -> &str {
+        self.schema.as_ref().map_or("ehr", |schema| &schema.channel)
+    }
+
     async fn onboard(&mut self) -> Result<()> {
-        self.show
-            .stage("Eight hospitals, each with a database of its own and the whole EHR schema");
-        hospitals::onboard_all(self.fleet.api(), &mut self.hospitals, "ehr", &Live::new()).await?;
+        let what = if self.schema.is_some() {
+            "your schema"
+        } else {
+            "the whole EHR schema"
+        };
+        self.show.stage(&format!(
+            "Eight hospitals, each with a database of its own and {what}"
+        ));
+        if let Some(schema) = &self.schema {
+            schema.push(&self.fleet).await?;
+        }
+        let channel = self.channel().to_owned();
+        hospitals::onboard_all(self.fleet.api(), &mut self.hospitals, &channel, &Live::new()).await?;
         for hospital in &self.hospitals {
             tenants::heard(&self.service, &hospital.domain).await?;
         }

@@ -38,12 +38,23 @@ pub(super) struct Seen {
 
 impl Tour {
     pub(super) async fn storm(&mut self) -> Result<()> {
-        self.show
-            .stage("kill -9 of the registry's leader, while hospitals come in and rows are written");
+        let has_patients = self.schema.is_none();
+        let load = if has_patients {
+            "rows are written"
+        } else {
+            "queries run"
+        };
+        self.show.stage(&format!(
+            "kill -9 of the registry's leader, while hospitals come in and {load}"
+        ));
         let mut newcomers = hospitals::draw(self.hospitals.len() + NEWCOMERS, &self.regions());
         newcomers.drain(..self.hospitals.len());
         let seen = Seen::default();
-        let serving = try_join_all(self.hospitals.iter().map(|h| serve(&self.service, h, &seen)));
+        let serving = try_join_all(
+            self.hospitals
+                .iter()
+                .map(|h| serve(&self.service, h, has_patients, &seen)),
+        );
         let web = self.clinic.as_ref();
         let browsing = try_join_all(self.hospitals.iter().map(|h| clinic::serve(web, h, &seen)));
         let killing = async {
@@ -72,7 +83,7 @@ impl Tour {
         let api = self.fleet.api();
         let (early, late) = newcomers.split_at_mut(NEWCOMERS / 2);
         let live = Live::new();
-        let arriving = hospitals::onboard_all(api, early, "ehr", &live);
+        let arriving = hospitals::onboard_all(api, early, self.channel(), &live);
         let dying = async {
             wait_for(seen, REQUESTS_AROUND).await?;
             let leader = self.fleet.leader().await?;
@@ -84,7 +95,7 @@ impl Tour {
                 probe_writes(api).await?;
                 Ok::<_, anyhow::Error>(killed.elapsed())
             };
-            let (gap, ()) = tokio::try_join!(gap, hospitals::onboard_all(api, late, "ehr", &live))?;
+            let (gap, ()) = tokio::try_join!(gap, hospitals::onboard_all(api, late, self.channel(), &live))?;
             let heir = self.fleet.leader().await?;
             say(format!("node {} leads", heir.id()));
             Ok::<_, anyhow::Error>((leader.id(), gap))
@@ -104,7 +115,7 @@ impl Tour {
 }
 
 /// One service's work for one hospital, until it is over; the first failure is told.
-async fn serve(service: &Fleet, hospital: &Hospital, seen: &Seen) -> Result<()> {
+async fn serve(service: &Fleet, hospital: &Hospital, has_patients: bool, seen: &Seen) -> Result<()> {
     let api = service.api();
     for row in ROWS_FROM.. {
         if seen.is_over.load(Ordering::Relaxed) {
@@ -112,6 +123,10 @@ async fn serve(service: &Fleet, hospital: &Hospital, seen: &Seen) -> Result<()> 
         }
         seen.request(resolve(&api, hospital)).await?;
         let pool = patients::pool(service, hospital).await?;
+        if !has_patients {
+            seen.request(check_database(&pool, hospital)).await?;
+            continue;
+        }
         let writing = patients::write(&pool, hospital, row, 1);
         seen.request(async {
             writing
@@ -143,6 +158,19 @@ async fn read(pool: &PgPool, hospital: &Hospital, row: usize) -> Result<()> {
         .fetch_one(pool)
         .await?;
     ensure!(own == 1, "{} wrote a row and cannot read it", hospital.slug);
+    Ok(())
+}
+
+/// A query that works with any schema.
+async fn check_database(pool: &PgPool, hospital: &Hospital) -> Result<()> {
+    let database: String = sqlx::query_scalar("SELECT current_database()::text")
+        .fetch_one(pool)
+        .await?;
+    ensure!(
+        database == hospital.tenant,
+        "{} was routed to database {database}",
+        hospital.slug
+    );
     Ok(())
 }
 

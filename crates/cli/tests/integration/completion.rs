@@ -55,6 +55,9 @@ fn bash_completes_nouns_verbs_and_options() -> Result<()> {
     ensure!(completed(&script, &["reeve", "op", "ls", "--st"])? == ["--state"]);
     let forms = completed(&script, &["reeve", "tenant", "ls", "--output", "j"])?;
     ensure!(forms == ["json", "jsonl"], "{forms:?}");
+    ensure!(completed(&script, &["reeve", "ps"])? == ["psql"]);
+    ensure!(completed(&script, &["reeve", "url", "--format", "p"])? == ["prisma"]);
+    ensure!(completed(&script, &["reeve", "dev", "--sch"])? == ["--schema"]);
     ensure!(completed(&script, &["reeve", "completion", "z"])? == ["zsh"]);
     Ok(())
 }
@@ -64,7 +67,7 @@ fn each_shell_has_a_script_with_every_noun() -> Result<()> {
     for (shell, begins) in [("bash", "_reeve() {"), ("zsh", "#compdef reeve"), ("fish", "#")] {
         let script = String::from_utf8(reeve(&["completion", shell])?.stdout)?;
         ensure!(script.starts_with(begins), "{shell}: {}", &script[..80]);
-        for noun in ["tenant", "cluster", "pgbouncer-ini", "completion"] {
+        for noun in ["tenant", "cluster", "psql", "pgbouncer-ini", "completion"] {
             ensure!(script.contains(noun), "{shell} lacks {noun}");
         }
     }

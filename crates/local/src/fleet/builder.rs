@@ -12,7 +12,7 @@ use super::{Fleet, supervise};
 use crate::init::IdentityFiles;
 use crate::ledger::Ledger;
 use crate::plan::Plan;
-use crate::{Binaries, init, os};
+use crate::{Binaries, init, os, schemas};
 
 /// Hears of each stage that was reached, and how long it took.
 pub(super) type OnStage = Box<dyn Fn(&str, Duration) + Send + Sync>;
@@ -33,6 +33,7 @@ pub struct Builder {
     spares: u64,
     pub(super) regions: Vec<String>,
     pub(super) schemas: Vec<(String, PathBuf)>,
+    builtin_examples: bool,
     node_settings: Table,
     node_env: Vec<(Option<u64>, String, String)>,
     pub(super) agent_settings: Table,
@@ -52,6 +53,7 @@ impl Builder {
             spares: 0,
             regions: vec!["vn".to_owned()],
             schemas: Vec::new(),
+            builtin_examples: false,
             node_settings: Table::new(),
             node_env: Vec::new(),
             agent_settings: Table::new(),
@@ -90,6 +92,12 @@ impl Builder {
     /// A schema channel and its folder, known to every agent.
     pub fn schema(mut self, channel: &str, dir: impl Into<PathBuf>) -> Builder {
         self.schemas.push((channel.to_owned(), dir.into()));
+        self
+    }
+
+    /// Gives every agent the built-in example schemas, as folders in the fleet's own.
+    pub fn builtin_examples(mut self) -> Builder {
+        self.builtin_examples = true;
         self
     }
 
@@ -157,12 +165,7 @@ impl Builder {
         let binaries = self.binaries.take().map_or_else(Binaries::find, Ok)?;
         for (channel, dir) in &mut self.schemas {
             *dir = std::path::absolute(&dir)?;
-            let is_there = dir.join("versions.toml").is_file();
-            ensure!(
-                is_there,
-                "schema {channel}: {} holds no versions.toml",
-                dir.display()
-            );
+            ensure!(dir.exists(), "schema {channel}: {} does not exist", dir.display());
         }
         let dir = self.make_dir()?;
         if os::is_root() {
@@ -186,6 +189,9 @@ impl Builder {
         match is_new {
             true => self.found(&recipe, &plan, &dir)?,
             false => init::renew_admin(&plan.cluster, &dir, super::start::ADMIN)?,
+        }
+        if self.builtin_examples {
+            self.schemas.extend(schemas::write_examples(&dir)?);
         }
         let admin = IdentityFiles::admin(&dir).load()?;
         let addresses: Vec<String> = plan.nodes.iter().map(|node| node.address()).collect();

@@ -1,5 +1,7 @@
 //! `reeve explain`: what an error's reason means and what to do, from the same page that docs/errors.md is.
 
+mod operation;
+
 use std::fmt;
 
 use clap::Args;
@@ -7,21 +9,22 @@ use reeve_proto::error::{code, from_word, word};
 use serde::Serialize;
 use tonic::Code;
 
+use self::operation::OperationReason;
 use crate::fail::{Exit, Failure, exit_of, fix_of};
 use crate::form::Form;
 use crate::session::Session;
 use crate::show::{Page, Show, col, cut, table, wide, wrap};
 
 /// The page itself: a heading for each reason, and under it the gRPC code and what it means.
-const ERRORS: &str = include_str!("../../../docs/errors.md");
+const ERRORS: &str = include_str!("../../../../docs/errors.md");
 
 /// Explain an error's reason: what it means, what to do, and whether asking again helps
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve explain QUORUM_AT_RISK\n  reeve explain tenant-not-found -o json\n  reeve explain list\n\nNo registry is asked."
+    after_help = "Examples:\n  reeve explain QUORUM_AT_RISK\n  reeve explain tenant-not-found -o json\n  reeve explain SCHEMA_DRIFT\n  reeve explain 42P01\n  reeve explain list\n\nNo registry is asked."
 )]
 pub struct Explain {
-    /// One that an error named; or `list`, for all of them
+    /// One that an error or a failed operation named, or a SQLSTATE; or `list`, for all of them
     reason: String,
 }
 
@@ -81,22 +84,30 @@ pub fn run(args: &Explain, session: &Session) -> Result<(), Failure> {
             let failure = Failure::usage("a list has no -o env", "variables are for one reason");
             return Err(failure.fix("name one reason, or use -o json"));
         }
-        return session.print(&Reasons { reasons: all() });
+        return session.print(&Reasons {
+            reasons: all(),
+            operation_reasons: operation::codes(),
+        });
     }
     let wanted = args.reason.trim().replace('-', "_").to_uppercase();
-    match all().into_iter().find(|one| one.reason == wanted) {
+    if let Some(one) = all().into_iter().find(|one| one.reason == wanted) {
+        return session.print(&one);
+    }
+    match operation::find(&wanted) {
         Some(one) => session.print(&one),
         None => Err(unknown(&wanted)),
     }
 }
 
 fn unknown(wanted: &str) -> Failure {
-    let alike = |one: &Explained| {
-        let (reason, wanted) = (one.reason.split('_'), wanted.split('_'));
+    let alike = |reason: &str| {
+        let (reason, wanted) = (reason.split('_'), wanted.split('_'));
         let wanted: Vec<&str> = wanted.filter(|word| word.len() > 2).collect();
         reason.filter(|word| wanted.contains(word)).count()
     };
-    let near = all().into_iter().map(|one| (alike(&one), one.reason));
+    let codes = operation::codes().into_iter().map(|one| one.reason);
+    let known = codes.chain(all().into_iter().map(|one| one.reason.to_owned()));
+    let near = known.map(|reason| (alike(&reason), reason));
     let near = near
         .filter(|(alike, _)| *alike > 0)
         .max_by_key(|(alike, _)| *alike);
@@ -174,6 +185,7 @@ impl Show for Explained {
 #[derive(Debug, Serialize)]
 struct Reasons {
     reasons: Vec<Explained>,
+    operation_reasons: Vec<OperationReason>,
 }
 
 impl Show for Reasons {
@@ -189,15 +201,28 @@ impl Show for Reasons {
         };
         let head = ["REASON", "EXIT", "AGAIN"].map(Into::into);
         let head = head.into_iter().chain([cut("WHAT TO DO"), wide("CODE")]);
-        table(head, self.reasons.iter().map(row))
+        let operations = self.operation_reasons.iter().map(|one| {
+            let cells = [one.reason.as_str(), "8, 9", "", one.fix.as_str(), ""];
+            cells.map(str::to_owned).to_vec()
+        });
+        table(head, self.reasons.iter().map(row).chain(operations))
     }
 
     fn lines(&self) -> Vec<String> {
-        crate::show::lines(&self.reasons)
+        [
+            crate::show::lines(&self.reasons),
+            crate::show::lines(&self.operation_reasons),
+        ]
+        .concat()
     }
 
     fn names(&self) -> Vec<String> {
-        self.reasons.iter().map(|one| one.reason.to_owned()).collect()
+        let operations = self.operation_reasons.iter().map(|one| one.reason.clone());
+        self.reasons
+            .iter()
+            .map(|one| one.reason.to_owned())
+            .chain(operations)
+            .collect()
     }
 }
 

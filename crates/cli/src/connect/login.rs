@@ -1,0 +1,216 @@
+//! Fetches a tenant's addresses, password and CA certificate from the registry.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use reeve_client::v1::watch_response::Event;
+use reeve_client::v1::{self, ErrorReason, read_level};
+use reeve_domain::ids::TenantId;
+use sha2::{Digest, Sha256};
+use zeroize::Zeroizing;
+
+use super::Target;
+use crate::context::{self, Contexts};
+use crate::fail::{Exit, Failure};
+use crate::session::{Globals, Link, Session};
+use crate::{claim, files};
+
+/// Everything that a driver needs to connect.
+pub(super) struct Login {
+    /// Host and port of the primary, then of its standbys.
+    pub servers: Vec<(String, u32)>,
+    pub database: String,
+    pub user: String,
+    pub password: Zeroizing<String>,
+    pub ca_file: PathBuf,
+}
+
+/// The name of the context that `psql` and `url` use in place of `context`, if it exists.
+pub fn sql_context(context: &str) -> String {
+    format!("{context}-sql")
+}
+
+pub(super) async fn fetch(session: &Session, target: &Target) -> Result<Login, Failure> {
+    let Some(sql) = sql_session(session) else {
+        return match read(session, target).await {
+            Err(failure) if failure.reason == Some(ErrorReason::PermissionDenied) => {
+                Err(needs_service_identity(session, target, failure).await)
+            }
+            other => other,
+        };
+    };
+    read(&sql, target).await.map_err(|failure| match failure.exit {
+        // The user never named this context, so say that its rights or scope may be the cause.
+        Exit::Auth | Exit::NotFound => {
+            let name = sql.flags().context.as_deref().unwrap_or_default();
+            failure.doing(format!("context {name} cannot connect to {}", target.tenant))
+        }
+        _ => failure,
+    })
+}
+
+/// The session of the `-sql` context, unless flags name an identity or that context is of another cluster.
+fn sql_session(session: &Session) -> Option<Session> {
+    let flags = session.flags();
+    if flags.cert.is_some() || flags.key.is_some() || flags.ca.is_some() {
+        return None;
+    }
+    let (name, own) = session.context().ok()?;
+    let name = sql_context(&name);
+    let sql = Contexts::load(&context::path().ok()?)
+        .ok()?
+        .contexts
+        .remove(&name)?;
+    if fs::read_to_string(own.ca).ok()?.trim() != fs::read_to_string(sql.ca).ok()?.trim() {
+        return None;
+    }
+    let globals = Globals {
+        context: Some(name),
+        ..flags.clone()
+    };
+    let nodes = session.meant().ok()?.nodes;
+    Some(Session::new(globals, Link { nodes }))
+}
+
+async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
+    let resolution = match TenantId::parse(&target.tenant) {
+        Ok(_) => resolve_id(session, target).await?,
+        Err(_) => resolve_claim(session, target).await?,
+    };
+    let Some(primary) = &resolution.write else {
+        let what = format!("{} has no database server to connect to", resolution.slug);
+        let fix = format!("`reeve tenant status {}` says why", resolution.slug);
+        return Err(Failure::new(Exit::Conflict, what, "it is not serving").fix(fix));
+    };
+    let standbys = resolution.read.iter().filter(|standby| *standby != primary);
+    let servers = std::iter::once(primary).chain(standbys);
+    let ca_file = store_ca(&resolution.server_ca_pem)?;
+    let credential = read_credential(session, &resolution.tenant_id).await?;
+    Ok(Login {
+        servers: servers.map(|server| (server.host.clone(), server.port)).collect(),
+        database: resolution.database.clone(),
+        user: credential.role,
+        password: Zeroizing::new(credential.password),
+        ca_file,
+    })
+}
+
+async fn resolve_claim(session: &Session, target: &Target) -> Result<v1::Resolution, Failure> {
+    let selector = claim::selector(&target.tenant)?;
+    let request = v1::ResolveRequest {
+        claim: Some(reeve_proto::convert::claim(selector.claim())),
+        network: target.network.clone(),
+        // A follower may not have heard yet of a tenant that was created a moment ago.
+        read: Some(v1::ReadLevel {
+            level: Some(read_level::Level::Linearizable(Default::default())),
+        }),
+        ..Default::default()
+    };
+    let response = session.api()?.resolver().resolve(session.ask(request)).await?;
+    response.into_inner().resolution.ok_or_else(|| not_found(target))
+}
+
+/// An id is not a claim, and a service may not read tenants: the start of a watch lists all that it may see.
+async fn resolve_id(session: &Session, target: &Target) -> Result<v1::Resolution, Failure> {
+    let request = v1::WatchRequest {
+        network: target.network.clone(),
+        ..Default::default()
+    };
+    let response = session.api()?.resolver().watch(session.ask(request)).await?;
+    let mut stream = response.into_inner();
+    while let Some(message) = stream.message().await? {
+        match message.event {
+            Some(Event::Initial(found)) if found.tenant_id == target.tenant => return Ok(found),
+            Some(Event::InitialDone(_)) => break,
+            _ => {}
+        }
+    }
+    Err(not_found(target))
+}
+
+fn not_found(target: &Target) -> Failure {
+    Failure::new(Exit::NotFound, format!("no tenant {}", target.tenant), "")
+        .fix("`reeve tenant ls` shows the ones that you may see")
+}
+
+/// Reads the password and releases it at once. The registry makes a rotation wait for each reader, and neither psql nor a
+/// printed URL could tell it later that it has moved on.
+async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCredentialResponse, Failure> {
+    let mut resolver = session.api()?.resolver();
+    let instance = format!("cli-{}", uuid::Uuid::new_v4().simple());
+    let request = v1::GetCredentialRequest {
+        tenant_id: tenant_id.to_owned(),
+        instance: instance.clone(),
+        ..Default::default()
+    };
+    let credential = resolver.get_credential(session.ask(request)).await?.into_inner();
+    let release = v1::AcknowledgeCredentialRequest {
+        tenant_id: tenant_id.to_owned(),
+        version: credential.version + 1,
+        instance,
+    };
+    if let Err(status) = resolver.acknowledge_credential(session.ask(release)).await {
+        session.say(&format!(
+            "warning: the next `reeve secret rotate` of this tenant will wait for its whole grace period: {}",
+            status.message()
+        ));
+    }
+    Ok(credential)
+}
+
+/// Keeps the certificate beside the context file, named by its content, so that a printed URL stays valid.
+fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
+    let name = format!("{}.crt", hex::encode(&Sha256::digest(pem)[..8]));
+    let path = context::path()?.with_file_name("server-ca").join(name);
+    let store = || {
+        if !fs::read(&path).is_ok_and(|stored| stored == pem.as_bytes()) {
+            files::write_secret(&path, pem)?;
+            // It is public, and the application may run as another user.
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o644))?;
+        }
+        fs::canonicalize(&path)
+    };
+    store().map_err(|error| {
+        let what = format!("the CA certificate cannot be written to {}", path.display());
+        Failure::error(what, error.to_string()).fix("make that folder writable, or set REEVE_CONFIG")
+    })
+}
+
+/// Adds the commands that create an identity which may read the password.
+async fn needs_service_identity(session: &Session, target: &Target, refusal: Failure) -> Failure {
+    let person = principal_name(session).await.unwrap_or_else(|| "my".to_owned());
+    let nodes = session
+        .meant()
+        .map(|meant| meant.nodes.join(","))
+        .unwrap_or_default();
+    let slug = match resolve_claim(session, target).await {
+        Ok(resolution) => resolution.slug,
+        Err(_) => target.tenant.clone(),
+    };
+    let (new_context, last) = match session.context() {
+        Ok((name, _)) if session.flags().cert.is_none() => {
+            (sql_context(&name), format!("reeve context use {name}"))
+        }
+        _ => ("sql".to_owned(), format!("reeve psql {slug} --context sql")),
+    };
+    let fix = format!(
+        "get a service identity; an admin runs the first command (without --tenant: for all tenants)\n    \
+         reeve cluster join-token --role service --name {person}-sql --tenant {slug} --out sql.token\n    \
+         reeve cluster enroll --token-file sql.token --nodes {nodes} --name {new_context}\n    \
+         {last}"
+    );
+    Failure {
+        what: format!("you may not read the password of {slug}"),
+        why: "only service identities may read tenants' passwords; admins and operators may not".to_owned(),
+        fix,
+        ..refusal
+    }
+}
+
+async fn principal_name(session: &Session) -> Option<String> {
+    let request = session.ask(v1::WhoAmIRequest {});
+    let response = session.api().ok()?.access().who_am_i(request).await.ok()?;
+    let id = response.into_inner().principal?.id;
+    id.rsplit('/').next().map(str::to_owned)
+}

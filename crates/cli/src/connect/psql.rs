@@ -1,0 +1,56 @@
+//! Starts psql with the connection settings in its environment, where other users cannot read the password.
+
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use super::login::Login;
+use crate::fail::Failure;
+
+/// The `PG*` variables that psql inherits. All others are removed, including those of future libpq versions, because they
+/// could choose another server or weaken TLS.
+const INHERITED: [&str; 9] = [
+    "PGAPPNAME",
+    "PGCLIENTENCODING",
+    "PGCONNECT_TIMEOUT",
+    "PGDATESTYLE",
+    "PGLOCALEDIR",
+    "PGOPTIONS",
+    "PGTZ",
+    "PG_COLOR",
+    "PG_COLORS",
+];
+
+/// Replaces this process, so that the terminal, signals and exit code are psql's own.
+pub(super) fn exec(login: &Login, arguments: &[OsString]) -> Failure {
+    let mut psql = Command::new("psql");
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"PG") && !INHERITED.iter().any(|kept| name == *kept) {
+            psql.env_remove(name);
+        }
+    }
+    let (hosts, ports): (Vec<&str>, Vec<String>) = (login.servers.iter())
+        .map(|(host, port)| (host.as_str(), port.to_string()))
+        .unzip();
+    psql.args(arguments)
+        .env("PGHOST", hosts.join(","))
+        .env("PGPORT", ports.join(","))
+        .env("PGDATABASE", &login.database)
+        .env("PGUSER", &login.user)
+        .env("PGPASSWORD", login.password.as_str())
+        .env("PGSSLMODE", "verify-full")
+        .env("PGSSLROOTCERT", &login.ca_file)
+        // libpq would prefer GSSAPI encryption to TLS, whatever sslmode says.
+        .env("PGGSSENCMODE", "disable");
+    if hosts.len() > 1 {
+        psql.env("PGTARGETSESSIONATTRS", "read-write");
+    }
+    let error = psql.exec();
+    match error.kind() {
+        ErrorKind::NotFound => Failure::error("psql was not found", "no folder in PATH has it").fix(
+            "install PostgreSQL's client (Debian: postgresql-client), or give another client the output of `reeve url`",
+        ),
+        _ => Failure::error("psql could not be started", error.to_string()),
+    }
+}

@@ -1,0 +1,43 @@
+//! Lists the tables that a user's own schema gave each hospital, through the hospital's own login.
+
+use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
+
+use super::show::say;
+use super::{Tour, patients};
+
+/// The view shows only tables on which the login has a privilege.
+const TABLES: &str =
+    "SELECT CASE table_schema WHEN 'public' THEN '' ELSE table_schema || '.' END || table_name
+    FROM information_schema.tables
+    WHERE table_type = 'BASE TABLE' AND table_schema NOT IN ('pg_catalog', 'information_schema')
+    ORDER BY 1";
+const NAMES_PER_LINE: usize = 4;
+
+impl Tour {
+    pub(super) async fn tables(&mut self) -> Result<()> {
+        self.show
+            .stage("The tables of each hospital, as its own login sees them");
+        let lists = try_join_all(self.hospitals.iter().map(async |hospital| {
+            let pool = patients::pool(&self.service, hospital).await?;
+            let tables: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&pool).await?;
+            anyhow::Ok(tables)
+        }))
+        .await?;
+        let first = lists.first().context("no hospital")?;
+        for names in first.chunks(NAMES_PER_LINE) {
+            say(names.join(", "));
+        }
+        for (hospital, tables) in self.hospitals.iter().zip(&lists) {
+            ensure!(
+                tables == first,
+                "{} has other tables: {}",
+                hospital.slug,
+                tables.join(", ")
+            );
+        }
+        let count = format!("{} in each of {} hospitals", first.len(), lists.len());
+        self.show.row("tables", count);
+        Ok(())
+    }
+}

@@ -1,0 +1,188 @@
+//! `reeve dev`: a whole fleet on this machine, until Ctrl-C.
+
+pub(crate) mod schemas;
+mod sql_identity;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use reeve_client::v1;
+use reeve_local::{Fleet, Restart};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::schemas::{SchemaArg, UserSchema};
+use crate::connect::sql_context;
+use crate::context::{self, Contexts};
+use crate::demo::hospitals;
+use crate::demo::live::Live;
+use crate::fail::Failure;
+
+/// The context that `reeve` uses from another terminal.
+const CONTEXT: &str = "dev";
+
+/// Options of the fleet.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Args {
+    /// Registry nodes
+    #[arg(long, default_value_t = 3, value_name = "N")]
+    pub nodes: u64,
+    /// Regions; each gets an agent with a PostgreSQL
+    #[arg(long, value_delimiter = ',', default_value = "vn,eu", value_name = "NAMES")]
+    pub regions: Vec<String>,
+    /// Hospitals to onboard at the start
+    #[arg(long, default_value_t = 2, value_name = "N")]
+    pub tenants: usize,
+    /// Keep everything there; another start with the same folder goes on where this one ended
+    #[arg(long, value_name = "DIR")]
+    pub persist: Option<PathBuf>,
+    /// Your migration folder, pushed as channel NAME (`app` without one); the sample tenants use the first
+    #[arg(long, value_parser = schemas::parse, value_name = "[NAME=]DIR")]
+    pub schema: Vec<SchemaArg>,
+    /// Folder with the example schemas `ehr` and `ehr-broken`, instead of the built-in ones
+    #[arg(long, value_name = "DIR")]
+    pub examples: Option<PathBuf>,
+}
+
+/// Starts the fleet, waits for Ctrl-C, and takes everything away again.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let schemas = schemas::read(&args.schema)?;
+    Ok(run_fleet(&args, &schemas).await?)
+}
+
+async fn run_fleet(args: &Args, schemas: &[UserSchema]) -> Result<()> {
+    let before = Contexts::load(&context::path()?)?;
+    let end = asked_to_end();
+    tokio::pin!(end);
+    let fleet = tokio::select! {
+        started = start(args) => started?,
+        asked = &mut end => return asked,
+    };
+    let served = tokio::select! {
+        failed = serve(&fleet, args, schemas) => failed,
+        asked = &mut end => asked,
+    };
+    say!("\nstopping…");
+    fleet.shutdown().await.context("stopping the fleet")?;
+    context::forget(&sql_context(CONTEXT), before.clone())?;
+    context::forget(CONTEXT, before)?;
+    match &args.persist {
+        Some(dir) => say!("kept in {}", dir.display()),
+        None => say!("gone"),
+    }
+    served
+}
+
+/// Returns when a person or a service manager wants the end.
+pub async fn asked_to_end() -> Result<()> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+async fn start(args: &Args) -> Result<Fleet> {
+    let mut builder = schemas::with_examples(Fleet::builder(), args.examples.as_deref())?
+        .nodes(args.nodes)
+        .regions(args.regions.clone())
+        .restart(Restart::Everybody)
+        .on_stage(stage_done);
+    if let Some(dir) = &args.persist {
+        builder = builder.dir(dir);
+    }
+    builder.start().await.context("starting the fleet")
+}
+
+/// Prepares the fleet for use, and returns only if that fails.
+async fn serve(fleet: &Fleet, args: &Args, schemas: &[UserSchema]) -> Result<()> {
+    for schema in schemas {
+        let begun = Instant::now();
+        schema.push(fleet).await?;
+        stage_done(&format!("schema {} pushed", schema.channel), begun.elapsed());
+    }
+    let channel = schemas.first().map_or("ehr", |schema| &schema.channel);
+    match onboard_samples(fleet, args, channel).await {
+        Err(error) if schemas.is_empty() && args.examples.is_some() => say!("  warning: {error:#}"),
+        other => other?,
+    }
+    let renew = sql_identity::enroll(fleet, &sql_context(CONTEXT)).await;
+    let renew = renew.context("enrolling the identity for `reeve psql`")?;
+    let files = fleet.admin_files();
+    context::write(CONTEXT, &fleet.addresses(), &files.ca, &files.cert, &files.key)?;
+    let tenants = tenants(fleet).await?;
+    let sample = tenants.iter().find(|tenant| {
+        tenant.state() == v1::tenant::State::Active
+            && tenant
+                .schema
+                .as_ref()
+                .is_some_and(|schema| schema.channel == channel)
+    });
+    banner(fleet, channel, sample.map(|tenant| tenant.slug.as_str()));
+    renew.await;
+    std::future::pending().await
+}
+
+/// Onboards those that an earlier run in the same folder has not.
+async fn onboard_samples(fleet: &Fleet, args: &Args, channel: &str) -> Result<()> {
+    let mut wanted = hospitals::draw(args.tenants, &args.regions);
+    let present = tenants(fleet).await?;
+    wanted.retain(|hospital| present.iter().all(|tenant| tenant.slug != hospital.slug));
+    if !wanted.is_empty() {
+        let begun = Instant::now();
+        hospitals::onboard_all(fleet.api(), &mut wanted, channel, &Live::new()).await?;
+        stage_done(&format!("{} tenants onboarded", wanted.len()), begun.elapsed());
+    }
+    Ok(())
+}
+
+async fn tenants(fleet: &Fleet) -> Result<Vec<v1::Tenant>> {
+    let asked = v1::ListTenantsRequest {
+        page_size: 1000,
+        ..Default::default()
+    };
+    Ok(fleet
+        .api()
+        .tenants()
+        .list_tenants(asked)
+        .await?
+        .into_inner()
+        .tenants)
+}
+
+fn stage_done(stage: &str, took: Duration) {
+    say!("  ✓ {stage:<24} {:>5.1} s", took.as_secs_f64());
+}
+
+fn banner(fleet: &Fleet, channel: &str, sample: Option<&str>) {
+    say!("\n  WARNING: for development only. Every key of this fleet is on this machine.\n");
+    say!("  gRPC      {}", fleet.addresses().join("  "));
+    for agent in fleet.agents() {
+        let postgres = agent.postgres();
+        say!(
+            "  postgres  {} at 127.0.0.1:{}",
+            agent.name(),
+            postgres.advertised_port()
+        );
+    }
+    say!("  files     {}", fleet.dir().display());
+    if let Some(agent) = fleet.agents().first() {
+        say!("\n  As the owner of {}'s PostgreSQL:", agent.name());
+        say!("    {}", agent.postgres().psql_hint());
+    }
+    let region = fleet.agents().first().map_or("vn", |agent| agent.region());
+    let tenant = sample.unwrap_or("my-clinic");
+    say!("\n  Try in another terminal:");
+    say!("    reeve cluster status");
+    say!("    reeve tenant ls");
+    say!(
+        "    reeve tenant create my-clinic --domain my-clinic.example --region {region} --channel {channel}"
+    );
+    say!("    reeve resolve my-clinic.example --explain");
+    say!("    reeve op ls");
+    say!("    reeve audit tail");
+    say!("    reeve url {tenant}");
+    say!("    reeve psql {tenant}");
+    say!("\n  Ctrl-C ends it.");
+}

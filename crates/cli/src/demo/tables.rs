@@ -10,7 +10,7 @@ use super::{Tour, patients};
 const TABLES: &str =
     "SELECT CASE table_schema WHEN 'public' THEN '' ELSE table_schema || '.' END || table_name
     FROM information_schema.tables
-    WHERE table_type = 'BASE TABLE' AND table_schema NOT IN ('pg_catalog', 'information_schema')
+    WHERE table_type = 'BASE TABLE' AND table_schema NOT IN ('pg_catalog', 'information_schema', '_reeve')
     ORDER BY 1";
 const NAMES_PER_LINE: usize = 4;
 

@@ -240,6 +240,7 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
             "this program is newer than the node: take the one that the nodes run, or upgrade them; `reeve version`"
         }
         R::AlertNotFound => "`reeve alert ls --all` shows those that are known",
+        R::SchemaNotFound => "`reeve schema ls` shows the channels",
         R::OperationNotFound => "`reeve op ls` shows the operations",
         R::OperationInProgress => {
             "wait for it with `reeve op wait`, queue behind it with --queue, or `reeve op cancel` it"

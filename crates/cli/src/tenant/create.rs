@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use clap::{Args, ValueEnum};
-use reeve_client::{Selector, v1};
+use reeve_client::v1;
 
 use crate::fail::Failure;
 use crate::session::Session;
@@ -38,9 +38,9 @@ pub struct Create {
     /// Schema channel
     #[arg(long, visible_alias = "schema", default_value = "ehr", value_name = "NAME")]
     channel: String,
-    /// Schema version; the newest unless told
-    #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
-    schema_version: u32,
+    /// Schema version, by number or by its name in a pushed channel; the newest by default
+    #[arg(long, default_value = "0", hide_default_value = true, value_name = "VERSION")]
+    schema_version: String,
     /// Its name for people
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
@@ -71,7 +71,8 @@ enum Class {
 }
 
 pub async fn run(args: Create, session: &Session) -> Result<(), Failure> {
-    let order = order(&args, session.request_id())?;
+    let version = crate::schema::version_number(session, &args.channel, &args.schema_version).await?;
+    let order = order(&args, version, session.request_id())?;
     let answer = session.api()?.tenants().create_tenant(session.ask(order)).await;
     let answer = answer
         .map_err(|status| Failure::from(status).doing(format!("{} was not created", args.slug)))?
@@ -101,7 +102,7 @@ fn unborn(tenant: v1::Tenant) -> v1::Tenant {
     }
 }
 
-fn order(args: &Create, request_id: String) -> Result<v1::CreateTenantRequest, Failure> {
+fn order(args: &Create, schema_version: u32, request_id: String) -> Result<v1::CreateTenantRequest, Failure> {
     let mut allowed = vec![args.region.clone()];
     allowed.extend(
         args.allow_region
@@ -125,7 +126,7 @@ fn order(args: &Create, request_id: String) -> Result<v1::CreateTenantRequest, F
         claims: claims(args)?,
         schema: Some(v1::SchemaPolicy {
             channel: args.channel.clone(),
-            target_version: args.schema_version,
+            target_version: schema_version,
             ..Default::default()
         }),
         allowlist_cidrs: args.allow.clone(),
@@ -143,7 +144,9 @@ fn claims(args: &Create) -> Result<Vec<v1::Claim>, Failure> {
     let subjects = args.subject.iter().map(|text| format!("subject:{text}"));
     let mut claims = Vec::new();
     for text in domains.chain(headers).chain(subjects) {
-        claims.push(reeve_proto::convert::claim(Selector::parse(&text)?.claim()));
+        claims.push(reeve_proto::convert::claim(
+            crate::claim::selector(&text)?.claim(),
+        ));
     }
     Ok(claims)
 }
@@ -168,7 +171,7 @@ mod tests {
 
     fn order_of(words: &[&str]) -> Result<v1::CreateTenantRequest, Failure> {
         let words = Words::parse_from(["x"].iter().chain(words));
-        order(&words.create, "r-1".into())
+        order(&words.create, 0, "r-1".into())
     }
 
     #[test]

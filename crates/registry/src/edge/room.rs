@@ -339,7 +339,12 @@ mod tests {
     fn every_listing_may_be_large_and_resolving_one_is_not() {
         let is_page = |rpc: Rpc| Kind::of(rpc) == Kind::Page;
         for &rpc in Rpc::ALL {
-            let lists = rpc.path().contains("/List") || rpc == Rpc::ResolverBatchResolve;
+            let large = [
+                Rpc::ResolverBatchResolve,
+                Rpc::SchemaGetSchema,
+                Rpc::SchemaGetSchemaChunks,
+            ];
+            let lists = rpc.path().contains("/List") || large.contains(&rpc);
             assert_eq!(is_page(rpc), lists, "{rpc:?}");
         }
         assert_eq!(Kind::of(Rpc::ResolverResolve), Kind::Call);

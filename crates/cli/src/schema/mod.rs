@@ -1,0 +1,73 @@
+//! `reeve schema`: pushes migration folders to the registry, and shows what it stores.
+
+mod output;
+mod push;
+mod show;
+mod upload;
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+
+use crate::fail::Failure;
+use crate::session::Session;
+use crate::show::Freshness;
+use output::{Channels, Summary};
+pub(crate) use push::read;
+pub(crate) use show::version_number;
+pub(crate) use upload::{PushOptions, push_folder};
+
+#[derive(Debug, Args)]
+pub struct Schema {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    Push(push::Push),
+    /// List the schema channels: pushed ones, and folders on agents
+    #[command(after_help = "Examples:\n  reeve schema ls\n  reeve schema ls -o json")]
+    Ls,
+    Show(show::Show),
+}
+
+pub async fn run(schema: Schema, session: &Session) -> Result<(), Failure> {
+    match schema.verb {
+        Verb::Push(args) => push::run(args, session).await,
+        Verb::Ls => ls(session).await,
+        Verb::Show(args) => show::run(args, session).await,
+    }
+}
+
+async fn ls(session: &Session) -> Result<(), Failure> {
+    let (mut schemas, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let request = v1::ListSchemasRequest {
+            page_size: 1000,
+            page_token,
+            ..Default::default()
+        };
+        let response = session
+            .api()?
+            .schemas()
+            .list_schemas(session.ask(request))
+            .await?;
+        let response = response.into_inner();
+        schemas.extend(response.schemas.into_iter().map(Summary::from));
+        page_token = response.next_page_token;
+        if page_token.is_empty() {
+            let freshness = Freshness::of(response.freshness);
+            return session.print(&Channels { schemas, freshness });
+        }
+    }
+}
+
+/// A pushed channel with its list of files.
+async fn get(session: &Session, channel: &str) -> Result<v1::SchemaChannel, Failure> {
+    let request = v1::GetSchemaRequest {
+        channel: channel.to_owned(),
+        ..Default::default()
+    };
+    let response = session.api()?.schemas().get_schema(session.ask(request)).await?;
+    Ok(response.into_inner().schema.unwrap_or_default())
+}

@@ -1,0 +1,130 @@
+//! `reeve schema push`: reads and checks a migration folder, and stores it in the registry.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use reeve_client::v1::ErrorReason;
+use reeve_schema::{Folder, Layout, Options};
+
+use super::output::PushResult;
+use super::{PushOptions, push_folder};
+use crate::fail::Failure;
+use crate::session::Session;
+use crate::trial::Trial;
+
+/// Store a migration folder in the registry, or add its new versions
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve schema push shop prisma/migrations\n  reeve schema push shop db/migrations --seed db/seed.sql\n  reeve schema push shop db/migrations --dry-run\n  reeve schema push legacy schema.sql\n\nNew tenants of the channel get the pushed versions. Existing tenants are not changed."
+)]
+pub struct Push {
+    /// The channel's name: a-z, 0-9 and '-'
+    channel: String,
+    /// The migration folder, or one file written by pg_dump
+    #[arg(value_hint = clap::ValueHint::AnyPath)]
+    dir: PathBuf,
+    /// SQL to run once in each new tenant, a file or a folder; without it the channel keeps its seeds
+    #[arg(long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath)]
+    seed: Option<PathBuf>,
+    /// Remove the channel's seeds
+    #[arg(long, conflicts_with = "seed")]
+    remove_seeds: bool,
+    /// The folder's layout; by default the channel's, or detected on the first push
+    #[arg(long, value_parser = layout_parser(), ignore_case = true)]
+    layout: Option<Layout>,
+    /// Replace changed or missing versions, or the layout, if no tenant has applied them
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    trial: Trial,
+}
+
+fn layout_parser() -> impl TypedValueParser<Value = Layout> {
+    PossibleValuesParser::new(Layout::ALL.map(Layout::name))
+        .try_map(|name| name.to_lowercase().parse::<Layout>())
+}
+
+pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
+    let channel = &args.channel;
+    let not_pushed = |failure: Failure| {
+        let failure = failure.doing(format!("{channel} was not pushed"));
+        match failure.reason {
+            // The registry's message already says what to do.
+            Some(ErrorReason::BadField) => failure.fix(""),
+            _ => failure,
+        }
+    };
+    let inherited = match args.layout {
+        Some(_) => None,
+        None => channel_layout(session, channel).await.map_err(not_pushed)?,
+    };
+    let options = Options {
+        layout: args.layout.or(inherited),
+        seed: args.seed.clone(),
+    };
+    let folder = read(&args.dir, &options).map_err(|failure| match inherited {
+        Some(layout) => Failure {
+            what: format!("{} as {layout}, the layout of channel {channel}", failure.what),
+            ..failure
+        },
+        None => failure,
+    })?;
+    for warning in &folder.warnings {
+        session.say(&format!("warning: {warning}"));
+    }
+    if let Some(named) = folder.manifest_channel.as_ref().filter(|named| *named != channel) {
+        session.say(&format!(
+            "warning: versions.toml names channel {named}; pushing to {channel}"
+        ));
+    }
+
+    let options = PushOptions {
+        request_id: Some(session.request_id()),
+        timeout: session.flags().timeout,
+        replace: args.replace,
+        remove_seeds: args.remove_seeds,
+        dry_run: args.trial.dry_run,
+    };
+    let pushed = push_folder(session.api()?, channel, &folder, &options).await;
+    let (response, uploaded_bytes) = pushed.map_err(not_pushed)?;
+    let result = PushResult::new(response, uploaded_bytes, args.trial.dry_run);
+    for name in &result.out_of_order_versions {
+        session.say(&format!(
+            "note: {name} sorts before a version that was pushed earlier, and is applied after it"
+        ));
+    }
+    let would = match result.changed {
+        true => format!("{channel} would be pushed"),
+        false => format!("{channel} is up to date"),
+    };
+    args.trial.print(session, would, result)
+}
+
+/// Reads and checks a migration folder; what is wrong with it is a usage error.
+pub(crate) fn read(dir: &Path, options: &Options) -> Result<Folder, Failure> {
+    Folder::read(dir, options).map_err(|error| {
+        let mut why = error.to_string();
+        for other in error.others() {
+            why.push_str(&format!("\n  also: {other}"));
+        }
+        Failure::usage(format!("cannot read the migrations in {}", dir.display()), why)
+    })
+}
+
+/// `None` if the channel has not been pushed.
+async fn channel_layout(session: &Session, channel: &str) -> Result<Option<Layout>, Failure> {
+    let layout = match super::get(session, channel).await {
+        Ok(schema) => schema.layout,
+        Err(failure) if failure.reason == Some(ErrorReason::SchemaNotFound) => return Ok(None),
+        Err(failure) => return Err(failure),
+    };
+    let unknown = |_| {
+        Failure::error(
+            format!("this program does not know the channel's layout, {layout}"),
+            "",
+        )
+        .fix("upgrade reeve")
+    };
+    layout.parse().map(Some).map_err(unknown)
+}

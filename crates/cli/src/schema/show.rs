@@ -1,0 +1,103 @@
+//! `reeve schema show`: a pushed channel's migrations, or the SQL of one.
+
+use clap::Args;
+use reeve_client::v1;
+use reeve_schema::{File, chunks};
+
+use super::output::{Channel, Entry, Source};
+use crate::fail::{Exit, Failure};
+use crate::form::Form;
+use crate::session::Session;
+
+/// Show a pushed channel's versions, or the SQL of one
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve schema show shop\n  reeve schema show shop 3\n  reeve schema show shop 20240611_add_orders"
+)]
+pub struct Show {
+    /// The channel's name
+    channel: String,
+    /// A version's number or name, or the name of a repeatable migration or seed
+    #[arg(id = "migration", value_name = "VERSION")]
+    version: Option<String>,
+}
+
+pub async fn run(args: Show, session: &Session) -> Result<(), Failure> {
+    let schema = super::get(session, &args.channel).await?;
+    let Some(wanted) = &args.version else {
+        return session.print(&Channel::from(&schema));
+    };
+    let number: Option<u32> = wanted.parse().ok();
+    let by_number = Entry::all(&schema).find(|(entry, _)| number.is_some() && entry.number == number);
+    let found = by_number.or_else(|| Entry::all(&schema).find(|(entry, _)| entry.name == *wanted));
+    let (entry, migration) = found.ok_or_else(|| no_version(Exit::NotFound, &args.channel, wanted))?;
+    let sql = download(session, migration.file.as_ref())
+        .await?
+        .unwrap_or_default();
+    if matches!(session.form(), Form::Table | Form::Wide) {
+        return session.put(&sql).map(drop);
+    }
+    session.print(&Source {
+        channel: args.channel,
+        entry,
+        sql,
+        down_sql: download(session, migration.down_file.as_ref()).await?,
+    })
+}
+
+/// Resolves a version that is given by its number, or by its name in a pushed channel.
+pub(crate) async fn version_number(session: &Session, channel: &str, version: &str) -> Result<u32, Failure> {
+    if let Ok(number) = version.parse() {
+        return Ok(number);
+    }
+    let usage = |failure: Failure| match failure.exit {
+        Exit::NotFound => {
+            let what = format!("--schema-version {version} is not a version of channel {channel}");
+            Failure::usage(what, failure.what)
+                .fix("give the version's number; `reeve schema ls` shows the newest")
+        }
+        _ => failure,
+    };
+    let schema = super::get(session, channel).await.map_err(usage)?;
+    let index = schema.versions.iter().position(|one| one.name == version);
+    index
+        .map(|index| index as u32 + 1)
+        .ok_or_else(|| no_version(Exit::Usage, channel, version))
+}
+
+fn no_version(exit: Exit, channel: &str, version: &str) -> Failure {
+    Failure::new(exit, format!("channel {channel} has no version {version}"), "")
+        .fix(format!("`reeve schema show {channel}` lists them"))
+}
+
+async fn download(session: &Session, file: Option<&v1::SchemaFile>) -> Result<Option<String>, Failure> {
+    let Some(file) = file else {
+        return Ok(None);
+    };
+    let damaged = |why: String| Failure::error(format!("the stored copy of {} is damaged", file.path), why);
+    let mut fetched: Vec<Vec<u8>> = Vec::new();
+    while fetched.len() < file.chunk_hashes.len() {
+        let hashes = file.chunk_hashes[fetched.len()..].to_vec();
+        let request = session.ask(v1::GetSchemaChunksRequest { hashes });
+        let response = session
+            .api()?
+            .schemas()
+            .get_schema_chunks(request)
+            .await?
+            .into_inner();
+        if response.chunks.is_empty() {
+            return Err(damaged("the registry returned no chunk".to_owned()));
+        }
+        fetched.extend(response.chunks);
+    }
+    let bytes =
+        chunks::unpack(fetched.iter().map(Vec::as_slice)).map_err(|error| damaged(error.to_string()))?;
+    let content = File {
+        path: file.path.clone(),
+        bytes,
+    };
+    if !content.matches(&file.checksum) {
+        return Err(damaged("it does not match its checksum".to_owned()));
+    }
+    Ok(Some(String::from_utf8_lossy(&content.bytes).into_owned()))
+}

@@ -23,7 +23,6 @@ use crate::names::Names;
 use crate::perform::Performer;
 use crate::records::{Keeper, Store};
 use crate::rounds::{self, Hosted};
-use crate::senses::channels;
 use crate::senses::health::Checker;
 use crate::senses::isolation::Auditor;
 
@@ -80,7 +79,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         config.schemas.clone(),
         Arc::new(api.clone()),
         config.allowed(),
-    );
+    )
+    .with_channels(api.clone())
+    .context("the migration folders cannot be watched")?;
     let names = Names::of(&config);
     names.read(&files.postgres_pem()?);
     let judge = Judge::new(spiffe.cluster(), &files.root_pem()?).context("root.crt")?;
@@ -106,7 +107,6 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         keeper,
         auditor.clone(),
         checker.clone(),
-        channels::watch(config.schemas.clone()).context("the schemas' folders cannot be watched")?,
     );
 
     let http = http::serve(

@@ -26,7 +26,7 @@ pub struct Config {
     pub data_dir: PathBuf,
     pub registry: Registry,
     pub postgres: Postgres,
-    /// Schema channel → folder with versions.toml.
+    /// Migration folders on this machine, by channel. A pushed channel needs no entry.
     pub schemas: BTreeMap<String, PathBuf>,
     pub isolation: Isolation,
     pub health: Health,

@@ -25,6 +25,7 @@ pub mod place;
 pub mod reap;
 pub mod records;
 pub mod rounds;
+pub mod schema;
 pub mod senses;
 mod stays;
 pub mod steps;

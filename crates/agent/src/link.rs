@@ -15,10 +15,10 @@ use reeve_proto::convert::time::length;
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::Message as Down;
 use reeve_proto::v1::{
-    HeldEpoch, MemberFacts, NotReady, SessionRequest, SessionResponse, StepKey, StepOrder, StepReport,
-    TenantHealth, UnusableChannel,
+    FolderChannel, HeldEpoch, MemberFacts, NotReady, SchemaSupport, SessionRequest, SessionResponse, StepKey,
+    StepOrder, StepReport, TenantHealth, UnusableChannel,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::{debug, info, warn};
@@ -49,7 +49,6 @@ pub struct Link {
     records: Keeper,
     auditor: Auditor,
     checker: Checker,
-    unusable: watch::Receiver<Vec<UnusableChannel>>,
     boot_id: String,
     /// Reports that no node has acknowledged.
     unsaid: Arc<Mutex<BTreeMap<Key, StepReport>>>,
@@ -77,7 +76,6 @@ impl Link {
         records: Keeper,
         auditor: Auditor,
         checker: Checker,
-        unusable: watch::Receiver<Vec<UnusableChannel>>,
     ) -> Link {
         Link {
             api,
@@ -86,7 +84,6 @@ impl Link {
             records,
             auditor,
             checker,
-            unusable,
             boot_id: uuid::Uuid::new_v4().to_string(),
             unsaid: Arc::default(),
             at_work: Arc::default(),
@@ -310,12 +307,23 @@ impl Link {
 
     async fn facts(&self) -> (MemberFacts, u32) {
         let health = self.performer.host.health().await;
+        let (mut folders, mut unusable_channels) = (Vec::new(), Vec::new());
+        for (channel, status) in self.performer.folder_status.borrow().clone() {
+            match status {
+                Ok(newest_version) => folders.push(FolderChannel {
+                    channel,
+                    newest_version,
+                }),
+                Err(why) => unusable_channels.push(UnusableChannel { channel, why }),
+            }
+        }
         let facts = MemberFacts {
             endpoints: self.names.verifiable().iter().map(Place::endpoint).collect(),
             postgres_version: health.version,
             postgres_up: self.pulse.lock().feel(health.look),
             system_identifier: health.system_identifier,
-            unusable_channels: self.unusable.borrow().clone(),
+            unusable_channels,
+            schemas: Some(SchemaSupport { folders }),
         };
         (facts, health.connections)
     }

@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
+use reeve_client::grpc::Api;
 use reeve_domain::TenantId;
 use reeve_domain::words::Cidr;
 use reeve_proto::convert::time::length;
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::step_report::Outcome as WireOutcome;
 use reeve_proto::v1::{StepKey, StepOrder, StepReport};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -27,6 +28,7 @@ use crate::host::{self, Host};
 use crate::identity::CredentialSource;
 use crate::journal::Journal;
 use crate::latest::Latest;
+use crate::schema::{Channel, PushedChannels, folders};
 use crate::senses::isolation::Allowed;
 use crate::steps::{self, Context, Login, Outcome, Slot, TenantSpec, Wanted};
 
@@ -45,6 +47,9 @@ pub struct Performer {
     pub journal: Journal,
     pub fence: Fence,
     pub schemas: BTreeMap<String, PathBuf>,
+    /// The latest check of the folders in `schemas`.
+    pub folder_status: watch::Receiver<folders::Status>,
+    pub pushed: Option<PushedChannels>,
     pub credentials: Arc<dyn CredentialSource>,
     pub allowed: Allowed,
     places: Semaphore,
@@ -142,13 +147,22 @@ impl Failure {
             return None;
         }
         match self.code.as_str() {
-            "CONNECTION" | "57P01" | "57P02" | "57P03" => Some(AWAY_PAUSE),
+            "CONNECTION" | "SCHEMA_FETCH" | "57P01" | "57P02" | "57P03" => Some(AWAY_PAUSE),
             code if code.starts_with("08") => Some(AWAY_PAUSE),
             // A probe comes in with the tenant's own login, which its services may keep full for as long as they like.
             "53300" if step != "probe" => Some(AWAY_PAUSE),
             // A tenant's file may be what fills the disk: it is not run over and over.
             "53100" | "58030" if !steps::runs_files(step, false) => Some(DISK_PAUSE),
             _ => None,
+        }
+    }
+}
+
+impl From<host::Error> for Failure {
+    fn from(error: host::Error) -> Failure {
+        match error.is_permanent() {
+            true => Failure::failed(error.code(), &error),
+            false => Failure::retry(error.code(), &error),
         }
     }
 }
@@ -169,6 +183,8 @@ impl Performer {
             journal,
             fence,
             schemas,
+            folder_status: watch::channel(folders::Status::new()).1,
+            pushed: None,
             credentials,
             allowed,
             places,
@@ -177,6 +193,13 @@ impl Performer {
             ordered: Mutex::default(),
             proved: Mutex::default(),
         }
+    }
+
+    /// Fetches pushed channels through `api`, and starts checking the agent's own folders.
+    pub fn with_channels(mut self, api: Api) -> io::Result<Performer> {
+        self.folder_status = folders::watch(self.schemas.clone())?;
+        self.pushed = Some(PushedChannels::new(api));
+        Ok(self)
     }
 
     /// Carries one order out, or answers from the journal. An error means that nothing may be reported. What is reported
@@ -397,6 +420,7 @@ impl Performer {
             tenant,
             login,
             schemas: &self.schemas,
+            pushed: None,
             allowed: &self.allowed,
             patience: Duration::ZERO,
             leaked: false,
@@ -412,7 +436,9 @@ impl Performer {
             }
             None => None,
         };
+        let pushed = self.pushed_channel(order, undo).await;
         let context = Context {
+            pushed: pushed.map_err(Failure::from)?,
             patience: limit_of(order) / 3,
             leaked: order.leaked,
             ends_all: order.ends_all,
@@ -422,10 +448,26 @@ impl Performer {
             true => steps::undo(&order.name, &context).await,
             false => steps::forward(&order.name, &context).await,
         };
-        result.map_err(|error| match error.is_permanent() {
-            true => Failure::failed(error.code(), &error),
-            false => Failure::retry(error.code(), &error),
-        })
+        result.map_err(Failure::from)
+    }
+
+    /// The tenant's files from the registry, if the step runs files and the channel was pushed.
+    async fn pushed_channel(
+        &self,
+        order: &StepOrder,
+        undo: bool,
+    ) -> Result<Option<Arc<Channel>>, host::Error> {
+        let is_needed = steps::runs_files(&order.name, undo);
+        let tenant = order
+            .tenant
+            .as_ref()
+            .filter(|tenant| is_needed && tenant.schema_revision > 0);
+        let (Some(tenant), Some(pushed)) = (tenant, &self.pushed) else {
+            return Ok(None);
+        };
+        Ok(Some(
+            pushed.get(&tenant.schema_channel, tenant.schema_revision).await?,
+        ))
     }
 }
 

@@ -67,7 +67,7 @@ pub(super) fn ours(sql: String) -> AssertSqlSafe<String> {
     AssertSqlSafe(sql)
 }
 
-/// A whole file of a tenant's schema, which runs as the tenant's own migration role and never as a superuser.
+/// SQL of a tenant's migration files, or sent between them. It runs as the tenant's own migration role and never as a superuser.
 pub(crate) fn tenants_own(sql: String) -> AssertSqlSafe<String> {
     AssertSqlSafe(sql)
 }

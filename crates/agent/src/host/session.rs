@@ -82,7 +82,11 @@ impl Host {
             .password(password)
             .database(Ident::of(tenant).as_str())
             .application_name("reeve-migrate")
-            .options([("client_connection_check_interval", "1s")])
+            // A notice may hold row data, and sqlx would write it to the agent's log.
+            .options([
+                ("client_connection_check_interval", "1s"),
+                ("client_min_messages", "error"),
+            ])
             .ssl_mode(PgSslMode::Disable);
         Ok(connect(&options).await?)
     }

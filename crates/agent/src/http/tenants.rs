@@ -12,7 +12,6 @@ use reeve_domain::{Stamp, TenantId};
 use crate::records::Told;
 use crate::rounds::Hosted;
 use crate::senses::health::Fares;
-use crate::steps::newest_version;
 
 /// Series of each tenant: by its opaque id, and gone with it. What its tries came to is gone when they end, too.
 pub(super) struct Tenants {
@@ -132,18 +131,17 @@ impl Facts {
 /// The registry's records, beside the folders of schemas and the clock.
 pub(super) struct Book<'a> {
     hosted: &'a Hosted,
-    newest: BTreeMap<&'a str, u32>,
+    newest: BTreeMap<String, u32>,
     now: Stamp,
 }
 
 impl Book<'_> {
-    /// Reads the folders' lists once for all tenants.
+    /// Looks up each channel's newest version once for all tenants.
     pub(super) fn open(hosted: &Hosted) -> Book<'_> {
-        let folders = hosted.performer.schemas.iter();
-        let newest = folders.filter_map(|(channel, folder)| {
-            let newest = newest_version(folder, channel).ok()?;
-            Some((channel.as_str(), newest))
-        });
+        let folders = hosted.performer.folder_status.borrow().clone().into_iter();
+        let folders = folders.filter_map(|(channel, newest)| Some((channel, newest.ok()?)));
+        let pushed = hosted.performer.pushed.iter();
+        let newest = folders.chain(pushed.flat_map(|pushed| pushed.newest_versions()));
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         Book {
             hosted,

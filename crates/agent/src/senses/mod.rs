@@ -1,7 +1,6 @@
 //! Senses: they look, and never act.
 
 mod around;
-pub mod channels;
 pub mod health;
 pub mod isolation;
 pub mod prober;

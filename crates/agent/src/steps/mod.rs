@@ -11,8 +11,8 @@ mod audit;
 mod database;
 mod doors;
 mod grants;
-mod manifest;
 mod migrate;
+mod migration_role;
 mod probe;
 mod reach;
 mod roles;
@@ -21,8 +21,7 @@ mod sessions;
 mod standbys;
 
 pub(crate) use database::outside as rights_on_database;
-pub(crate) use manifest::{flaw, newest_version};
-pub(crate) use migrate::close_role;
+pub(crate) use migration_role::close_role;
 pub(crate) use roles::{acts_as_owner, own_nothing_elsewhere};
 
 #[cfg(feature = "mutants")]
@@ -30,6 +29,7 @@ pub use reach::refused_ways;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_domain::TenantId;
@@ -38,6 +38,7 @@ use zeroize::Zeroizing;
 
 use crate::host::ident::Ending;
 use crate::host::{self, Host};
+use crate::schema::Channel;
 use crate::senses::isolation::Allowed;
 
 /// What a step must know of its tenant.
@@ -47,7 +48,7 @@ pub struct TenantSpec {
     pub connection_limit: u32,
     pub allowlist: Vec<Cidr>,
     pub channel: String,
-    /// 0: the newest in the folder.
+    /// 0: the newest.
     pub target_version: u32,
     pub active_slot: Slot,
     pub credential_version: u64,
@@ -98,7 +99,10 @@ pub struct Context<'a> {
     pub host: &'a Host,
     pub tenant: &'a TenantSpec,
     pub login: Option<&'a Login>,
+    /// The agent's own migration folders, by channel.
     pub schemas: &'a BTreeMap<String, PathBuf>,
+    /// The tenant's channel if it was pushed to the registry; it takes precedence over a folder.
+    pub pushed: Option<Arc<Channel>>,
     /// What the instance may hold besides what Reeve made.
     pub allowed: &'a Allowed,
     /// How long it may wait for what others do.

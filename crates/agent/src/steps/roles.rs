@@ -32,7 +32,8 @@ pub(super) async fn create(context: &Context<'_>) -> Result_ {
 
     let mut statements = vec![
         format!("CREATE ROLE {group} NOLOGIN {PLAIN}"),
-        format!("CREATE ROLE {ddl} NOLOGIN {PLAIN}"),
+        // A member of the group, so that it keeps control of the materialized views that the group owns.
+        format!("CREATE ROLE {ddl} NOLOGIN INHERIT {PLAIN} IN ROLE {group}"),
         format!("CREATE ROLE {a} NOLOGIN INHERIT {PLAIN} CONNECTION LIMIT {limit} IN ROLE {group}"),
         format!("CREATE ROLE {b} NOLOGIN INHERIT {PLAIN} CONNECTION LIMIT {limit} IN ROLE {group}"),
         format!("CREATE ROLE {mig} NOLOGIN INHERIT {PLAIN} CONNECTION LIMIT 2 IN ROLE {group}, {ddl}"),

@@ -9,6 +9,7 @@ mod allowlist;
 mod last_release;
 mod leavings;
 mod logins;
+mod migrations;
 mod neighbours;
 mod readiness;
 mod rested;

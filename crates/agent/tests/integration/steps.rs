@@ -168,7 +168,8 @@ async fn a_hostile_migration_never_becomes_a_superuser() {
         "GRANT CONNECT ON DATABASE postgres TO PUBLIC;",
         "CREATE ROLE intruder SUPERUSER;",
         "SELECT pg_read_file('/etc/passwd');",
-        "COMMIT; CREATE TABLE outside_of_it ();",
+        "DO $$ BEGIN EXECUTE 'CREATE ROLE intruder SUPERUSER'; END $$;",
+        "DO $$ BEGIN EXECUTE 'SET SESSION AUTHORIZATION ctl_agent'; END $$;",
         "ALTER ROLE SESSION_USER REPLICATION;",
         "ALTER ROLE SESSION_USER CREATEROLE CREATEDB;",
         "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I IS_TEMPLATE true', current_database()); END $$;",
@@ -504,8 +505,8 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
     gone.forward("create_roles").await.unwrap();
     gone.forward("create_database").await.unwrap();
     let grant = format!(
-        "CREATE TABLE kept (id int); GRANT SELECT ON kept TO {0}_a, {0}; \
-         ALTER TABLE kept ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON kept TO {0}_a USING (true);",
+        "DO $$ BEGIN CREATE TABLE kept (id int); GRANT SELECT ON kept TO {0}_a, {0}; \
+         ALTER TABLE kept ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON kept TO {0}_a USING (true); END $$;",
         gone.tenant.id
     );
     let neighbour = Case::new(&bench, "ehr").with_files(&bench, "grants", &[("V001__x.sql", &grant)]);

@@ -34,11 +34,18 @@ const LOOK: &str = "
         JOIN pg_language l ON l.oid = p.prolang
         WHERE l.lanname IN ('internal', 'c') AND p.oid >= 16384 AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e')
+          -- An aggregate calls only functions that its owner may call.
+          AND NOT (p.prokind = 'a' AND left(pg_get_userbyid(p.proowner), 14) = current_database())
+          -- PostgreSQL makes the constructors of a range type itself.
+          AND NOT (p.prosrc ~ '^(multi)?range_constructor[0-3]$' AND l.lanname = 'internal')
     UNION ALL SELECT format('relation %s is owned by %s', c.oid::regclass, r.rolname) FROM pg_class c
         JOIN pg_roles r ON r.oid = c.relowner
         WHERE c.oid >= 16384 AND left(r.rolname, 14) <> current_database() AND c.relkind NOT IN ('t', 'i', 'I')
           AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
+          -- Of an extension's composite type only the type is listed as a member, not its relation.
+          AND NOT EXISTS (
+            SELECT FROM pg_depend d WHERE d.classid = 'pg_type'::regclass AND d.objid = c.reltype AND d.deptype = 'e')
     LIMIT 200";
 
 /// Rights on PostgreSQL's own catalogs and functions that it did not come with: one alone may show every password. Each is

@@ -245,7 +245,7 @@ pub struct Case {
     pub host: Host,
     pub patience: Duration,
     pub ends_all: bool,
-    allowed: Allowed,
+    pub allowed: Allowed,
 }
 
 impl Case {
@@ -292,6 +292,18 @@ impl Case {
         self
     }
 
+    /// A channel whose folder holds exactly these files.
+    pub fn with_folder(mut self, bench: &Bench, files: &[(&str, &str)]) -> Case {
+        let folder = bench.folder.path().join(self.tenant.id.as_str());
+        for (file, text) in files {
+            let path = folder.join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        self.schemas.insert(self.tenant.channel.clone(), folder);
+        self
+    }
+
     /// Its channel has one more file, which is no version: reference data.
     pub fn with_seed(self, sql: &str) -> Case {
         let folder = &self.schemas[&self.tenant.channel];
@@ -310,6 +322,7 @@ impl Case {
             tenant: &self.tenant,
             login: Some(&self.login),
             schemas: &self.schemas,
+            pushed: None,
             allowed: &self.allowed,
             patience: self.patience,
             leaked: false,

@@ -1,0 +1,160 @@
+//! Checks the extensions that migration files create, and creates those that need a superuser.
+
+use std::collections::BTreeSet;
+
+use reeve_domain::TenantId;
+use reeve_schema::{Action, Extension, Migration};
+use sqlx::PgConnection;
+
+use crate::host::ident::{Ending, Ident, literal, quoted};
+use crate::host::{Error, Host};
+
+/// The extension `$1` and, with `$2` (CASCADE), those it requires: whether each needs a superuser, and its fixed schema.
+const AVAILABLE: &str = "
+    WITH RECURSIVE available AS MATERIALIZED (
+        SELECT v.* FROM pg_available_extension_versions v
+        JOIN pg_available_extensions e ON (e.name, e.default_version) = (v.name, v.version)),
+    needed AS (
+        SELECT * FROM available WHERE name = $1
+        UNION SELECT a.* FROM available a JOIN needed n ON $2 AND a.name = ANY (n.requires))
+    SELECT name::text, superuser AND NOT trusted, schema::text FROM needed ORDER BY name <> $1";
+
+/// Whether the tenant has made anything that an extension's script could call or refer to.
+const HAS_OWN_OBJECTS: &str = "
+    SELECT EXISTS (SELECT FROM pg_proc WHERE starts_with(pg_get_userbyid(proowner), current_database()))
+        OR EXISTS (SELECT FROM pg_operator WHERE starts_with(pg_get_userbyid(oprowner), current_database()))
+        OR EXISTS (SELECT FROM pg_type WHERE starts_with(pg_get_userbyid(typowner), current_database())
+            AND typnamespace <> '_reeve'::regnamespace)";
+
+/// What the agent created in advance, so that the files' own statements find it there.
+#[derive(Default)]
+pub(crate) struct Created {
+    extensions: BTreeSet<String>,
+    schemas: BTreeSet<String>,
+}
+
+impl Created {
+    pub(super) fn has_extension(&self, name: &str) -> bool {
+        self.extensions.contains(name)
+    }
+
+    pub(super) fn has_schema_named_in(&self, message: &str) -> bool {
+        let is_named = |schema: &String| message.contains(&format!("\"{schema}\""));
+        self.schemas.iter().any(is_named)
+    }
+}
+
+/// Refuses extensions that are not allowed or not installed, and creates those that PostgreSQL does not mark as trusted.
+///
+/// Their scripts run as superuser and are not hardened against objects planted in their way, so they are created only
+/// while the database holds none of the tenant's objects.
+pub(crate) async fn prepare(
+    host: &Host,
+    tenant: &TenantId,
+    allowed: &[String],
+    migrations: &[&Migration],
+) -> Result<Created, Error> {
+    let mut created = Created::default();
+    let mut wanted = Vec::new();
+    let mut seen = BTreeSet::new();
+    for migration in migrations {
+        for statement in &migration.up.statements {
+            if let Action::CreateExtension(extension) = &statement.action
+                && seen.insert(&extension.name)
+            {
+                wanted.push((extension, format!("{}:{}", migration.file.path, statement.line)));
+            }
+        }
+    }
+    if wanted.is_empty() {
+        return Ok(created);
+    }
+    let mut session = host.control(tenant.as_str()).await?;
+    for (extension, location) in wanted {
+        let schema = check(&mut session, extension, allowed).await;
+        let Some(schema) = schema.map_err(|error| error.of(&location))? else {
+            continue;
+        };
+        let made = create(host, &mut session, tenant, extension, &schema).await;
+        made.map_err(|error| error.of(&location))?;
+        created.extensions.insert(extension.name.clone());
+        created.schemas.insert(schema);
+    }
+    Ok(created)
+}
+
+/// Returns the extension's schema if the agent has to create it, and none if the file can.
+async fn check(
+    session: &mut PgConnection,
+    extension: &Extension,
+    allowed: &[String],
+) -> Result<Option<String>, Error> {
+    let query = sqlx::query_as(AVAILABLE)
+        .bind(&extension.name)
+        .bind(extension.cascade);
+    let needed: Vec<(String, bool, Option<String>)> = query.fetch_all(session).await?;
+    let Some((_, _, fixed_schema)) = needed.first() else {
+        return Err(refused(format!(
+            "extension {} is not installed on this PostgreSQL server; install it and add it to \
+             isolation.extensions in the agent's configuration",
+            extension.name
+        )));
+    };
+    if let Some((name, ..)) = needed.iter().find(|(name, ..)| !allowed.contains(name)) {
+        return Err(refused(format!(
+            "extension {name} is not allowed; add it to isolation.extensions in the agent's configuration"
+        )));
+    }
+    let needs_superuser = needed.iter().any(|(_, needs_superuser, _)| *needs_superuser);
+    let schema = fixed_schema.as_ref().or(extension.schema.as_ref());
+    Ok(needs_superuser.then(|| schema.map_or("public", String::as_str).to_owned()))
+}
+
+async fn create(
+    host: &Host,
+    session: &mut PgConnection,
+    tenant: &TenantId,
+    extension: &Extension,
+    schema: &str,
+) -> Result<(), Error> {
+    let exists = sqlx::query_scalar("SELECT EXISTS (SELECT FROM pg_extension WHERE extname = $1)");
+    if exists.bind(&extension.name).fetch_one(&mut *session).await? {
+        return Ok(());
+    }
+    if sqlx::query_scalar(HAS_OWN_OBJECTS).fetch_one(session).await? {
+        return Err(refused(format!(
+            "extension {} needs a superuser, and the agent creates such extensions only in an empty database; \
+             create the tenant again",
+            extension.name
+        )));
+    }
+    let mut statements = Vec::new();
+    if !schema.starts_with("pg_") {
+        let owner = Ident::role(tenant, Ending::Ddl).quoted();
+        statements.push(format!(
+            "CREATE SCHEMA IF NOT EXISTS {} AUTHORIZATION {owner}",
+            quoted(schema)
+        ));
+    }
+    let mut create = format!(
+        "CREATE EXTENSION {} SCHEMA {}",
+        quoted(&extension.name),
+        quoted(schema)
+    );
+    create.extend(
+        extension
+            .version
+            .iter()
+            .map(|version| format!(" VERSION {}", literal(version))),
+    );
+    if extension.cascade {
+        create.push_str(" CASCADE");
+    }
+    statements.push(create);
+    let created = host.in_one_transaction(tenant.as_str(), &statements).await;
+    created.map_err(|error| error.of(format!("extension {}", extension.name)))
+}
+
+fn refused(why: String) -> Error {
+    Error::permanent("EXTENSION", why)
+}

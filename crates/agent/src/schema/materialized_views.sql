@@ -1,0 +1,36 @@
+-- Lets the tenant's logins refresh materialized views.
+--
+-- PostgreSQL 17 has a privilege for that. Before 17 only the owner may refresh, so a view is given to the logins' group
+-- role, unless that would change what a refresh does: the group cannot create the temporary tables that CONCURRENTLY
+-- needs (a view with a unique index), and row-level security applies to it. The function works for every view.
+DO $reeve$
+DECLARE
+    logins name := current_database();
+    matview record;
+    has_row_security boolean := EXISTS (SELECT FROM pg_class WHERE relrowsecurity);
+BEGIN
+    FOR matview IN
+        SELECT c.oid::regclass AS name, c.relnamespace::regnamespace AS schema, pg_get_userbyid(c.relowner) AS owner,
+            EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique) AS has_unique_index
+        FROM pg_class c WHERE c.relkind = 'm' AND pg_has_role(c.relowner, 'USAGE')
+    LOOP
+        IF current_setting('server_version_num')::integer >= 170000 THEN
+            EXECUTE format('GRANT MAINTAIN ON %s TO %I', matview.name, logins);
+        ELSIF matview.has_unique_index OR has_row_security OR NOT pg_has_role(logins, 'USAGE') THEN
+            EXECUTE format('ALTER MATERIALIZED VIEW %s OWNER TO CURRENT_USER', matview.name);
+            EXECUTE format('GRANT SELECT ON %s TO %I', matview.name, logins);
+        ELSIF matview.owner <> logins THEN
+            EXECUTE format('GRANT CREATE ON SCHEMA %s TO %I', matview.schema, logins);
+            EXECUTE format('ALTER MATERIALIZED VIEW %s OWNER TO %I', matview.name, logins);
+            EXECUTE format('REVOKE CREATE ON SCHEMA %s FROM %I', matview.schema, logins);
+        END IF;
+    END LOOP;
+    IF FOUND THEN
+        CREATE OR REPLACE FUNCTION _reeve.refresh_materialized_view(name regclass, concurrent boolean DEFAULT false)
+        RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, public, pg_temp AS $function$
+        BEGIN
+            EXECUTE 'REFRESH MATERIALIZED VIEW ' || CASE WHEN concurrent THEN 'CONCURRENTLY ' ELSE '' END || name::text;
+        END $function$;
+        EXECUTE format('GRANT EXECUTE ON FUNCTION _reeve.refresh_materialized_view TO %I', logins);
+    END IF;
+END $reeve$

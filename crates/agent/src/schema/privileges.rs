@@ -1,0 +1,109 @@
+//! Lets the tenant's logins use everything that the migrations made, and verifies that they can.
+
+use reeve_domain::TenantId;
+use reeve_schema::Layout;
+use sqlx::PgConnection;
+
+use crate::host::ident::{Ident, literal, tenants_own};
+use crate::host::{Error, Host};
+
+/// Selects `(target, privilege, owner)` for each privilege on the tenant's objects that `$role` lacks.
+/// `$history` is the migration tool's table, which is only read.
+const MISSING: &str = include_str!("missing_privileges.sql");
+const MATERIALIZED_VIEWS: &str = include_str!("materialized_views.sql");
+
+/// Tables on which row-level security hides every row from the role `$1`, because no policy applies to it.
+const WITHOUT_POLICY: &str = "
+    SELECT c.oid::regclass::text FROM pg_class c WHERE c.relrowsecurity AND NOT c.relispartition AND NOT EXISTS (
+        SELECT FROM pg_policy p, unnest(p.polroles) AS r (role) WHERE p.polrelid = c.oid AND p.polpermissive
+            AND CASE r.role WHEN 0 THEN true ELSE pg_has_role($1, r.role, 'USAGE') END)
+    ORDER BY 1";
+
+/// Grants what the default privileges did not cover, in a session of the migration role.
+pub(crate) async fn grant(
+    session: &mut PgConnection,
+    tenant: &TenantId,
+    layout: Layout,
+) -> Result<(), Error> {
+    let group = Ident::of(tenant);
+    let sql = format!(
+        "BEGIN;
+        SET LOCAL search_path = pg_catalog, pg_temp;
+        DO $reeve$ DECLARE missing record; BEGIN
+            IF {history} IS NOT NULL THEN
+                EXECUTE format('REVOKE INSERT, UPDATE, DELETE ON %s FROM {group}', {history});
+            END IF;
+            FOR missing IN SELECT target, string_agg(privilege, ', ') AS privileges FROM ({missing}) AS m
+                WHERE pg_has_role(owner, 'USAGE') GROUP BY target
+            LOOP
+                EXECUTE format('GRANT %s ON %s TO {group}', missing.privileges, missing.target);
+            END LOOP;
+        END $reeve$;
+        {MATERIALIZED_VIEWS};
+        COMMIT",
+        history = history_table(layout),
+        missing = missing(&group, layout),
+        group = group.quoted(),
+    );
+    let granted = sqlx::raw_sql(tenants_own(sql)).execute(session).await;
+    granted.map_err(|error| Error::from(error).of("granting privileges to the tenant's login"))?;
+    Ok(())
+}
+
+/// Checks in the catalogs that `login` can use every schema, table, sequence, function and type.
+pub(crate) async fn verify(
+    host: &Host,
+    tenant: &TenantId,
+    login: &Ident,
+    layout: Layout,
+) -> Result<(), Error> {
+    let mut session = host.control(tenant.as_str()).await?;
+    let sql = format!(
+        "SELECT privilege || ' on ' || target FROM ({}) AS m ORDER BY 1",
+        missing(login, layout)
+    );
+    let lacking: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql))
+        .fetch_all(&mut session)
+        .await?;
+    if let Some(first) = lacking.first() {
+        return Err(unusable(format!(
+            "the tenant's login lacks {first}{}; migrations must leave their objects to the role that runs them",
+            and_more(&lacking)
+        )));
+    }
+    let hidden = sqlx::query_scalar(WITHOUT_POLICY).bind(login.as_str());
+    let hidden: Vec<String> = hidden.fetch_all(&mut session).await?;
+    if let Some(first) = hidden.first() {
+        return Err(unusable(format!(
+            "row-level security is enabled without a policy for the tenant's login on {first}{}; the login does not \
+             own the table, so it would see no rows. Add a policy, USING (false) if that is intended",
+            and_more(&hidden)
+        )));
+    }
+    Ok(())
+}
+
+fn missing(role: &Ident, layout: Layout) -> String {
+    MISSING
+        .replace("$role", &literal(role.as_str()))
+        .replace("$history", &history_table(layout))
+}
+
+/// An expression of type regclass; null if there is no such table.
+fn history_table(layout: Layout) -> String {
+    match layout.history_table() {
+        Some(table) => format!("to_regclass({})", literal(&format!("public.{table}"))),
+        None => "NULL::regclass".to_owned(),
+    }
+}
+
+fn and_more(all: &[String]) -> String {
+    match all.len() {
+        0 | 1 => String::new(),
+        count => format!(" and {} more", count - 1),
+    }
+}
+
+fn unusable(why: String) -> Error {
+    Error::permanent("UNUSABLE", why)
+}

@@ -1,0 +1,91 @@
+//! The tenant's migration role, which can log in only while a step runs the tenant's files.
+
+use std::time::Duration;
+
+use reeve_domain::TenantId;
+use sqlx::{Connection, PgConnection};
+use tracing::warn;
+use zeroize::Zeroizing;
+
+use crate::host::ident::{Ending, Ident, literal};
+use crate::host::{Error, Host, random_password, verifier};
+
+/// How often to check that terminated sessions are gone.
+const ENDINGS_MAX: u32 = 200;
+const LOOK_EVERY: Duration = Duration::from_millis(25);
+
+/// Enables the role with a new password and logs in. Pass the session to [`close`].
+pub(super) async fn open(host: &Host, tenant: &TenantId) -> Result<PgConnection, Error> {
+    // An interrupted attempt may have left its session and its login.
+    close_role(host, tenant).await?;
+    let password = open_role(host, tenant).await?;
+    let session = host.as_migrator(tenant, &password).await;
+    if session.is_err() {
+        close_after_error(host, tenant).await;
+    }
+    session
+}
+
+/// Ends the session and disables the role, then returns the result of the work done in it.
+pub(super) async fn close<T>(
+    host: &Host,
+    tenant: &TenantId,
+    session: PgConnection,
+    result: Result<T, Error>,
+) -> Result<T, Error> {
+    // A session that does not close is terminated below.
+    let _ = session.close().await;
+    if result.is_ok() {
+        let closed = close_role(host, tenant).await;
+        closed.map_err(|error| error.of("the migration role could not be closed"))?;
+    } else {
+        close_after_error(host, tenant).await;
+    }
+    result
+}
+
+async fn close_after_error(host: &Host, tenant: &TenantId) {
+    if let Err(error) = close_role(host, tenant).await {
+        warn!(%error, "the migration role could not be closed; its password expires in 15 minutes");
+    }
+}
+
+async fn open_role(host: &Host, tenant: &TenantId) -> Result<Zeroizing<String>, Error> {
+    let password = random_password();
+    let until: String = sqlx::query_scalar("SELECT (now() + interval '15 minutes')::text")
+        .fetch_one(host)
+        .await?;
+    let role = Ident::role(tenant, Ending::Mig).quoted();
+    let opened = format!(
+        "ALTER ROLE {role} LOGIN PASSWORD {} VALID UNTIL {}",
+        literal(&verifier(&password)),
+        literal(&until)
+    );
+    host.in_one_transaction("postgres", &[opened]).await?;
+    Ok(password)
+}
+
+/// Takes the migration role's login away, and ends whoever is inside with it.
+pub(crate) async fn close_role(host: &Host, tenant: &TenantId) -> Result<(), Error> {
+    let role = Ident::role(tenant, Ending::Mig);
+    // A file may have changed the role that it runs as, and hold its row.
+    host.insist(
+        "postgres",
+        &[format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role.quoted())],
+    )
+    .await?;
+    for _ in 0..ENDINGS_MAX {
+        let ended = sqlx::query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1")
+            .bind(role.as_str())
+            .fetch_all(host)
+            .await?;
+        if ended.is_empty() {
+            return Ok(());
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Err(Error::retry(
+        "SESSIONS",
+        "a session of the migration role does not end",
+    ))
+}

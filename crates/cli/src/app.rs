@@ -9,8 +9,8 @@ use clap::{ArgMatches, Args as _, Command, CommandFactory, FromArgMatches, Parse
 use crate::fail::{Exit, Failure};
 use crate::session::{Colour, Globals, Link, Session};
 use crate::{
-    alert, audit, bench, cluster, completion, connect, contexts, debug, demo, dev, doctor, explain, form, group,
-    isolation, mirror, op, principal, region, resolve, schema, secret, tenant, version,
+    alert, audit, bench, cluster, completion, connect, contexts, debug, demo, dev, doctor, explain, form,
+    group, isolation, mirror, op, principal, region, resolve, schema, secret, tenant, version,
 };
 
 const AFTER_HELP: &str = "Examples:
@@ -82,7 +82,9 @@ enum Noun {
     )]
     Dev(dev::Args),
     /// Show what the fleet bears: eight hospitals and a bad day
-    #[command(after_help = "Examples:\n  reeve demo\n  reeve demo --schema db/migrations\n  reeve demo --patients 100")]
+    #[command(
+        after_help = "Examples:\n  reeve demo\n  reeve demo --schema db/migrations\n  reeve demo --patients 100"
+    )]
     Demo(demo::Args),
     Doctor(doctor::Doctor),
     Explain(explain::Explain),

@@ -5,14 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::house::{closure, linked, root, toml_of};
 
 /// Each room, its folder, and the rooms it may link.
-const ROOMS: [(&str, &str, &[&str]); 12] = [
+const ROOMS: [(&str, &str, &[&str]); 13] = [
     ("domain", "crates/domain", &[]),
+    ("schema", "crates/schema", &[]),
     ("proto", "proto", &["domain"]),
     ("client", "crates/client", &["domain", "proto"]),
     ("registry", "crates/registry", &["domain", "proto"]),
-    ("agent", "crates/agent", &["domain", "proto", "client"]),
+    ("agent", "crates/agent", &["domain", "proto", "client", "schema"]),
     ("local", "crates/local", &["proto", "client"]),
-    ("cli", "crates/cli", &["domain", "proto", "client", "local"]),
+    (
+        "cli",
+        "crates/cli",
+        &["domain", "proto", "client", "local", "schema"],
+    ),
     // Nothing that is shipped links it. It plants copies of a tenant in a node's folder, which no shipped program shall.
     (
         "bench",

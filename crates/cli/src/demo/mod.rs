@@ -26,7 +26,7 @@ use self::hospitals::Hospital;
 use self::live::Live;
 use self::show::Show;
 use crate::dev::asked_to_end;
-use crate::dev::schemas::{self, SchemaArg, UserSchema};
+use crate::dev::schemas::{self, FolderArgs, SchemaArg, UserSchema};
 use crate::fail::Failure;
 
 /// Options of the demonstration.
@@ -35,6 +35,9 @@ pub struct Args {
     /// Onboard the hospitals from your migration folder, and skip what needs the example's tables
     #[arg(long, value_parser = schemas::parse, conflicts_with_all = ["patients", "clinic"], value_name = "[NAME=]DIR")]
     pub schema: Option<SchemaArg>,
+    /// How to read that schema.
+    #[command(flatten)]
+    pub folder: FolderArgs,
     /// Folder with the example schemas `ehr` and `ehr-broken`, instead of the built-in ones
     #[arg(long, value_name = "DIR")]
     pub examples: Option<PathBuf>,
@@ -65,7 +68,7 @@ struct Tour {
 
 /// Gives the demonstration.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let schema = schemas::read(args.schema.as_slice())?.pop();
+    let schema = schemas::read(args.schema.as_slice(), &args.folder)?.pop();
     Ok(run_tour(&args, schema).await?)
 }
 

@@ -11,7 +11,7 @@ use reeve_client::v1;
 use reeve_local::{Fleet, Restart};
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::schemas::{SchemaArg, UserSchema};
+use self::schemas::{FolderArgs, SchemaArg, UserSchema};
 use crate::connect::sql_context;
 use crate::context::{self, Contexts};
 use crate::demo::hospitals;
@@ -39,6 +39,9 @@ pub struct Args {
     /// Your migration folder, pushed as channel NAME (`app` without one); the sample tenants use the first
     #[arg(long, value_parser = schemas::parse, value_name = "[NAME=]DIR")]
     pub schema: Vec<SchemaArg>,
+    /// How to read the first schema.
+    #[command(flatten)]
+    pub folder: FolderArgs,
     /// Folder with the example schemas `ehr` and `ehr-broken`, instead of the built-in ones
     #[arg(long, value_name = "DIR")]
     pub examples: Option<PathBuf>,
@@ -46,7 +49,7 @@ pub struct Args {
 
 /// Starts the fleet, waits for Ctrl-C, and takes everything away again.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let schemas = schemas::read(&args.schema)?;
+    let schemas = schemas::read(&args.schema, &args.folder)?;
     Ok(run_fleet(&args, &schemas).await?)
 }
 

@@ -7,10 +7,10 @@ use anyhow::{Result, bail, ensure};
 use reeve_client::v1::ErrorReason;
 use reeve_domain::words::Name;
 use reeve_local::{Builder, EXAMPLE_CHANNELS, Fleet};
-use reeve_schema::{Folder, Options};
+use reeve_schema::{Folder, Layout, Options};
 
 use crate::fail::Failure;
-use crate::schema::{PushOptions, push_folder};
+use crate::schema::{PushOptions, layout_parser, push_folder};
 
 /// The channel of a folder that was given without a name.
 const DEFAULT_CHANNEL: &str = "app";
@@ -23,6 +23,17 @@ const UPGRADE_POLL: Duration = Duration::from_millis(200);
 pub struct SchemaArg {
     channel: String,
     dir: PathBuf,
+}
+
+/// How to read the first `--schema`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct FolderArgs {
+    /// The layout of the first --schema, instead of the detected one
+    #[arg(long, requires = "schema", value_parser = layout_parser(), ignore_case = true)]
+    layout: Option<Layout>,
+    /// SQL to run once in each new tenant of the first --schema, a file or a folder
+    #[arg(long, requires = "schema", value_name = "PATH")]
+    seed: Option<PathBuf>,
 }
 
 /// A migration folder that has been read and checked.
@@ -76,14 +87,18 @@ pub(crate) fn parse(text: &str) -> Result<SchemaArg, String> {
 }
 
 /// Reads every folder, so that a bad one fails before anything is started.
-pub(crate) fn read(args: &[SchemaArg]) -> Result<Vec<UserSchema>, Failure> {
+pub(crate) fn read(args: &[SchemaArg], first: &FolderArgs) -> Result<Vec<UserSchema>, Failure> {
+    let mut options = Options {
+        layout: first.layout,
+        seed: first.seed.clone(),
+    };
     let mut schemas: Vec<UserSchema> = Vec::new();
     for SchemaArg { channel, dir } in args {
         if schemas.iter().any(|schema| schema.channel == *channel) {
             let failure = Failure::usage(format!("two schemas are named {channel}"), "");
             return Err(failure.fix("give each its own name with --schema NAME=DIR"));
         }
-        let folder = crate::schema::read(dir, &Options::default())?;
+        let folder = crate::schema::read(dir, &std::mem::take(&mut options))?;
         for warning in &folder.warnings {
             say!("  warning: {warning}");
         }

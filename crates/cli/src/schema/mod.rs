@@ -12,7 +12,7 @@ use crate::fail::Failure;
 use crate::session::Session;
 use crate::show::Freshness;
 use output::{Channels, Summary};
-pub(crate) use push::read;
+pub(crate) use push::{layout_parser, read};
 pub(crate) use show::version_number;
 pub(crate) use upload::{PushOptions, push_folder};
 

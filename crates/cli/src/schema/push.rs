@@ -40,7 +40,7 @@ pub struct Push {
     trial: Trial,
 }
 
-fn layout_parser() -> impl TypedValueParser<Value = Layout> {
+pub(crate) fn layout_parser() -> impl TypedValueParser<Value = Layout> {
     PossibleValuesParser::new(Layout::ALL.map(Layout::name))
         .try_map(|name| name.to_lowercase().parse::<Layout>())
 }

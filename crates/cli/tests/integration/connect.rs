@@ -95,12 +95,16 @@ fn a_developer_reaches_the_tables_of_their_own_schema() -> Result<()> {
     let home = Home(tempfile::tempdir()?);
     home.write("my shop/0001_items.sql", "CREATE TABLE item (name text);")?;
     home.write("blog/0001_posts.sql", "CREATE TABLE post (title text);")?;
-    let start = "dev --nodes 1 --regions vn --tenants 1 --schema 'shop=~/my shop' --schema blog";
+    home.write("seed.sql", "CREATE TABLE seeded AS SELECT 'yes' AS answer;")?;
+    let start = "dev --nodes 1 --regions vn --tenants 1 --schema 'shop=~/my shop' --schema blog \
+                 --layout sqlx --seed seed.sql";
     let (dev, banner) = Dev::start(home.command(start)?)?;
     ensure!(banner.contains("--channel shop"), "{banner}");
     ensure!(banner.contains("reeve psql cho-ray\n\n  Ctrl-C"), "{banner}");
     home.ok("psql cho-ray -- -c \"INSERT INTO item VALUES ('tea')\"")?;
+    ensure!(home.ok("psql cho-ray -- -Atc 'SELECT answer FROM seeded, _sqlx_migrations'")? == "yes");
 
+    a_running_agent_follows_pushes(&home)?;
     international_domains_resolve_in_both_forms(&home)?;
     builtin_examples_are_agent_folders(&home)?;
     psql_ignores_variables_that_would_redirect_it(&home)?;
@@ -112,6 +116,33 @@ fn a_developer_reaches_the_tables_of_their_own_schema() -> Result<()> {
     drop(dev);
     let contexts = home.ok("context ls -o name")?;
     ensure!(!contexts.contains("dev"), "{contexts}");
+    Ok(())
+}
+
+fn a_running_agent_follows_pushes(home: &Home) -> Result<()> {
+    let create = |slug: &str| format!("tenant create {slug} --region vn --channel lab");
+    let history = "-- -Atc 'SELECT count(*) FROM _prisma_migrations WHERE finished_at IS NOT NULL'";
+    home.write("lab/20240101_init/migration.sql", "CREATE TABLE sample (id int);")?;
+    home.ok("schema push lab lab")?;
+    home.ok(&create("first"))?;
+
+    let second = "lab/20240202_notes/migration.sql";
+    home.write(second, "-- Notes\nALTER TABLE smaple ADD note text;")?;
+    home.ok("schema push lab lab")?;
+    let failed = home.command(&create("second"))?.output()?;
+    let shown = String::from_utf8([failed.stdout, failed.stderr].concat())?;
+    ensure!(
+        !failed.status.success()
+            && shown.contains("20240202_notes/migration.sql:2: relation \"smaple\" does not exist"),
+        "{shown}"
+    );
+
+    home.write(second, "ALTER TABLE sample ADD note text;")?;
+    home.ok("schema push lab lab --replace")?;
+    home.ok(&create("second"))?;
+    home.ok("psql second -- -c \"INSERT INTO sample VALUES (1, 'urgent')\"")?;
+    ensure!(home.ok(&format!("psql first {history}"))? == "1");
+    ensure!(home.ok(&format!("psql second {history}"))? == "2");
     Ok(())
 }
 

@@ -389,6 +389,7 @@ pub fn order(case: &Case, step: (u32, &str), attempt: u32, limit: Duration) -> S
         epoch: 1,
         timeout: Some(reeve_proto::convert::time::duration(limit)),
         tenant: Some(reeve_proto::v1::TenantSpec {
+            schema_revision: 0,
             tenant_id: case.tenant.id.to_string(),
             connection_limit: 5,
             allowlist_cidrs: vec![],

@@ -238,7 +238,8 @@ impl Found {
             );
         }
         let silent = node.last_heard.map(ago_ms).filter(|ms| *ms > SILENT_MAX_MS);
-        if let Some(ms) = silent {
+        // A leader without followers sends no heartbeats, so its own entry only ages.
+        if let Some(ms) = silent.filter(|_| node.role() != v1::node::Role::Leader) {
             let what = format!(
                 "has not answered the leader for {}",
                 length(Duration::from_millis(ms))

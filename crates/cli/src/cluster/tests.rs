@@ -232,6 +232,8 @@ fn each_thing_that_is_wrong_is_found_and_nothing_else() {
     assert_eq!(kinds(&picture(lags, &[])), [("lagging", 1)]);
     let silent = |_, said: &mut v1::GetClusterResponse| said.nodes[0].last_heard = Some(seconds(60));
     assert_eq!(kinds(&picture(silent, &[])), [("silent", 1)]);
+    let leader = |_, said: &mut v1::GetClusterResponse| said.nodes[1].last_heard = Some(seconds(60));
+    assert_eq!(kinds(&picture(leader, &[])), []);
     let odd = |id, said: &mut v1::GetClusterResponse| {
         if id == 1 {
             said.state_hash = "cd".into();

@@ -83,7 +83,10 @@ run_tests() {
     long) nextest tests-long default "not default() & $filter" --ignore-default-filter --no-tests=warn ;;
     esac
 }
-run_doc_tests() { instrument cargo test --locked --no-fail-fast "${packages[@]}" --doc || failed+=(doc-tests); }
+# `--doc` overrides `doctest = false`, and the client's examples need its features.
+run_doc_tests() {
+    instrument cargo test --locked --no-fail-fast "${packages[@]}" --exclude reeve-client-bare --doc || failed+=(doc-tests)
+}
 run_newest() {
     local bin status=0 none=fail
     bin=$(scripts/postgres.sh) || status=$?

@@ -165,7 +165,7 @@ async fn a_step_that_hangs_is_given_up_once_its_operation_turns_back() {
 
 /// Changes its own role in a transaction that does not end, whether anybody listens or not.
 const STUCK: &str = "SET client_connection_check_interval = 0; SET ROLE NONE; \
-    ALTER ROLE CURRENT_USER PASSWORD 'mine'; SELECT pg_sleep(3600);";
+    DO $$ BEGIN ALTER ROLE CURRENT_USER PASSWORD 'mine'; END $$; SELECT pg_sleep(3600);";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_hangs_and_holds_its_own_roles_row_does_not_stop_the_next_try() {

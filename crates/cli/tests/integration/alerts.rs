@@ -35,7 +35,10 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
     let fleet = Fleet::builder()
         .regions(["vn"])
         .schema("ehr", examples)
-        .node_settings(toml::from_str(&format!("[alerts]\nwebhook = {url:?}"))?)
+        // A new leader restarts each alert's quiet period, so elections on a busy machine would delay the test.
+        .node_settings(toml::from_str(&format!(
+            "[raft]\nprofile = 'wan'\n[alerts]\nwebhook = {url:?}"
+        ))?)
         .agent_settings(toml::from_str(
             "[isolation]\nevery_s = 1\nrepair = []\n[health]\nevery_s = 1",
         )?);

@@ -2,7 +2,7 @@
 //!
 //! A file runs in one transaction together with its ledger row where PostgreSQL allows that. A statement that turns out
 //! to need a commit before it (it uses a new enum value, for example) gets one, and the rest of the file runs without a
-//! transaction.
+//! transaction, unless the file depends on being one transaction.
 
 use std::time::Instant;
 
@@ -139,7 +139,8 @@ impl<'a> Runner<'a> {
         if self.is_harmless(statement, &error) {
             return self.execute(undo.to_owned()).await;
         }
-        if !sqlstate_of(&error).is_some_and(|code| NEEDS_COMMIT.contains(&code.as_str())) {
+        let needs_commit = sqlstate_of(&error).is_some_and(|code| NEEDS_COMMIT.contains(&code.as_str()));
+        if !needs_commit || migration.up.must_be_atomic {
             return Err(error);
         }
         self.in_transaction = false;

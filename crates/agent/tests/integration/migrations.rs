@@ -251,6 +251,18 @@ async fn a_failure_names_file_line_and_reason_but_no_row_data() {
             "DETAIL: view v depends on table ward",
         ),
         (
+            "CREATE TABLE bed (ward int REFERENCES ward DEFERRABLE INITIALLY DEFERRED);\n\
+             SET LOCAL search_path = public; INSERT INTO bed VALUES (1);\nCREATE INDEX ON bed (ward);"
+                .to_owned(),
+            "55006",
+            "002_x.sql:3: cannot CREATE INDEX",
+        ),
+        (
+            "BEGIN;\nDO $$ BEGIN COMMIT; END $$;\nCOMMIT;".to_owned(),
+            "2D000",
+            "002_x.sql:2: invalid transaction termination",
+        ),
+        (
             "\nCREATE EXTENSION floor_plans;".to_owned(),
             "EXTENSION",
             "002_x.sql:2: extension floor_plans is not installed",

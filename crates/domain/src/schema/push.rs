@@ -188,6 +188,23 @@ fn check(state: &State, order: &Push) -> Result<(), Refusal> {
         let why = format!("the registry stores at most {CHANNELS_MAX} channels; push to one that exists");
         return Err(Refusal::field("channel", why));
     }
+    // A first push takes the place of the agents' folder, whose files the registry cannot compare it with.
+    let is_ahead = |tenant: &Tenant| {
+        tenant.schema.channel == order.channel && tenant.schema.applied as usize > order.versions.len()
+    };
+    if !state.schemas.contains_key(&order.channel)
+        && let Some(tenant) = state.tenants.values().find(|tenant| is_ahead(tenant))
+    {
+        let why = format!(
+            "tenant {} has version {} of {} from an agent's folder, and this folder has only {}; \
+             push the same migrations, or push to another channel",
+            tenant.slug,
+            tenant.schema.applied,
+            order.channel,
+            order.versions.len()
+        );
+        return Err(Refusal::field("versions", why));
+    }
     Ok(())
 }
 

@@ -140,6 +140,23 @@ fn pushing_again_appends_new_versions_and_refuses_conflicts() {
 }
 
 #[test]
+fn a_first_push_must_reach_the_version_that_tenants_have_from_a_folder() {
+    let mut world = World::with_regions(&["vn"]);
+    world.report_folders("vn-1", &[("ehr", 3)]);
+    create(&mut world, "ehr", 0).unwrap();
+    while let Some(report) = world.report_of(&world.operation(1), Outcome::Done) {
+        let report = Report {
+            schema_version: 3,
+            ..report
+        };
+        world.say_report(report).outcome.unwrap();
+    }
+    let refusal = world.push("x y", push_of("x y")).unwrap_err().to_string();
+    assert!(refusal.contains("tenant cho-ray has version 3"), "{refusal}");
+    assert!(world.push("a c e", push_of("a c e")).unwrap().changed);
+}
+
+#[test]
 fn replace_is_not_suggested_when_a_tenant_prevents_it() {
     let mut world = pushed_world();
     create(&mut world, "ehr", 0).unwrap();

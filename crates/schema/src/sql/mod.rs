@@ -22,6 +22,8 @@ pub struct Script {
     /// no transaction may hold. A script that is exactly one `BEGIN ... COMMIT` block stays true: its COMMIT is
     /// dropped, and its BEGIN too (it becomes `SET TRANSACTION` if it has modes).
     pub in_transaction: bool,
+    /// The script is one `BEGIN ... COMMIT` block, or has a statement such as `SET LOCAL` whose effect a commit ends.
+    pub must_be_atomic: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +87,7 @@ pub(crate) fn parse(path: &str, sections: &[Section<'_>]) -> Result<Script, Erro
     Ok(Script {
         statements,
         in_transaction: false,
+        must_be_atomic: false,
     })
 }
 

@@ -73,6 +73,13 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>) -> Result<(), Erro
             advice,
         );
     }
+    let schema = words.after(&["create", "schema"]).and_then(Words::value);
+    if schema.is_some_and(|(name, _)| name == "_reeve") {
+        return refuse(
+            "names the schema that Reeve creates in each tenant's database",
+            "dump again with pg_dump --exclude-schema=_reeve",
+        );
+    }
     if let Some(copy) = words.after(&["copy"]).filter(|_| !is_copy_in(words)) {
         if copy.has(&["to"]) {
             return refuse_command("copy to", "remove it; a migration has no output");

@@ -116,6 +116,7 @@ impl Transactions {
             return Ok(Script {
                 statements,
                 in_transaction,
+                must_be_atomic: in_transaction && self.expects_transaction,
             });
         };
         statements.pop();
@@ -127,6 +128,7 @@ impl Transactions {
         Ok(Script {
             statements,
             in_transaction: true,
+            must_be_atomic: true,
         })
     }
 }

@@ -105,6 +105,10 @@ fn what_cannot_run_is_refused_with_its_line() {
             "CREATE EVENT TRIGGER a ON sql_drop EXECUTE FUNCTION f()",
             "CREATE EVENT TRIGGER cannot run",
         ),
+        (
+            "CREATE SCHEMA _reeve",
+            "\"CREATE SCHEMA _reeve\" names the schema",
+        ),
         ("CREATE PUBLICATION a", "CREATE PUBLICATION cannot run"),
         (
             "CREATE SUBSCRIPTION a CONNECTION '' PUBLICATION a",

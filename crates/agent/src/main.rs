@@ -17,7 +17,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 #[derive(Parser)]
 #[command(
     version,
-    after_help = "Examples:\n  reeve-agent --config agent.toml join --token-file token\n  reeve-agent --config agent.toml\n  reeve-agent --config agent.toml records export vn-1.records\n  reeve-agent --config agent.toml config print --provenance"
+    after_help = "Examples:\n  reeve-agent --config agent.toml join --token-file token\n  reeve-agent --config agent.toml\n  reeve-agent --config agent.toml records export vn-1.records\n  reeve-agent --config agent.toml config check\n  reeve-agent --config agent.toml config print --provenance"
 )]
 struct Cli {
     /// Settings in TOML.
@@ -63,6 +63,8 @@ enum RecordsVerb {
 
 #[derive(Subcommand)]
 enum ConfigVerb {
+    /// Validate the settings and exit; nothing is started or changed.
+    Check,
     /// Print all settings.
     Print {
         /// Say where each value came from.
@@ -84,11 +86,11 @@ fn main() -> anyhow::Result<()> {
     let cli = Cli::parse();
     leave_no_core().context("limiting core files")?;
     let layered = config::load(&cli.config, &cli.set)?;
-    if let Some(Verb::Config {
-        verb: ConfigVerb::Print { provenance },
-    }) = cli.verb
-    {
-        print!("{}", layered.print(provenance));
+    if let Some(Verb::Config { verb }) = cli.verb {
+        match verb {
+            ConfigVerb::Check => println!("{} is valid", cli.config.display()),
+            ConfigVerb::Print { provenance } => print!("{}", layered.print(provenance)),
+        }
         return Ok(());
     }
     start_logs(&layered.config.logs)?;

@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use reeve_config::Error;
 use reeve_proto::identity::ca;
 use reeve_proto::v1::Endpoint;
 use serde::{Deserialize, Serialize};
@@ -29,23 +30,6 @@ pub struct Place {
     pub network: String,
     pub host: String,
     pub port: u16,
-}
-
-/// Why the places cannot be told.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {why}")]
-pub struct Error {
-    field: String,
-    why: String,
-}
-
-impl Error {
-    fn new(field: impl Into<String>, why: impl Into<String>) -> Error {
-        Error {
-            field: field.into(),
-            why: why.into(),
-        }
-    }
 }
 
 impl Place {
@@ -80,7 +64,7 @@ pub fn read(postgres: &Postgres) -> Result<Vec<Place>, Error> {
     let further = &postgres.networks;
     if further.len() > FURTHER_MAX {
         let why = format!("has {}; at most {FURTHER_MAX} are allowed", further.len());
-        return Err(Error::new("postgres.networks", why));
+        return Err(Error::field("postgres.networks", why));
     }
     let mut places = vec![own];
     for (network, reach) in further {
@@ -88,11 +72,11 @@ pub fn read(postgres: &Postgres) -> Result<Vec<Place>, Error> {
         check_network(&field, network)?;
         if *network == postgres.network {
             let why = "is the network of postgres.network already; its address is advertise_host and advertise_port";
-            return Err(Error::new(field, why));
+            return Err(Error::field(field, why));
         }
         check_host(&format!("{field}.host"), &reach.host)?;
         if reach.port == 0 {
-            return Err(Error::new(format!("{field}.port"), "must be 1 to 65535"));
+            return Err(Error::field(format!("{field}.port"), "must be 1 to 65535"));
         }
         places.push(Place {
             network: network.clone(),
@@ -107,7 +91,7 @@ fn check_network(field: &str, name: &str) -> Result<(), Error> {
     let is_whole = (1..=NETWORK_BYTES_MAX).contains(&name.len());
     match is_whole && name.bytes().all(|b| b.is_ascii_graphic()) {
         true => Ok(()),
-        false => Err(Error::new(
+        false => Err(Error::field(
             field,
             "a network's name has 1 to 63 visible ASCII characters",
         )),
@@ -120,7 +104,7 @@ fn check_host(field: &str, host: &str) -> Result<(), Error> {
     let is_whole = (1..=HOST_BYTES_MAX).contains(&host.len()) && host.bytes().all(is_letter);
     match is_whole && ca::check_host(host).is_ok() {
         true => Ok(()),
-        false => Err(Error::new(
+        false => Err(Error::field(
             field,
             "must be a DNS name or an address, without a port",
         )),
@@ -157,7 +141,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_told_names_its_field() {
-        let field = |postgres: &Postgres| read(postgres).unwrap_err().field;
+        let field = |postgres: &Postgres| read(postgres).unwrap_err().key().to_owned();
         let long = "n".repeat(64);
         for name in ["", "a b", "mạng", long.as_str()] {
             let one = with(&[(name, "h.example", 1)]);
@@ -189,6 +173,6 @@ mod tests {
         let names: Vec<String> = (0..9).map(|i| format!("n{i}")).collect();
         let all: Vec<_> = names.iter().map(|n| (n.as_str(), "h.example", 1)).collect();
         assert!(read(&with(&all[..8])).is_ok());
-        assert_eq!(read(&with(&all)).unwrap_err().field, "postgres.networks");
+        assert_eq!(read(&with(&all)).unwrap_err().key(), "postgres.networks");
     }
 }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
+use reeve_registry::recovery::{admin_token, node_certificate};
 use reeve_registry::threads::Threads;
 use reeve_registry::{backup, config, join, mutant, node, rejoin, release, telemetry};
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -17,7 +18,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(
     version,
-    after_help = "Examples:\n  reeve-registry --config n1/registry.toml\n  reeve-registry --config n2/registry.toml join --token-file n2.token\n  reeve-registry --config n2/registry.toml rejoin\n  reeve-registry --config n1/registry.toml config print --provenance"
+    after_help = "Examples:\n  reeve-registry --config n1/registry.toml\n  reeve-registry --config n2/registry.toml join --token-file n2.token\n  reeve-registry --config n2/registry.toml rejoin\n  reeve-registry --config n1/registry.toml config check\n  reeve-registry --config n1/registry.toml config print --provenance"
 )]
 struct Cli {
     /// Settings in TOML.
@@ -46,6 +47,17 @@ enum Verb {
         #[arg(long, value_name = "FILE")]
         token_file: Option<PathBuf>,
     },
+    /// Replace this node's expired certificate. Needs the root key; the node must be stopped.
+    RenewCertificate,
+    /// Create a join token for an admin when no admin can. Needs the root key; the node must be running. It is audited.
+    AdminToken {
+        /// The admin's name: a new one, or that of an existing admin.
+        #[arg(long)]
+        name: String,
+        /// The file to write the token to.
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
     /// Work on snapshot files while no node runs; prints JSON. People use `reeve cluster snapshot` and `recover`.
     Snapshot {
         #[command(subcommand)]
@@ -60,6 +72,8 @@ enum Verb {
 
 #[derive(Subcommand)]
 enum ConfigVerb {
+    /// Validate the settings and exit; nothing is started or changed.
+    Check,
     /// Print all settings.
     Print {
         /// Say where each value came from.
@@ -129,12 +143,12 @@ fn start() -> anyhow::Result<()> {
     let file = cli
         .config
         .context("--config FILE is missing; it names the node's settings")?;
-    let layered = config::load(&file, std::env::vars(), &cli.set)?;
-    if let Some(Verb::Config {
-        verb: ConfigVerb::Print { provenance },
-    }) = cli.verb
-    {
-        print!("{}", layered.print(provenance)?);
+    let layered = config::load(&file, reeve_config::environment(), &cli.set)?;
+    if let Some(Verb::Config { verb }) = cli.verb {
+        match verb {
+            ConfigVerb::Check => println!("{} is valid", file.display()),
+            ConfigVerb::Print { provenance } => print!("{}", layered.print(provenance)),
+        }
         return Ok(());
     }
     telemetry::init(&layered.config.logs)?;
@@ -151,6 +165,20 @@ fn start() -> anyhow::Result<()> {
         Some(Verb::Rejoin { token_file }) => {
             let done = threads.run(rejoin::rejoin(&config, token_file.as_deref()))?;
             tell_rejoined(&done);
+            Ok(())
+        }
+        Some(Verb::RenewCertificate) => {
+            let id = node_certificate::renew(&config)?;
+            println!("node {id} has a new certificate; start a majority of the nodes within 24 hours");
+            Ok(())
+        }
+        Some(Verb::AdminToken { name, out }) => {
+            threads.run(admin_token::create(&config, &name, &out, admin_token::TIMEOUT))?;
+            let minutes = admin_token::TOKEN_TTL.as_secs() / 60;
+            println!(
+                "wrote {}; use it within {minutes} minutes with `reeve cluster enroll`",
+                out.display()
+            );
             Ok(())
         }
         _ => {

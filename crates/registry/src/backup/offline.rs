@@ -104,7 +104,7 @@ impl Origin {
         let Some(url) = self.file.to_str().filter(|text| is_url(text)) else {
             return Ok(None);
         };
-        let settings = config::load_backup(self.settings.as_deref(), std::env::vars());
+        let settings = config::load_backup(self.settings.as_deref(), reeve_config::environment());
         let settings: S3 = settings.map_err(|error| Error::Settings(chain(&error)))?.s3;
         Ok(Some(Source::find(url, &settings).await?))
     }

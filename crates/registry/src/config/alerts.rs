@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use url::Url;
 
 use super::Error;
-use crate::wire::is_here;
+use crate::http_client::is_loopback;
 
 /// A webhook that the leader tells of each alert that is raised or resolved. All nodes should name the same.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ impl Alerts {
         };
         match url.scheme() {
             "https" => {}
-            "http" if is_here(url.host()) => {}
+            "http" if is_loopback(url.host()) => {}
             "http" => {
                 return wrong(
                     "is plain http, where everybody on the way can read and change what passes; use https",

@@ -51,11 +51,17 @@ pub struct S3 {
     pub secret_key_file: PathBuf,
     /// Only for keys that end.
     pub session_token_file: PathBuf,
+    /// Takes the keys of the EC2 instance's role, instead of files or the environment.
+    pub instance_role: bool,
+    /// Where `instance_role` gets them. Never contacted without it.
+    pub metadata_endpoint: String,
+    /// Sends a SHA-256 checksum with each upload, as Object Lock requires. Turn it off for a store that rejects the header.
+    pub checksum: bool,
     /// PEM; when set, these CAs are trusted and no others.
     pub ca_file: PathBuf,
     /// Whether an endpoint elsewhere may be plain http.
     pub allow_plain_http: bool,
-    /// A store that sends and takes nothing for so long is given up.
+    /// A request fails after this long without a response. An upload of more than 1 MiB gets eight times as long.
     pub patience_ms: u64,
 }
 
@@ -68,6 +74,9 @@ impl Default for S3 {
             access_key_file: PathBuf::new(),
             secret_key_file: PathBuf::new(),
             session_token_file: PathBuf::new(),
+            instance_role: false,
+            metadata_endpoint: "http://169.254.169.254".to_owned(),
+            checksum: true,
             ca_file: PathBuf::new(),
             allow_plain_http: false,
             patience_ms: 30_000,

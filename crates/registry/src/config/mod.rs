@@ -4,11 +4,11 @@
 //! defaults ◄ file (TOML) ◄ REEVE_REGISTRY_… (`__` between levels) ◄ --set key=value
 //! ```
 
+mod access;
 mod alerts;
 mod backup;
 mod layers;
 mod limits;
-mod print;
 mod rotation;
 
 #[cfg(test)]
@@ -20,10 +20,12 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+pub use access::Access;
 pub use alerts::Alerts;
 pub use backup::{Backup, S3};
-pub use layers::{ENV_PREFIX, Layered, load, load_backup};
+pub use layers::{load, load_backup};
 pub use limits::{Limits, Rate, Rates};
+pub use reeve_config::Error;
 pub use rotation::Rotation;
 
 /// All settings of one node.
@@ -49,6 +51,7 @@ pub struct Config {
     pub limits: Limits,
     pub backup: Backup,
     pub rotation: Rotation,
+    pub access: Access,
     pub alerts: Alerts,
     pub bench: Bench,
 }
@@ -253,26 +256,6 @@ impl Default for Runtime {
     }
 }
 
-/// A setting that cannot be.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// Not readable as settings at all.
-    #[error("configuration cannot be read")]
-    Read(#[source] Box<figment::Error>),
-    /// One field is wrong.
-    #[error("{field}: {why}")]
-    Field { field: &'static str, why: String },
-}
-
-impl Error {
-    fn field(field: &'static str, why: impl Into<String>) -> Error {
-        Error::Field {
-            field,
-            why: why.into(),
-        }
-    }
-}
-
 impl Config {
     /// Holds every field to what it must be; nothing is looked up on disk.
     pub fn validate(&self) -> Result<(), Error> {
@@ -317,8 +300,13 @@ impl Config {
         if self.raft.snapshot_entries == 0 {
             return Err(Error::field("raft.snapshot_entries", "must be at least 1"));
         }
+        if let Err(error) = tracing_subscriber::EnvFilter::builder().parse(&self.logs.filter) {
+            let why = format!("must be a filter such as \"info,reeve_registry=debug\": {error}");
+            return Err(Error::field("logs.filter", why));
+        }
         self.backup.validate()?;
         self.rotation.validate()?;
+        self.access.validate()?;
         self.alerts.validate()?;
         self.limits.validate()?;
         for seed in &self.seeds.api {

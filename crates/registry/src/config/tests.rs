@@ -16,7 +16,7 @@ path = "root.key"
 peers = { "2" = "127.0.0.1:9102" }
 "#;
 
-fn read(env: &[(&str, &str)], flags: &[&str]) -> Result<super::Layered, Error> {
+fn read(env: &[(&str, &str)], flags: &[&str]) -> Result<reeve_config::Layered<super::Config>, Error> {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("reeve.toml");
     std::fs::write(&path, FILE).unwrap();
@@ -47,7 +47,7 @@ fn the_later_layer_wins() {
 #[test]
 fn each_setting_says_where_it_came_from() {
     let env = [("REEVE_REGISTRY_LISTEN__PEER", "127.0.0.1:9401")];
-    let page = read(&env, &["runtime.drain_ms=10"]).unwrap().print(true).unwrap();
+    let page = read(&env, &["runtime.drain_ms=10"]).unwrap().print(true);
     let line = |key: &str| {
         page.lines()
             .find(|l| l.starts_with(key))
@@ -76,20 +76,35 @@ fn an_error_names_the_field() {
         ("dial.peers.x=127.0.0.1:1", "dial.peers"),
         ("listen.api=here", "listen.api"),
         ("listen.apy=127.0.0.1:1", "apy"),
-        ("raft.profile=moon", "raft.profile"),
+        ("raft.profile=moon", "raft.profile: must be one of: lan, wan"),
+        ("logs.filter=a=loud", "logs.filter"),
         ("bench.empty=perhaps", "bench.empty"),
         ("backup.every_ms=60000", "backup.url"),
         ("backup.every_ms=5", "backup.every_ms"),
         ("backup.s3.secret_key=hush", "secret_key"),
     ];
     for (flag, field) in wrong {
-        let error = read(&[], &[flag]).unwrap_err();
-        let told = match &error {
-            Error::Read(inner) => format!("{error}: {inner}"),
-            Error::Field { .. } => error.to_string(),
-        };
+        let told = read(&[], &[flag]).unwrap_err().to_string();
         assert!(told.contains(field), "{flag}: {told}");
     }
+}
+
+#[test]
+fn durations_and_sizes_take_units() {
+    let env = [("REEVE_REGISTRY_ROTATION__EVERY", "30d")];
+    let flags = [
+        "disk.reserve=1GB",
+        "scrub.mb_per_s=16MB/s",
+        "backup.keep_for=7d",
+        "limits.request=20s",
+        "limits.request_bytes=2MB",
+    ];
+    let config = read(&env, &flags).unwrap().config;
+    assert_eq!(config.rotation.every_ms, 30 * 86_400_000);
+    assert_eq!((config.disk.reserve_mb, config.scrub.mb_per_s), (1_024, 16));
+    assert_eq!((config.backup.keep, config.backup.keep_ms), (48, 7 * 86_400_000));
+    let limits = config.limits;
+    assert_eq!((limits.request_ms, limits.request_bytes), (20_000, 2 << 20));
 }
 
 const BUCKET: [&str; 2] = ["backup.every_ms=60000", "backup.url=s3://backups/reeve"];

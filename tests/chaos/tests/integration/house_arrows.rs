@@ -5,13 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::house::{closure, linked, root, toml_of};
 
 /// Each room, its folder, and the rooms it may link.
-const ROOMS: [(&str, &str, &[&str]); 13] = [
+const ROOMS: [(&str, &str, &[&str]); 14] = [
     ("domain", "crates/domain", &[]),
     ("schema", "crates/schema", &[]),
+    ("config", "crates/config", &[]),
     ("proto", "proto", &["domain"]),
     ("client", "crates/client", &["domain", "proto"]),
-    ("registry", "crates/registry", &["domain", "proto"]),
-    ("agent", "crates/agent", &["domain", "proto", "client", "schema"]),
+    ("registry", "crates/registry", &["domain", "proto", "config"]),
+    (
+        "agent",
+        "crates/agent",
+        &["domain", "proto", "client", "schema", "config"],
+    ),
     ("local", "crates/local", &["proto", "client"]),
     (
         "cli",

@@ -1,0 +1,44 @@
+//! How long people stay enrolled.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use reeve_proto::identity::ca;
+use serde::{Deserialize, Serialize};
+
+use super::Error;
+
+/// Lifetimes of the certificates that this node signs while it leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Access {
+    /// How long after their last command a person can still run the next one.
+    pub person_idle_ms: u64,
+}
+
+const PERSON_IDLE_MS: RangeInclusive<u64> = 3_600_000..=365 * 86_400_000;
+
+impl Default for Access {
+    fn default() -> Access {
+        Access {
+            person_idle_ms: ca::PERSON_IDLE.as_secs() * 1_000,
+        }
+    }
+}
+
+impl Access {
+    /// The lifetime of a person's certificate. Their last command may have used one that was not yet due for renewal.
+    pub fn person_ttl(&self) -> Duration {
+        Duration::from_millis(self.person_idle_ms) + ca::CLI_RENEWS_AFTER
+    }
+
+    pub(super) fn validate(&self) -> Result<(), Error> {
+        if !PERSON_IDLE_MS.contains(&self.person_idle_ms) {
+            return Err(Error::field(
+                "access.person_idle_ms",
+                "must be between 1 hour and 365 days",
+            ));
+        }
+        Ok(())
+    }
+}

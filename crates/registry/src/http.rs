@@ -7,6 +7,8 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio_util::sync::CancellationToken;
 
@@ -14,6 +16,9 @@ use crate::Rooms;
 
 /// Without word from a quorum for so long, a node is not ready.
 pub(crate) const STALENESS_MAX: Duration = Duration::from_secs(5);
+
+/// Prometheus chooses its parser by the content type.
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// What the probes look at: the node's rooms, and whether it is about to stop.
 type Seen = (Rooms, CancellationToken);
@@ -61,9 +66,9 @@ async fn ready(State((rooms, leaving)): State<Seen>, RawQuery(query): RawQuery) 
     (code, text)
 }
 
-async fn metrics(State((rooms, _)): State<Seen>) -> (StatusCode, String) {
+async fn metrics(State((rooms, _)): State<Seen>) -> Response {
     match rooms.metrics.page() {
-        Ok(page) => (StatusCode::OK, page),
-        Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, String::new()),
+        Ok(page) => ([(CONTENT_TYPE, OPENMETRICS)], page).into_response(),
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }

@@ -22,6 +22,7 @@ pub mod found;
 #[path = "../../domain/tests/integration/gold/mod.rs"]
 mod gold;
 pub mod http;
+pub mod http_client;
 pub mod hub;
 pub mod join;
 pub mod mutant;
@@ -29,6 +30,7 @@ pub mod node;
 pub mod notify;
 pub mod pilot;
 pub mod policy;
+pub mod recovery;
 pub mod rejoin;
 
 pub mod release;
@@ -39,7 +41,6 @@ mod stop;
 pub mod telemetry;
 pub mod threads;
 pub mod vault;
-pub mod wire;
 
 pub use rooms::Rooms;
 

@@ -15,6 +15,7 @@ pub(crate) struct Desk(Arc<Inner>);
 
 struct Inner {
     files: FileSystem,
+    object_lock: bool,
     /// By id: the key.
     uploads: Mutex<BTreeMap<String, String>>,
     /// By key: how often it was written in one request.
@@ -24,14 +25,25 @@ struct Inner {
 }
 
 impl Desk {
-    pub(crate) fn open(root: &Path) -> Result<Desk> {
+    pub(crate) fn open(root: &Path, object_lock: bool) -> Result<Desk> {
         let files = FileSystem::new(root).map_err(|error| anyhow::anyhow!("{error:?}"))?;
         Ok(Desk(Arc::new(Inner {
             files,
+            object_lock,
             uploads: Mutex::default(),
             written: Mutex::default(),
             one_by_one: tokio::sync::Mutex::default(),
         })))
+    }
+
+    fn require_checksum(&self, sha256: Option<&String>) -> S3Result<()> {
+        match self.0.object_lock && sha256.is_none() {
+            true => Err(s3s::s3_error!(
+                InvalidRequest,
+                "Content-MD5 OR x-amz-checksum- HTTP header is required for requests with Object Lock parameters"
+            )),
+            false => Ok(()),
+        }
     }
 
     pub(crate) fn uploads(&self) -> Vec<String> {
@@ -46,6 +58,7 @@ impl Desk {
 #[async_trait::async_trait]
 impl S3 for Desk {
     async fn put_object(&self, req: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
+        self.require_checksum(req.input.checksum_sha256.as_ref())?;
         let _alone = match req.input.if_none_match.is_some() {
             true => Some(self.0.one_by_one.lock().await),
             false => None,
@@ -91,6 +104,7 @@ impl S3 for Desk {
     }
 
     async fn upload_part(&self, req: S3Request<UploadPartInput>) -> S3Result<S3Response<UploadPartOutput>> {
+        self.require_checksum(req.input.checksum_sha256.as_ref())?;
         self.0.files.upload_part(req).await
     }
 

@@ -39,6 +39,8 @@ pub struct Options {
     pub tls: bool,
     /// How far a caller's clock may be from the server's. With 0 every caller's is too far.
     pub clock_skew_s: u32,
+    /// Refuses uploads without a checksum, as Amazon does in a bucket with Object Lock.
+    pub object_lock: bool,
 }
 
 impl Default for Options {
@@ -46,6 +48,7 @@ impl Default for Options {
         Options {
             tls: true,
             clock_skew_s: 900,
+            object_lock: false,
         }
     }
 }
@@ -66,7 +69,7 @@ impl Server {
         let dir = tempfile::tempdir()?;
         std::fs::create_dir_all(dir.path().join("store").join(BUCKET))?;
         keys::write(dir.path())?;
-        let desk = Desk::open(&dir.path().join("store"))?;
+        let desk = Desk::open(&dir.path().join("store"), options.object_lock)?;
         let mut service = S3ServiceBuilder::new(desk.clone());
         service.set_auth(SimpleAuth::from_single(ACCESS_KEY, SECRET_KEY));
         let mut config = S3Config::default();

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 
 use crate::host::Host;
@@ -19,6 +20,9 @@ use crate::senses::health::Checker;
 use crate::senses::isolation::Auditor;
 use metrics::Metrics;
 use tenants::Book;
+
+/// Prometheus chooses its parser by the content type.
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Serves until the process ends.
 pub async fn serve(
@@ -48,7 +52,10 @@ pub async fn serve(
                         .tenants
                         .show(checker.board(), checker.known_for(), |id| book.says(id));
                 }
-                async move { metrics.render(&host, &link, last).await }
+                async move {
+                    let (status, page) = metrics.render(&host, &link, last).await;
+                    (status, [(CONTENT_TYPE, OPENMETRICS)], page)
+                }
             }),
         );
     let listener = tokio::net::TcpListener::bind(listen).await?;

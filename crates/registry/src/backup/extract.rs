@@ -72,7 +72,7 @@ fn write(
         return Err(BackupError::Odd(why));
     }
     let header = header(&state, survivor.node_id, SystemTime::now());
-    let draft = file.with_extension("part");
+    let draft = folder.join("snapshot.part");
     let to = fs::File::create(&draft).map_err(|error| BackupError::file(&draft, error))?;
     let mut to = io::BufWriter::with_capacity(1 << 20, to);
     let copy = Copy {

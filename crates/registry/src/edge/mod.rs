@@ -90,16 +90,28 @@ pub enum Error {
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
+/// Describes the services of port 7400. The descriptors also hold the peer service, which is not served here.
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    let public = reeve_proto::Rpc::ALL
+        .iter()
+        .filter_map(|rpc| rpc.path().split('/').nth(1));
+    let services: std::collections::BTreeSet<&str> = public.chain(["grpc.health.v1.Health"]).collect();
+    let builder = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(reeve_proto::DESCRIPTORS)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+    services
+        .into_iter()
+        .fold(builder, |builder, name| builder.with_service_name(name))
+}
+
 /// All services of port 7400, for a server whose connections say who their peer is.
 ///
 /// Once `leaving` is cancelled, what is open for as long as its caller likes ends; calls go on to their ends.
 pub fn routes(rooms: Rooms, options: Options, leaving: CancellationToken) -> Result<Routes, Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
     tokio::spawn(health::run(reporter, rooms.consensus.clone()));
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(reeve_proto::DESCRIPTORS)
-        .with_service_name("reeve.v1")
-        .build_v1()?;
+    // Many clients, such as Python's and Postman, know only the older version of the protocol.
+    let (reflection, reflection_v1alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
     let desk = Desk::new(rooms, &options.limits, leaving);
 
     let request_bytes = options.limits.request_bytes;
@@ -113,6 +125,7 @@ pub fn routes(rooms: Rooms, options: Options, leaving: CancellationToken) -> Res
     // Nobody needs to be known to ask for health, and none of its questions is long.
     let routes = Routes::new(health.max_decoding_message_size(HEALTH_BYTES_MAX))
         .add_service(reflection.max_decoding_message_size(request_bytes))
+        .add_service(reflection_v1alpha.max_decoding_message_size(request_bytes))
         .add_service(
             ResolverServiceServer::from_arc(resolver.clone()).max_decoding_message_size(request_bytes),
         )

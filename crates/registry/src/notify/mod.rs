@@ -16,20 +16,19 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
-use hyper::{Method, Request, StatusCode};
-use object_store::client::HttpClient;
 use reeve_domain::alert::{self, Alert, NoteTold};
 use reeve_domain::ids::AlertId;
 use reeve_domain::{Command, Revision, State, version};
-use tokio::time::{sleep, timeout};
+use reqwest::StatusCode;
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use url::Url;
 use zeroize::Zeroizing;
 
 use crate::config::Alerts;
-use crate::wire::{Wire, WireError};
+use crate::http_client::{self, RequestError};
 use crate::{Rooms, policy};
 
 /// Between two looks at what is to be told.
@@ -53,12 +52,10 @@ enum Failure {
     OddToken,
     #[error("alerts.{0}")]
     Settings(String),
-    #[error("{0}")]
-    Wire(String),
+    #[error(transparent)]
+    Request(RequestError),
     #[error("it answers {0}")]
     Refused(StatusCode),
-    #[error("it took longer than {} s", .0.as_secs())]
-    Late(Duration),
     #[error("leadership is not confirmed: {0}")]
     NoLeader(String),
     #[error("that it was told was not written down: {0}")]
@@ -197,44 +194,23 @@ fn next(state: &State) -> Option<(Revision, Vec<&Alert>)> {
 
 /// Sends one message; only a 2xx says that it arrived.
 async fn post(settings: &Alerts, body: Bytes) -> Result<(), Failure> {
-    let patience = Duration::from_millis(settings.patience_ms);
-    let wire =
-        Wire::new(&settings.ca_file, patience).map_err(|why| Failure::Settings(format!("ca_file: {why}")))?;
-    // As it was judged when the settings were read: with all that is written in it in the letters that HTTP has.
     let url =
         Url::parse(&settings.webhook).map_err(|error| Failure::Settings(format!("webhook: {error}")))?;
-    let mut request = Request::builder()
-        .method(Method::POST)
-        .uri(url.as_str())
-        .header(CONTENT_TYPE, "application/json")
-        .header(USER_AGENT, concat!("reeve/", env!("CARGO_PKG_VERSION")))
-        .body(body.into())
-        .map_err(|error| Failure::Settings(format!("webhook: {error}")))?;
+    let timeout = Duration::from_millis(settings.patience_ms);
+    let failed = |error: reqwest::Error| Failure::Request(RequestError::new(&url, &error));
+    let client = http_client::builder(&url, &settings.ca_file, timeout)
+        .map_err(|why| Failure::Settings(format!("ca_file: {why}")))?
+        .build()
+        .map_err(failed)?;
+    let mut request = client.post(url.clone()).header(CONTENT_TYPE, "application/json");
     if let Some(authorization) = authorization(settings)? {
-        request.headers_mut().insert(AUTHORIZATION, authorization);
+        request = request.header(AUTHORIZATION, authorization);
     }
-    let client: HttpClient = wire.client();
-    // A webhook that sends a byte now and then is as stuck as one that sends none.
-    let whole = patience * 2;
-    let answered = timeout(whole, client.execute(request))
-        .await
-        .map_err(|_| Failure::Late(whole))?;
-    let answer = answered.map_err(|error| Failure::Wire(why(&error)))?;
-    match answer.status().is_success() {
+    let status = request.body(body).send().await.map_err(failed)?.status();
+    match status.is_success() {
         true => Ok(()),
-        false => Err(Failure::Refused(answer.status())),
+        false => Err(Failure::Refused(status)),
     }
-}
-
-fn why(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut at = Some(error);
-    while let Some(here) = at {
-        if let Some(wire) = here.downcast_ref::<WireError>() {
-            return wire.to_string();
-        }
-        at = here.source();
-    }
-    error.to_string()
 }
 
 fn authorization(settings: &Alerts) -> Result<Option<HeaderValue>, Failure> {

@@ -208,7 +208,7 @@ async fn only_a_success_says_that_it_was_told() {
     say().await.unwrap();
     let failure = say().await.expect_err("it says nothing at all");
     assert!(
-        matches!(failure, Failure::Wire(_) | Failure::Late(_)),
+        matches!(failure, Failure::Request(RequestError::Timeout { .. })),
         "{failure}"
     );
     for request in heard.lock().iter() {

@@ -1,22 +1,27 @@
 //! A bucket: how it is opened, and the uploads in it that nobody goes on with.
 
 use std::path::Path as File;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::Method;
-use object_store::aws::{AmazonS3, AmazonS3Builder, S3ConditionalPut};
+use object_store::aws::{
+    AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider, Checksum, S3ConditionalPut,
+};
 use object_store::client::{HttpRequest, HttpRequestBody};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::signer::{SignedUrlOptions, Signer};
-use object_store::{BackoffConfig, RetryConfig};
+use object_store::{BackoffConfig, RetryConfig, StaticCredentialProvider};
+use url::Url;
 use zeroize::Zeroizing;
 
+use super::instance_role;
 use super::place::endpoint;
+use super::transport::Transport;
 use super::trouble::{Reason, Trouble};
 use crate::config::S3;
-use crate::wire::Wire;
 
 /// Within one request; then the step has failed.
 const RETRIES_MAX: usize = 4;
@@ -31,7 +36,7 @@ const KEY_BYTES_MAX: u64 = 4 << 10;
 #[derive(Clone, Debug)]
 pub(super) struct Bucket {
     pub(super) s3: AmazonS3,
-    wire: Wire,
+    transport: Transport,
 }
 
 /// An upload of many parts that was begun.
@@ -43,42 +48,33 @@ pub(super) struct Upload {
 
 impl Bucket {
     pub(super) fn open(bucket: &str, settings: &S3) -> Result<Bucket, Trouble> {
-        let patience = Duration::from_millis(settings.patience_ms);
-        let wire = Wire::new(&settings.ca_file, patience)
+        let url = server(bucket, settings)?;
+        let timeout = Duration::from_millis(settings.patience_ms);
+        let transport = Transport::new(url.clone(), &settings.ca_file, timeout)
             .map_err(|why| Trouble::new(Reason::Settings, format!("backup.s3.ca_file: {why}")))?;
-        let keys = Keys::read(settings)?;
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
             .with_region(&settings.region)
-            .with_access_key_id(&*keys.access)
-            .with_secret_access_key(&*keys.secret)
+            .with_endpoint(url.as_str().trim_end_matches('/'))
+            // Always given: without credentials `object_store` would ask the instance metadata service.
+            .with_credentials(credentials(bucket, settings)?)
             .with_virtual_hosted_style_request(!settings.path_style)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
             // One by one: not every server knows how to take away many at once.
             .with_disable_bulk_delete(true)
             // The endpoint was judged when the settings were read.
             .with_allow_http(true)
-            .with_http_connector(wire.clone())
+            .with_http_connector(transport.clone())
             .with_retry(RetryConfig {
                 backoff: BackoffConfig::default(),
                 max_retries: RETRIES_MAX,
                 retry_timeout: RETRY_MAX,
             });
-        if let Some(token) = &keys.token {
-            builder = builder.with_token(token.as_str());
-        }
-        if !settings.endpoint.is_empty() {
-            let wrong = |why| Trouble::new(Reason::Settings, format!("backup.s3.endpoint: {why}"));
-            let mut url = endpoint(settings).map_err(wrong)?;
-            if !settings.path_style {
-                let host = format!("{bucket}.{}", url.host_str().unwrap_or_default());
-                url.set_host(Some(&host))
-                    .map_err(|error| wrong(error.to_string()))?;
-            }
-            builder = builder.with_endpoint(url.as_str().trim_end_matches('/'));
+        if settings.checksum {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
         let s3 = builder.build().map_err(|error| Trouble::of_store(&error))?;
-        Ok(Bucket { s3, wire })
+        Ok(Bucket { s3, transport })
     }
 
     /// What was begun below a prefix and neither ended nor was given up.
@@ -99,7 +95,7 @@ impl Bucket {
                 source: Box::new(error),
             })
         };
-        let answer = self.wire.client().execute(request).await.map_err(lost)?;
+        let answer = self.transport.client().execute(request).await.map_err(lost)?;
         let status = answer.status();
         let page = answer.into_body().collect().await.map_err(lost)?.to_bytes();
         let page = String::from_utf8_lossy(&page);
@@ -118,6 +114,34 @@ impl Bucket {
             Err(error) => Err(Trouble::of_store(&error)),
         }
     }
+}
+
+/// The server that requests go to. Without `path_style` the bucket is part of its name.
+fn server(bucket: &str, settings: &S3) -> Result<Url, Trouble> {
+    let wrong = |why| Trouble::new(Reason::Settings, format!("backup.s3.endpoint: {why}"));
+    let mut url = match settings.endpoint.is_empty() {
+        true => Url::parse(&format!("https://s3.{}.amazonaws.com", settings.region))
+            .map_err(|error| Trouble::new(Reason::Settings, format!("backup.s3.region: {error}")))?,
+        false => endpoint(settings).map_err(wrong)?,
+    };
+    if !settings.path_style {
+        let host = format!("{bucket}.{}", url.host_str().unwrap_or_default());
+        url.set_host(Some(&host))
+            .map_err(|error| wrong(error.to_string()))?;
+    }
+    Ok(url)
+}
+
+fn credentials(bucket: &str, settings: &S3) -> Result<AwsCredentialProvider, Trouble> {
+    if settings.instance_role {
+        return instance_role::provider(bucket, settings);
+    }
+    let keys = Keys::read(settings)?;
+    Ok(Arc::new(StaticCredentialProvider::new(AwsCredential {
+        key_id: keys.access.to_string(),
+        secret_key: keys.secret.to_string(),
+        token: keys.token.map(|token| token.to_string()),
+    })))
 }
 
 /// The uploads of a page in XML. Our own keys need no unescaping, and others are not of interest.

@@ -7,12 +7,14 @@
 //! What a node that died left half done is known by its slot: it is swept once that slot, or a later one, is kept.
 
 mod bucket;
+mod instance_role;
 mod names;
 mod parts;
 mod pipe;
 pub mod place;
 pub mod source;
 mod stock;
+mod transport;
 pub mod trouble;
 
 use std::io;

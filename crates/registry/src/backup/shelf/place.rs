@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use url::Url;
 
 use crate::config::S3;
-use crate::wire::is_here;
+use crate::http_client::is_loopback;
 
 /// What a URL names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +89,15 @@ pub fn check(s3: &S3) -> Result<(), (&'static str, String)> {
             "name both access_key_file and secret_key_file, or neither",
         );
     }
+    if s3.instance_role {
+        if !s3.access_key_file.as_os_str().is_empty() {
+            return wrong(
+                "backup.s3.instance_role",
+                "cannot be combined with access_key_file; remove one of them",
+            );
+        }
+        metadata_endpoint(s3).map_err(|why| ("backup.s3.metadata_endpoint", why))?;
+    }
     if s3.patience_ms < 100 {
         return wrong("backup.s3.patience_ms", "must be at least 100");
     }
@@ -100,13 +109,25 @@ pub fn check(s3: &S3) -> Result<(), (&'static str, String)> {
 
 /// Reads the endpoint; plain HTTP is for this machine alone, unless somebody said otherwise.
 pub(super) fn endpoint(s3: &S3) -> Result<Url, String> {
-    let shape = || {
-        format!(
-            "{:?} is not https://host or https://host:port",
-            shown(&s3.endpoint)
-        )
-    };
-    let url = Url::parse(&s3.endpoint).map_err(|_| shape())?;
+    let url = origin(&s3.endpoint)?;
+    if url.scheme() == "http" && !s3.allow_plain_http && !is_loopback(url.host()) {
+        return Err(
+            "it is plain http, where everybody on the way can read and change what passes; use https, or set backup.s3.allow_plain_http"
+                .to_owned(),
+        );
+    }
+    Ok(url)
+}
+
+/// Reads the address of the instance metadata service, which speaks plain HTTP.
+pub(super) fn metadata_endpoint(s3: &S3) -> Result<Url, String> {
+    origin(&s3.metadata_endpoint)
+}
+
+/// Reads a URL that has only a scheme, a host and a port.
+fn origin(text: &str) -> Result<Url, String> {
+    let shape = || format!("{:?} is not https://host or https://host:port", shown(text));
+    let url = Url::parse(text).map_err(|_| shape())?;
     let is_bare = url.username().is_empty()
         && url.password().is_none()
         && matches!(url.path(), "" | "/")
@@ -114,12 +135,6 @@ pub(super) fn endpoint(s3: &S3) -> Result<Url, String> {
         && url.fragment().is_none();
     if !matches!(url.scheme(), "http" | "https") || !is_bare || url.host().is_none() {
         return Err(shape());
-    }
-    if url.scheme() == "http" && !s3.allow_plain_http && !is_here(url.host()) {
-        return Err(
-            "it is plain http, where everybody on the way can read and change what passes; use https, or set backup.s3.allow_plain_http"
-                .to_owned(),
-        );
     }
     Ok(url)
 }

@@ -4,7 +4,12 @@
 use std::error::Error;
 use std::fmt;
 
-use crate::wire::WireError;
+use crate::http_client::RequestError;
+
+/// The longest message of a store that is shown.
+const MESSAGE_CHARS_MAX: usize = 300;
+/// Access keys, signatures and tokens are at least this long.
+const KEY_CHARS_MIN: usize = 16;
 
 /// What is wrong with the shelf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +93,7 @@ impl Reason {
             Reason::Busy => "look at the store; the next look tries again",
             Reason::Full => "make room in the store, or raise its quota",
             Reason::Credentials => {
-                "give backup.s3.access_key_file and secret_key_file, mode 0600, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+                "give backup.s3.access_key_file and secret_key_file, mode 0600, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; with backup.s3.instance_role, attach a role to the instance"
             }
             Reason::Settings => "put the [backup] settings right, and start the node again",
             Reason::Folder => "mount the folder, make room in it, and give it to the node's user",
@@ -127,26 +132,27 @@ impl Trouble {
     }
 
     /// Why a request was not answered.
-    fn of_wire(error: &WireError) -> Trouble {
+    fn of_request(error: &RequestError) -> Trouble {
         let reason = match error {
-            WireError::Connect { .. } => Reason::Unreachable,
-            WireError::Certificate { .. } => Reason::Untrusted,
-            WireError::Stalled { .. } => Reason::Stalled,
-            WireError::Cut { .. } => Reason::Cut,
-            WireError::TooLong { .. } => Reason::Other,
-            WireError::Address(_) => Reason::Settings,
+            RequestError::Connect { .. } => Reason::Unreachable,
+            RequestError::Certificate { .. } => Reason::Untrusted,
+            RequestError::Timeout { .. } => Reason::Stalled,
+            RequestError::Interrupted { .. } => Reason::Cut,
         };
         Trouble::new(reason, error.to_string())
     }
 
     /// What an object store's error means.
     pub fn of_store(error: &object_store::Error) -> Trouble {
-        if let Some(wire) = find::<WireError>(error) {
-            return Trouble::of_wire(wire);
+        if let Some(trouble) = find::<Trouble>(error) {
+            return trouble.clone();
+        }
+        if let Some(request) = find::<RequestError>(error) {
+            return Trouble::of_request(request);
         }
         let text = chain(error);
         if let Some(code) = between(&text, "<Code>", "</Code>") {
-            return of_code(code);
+            return of_code(code, &text);
         }
         if text.contains("redirect") || text.contains("301 ") {
             return Trouble::new(Reason::WrongRegion, "the store points elsewhere");
@@ -176,7 +182,7 @@ impl Trouble {
     /// What a page means that came instead of an answer.
     pub fn of_page(status: u16, page: &str) -> Trouble {
         match between(page, "<Code>", "</Code>") {
-            Some(code) => of_code(code),
+            Some(code) => of_code(code, page),
             None if status >= 500 => Trouble::new(Reason::Busy, format!("the store answers {status}")),
             None => Trouble::new(Reason::Other, format!("the store answers {status}")),
         }
@@ -184,7 +190,7 @@ impl Trouble {
 }
 
 /// A store's own word for what is wrong.
-fn of_code(code: &str) -> Trouble {
+fn of_code(code: &str, page: &str) -> Trouble {
     let (reason, what) = match code {
         "NoSuchBucket" => (Reason::NoBucket, "there is no such bucket"),
         "SignatureDoesNotMatch" => (
@@ -219,7 +225,37 @@ fn of_code(code: &str) -> Trouble {
         .filter(char::is_ascii_alphanumeric)
         .take(60)
         .collect();
-    Trouble::new(reason, format!("{what} ({code})"))
+    let what = match between(page, "<Message>", "</Message>").filter(|message| !message.is_empty()) {
+        Some(message) => format!("{what} ({code}: {})", readable(message)),
+        None => format!("{what} ({code})"),
+    };
+    Trouble::new(reason, what)
+}
+
+/// A store's message as one short line, without anything that looks like a key.
+fn readable(message: &str) -> String {
+    let entities = [
+        ("&quot;", "\""),
+        ("&#34;", "\""),
+        ("&apos;", "'"),
+        ("&#39;", "'"),
+        ("&lt;", "<"),
+        ("&gt;", ">"),
+        ("&amp;", "&"),
+    ];
+    let unescape = |text: String, (entity, plain): (&str, &str)| text.replace(entity, plain);
+    let message = entities.into_iter().fold(message.to_owned(), unescape);
+    let is_in_word = |c: char| c.is_ascii_alphanumeric() || c == '+';
+    let mut shown = String::new();
+    for piece in message.split_inclusive(|c| !is_in_word(c)) {
+        let word = piece.trim_end_matches(|c| !is_in_word(c));
+        // Long names such as `AbortMultipartUpload` have lower-case letters and no digits.
+        let is_name = word.contains(char::is_lowercase) && !word.contains(char::is_numeric);
+        let is_key = word.len() >= KEY_CHARS_MIN && !is_name;
+        shown.push_str(if is_key { "***" } else { word });
+        shown.push_str(&piece[word.len()..].replace(char::is_control, " "));
+    }
+    shown.chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
 fn is_local(text: &str) -> bool {

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use reeve_bucket::{Fault, Options, Rule, SECRET_KEY, Server};
+use reeve_bucket::{ACCESS_KEY, Fault, Options, Rule, SECRET_KEY, Server};
 use reeve_domain::Command;
 use reeve_domain::command::Witness;
 
 use super::shelf::{ID, keep, keep_world};
 use super::world::{World, key};
 use crate::backup::shelf::source::Source;
-use crate::backup::shelf::trouble::Reason;
+use crate::backup::shelf::trouble::{Reason, Trouble};
 use crate::backup::shelf::{Kept, Shelf, ShelfError, Slot};
 use crate::config::S3;
 use crate::mutant::{Mutant, simulated};
@@ -57,6 +57,7 @@ fn large() -> World {
             resource: "cluster".into(),
             tenant: None,
             detail: "x".repeat(512 << 10),
+            validity: None,
         }));
     }
     world
@@ -176,6 +177,105 @@ async fn each_trouble_has_its_name_and_tells_no_key() {
             assert!(!format!("{trouble:?}").contains(hush), "{trouble}");
         }
     }
+}
+
+#[tokio::test]
+async fn uploads_carry_the_checksum_that_object_lock_requires() {
+    let options = Options {
+        object_lock: true,
+        ..Options::default()
+    };
+    let server = Server::start(options).await.unwrap();
+    name(keep(&open(&server), FIRST, 1, false).await.unwrap());
+    name(
+        keep_world(large(), &open(&server), SECOND, 1, false)
+            .await
+            .unwrap(),
+    );
+
+    let s3 = S3 {
+        checksum: false,
+        ..settings(&server)
+    };
+    let shelf = Shelf::open(URL, &s3, "hospital", ID).unwrap();
+    let trouble = keep(&shelf, SECOND + 60_000, 1, false)
+        .await
+        .unwrap_err()
+        .trouble();
+    assert!(
+        trouble
+            .what
+            .contains("InvalidRequest: Content-MD5 OR x-amz-checksum- HTTP header is required"),
+        "{trouble}"
+    );
+}
+
+#[test]
+fn the_message_of_a_store_is_shown_on_one_line_and_without_keys() {
+    let page = "<Error><Code>AccessDenied</Code><Message>Key &apos;AKIAIOSFODNN7EXAMPLE&apos;\nmay not \
+        s3:AbortMultipartUpload</Message><StringToSign>hidden</StringToSign></Error>";
+    assert_eq!(
+        Trouble::of_page(403, page).what,
+        "the store refuses (AccessDenied: Key '***' may not s3:AbortMultipartUpload)"
+    );
+}
+
+#[tokio::test]
+async fn the_metadata_service_is_asked_only_with_instance_role() {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use axum::http::{StatusCode, Uri};
+
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counted = requests.clone();
+    let metadata = axum::Router::new().fallback(move |uri: Uri| {
+        let earlier = counted.fetch_add(1, Ordering::Relaxed);
+        let keys = serde_json::json!({
+            "AccessKeyId": ACCESS_KEY,
+            "SecretAccessKey": SECRET_KEY,
+            "Token": "session",
+            "Expiration": "2200-01-01T00:00:00Z",
+        });
+        std::future::ready(match uri.path() {
+            _ if earlier == 0 => Err(StatusCode::FORBIDDEN),
+            "/latest/api/token" => Ok("token".to_owned()),
+            "/latest/meta-data/iam/security-credentials/" => Ok("backups".to_owned()),
+            "/latest/meta-data/iam/security-credentials/backups" => Ok(keys.to_string()),
+            _ => Err(StatusCode::NOT_FOUND),
+        })
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = server().await;
+    let mut s3 = S3 {
+        endpoint: server.endpoint(),
+        ca_file: server.ca_file(),
+        metadata_endpoint: format!("http://{}", listener.local_addr().unwrap()),
+        ..S3::default()
+    };
+    tokio::spawn(axum::serve(listener, metadata).into_future());
+
+    // Opening fails for lack of keys, unless the environment has some that this store does not know.
+    if let Ok(shelf) = Shelf::open(URL, &s3, "hospital", ID) {
+        shelf.look().await.map(drop).unwrap_err();
+    }
+    assert_eq!(requests.load(Ordering::Relaxed), 0);
+
+    s3.instance_role = true;
+    let shelf = Shelf::open(URL, &s3, "hospital", ID).unwrap();
+    let refused = shelf.look().await.map(drop).unwrap_err().trouble();
+    assert_eq!(refused.reason, Reason::Credentials, "{refused}");
+    name(keep(&shelf, FIRST, 1, false).await.unwrap());
+    assert_eq!(requests.load(Ordering::Relaxed), 4, "the keys are fetched once");
+
+    let check = crate::backup::shelf::place::check;
+    let both = S3 {
+        instance_role: true,
+        metadata_endpoint: s3.metadata_endpoint.clone(),
+        ..settings(&server)
+    };
+    assert_eq!(check(&both).unwrap_err().0, "backup.s3.instance_role");
+    s3.metadata_endpoint = "no url".to_owned();
+    assert_eq!(check(&s3).unwrap_err().0, "backup.s3.metadata_endpoint");
 }
 
 #[tokio::test]

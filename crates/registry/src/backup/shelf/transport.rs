@@ -1,0 +1,104 @@
+//! Gives `object_store` a `reqwest` client with the node's CAs and timeouts.
+
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http_body_util::{BodyExt, Limited};
+use hyper::Method;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
+    HttpService,
+};
+use url::Url;
+
+use super::parts::PART_BYTES;
+use crate::http_client::{self, RequestError};
+
+/// `reqwest` counts the time to send a body towards its timeout, so a part gets one timeout for each of these.
+const BYTES_PER_TIMEOUT: usize = 1 << 20;
+/// The longest response that is not an object: a listing or an error.
+const PAGE_BYTES_MAX: usize = 16 << 20;
+
+/// The HTTP clients for one server.
+#[derive(Clone, Debug)]
+pub(super) struct Transport {
+    server: Url,
+    requests: reqwest::Client,
+    uploads: reqwest::Client,
+}
+
+impl Transport {
+    /// For the store.
+    pub(super) fn new(server: Url, ca_file: &Path, timeout: Duration) -> Result<Transport, String> {
+        let builder = || http_client::builder(&server, ca_file, timeout);
+        let per_part = timeout.saturating_mul((PART_BYTES / BYTES_PER_TIMEOUT) as u32);
+        Ok(Transport {
+            requests: build(builder()?)?,
+            uploads: build(builder()?.read_timeout(per_part))?,
+            server,
+        })
+    }
+
+    /// For the instance metadata service, whose keys must not pass through a proxy.
+    pub(super) fn direct(server: Url, timeout: Duration) -> Result<Transport, String> {
+        let client = build(http_client::builder(&server, Path::new(""), timeout)?.no_proxy())?;
+        Ok(Transport {
+            requests: client.clone(),
+            uploads: client,
+            server,
+        })
+    }
+
+    pub(super) fn client(&self) -> HttpClient {
+        HttpClient::new(self.clone())
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.client())
+    }
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let client = match request.body().content_length() > BYTES_PER_TIMEOUT {
+            true => &self.uploads,
+            false => &self.requests,
+        };
+        let is_object = request.method() == Method::GET && request.uri().query().is_none();
+        let server = self.server.clone();
+        let response = HttpService::call(client, request).await;
+        let response = response.map_err(|error| explain(&server, &error))?;
+        let bytes_max = match is_object && response.status().is_success() {
+            true => usize::MAX,
+            false => PAGE_BYTES_MAX,
+        };
+        Ok(response.map(|body| {
+            let limited = Limited::new(body, bytes_max).map_err(move |error| match error.downcast() {
+                Ok(error) => explain(&server, &error),
+                Err(too_long) => HttpError::new_boxed(HttpErrorKind::Unknown, too_long),
+            });
+            HttpResponseBody::new(limited)
+        }))
+    }
+}
+
+fn build(builder: reqwest::ClientBuilder) -> Result<reqwest::Client, String> {
+    builder.build().map_err(|error| error.to_string())
+}
+
+/// The kind decides whether `object_store` retries.
+fn explain(server: &Url, error: &HttpError) -> HttpError {
+    let error = RequestError::new(server, error);
+    let kind = match error {
+        RequestError::Connect { .. } => HttpErrorKind::Connect,
+        RequestError::Timeout { .. } => HttpErrorKind::Timeout,
+        RequestError::Interrupted { .. } => HttpErrorKind::Interrupted,
+        RequestError::Certificate { .. } => HttpErrorKind::Unknown,
+    };
+    HttpError::new(kind, error)
+}

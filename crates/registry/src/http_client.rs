@@ -1,0 +1,120 @@
+//! Configures `reqwest` for the requests that a node sends to S3 and to the alert webhook.
+//!
+//! Requests follow `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`. They never follow a redirect, which could take
+//! a token or a backup elsewhere.
+
+use std::error::Error;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reqwest::{Client, ClientBuilder, redirect};
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use url::{Host, Url};
+
+/// Starts a client for one server. It trusts only the CAs in `ca_file`, or the public ones if that path is empty.
+///
+/// `timeout` limits the time to connect, the time until the response begins, and each pause within the response.
+pub fn builder(server: &Url, ca_file: &Path, timeout: Duration) -> Result<ClientBuilder, String> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let tls = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .with_root_certificates(roots(ca_file)?)
+        .with_no_client_auth();
+    let builder = Client::builder()
+        .tls_backend_preconfigured(tls)
+        .user_agent(concat!("reeve/", env!("CARGO_PKG_VERSION")))
+        .redirect(redirect::Policy::none())
+        .http1_only()
+        // Requests are rare, and a connection that a firewall has dropped meanwhile would cost a timeout.
+        .pool_max_idle_per_host(0)
+        .connect_timeout(timeout)
+        .read_timeout(timeout);
+    // Plain HTTP is allowed on loopback because it does not leave the machine. Through a proxy it would.
+    Ok(match server.scheme() == "http" && is_loopback(server.host()) {
+        true => builder.no_proxy(),
+        false => builder,
+    })
+}
+
+/// Whether a host is this machine.
+pub fn is_loopback(host: Option<Host<&str>>) -> bool {
+    match host {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(ip)) => ip.is_loopback(),
+        Some(Host::Ipv6(ip)) => ip.is_loopback(),
+        None => false,
+    }
+}
+
+/// Why a request got no complete response. It names the host and port only: a URL's path and query may hold a key.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error("{server} cannot be reached: {why}")]
+    Connect { server: String, why: String },
+    #[error("{server} shows a certificate that is not trusted: {why}")]
+    Certificate { server: String, why: String },
+    #[error("{server} did not respond in time")]
+    Timeout { server: String },
+    #[error("{server} ended the connection too early: {why}")]
+    Interrupted { server: String, why: String },
+}
+
+impl RequestError {
+    /// Classifies an error that is, or was caused by, one of `reqwest`.
+    pub fn new(server: &Url, error: &(dyn Error + 'static)) -> RequestError {
+        let (host, port) = (server.host_str(), server.port_or_known_default());
+        let server = format!("{}:{}", host.unwrap_or_default(), port.unwrap_or_default());
+        let (mut is_connect, mut is_timeout) = (false, false);
+        let mut why = "no reason was given".to_owned();
+        for cause in std::iter::successors(Some(error), |error| cause_of(*error)) {
+            if let Some(rustls::Error::InvalidCertificate(why)) = cause.downcast_ref() {
+                let why = why.to_string();
+                return RequestError::Certificate { server, why };
+            }
+            match cause.downcast_ref::<reqwest::Error>() {
+                // Its text repeats the URL.
+                Some(error) => {
+                    is_connect |= error.is_connect();
+                    is_timeout |= error.is_timeout();
+                }
+                None => why = cause.to_string(),
+            }
+        }
+        match (is_connect, is_timeout) {
+            (true, _) => RequestError::Connect { server, why },
+            (false, true) => RequestError::Timeout { server },
+            (false, false) => RequestError::Interrupted { server, why },
+        }
+    }
+}
+
+/// Like `Error::source`, which skips the error that an `io::Error` wraps.
+fn cause_of<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
+    match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        Some(wrapped) => Some(wrapped),
+        None => error.source(),
+    }
+}
+
+fn roots(ca_file: &Path) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    if ca_file.as_os_str().is_empty() {
+        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+        return Ok(roots);
+    }
+    let wrong = |why: String| format!("{}: {why}", ca_file.display());
+    let found = CertificateDer::pem_file_iter(ca_file).map_err(|error| wrong(error.to_string()))?;
+    for cert in found {
+        let cert = cert.map_err(|error| wrong(error.to_string()))?;
+        roots.add(cert).map_err(|error| wrong(error.to_string()))?;
+    }
+    match roots.is_empty() {
+        true => Err(wrong("no certificate is in it".to_owned())),
+        false => Ok(roots),
+    }
+}

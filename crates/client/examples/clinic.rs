@@ -136,10 +136,12 @@ async fn add_visit(db: TenantDb, body: Bytes) -> Result<Response, Failed> {
         .into_response())
 }
 
-async fn metrics(State(registry): State<Arc<Registry>>) -> Result<String, StatusCode> {
+async fn metrics(State(registry): State<Arc<Registry>>) -> Result<Response, StatusCode> {
     let mut page = String::new();
     encode(&mut page, &registry).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
-    Ok(page)
+    // Prometheus chooses its parser by the content type.
+    let openmetrics = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    Ok(([(CONTENT_TYPE, openmetrics)], page).into_response())
 }
 
 fn answer(value: &Value) -> Response {

@@ -8,6 +8,7 @@ use anyhow::Result;
 use reeve_client::JoinToken;
 
 use crate::config::AgentConfig;
+use crate::init::IdentityFiles;
 use crate::ledger::Ledger;
 use crate::os;
 use crate::postgres::Postgres;
@@ -19,6 +20,7 @@ pub struct Agent {
     region: String,
     config: PathBuf,
     token_file: PathBuf,
+    identity: IdentityFiles,
     process: Process,
     postgres: Postgres,
 }
@@ -41,7 +43,10 @@ impl Agent {
         );
         ledger.postgres(postgres.data_dir())?;
         let args = vec!["--config".into(), path.clone().into(), "run".into()];
+        let [cert, key, ca] =
+            ["agent.crt", "agent.key", "root.crt"].map(|name| config.data_dir().join("identity").join(name));
         Ok(Agent {
+            identity: IdentityFiles { cert, key, ca },
             name: config.name.clone(),
             region: region.to_owned(),
             token_file: config.dir.join("token"),
@@ -68,6 +73,13 @@ impl Agent {
         &self.config
     }
 
+    /// The address of its probes and metrics.
+    pub fn http(&self) -> Result<String> {
+        let config: toml::Table = std::fs::read_to_string(self.config())?.parse()?;
+        let listen = config.get("http").and_then(|http| http.get("listen")?.as_str());
+        Ok(anyhow::Context::context(listen, "no http.listen")?.to_owned())
+    }
+
     /// Gets its identity with a token, as on a real machine.
     pub(crate) async fn join(&self, token: &JoinToken) -> Result<()> {
         os::write_secret(&self.token_file, &token.to_string())?;
@@ -79,6 +91,15 @@ impl Agent {
             self.token_file.clone().into(),
         ];
         self.process.run_once(args.into()).await
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        self.identity.has_expired()
+    }
+
+    /// A variable of its environment, from its next start on.
+    pub fn set_env(&self, key: &str, value: &str) {
+        self.process.set_env(key, value);
     }
 
     pub fn start(&self) -> Result<()> {

@@ -52,6 +52,11 @@ impl Clinic {
         Ok(clinic)
     }
 
+    /// Where it listens.
+    pub fn address(&self) -> &str {
+        &self.addr
+    }
+
     /// One request to this host, with a bearer token or without; its status, and the answer, a text when it is no JSON.
     pub async fn ask(
         &self,

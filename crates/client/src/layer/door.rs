@@ -5,10 +5,13 @@ use http::{Extensions, HeaderMap, Uri};
 
 use super::peer;
 use crate::{
-    Error, Fleet, Refused, TenantDb,
-    select::{Head, Kind, Mismatch, Select, Wish, agree},
+    Error, Fleet, Refused, Resolution, TenantDb,
+    select::{Head, Kind, Mismatch, Select, Wish, agree, is_known},
     trace::{debug, warn},
 };
+
+/// How many of a token's tenants are resolved concurrently.
+const LOOKUPS_AT_ONCE: usize = 16;
 
 /// Whose tenants are let in, and how they are named.
 pub(crate) struct Door {
@@ -46,8 +49,8 @@ impl Door {
         outer: Option<&TenantDb>,
     ) -> Result<(TenantDb, Vec<Wish>), Refused> {
         let admitted = match wishes {
-            Ok(wishes) => self
-                .find(&wishes)
+            Ok(mut wishes) => self
+                .find(&mut wishes)
                 .await
                 .and_then(|tenant| beside(outer, tenant, &wishes))
                 .map(|tenant| (tenant, wishes)),
@@ -56,12 +59,48 @@ impl Door {
         admitted.inspect_err(|refused| self.note(refused))
     }
 
-    async fn find(&self, wishes: &[Wish]) -> Result<TenantDb, Refused> {
+    async fn find(&self, wishes: &mut [Wish]) -> Result<TenantDb, Refused> {
         let asked = wishes
             .iter()
+            .filter(|wish| wish.alternatives.is_empty())
             .map(async |wish| (wish.kind, self.fleet.resolve(&wish.selector).await));
         let resolution = agree(join_all(asked).await)?;
+        let selecting = wishes.iter().find(|wish| wish.alternatives.is_empty());
+        let selected_by = selecting.ok_or(Refused::Unnamed)?.kind;
+        for wish in wishes {
+            if !wish.alternatives.is_empty() && !self.narrow(wish, &resolution).await? {
+                return Err(Refused::Mismatch(Mismatch {
+                    one: (selected_by, resolution.tenant.clone()),
+                    other: (wish.kind, None),
+                }));
+            }
+        }
         Ok(TenantDb::new(self.fleet.clone(), resolution))
+    }
+
+    /// Narrows a token of several tenants to the one that the request selected; false if it does not name that one.
+    async fn narrow(&self, wish: &mut Wish, selected: &Resolution) -> Result<bool, Refused> {
+        let mut names = vec![wish.selector.clone()];
+        names.append(&mut wish.alternatives);
+        let mut failure = None;
+        for batch in names.chunks(LOOKUPS_AT_ONCE) {
+            let answers = join_all(batch.iter().map(async |name| self.fleet.resolve(name).await)).await;
+            for (name, answer) in batch.iter().zip(answers) {
+                match answer {
+                    Ok(found) if found.tenant == selected.tenant => {
+                        wish.selector = name.clone();
+                        if let Some(token) = &mut wish.token {
+                            token.tenant = name.clone();
+                        }
+                        return Ok(true);
+                    }
+                    Err(error) if !is_known(&error) => failure = Some(error),
+                    _ => {}
+                }
+            }
+        }
+        // A name that could not be looked up may have been the right one.
+        failure.map_or(Ok(false), |error| Err(Refused::Failed(error)))
     }
 
     /// Counts and logs a refusal: ids and kinds, never what was sent.

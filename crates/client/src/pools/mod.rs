@@ -6,6 +6,7 @@
 //! one caller reaches the next, wherever that one was cancelled.
 
 mod budget;
+mod environment;
 mod held;
 mod reset;
 mod room;
@@ -244,7 +245,7 @@ impl Pools {
         let lease = self.held.lease(&resolution.tenant, key.rank);
         let lease = lease.ok_or_else(|| superseded(key))?;
         let credential = unseal().await.inspect_err(|_| turn.note(Lack::Credential))?;
-        let options = self.options(resolution, key, credential)?;
+        let options = environment::ignore(self.options(resolution, key, credential)?).await?;
         // Without a watch this is the first word of a change.
         self.leave(&resolution.tenant, key.rank);
         let share = Arc::new(self.share(|| turn.note(Lack::Room)).await?);

@@ -49,7 +49,7 @@ pub(crate) fn agree(
 }
 
 /// Whether the registry has spoken: nobody, or nobody who serves.
-fn is_known(error: &Error) -> bool {
+pub(crate) fn is_known(error: &Error) -> bool {
     matches!(error, Error::Unknown(_) | Error::NotServing { .. })
 }
 

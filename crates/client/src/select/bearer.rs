@@ -15,11 +15,12 @@ pub(super) fn read(headers: &HeaderMap, verify: &dyn Verify, wishes: &mut Vec<Wi
     let token = token
         .filter(is_word)
         .ok_or(Refused::TokenInvalid(InvalidToken::Malformed))?;
-    let verified = verify.verify(token).map_err(Refused::TokenInvalid)?;
+    let (verified, alternatives) = verify.verify_all(token).map_err(Refused::TokenInvalid)?;
     wishes.push(Wish {
         kind: Kind::Token,
         selector: verified.tenant.clone(),
         token: Some(verified),
+        alternatives,
     });
     Ok(())
 }

@@ -17,7 +17,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use http::{HeaderMap, HeaderName, Uri};
 
-pub(crate) use self::agree::agree;
+pub(crate) use self::agree::{agree, is_known};
 pub use self::{
     agree::Mismatch,
     host::{Hosts, Peer},
@@ -78,6 +78,8 @@ pub struct Wish {
     pub selector: Selector,
     /// What else the token said; none for the other kinds.
     pub token: Option<Verified>,
+    /// The other tenants that the token names. One of them may take the place of `selector`.
+    pub(crate) alternatives: Vec<Selector>,
 }
 
 impl Select {
@@ -122,6 +124,9 @@ impl Select {
     pub fn read(&self, head: &Head<'_>) -> Result<Vec<Wish>, Refused> {
         let mut wishes = Vec::new();
         self.0.read(head, &mut wishes)?;
+        if wishes.iter().all(|wish| !wish.alternatives.is_empty()) {
+            return Err(Refused::TokenInvalid(InvalidToken::SeveralTenants));
+        }
         Ok(wishes)
     }
 
@@ -232,6 +237,7 @@ impl Wish {
             kind,
             selector,
             token: None,
+            alternatives: Vec::new(),
         }
     }
 }

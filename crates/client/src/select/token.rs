@@ -8,12 +8,18 @@ use crate::Selector;
 pub trait Verify: Send + Sync {
     /// Verifies the token, all of it; what it says must be taken from nowhere else.
     fn verify(&self, token: &str) -> Result<Verified, InvalidToken>;
+
+    /// Like [`verify`](Verify::verify), for a token that may name several tenants: also returns those after the first.
+    fn verify_all(&self, token: &str) -> Result<(Verified, Vec<Selector>), InvalidToken> {
+        Ok((self.verify(token)?, Vec::new()))
+    }
 }
 
 /// What a verified token says.
 #[derive(Clone, PartialEq)]
 pub struct Verified {
-    /// The tenant that it speaks for.
+    /// The tenant that it speaks for. Of several, `TenantLayer` gives the one that the request selected. `TenantInterceptor`
+    /// cannot wait for that and gives the first: use the call's `TenantDb` there.
     pub tenant: Selector,
     /// All of its claims, for a service's own decisions.
     pub claims: Map<String, Value>,
@@ -56,4 +62,6 @@ pub enum InvalidToken {
     NotYet,
     #[error("a claim that must be there is missing, or of the wrong kind")]
     Claim,
+    #[error("it names several tenants, and the request does not select one")]
+    SeveralTenants,
 }

@@ -2,7 +2,7 @@
 //!
 //! JSON lets a name stand twice, and readers differ in which one they take: what one has checked another would not obey.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use serde::{
     Deserialize, Deserializer,
@@ -21,8 +21,34 @@ impl Claims {
         self.0.get(name)?.as_str()
     }
 
+    /// The tenant names in a claim. If no claim has this name, it is read as a path such as `organization.id`.
+    pub(super) fn names(&self, claim: &str) -> BTreeSet<&str> {
+        let nested = || {
+            let mut path = claim.split('.');
+            let first = self.0.get(path.next()?)?;
+            path.try_fold(first, |value, key| value.get(key))
+        };
+        let mut names = BTreeSet::new();
+        if let Some(value) = self.0.get(claim).or_else(nested) {
+            collect_names(value, &mut names);
+        }
+        names
+    }
+
     pub(super) fn into_map(self) -> Map<String, Value> {
         self.0
+    }
+}
+
+fn collect_names<'a>(value: &'a Value, names: &mut BTreeSet<&'a str>) {
+    match value {
+        Value::String(name) => names.extend([name.as_str()]),
+        Value::Array(values) => values.iter().for_each(|value| collect_names(value, names)),
+        // Keycloak's `{"acme": {"id": "…"}}`. The keys of `{"id": "…", "name": "…"}` are not tenants.
+        Value::Object(map) if map.values().all(Value::is_object) => {
+            names.extend(map.keys().map(String::as_str))
+        }
+        _ => {}
     }
 }
 

@@ -4,10 +4,18 @@ use std::collections::HashMap;
 
 use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey,
-    jwk::{AlgorithmParameters, EllipticCurve, Jwk, JwkSet, KeyOperations, PublicKeyUse},
+    jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse},
 };
+use serde::Deserialize;
+use serde_json::Value;
 
 use crate::Error;
+
+/// A JWKS document whose keys are not parsed yet, so that an unknown one does not fail the others.
+#[derive(Deserialize)]
+struct Document {
+    keys: Vec<Value>,
+}
 
 /// The keys of one issuer; a set is never changed, only replaced.
 #[derive(Debug)]
@@ -23,17 +31,17 @@ pub(super) struct Key {
 }
 
 impl KeySet {
-    /// Reads a JWKS document. Keys of kinds that are not known are passed over; one must be left.
+    /// Reads a JWKS document. Keys that cannot be used are skipped, as RFC 7517 asks; one must be left.
     pub(super) fn parse(text: &str) -> Result<KeySet, Error> {
-        let set: JwkSet = serde_json::from_str(text).map_err(|e| invalid(e.to_string()))?;
+        let set: Document = serde_json::from_str(text).map_err(|e| invalid(e.to_string()))?;
         let mut keys = HashMap::new();
-        for jwk in set.keys {
+        for jwk in set.keys.iter().filter_map(|key| Jwk::deserialize(key).ok()) {
             if matches!(jwk.algorithm, AlgorithmParameters::OctetKey(_)) {
                 return Err(invalid(
                     "a symmetric key is a secret, and none of a service's".into(),
                 ));
             }
-            let Some(key) = Key::of(&jwk)? else {
+            let Some(key) = Key::of(&jwk) else {
                 continue;
             };
             let id = jwk.common.key_id;
@@ -59,26 +67,23 @@ impl KeySet {
 }
 
 impl Key {
-    /// None for a key that is not for signatures, or of a kind that is not known here.
-    fn of(jwk: &Jwk) -> Result<Option<Key>, Error> {
+    /// None for a key that is not for signatures, or whose type or algorithm is not supported.
+    fn of(jwk: &Jwk) -> Option<Key> {
         let verifies = |may: &Vec<KeyOperations>| may.contains(&KeyOperations::Verify);
         let is_for_signatures = matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature))
             && jwk.common.key_operations.as_ref().is_none_or(verifies);
         if !is_for_signatures {
-            return Ok(None);
+            return None;
         }
-        let Some((family, usual)) = kind(&jwk.algorithm) else {
-            return Ok(None);
-        };
+        let (family, usual) = kind(&jwk.algorithm)?;
         let algorithm = match jwk.common.key_algorithm {
             None => usual,
-            Some(named) => match Algorithm::try_from(named) {
-                Ok(named) if fits(named, family, usual) => named,
-                _ => return Err(invalid(format!("{named:?} is no algorithm for such a key"))),
-            },
+            Some(named) => Algorithm::try_from(named)
+                .ok()
+                .filter(|named| fits(*named, family, usual))?,
         };
-        let key = DecodingKey::from_jwk(jwk).map_err(|e| invalid(e.to_string()))?;
-        Ok(Some(Key { key, algorithm }))
+        let key = DecodingKey::from_jwk(jwk).ok()?;
+        Some(Key { key, algorithm })
     }
 }
 

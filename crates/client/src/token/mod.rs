@@ -22,8 +22,8 @@ use self::{claims::Claims, keys::KeySet};
 pub use crate::select::{InvalidToken, Verified, Verify};
 use crate::{Error, Selector};
 
-/// Nothing longer is looked at. Headers of most servers end there, too.
-pub const BYTES_MAX: usize = 8 * 1024;
+/// The longest token. One with 200 groups, the most that Microsoft Entra includes, has about 12 KiB.
+pub const BYTES_MAX: usize = 64 * 1024;
 /// How far the clocks of issuers may be off.
 const LEEWAY_S: u64 = 30;
 
@@ -75,6 +75,10 @@ pub struct Issuer {
 ///
 /// The registry knows an issuer's names as `issuer|value`, whichever claim they come from. So an issuer has one claim that
 /// names tenants, in all programs: a person's `sub` that reads like a `tid` would otherwise be that tenant.
+///
+/// The claim may be a string, an array, or an object of objects whose keys are the names, as Keycloak's `organization` is.
+/// A nested claim is named by its path: `active_organization.id`. A token that names several tenants is accepted only when
+/// the request's domain or header selects one of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TenantClaim {
@@ -127,6 +131,14 @@ impl Tokens {
 
 impl Verify for Tokens {
     fn verify(&self, token: &str) -> Result<Verified, InvalidToken> {
+        let (verified, others) = self.verify_all(token)?;
+        others
+            .is_empty()
+            .then_some(verified)
+            .ok_or(InvalidToken::SeveralTenants)
+    }
+
+    fn verify_all(&self, token: &str) -> Result<(Verified, Vec<Selector>), InvalidToken> {
         if token.len() > BYTES_MAX {
             return Err(InvalidToken::TooLong);
         }
@@ -152,22 +164,27 @@ impl Verify for Tokens {
         let claims = decode::<Claims>(token, &key.key, &validation)
             .map_err(|e| why(&e))?
             .claims;
-        let tenant = known.issuer.tenant(&claims).ok_or(InvalidToken::Claim)?;
-        Ok(Verified {
-            tenant,
+        let mut tenants = known.issuer.tenants(&claims).into_iter();
+        let verified = Verified {
+            tenant: tenants.next().ok_or(InvalidToken::Claim)?,
             claims: claims.into_map(),
-        })
+        };
+        Ok((verified, tenants.collect()))
     }
 }
 
 impl Issuer {
-    fn tenant(&self, claims: &Claims) -> Option<Selector> {
-        match &self.tenant {
-            TenantClaim::Subject => Selector::subject(&self.name, claims.text("sub")?),
-            TenantClaim::OfIssuer(claim) => Selector::subject(&self.name, claims.text(claim)?),
-            TenantClaim::Slug(claim) => Selector::slug(claims.text(claim)?),
-        }
-        .ok()
+    /// Leaves out names that no tenant can have.
+    fn tenants(&self, claims: &Claims) -> Vec<Selector> {
+        let names = match &self.tenant {
+            TenantClaim::Subject => claims.text("sub").into_iter().collect(),
+            TenantClaim::OfIssuer(claim) | TenantClaim::Slug(claim) => claims.names(claim),
+        };
+        let selector = |name| match self.tenant {
+            TenantClaim::Slug(_) => Selector::slug(name).ok(),
+            _ => Selector::subject(&self.name, name).ok(),
+        };
+        names.into_iter().filter_map(selector).collect()
     }
 }
 

@@ -134,6 +134,40 @@ fn a_good_token_speaks_for_its_tenant() {
 }
 
 #[test]
+fn the_tenant_claim_may_be_an_array_an_object_or_nested() {
+    let signer = Signer::new("one");
+    for (name, claim, value) in [
+        ("org", "org", json!(["acme"])),
+        ("org", "org", json!(["acme", "acme", "no slug!"])),
+        ("org", "org", json!({ "acme": {} })),
+        (
+            "org",
+            "org",
+            json!({ "acme": { "id": "42c3", "plan": ["gold"] } }),
+        ),
+        ("org", "org", json!([{ "acme": { "id": "42c3" } }])),
+        ("org.name", "org", json!({ "id": "42c3", "name": "acme" })),
+        ("https://id.example/org", "https://id.example/org", json!("acme")),
+    ] {
+        let issuer = issuer(ISSUER, TenantClaim::Slug(name.to_owned()));
+        let tokens = Tokens::default().issuer(issuer, &set(&[signer.jwk()])).unwrap();
+        let verified = tokens.verify(&signer.sign(&with(claim, value.clone())));
+        assert_eq!(verified.unwrap().tenant.to_string(), "slug acme", "{value}");
+    }
+}
+
+#[test]
+fn tokens_with_many_groups_are_accepted() {
+    let signer = Signer::new("one");
+    for (groups, bytes_min) in [(200, 9 << 10), (1_200, 60 << 10)] {
+        let groups = vec!["42c3e46f-2477-44d7-a85b-d3b43f6b31fa"; groups];
+        let token = signer.sign(&with("groups", json!(groups)));
+        assert!(token.len() > bytes_min, "{}", token.len());
+        believing(&signer).verify(&token).unwrap();
+    }
+}
+
+#[test]
 fn a_signature_counts_only_from_the_key_it_names() {
     let (signer, other, stranger) = (Signer::new("one"), Signer::new("two"), Signer::new("one"));
     let tokens = Tokens::default()
@@ -258,7 +292,13 @@ fn a_token_has_its_time_its_issuer_and_its_audience() {
         (with("aud", Value::Null), InvalidToken::Claim),
         (with("tid", Value::Null), InvalidToken::Claim),
         (with("tid", json!("")), InvalidToken::Claim),
-        (with("tid", json!(["cho-ray"])), InvalidToken::Claim),
+        (with("tid", json!([])), InvalidToken::Claim),
+        (with("tid", json!(7)), InvalidToken::Claim),
+        (with("tid", json!({ "id": "cho-ray" })), InvalidToken::Claim),
+        (
+            with("tid", json!(["cho-ray", "hue"])),
+            InvalidToken::SeveralTenants,
+        ),
     ] {
         assert_eq!(refusal(&tokens, &signer.sign(&claims)), why, "{claims}");
     }
@@ -389,7 +429,18 @@ fn a_set_of_keys_holds_public_ones_each_for_one_algorithm() {
     exchanging["key_ops"] = json!(["deriveKey"]);
     let later = json!({ "kty": "AKP", "alg": "ML-DSA-44", "pub": "AQAB", "kid": "later" });
     let curve = said(signer.jwk(), "crv", "secp256k1");
-    for other in [said(signer.jwk(), "use", "enc"), exchanging, later, curve] {
+    let unknown = said(signer.jwk(), "alg", "ES256K");
+    let encrypting = json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "r", "alg": "RSA-OAEP" });
+    let incomplete = json!({ "kid": 7 });
+    for other in [
+        said(signer.jwk(), "use", "enc"),
+        exchanging,
+        later,
+        curve,
+        unknown,
+        encrypting,
+        incomplete,
+    ] {
         assert!(
             parse(std::slice::from_ref(&other)).is_err(),
             "none is left of {other}"

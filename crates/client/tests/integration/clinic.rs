@@ -38,7 +38,7 @@ impl Signer {
         Ok(json!({ "keys": [jwk] }).to_string())
     }
 
-    fn token(&self, hospital: &str) -> Result<String> {
+    fn token(&self, hospital: impl serde::Serialize) -> Result<String> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
         let claims =
             json!({ "iss": ISSUER, "aud": "clinic", "sub": "dr-lan", "tid": hospital, "exp": now + 3600 });
@@ -81,7 +81,24 @@ async fn hospitals_meet_only_their_own_rows_whatever_becomes_of_the_registry() -
     let jwks = fleet.dir().join("jwks.json");
     std::fs::write(&jwks, signer.jwks()?)?;
     let jwks = jwks.display().to_string();
-    let settings = [("CLINIC_ISSUER", ISSUER), ("CLINIC_JWKS", &jwks)];
+    // None of libpq's variables may reach a tenant's pool. `PGHOSTADDR` names a listener that expects no connection.
+    let decoy = std::net::TcpListener::bind(("127.0.0.2", fleet.agents()[0].postgres().advertised_port()))?;
+    decoy.set_nonblocking(true)?;
+    let settings = [
+        ("CLINIC_ISSUER", ISSUER),
+        ("CLINIC_JWKS", &jwks),
+        ("PGHOSTADDR", "127.0.0.2"),
+        ("PGHOST", "127.0.0.2"),
+        (
+            "PGOPTIONS",
+            "-c search_path=nowhere -c default_transaction_read_only=on",
+        ),
+        ("PGDATABASE", "postgres"),
+        ("PGUSER", "postgres"),
+        ("PGPASSWORD", "wrong"),
+        ("PGSSLMODE", "disable"),
+        ("PGSSLROOTCERT", "/no/such/file"),
+    ];
     let clinic = Clinic::start(&fleet, &reeve_local::program("examples/clinic")?, &settings).await?;
     reeve_local::until("both hospitals to be known", PATIENCE, async || {
         for hospital in HOSPITALS {
@@ -97,7 +114,11 @@ async fn hospitals_meet_only_their_own_rows_whatever_becomes_of_the_registry() -
     ensure!(visits(&clinic, "cho-ray").await? == ["CR-0001"]);
     ensure!(visits(&clinic, "bach-mai").await? == ["BM-0001"]);
 
+    ensure!(decoy.accept().is_err(), "PGHOSTADDR redirected a pool");
+
     strangers_stay_outside(&clinic, &signer).await?;
+    a_token_of_several_hospitals_opens_only_those(&clinic, &signer).await?;
+    crate::prometheus::scrapes_every_target(&fleet, &clinic).await?;
     the_leader_dies_and_nobody_notices(&fleet, &clinic).await?;
     drop(clinic);
     fleet.shutdown().await
@@ -134,6 +155,29 @@ async fn strangers_stay_outside(clinic: &Clinic, signer: &Signer) -> Result<()> 
         .lines()
         .find_map(|line| line.strip_prefix(r#"reeve_client_pool_connections{state="idle"} "#));
     ensure!(idle.context("no connections")?.parse::<u32>()? > 0, "{page}");
+    Ok(())
+}
+
+async fn a_token_of_several_hospitals_opens_only_those(clinic: &Clinic, signer: &Signer) -> Result<()> {
+    let groups: Vec<String> = (0..40).map(|n| format!("elsewhere-{n}")).collect();
+    // About 44 KiB as a token.
+    let large = json!({ "cho-ray": { "notes": "x".repeat(33_000) } });
+    for (claim, statuses) in [
+        (json!(["cho-ray"]), [200, 403]),
+        (json!(["cho-ray", "bach-mai"]), [200, 200]),
+        (json!({ "cho-ray": { "id": "1" }, "another": {} }), [200, 403]),
+        (json!([groups, "bach-mai"]), [403, 200]),
+        (large, [200, 403]),
+    ] {
+        let token = signer.token(&claim)?;
+        for (hospital, expected) in HOSPITALS.into_iter().zip(statuses) {
+            let (status, answer) = clinic
+                .ask("GET /visits", &host(hospital), Some(&token), "")
+                .await?;
+            ensure!(status == expected, "{claim} at {hospital}: {status} {answer}");
+            ensure!(status != 200 || answer["hospital"] == hospital, "{answer}");
+        }
+    }
     Ok(())
 }
 

@@ -11,9 +11,9 @@ use axum::{Router, body::Body, routing::get};
 use http::{HeaderName, Request, Response};
 use http_body_util::BodyExt;
 use reeve_client::{
-    Refused, TenantDb, TenantLayer, TenantService,
+    Refused, Selector, TenantDb, TenantLayer, TenantService,
     grpc::v1::access_service_client::AccessServiceClient,
-    select::{Hosts, Peer, Select, Verified},
+    select::{Hosts, InvalidToken, Peer, Select, Verified, Verify},
     v1,
 };
 use serde_json::Value;
@@ -115,6 +115,49 @@ async fn a_request_of_two_tenants_is_refused_and_counted() {
         assert_eq!(refused, (403, "TENANT_MISMATCH".to_owned()), "{other:?}");
         assert_eq!(house.fleet.mismatches(), nth as u64 + 1);
     }
+}
+
+/// Takes a token for a list of slugs.
+struct Listed;
+
+impl Verify for Listed {
+    fn verify(&self, token: &str) -> Result<Verified, InvalidToken> {
+        Spelled.verify(token)
+    }
+
+    fn verify_all(&self, token: &str) -> Result<(Verified, Vec<Selector>), InvalidToken> {
+        let mut slugs = token.split(',');
+        let first = self.verify(slugs.next().unwrap())?;
+        Ok((first, slugs.map(|slug| Selector::slug(slug).unwrap()).collect()))
+    }
+}
+
+#[tokio::test]
+async fn a_token_of_several_tenants_needs_the_request_to_select_one_of_them() {
+    let house = House::open().await;
+    let route = get(async |db: TenantDb, request: Request<Body>| {
+        let token = request.extensions().get::<Verified>().unwrap();
+        format!("{} {}", db.tenant().tenant, token.tenant)
+    });
+    let select = Select::token(Listed).beside(Select::domain());
+    let web = Router::new()
+        .route("/", route)
+        .layer(TenantLayer::new(house.fleet.clone(), select));
+    let host = ("host", "cho-ray.example");
+    let both = ("authorization", "Bearer charite,nobody,cho-ray");
+    assert_eq!(
+        text(ask(&web, &[host, both]).await).await,
+        format!("{CHO_RAY} slug cho-ray")
+    );
+    assert_eq!(
+        problem(ask(&web, &[both]).await).await,
+        (401, "TOKEN_INVALID".to_owned())
+    );
+    let others = ("authorization", "Bearer charite,nobody");
+    assert_eq!(
+        problem(ask(&web, &[host, others]).await).await,
+        (403, "TENANT_MISMATCH".to_owned())
+    );
 }
 
 #[tokio::test]

@@ -19,6 +19,8 @@ mod interceptor;
 mod join;
 mod metrics;
 mod mock;
+mod prometheus;
+mod reset;
 mod scale;
 mod standby;
 mod surface;

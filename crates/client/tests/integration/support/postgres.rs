@@ -5,7 +5,7 @@ use std::{
     fs,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Command},
     time::Duration,
 };
 
@@ -54,7 +54,7 @@ impl Server {
         let settings = format!(
             "listen_addresses = '127.0.0.1'\nport = {port}\nunix_socket_directories = '{}'\n\
              max_connections = {connections_max}\nssl = on\nfsync = off\nsynchronous_commit = off\n\
-             full_page_writes = off\nautovacuum = off\nmax_wal_size = 2GB\nlog_min_messages = fatal\n",
+             full_page_writes = off\nautovacuum = off\nmax_wal_size = 2GB\n",
             data.display()
         );
         for (name, text) in [
@@ -213,6 +213,11 @@ impl Server {
         Ok(ours.collect())
     }
 
+    /// What it has logged, at PostgreSQL's default level.
+    pub fn log(&self) -> Result<String> {
+        Ok(fs::read_to_string(self.folder.path().join("log"))?)
+    }
+
     pub fn root_pem(&self) -> &str {
         &self.root_pem
     }
@@ -255,7 +260,11 @@ fn run(data: &Path, port: u16) -> Result<Child> {
     let mut postgres = as_owner("postgres")?;
     postgres.arg("-D").arg(data);
     postgres.args(["-c", &socket, "-c", &format!("port={port}")]);
-    Ok(postgres.stderr(Stdio::null()).spawn()?)
+    let log = fs::File::options()
+        .create(true)
+        .append(true)
+        .open(data.with_file_name("log"))?;
+    Ok(postgres.stderr(log).spawn()?)
 }
 
 /// A program of PostgreSQL's, as somebody that it accepts.

@@ -1,0 +1,64 @@
+//! Keeps libpq's environment variables from redirecting a tenant's pool.
+//!
+//! sqlx reads them into every `PgConnectOptions`. The pool overwrites host, port, database, user, password and TLS mode,
+//! but sqlx has no way to unset `PGHOSTADDR` or `PGOPTIONS`.
+
+use std::{io, net::IpAddr, time::Duration};
+
+use sqlx::postgres::PgConnectOptions;
+use tokio::{
+    net::{TcpStream, lookup_host},
+    time::timeout,
+};
+
+use crate::Error;
+
+/// For each address of a host that has several.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Undoes the two variables. Without them the options are returned as they are.
+pub(super) async fn ignore(mut options: PgConnectOptions) -> Result<PgConnectOptions, Error> {
+    if options.get_options().is_some() {
+        // sqlx can only append to `options`. The NUL bytes end that startup parameter and add a second, empty one, and
+        // PostgreSQL keeps the last. Should it ever read the first, the unknown setting makes the login fail.
+        options = options.options([("pgoptions_is_ignored", "\0options\0")]);
+    }
+    if std::env::var_os("PGHOSTADDR").is_some() {
+        let host = options.get_host();
+        let address = address_of(host, options.get_port()).await;
+        let address = address.map_err(|error| Error::Invalid {
+            what: "PGHOSTADDR",
+            why: format!("it is set, and {host} could not be looked up to replace it ({error}); unset it"),
+        })?;
+        options = options.hostaddr(address);
+    }
+    Ok(options)
+}
+
+/// The first address of the host that accepts a connection, or else its last.
+async fn address_of(host: &str, port: u16) -> io::Result<IpAddr> {
+    let mut addresses: Vec<_> = lookup_host((host.trim_matches(['[', ']']), port))
+        .await?
+        .collect();
+    let last = addresses.pop().ok_or(io::ErrorKind::NotFound)?;
+    for address in addresses {
+        if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
+            return Ok(address.ip());
+        }
+    }
+    Ok(last.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_host_name_gives_the_address_that_the_server_listens_on() {
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listening = server.local_addr().unwrap();
+        for host in ["localhost", "127.0.0.1"] {
+            assert_eq!(address_of(host, listening.port()).await.unwrap(), listening.ip());
+        }
+    }
+}

@@ -12,7 +12,7 @@ use sqlx::{
 use tonic::Status;
 
 use crate::{
-    Error, Fleet, Host, Resolution, Selector,
+    Error, Fleet, Host, Resolution, Selector, Setting,
     resolution::{Home, Words},
 };
 
@@ -110,6 +110,15 @@ impl FleetMock {
         told.databases.insert(tenant.clone(), options);
     }
 
+    /// Sets one of the tenant's settings.
+    pub fn setting(&self, tenant: &TenantId, name: &str, value: Setting) {
+        let mut told = self.script.told.lock();
+        for known in told.tenants.values_mut().filter(|known| known.tenant == *tenant) {
+            let settings = Arc::make_mut(known).settings.get_or_insert_default();
+            Arc::make_mut(settings).insert(name.to_owned(), value.clone());
+        }
+    }
+
     /// From now on this name fails to resolve.
     pub fn fail(&self, name: &Selector, failure: Failure) {
         self.script.told.lock().failures.insert(name.clone(), failure);
@@ -196,5 +205,26 @@ fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
             server_ca_pem: String::new(),
         }),
         words: words.expect("a slug has no 65 536 letters"),
+        settings: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_mocked_tenant_has_the_settings_that_the_test_gives_it() {
+        let mock = FleetMock::new();
+        let [a, b] = ["a", "b"].map(|slug| Selector::slug(slug).unwrap());
+        let tenant = mock.tenant("a", [a.clone()]);
+        mock.tenant("b", [b.clone()]);
+        mock.setting(&tenant, "beds", Setting::Int(900));
+        let fleet = mock.fleet();
+        assert_eq!(
+            fleet.resolve(&a).await.unwrap().setting("beds"),
+            Some(&Setting::Int(900))
+        );
+        assert_eq!(fleet.resolve(&b).await.unwrap().settings().count(), 0);
     }
 }

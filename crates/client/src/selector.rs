@@ -19,9 +19,10 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// The Host a browser asked for; port, upper case and trailing dot are taken off.
+    /// The Host a browser asked for; port, upper case and trailing dot are taken off. An http(s) URL means its host,
+    /// and a name with non-ASCII letters its `xn--` form.
     pub fn domain(host: &str) -> Result<Selector, Error> {
-        Domain::parse(host)
+        convert::domain(host)
             .map(|d| Selector::of(Claim::Domain(d)))
             .map_err(|e| invalid("domain", e))
     }
@@ -60,7 +61,7 @@ impl Selector {
                 .map(Selector::of)
                 .map_err(|e| invalid("subject", e)),
             Some((_, slug)) => Selector::slug(slug),
-            None if text.contains('.') => Selector::domain(text),
+            None if text.contains('.') || text.contains("://") => Selector::domain(text),
             None => Selector::slug(text),
         }
     }
@@ -146,6 +147,8 @@ mod tests {
         same("Cho-Ray.Example:8443", "domain:cho-ray.example.");
         same("header:X-Tenant: cho-ray", "header:x-tenant:cho-ray");
         same("cho-ray", "slug:cho-ray");
+        same("https://cho-ray.example/login", "cho-ray.example");
+        same("bệnhviện.vn", "domain:xn--bnhvin-ik8be.vn");
         assert_ne!(
             Selector::parse("cho-ray").unwrap(),
             Selector::parse("header:x: cho-ray").unwrap()

@@ -219,6 +219,11 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         Command::ReportMember(order) => group::report(state, order).map(plain),
         Command::FenceGroup { group } => Ok((group::fence(state, &group)?, Answer::Group(group))),
         Command::UnfenceGroup { group } => Ok((group::unfence(state, &group)?, Answer::Group(group))),
+        Command::UpdateGroupConfig(order) => {
+            let answer = Answer::Group(order.group.clone());
+            Ok((group::config::update(state, order)?, answer))
+        }
+        Command::RestartGroup { group } => Ok((group::config::restart(state, &group)?, Answer::Group(group))),
         Command::ReportStep(report) => operation::report(state, at, report).map(plain),
         Command::TimeoutStep(order) => operation::timeout(state, at, order).map(plain),
         Command::CancelOperation(order) => operation::cancel(state, at, order).map(plain),
@@ -309,7 +314,10 @@ fn found(state: &mut State, at: Stamp, order: Found) -> Result<Change, Refusal> 
     Ok(Change::of("cluster".to_owned()))
 }
 
-fn witness(state: &State, witness: Witness) -> (Change, Answer) {
+fn witness(state: &mut State, witness: Witness) -> (Change, Answer) {
+    if let Some((principal, validity)) = witness.resource.strip_prefix("principal/").zip(witness.validity) {
+        state.certificates.insert(principal.to_owned(), validity);
+    }
     let mut change = Change::of(witness.resource);
     change.tenant = witness.tenant;
     let shard = shard_of(&change);
@@ -417,7 +425,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::RevokePrincipal { .. } => ("principal.revoke", String::new()),
         Command::RemoveNode { .. } => ("node.remove", String::new()),
         Command::CreateTenant(order) => ("tenant.create", order.slug.to_string()),
-        Command::UpdateTenant(_) => ("tenant.update", String::new()),
+        Command::UpdateTenant(order) => ("tenant.update", order.summary()),
         Command::SuspendTenant { .. } => ("tenant.suspend", String::new()),
         Command::ResumeTenant { .. } => ("tenant.resume", String::new()),
         Command::DeleteTenant(_) => ("tenant.delete", String::new()),
@@ -427,6 +435,8 @@ fn action_of(command: &Command) -> (String, String) {
         ),
         Command::FenceGroup { .. } => ("group.fence", String::new()),
         Command::UnfenceGroup { .. } => ("group.unfence", String::new()),
+        Command::UpdateGroupConfig(order) => ("group.configure", order.summary()),
+        Command::RestartGroup { .. } => ("group.restart", String::new()),
         Command::ReportStep(report) => (
             "step.report",
             format!(

@@ -1,5 +1,6 @@
 //! Which database a claim leads to, and why.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use crate::health::Unready;
 use crate::ids::{Epoch, PlacementNumber, Revision, TenantId};
 use crate::refusal::Refusal;
 use crate::state::State;
-use crate::tenant::{AccessMode, Status, Tenant};
+use crate::tenant::{AccessMode, Setting, Status, Tenant};
 use crate::words::{Claim, Name, Slug};
 
 /// Everything a service needs to connect, without a secret.
@@ -33,6 +34,9 @@ pub struct Resolution {
     /// Who goes there would not come in, as its agent has tried. Left out while they do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready: Option<Box<Unready>>,
+    /// Not stored: watches are served from memory, and earlier releases must be able to read archived events.
+    #[serde(skip)]
+    pub settings: BTreeMap<String, Setting>,
 }
 
 impl Resolution {
@@ -82,6 +86,7 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
         claims: tenant.claims.clone(),
         modified: group.map_or(tenant.modified, |g| g.modified.max(tenant.modified)),
         unready: tenant.unready.clone(),
+        settings: tenant.settings.clone(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tenants: customers whose data lives in a database of their own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -200,6 +200,9 @@ pub struct Create {
     pub audit_key: Sealed,
     #[serde(default, skip_serializing_if = "Turn::is_plain")]
     pub turn: Turn,
+    /// An ICU locale, as `locale::parse` returns it. `None`: text sorts by code point.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
 }
 
 /// Most claims one tenant may hold.
@@ -215,9 +218,10 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
     let Some(home) = order.regions.first().cloned() else {
         return Err(Refusal::field("region_policy.home", "is required"));
     };
-    let group = group::place(state, &home, order.class, &order.channel, order.target)?
-        .name
-        .clone();
+    let group = group::place(state, &home, &order)?.name.clone();
+    if let Some(locale) = order.locale {
+        state.locales.insert(order.id.clone(), locale);
+    }
 
     let mut claims = vec![Claim::Slug(order.slug.clone())];
     claims.extend(order.claims);
@@ -323,6 +327,21 @@ pub struct Update {
     pub display_name: Option<String>,
     pub labels: Option<BTreeMap<String, String>>,
     pub settings: Option<BTreeMap<String, Setting>>,
+    /// Replaces the tenant's claims. It keeps its slug whether or not that is listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claims: Option<Vec<Claim>>,
+}
+
+impl Update {
+    /// The reason of its audit record. Subjects can identify people, so only domains are spelled out.
+    pub(crate) fn summary(&self) -> String {
+        let Some(claims) = &self.claims else {
+            return String::new();
+        };
+        let domains = claims.iter().filter(|claim| matches!(claim, Claim::Domain(_)));
+        let domains: Vec<String> = domains.map(Claim::key).collect();
+        format!("claims set; domains: [{}]", domains.join(" "))
+    }
 }
 
 /// Changes what the order names, and nothing else.
@@ -338,8 +357,27 @@ pub fn update(state: &mut State, at: Stamp, order: Update) -> Result<Change, Ref
             ));
         }
     }
+    let before = state.tenant(&order.tenant)?;
+    before.check_etag(&order.etag)?;
+    let former_claims = before.claims.clone();
+    let claims = order.claims.map(|wanted| checked_claims(state, before, wanted));
+    let claims = claims.transpose()?;
+    if let Some(claims) = &claims {
+        for claim in former_claims.iter() {
+            state.claims.remove(claim);
+        }
+        for claim in claims.iter() {
+            state.claims.insert(claim.clone(), order.tenant.clone());
+        }
+    }
     state.edit_tenant(&order.tenant, at, |tenant| {
-        tenant.check_etag(&order.etag)?;
+        if let Some(claims) = claims {
+            // Resuming takes back the claims that a restore withheld, and must not find them taken by this tenant.
+            if let Some(dispute) = &mut tenant.dispute {
+                dispute.claims.retain(|claim| !claims.contains(claim));
+            }
+            tenant.claims = claims;
+        }
         if let Some(name) = order.display_name {
             tenant.display_name = name;
         }
@@ -351,6 +389,22 @@ pub fn update(state: &mut State, at: Stamp, order: Update) -> Result<Change, Ref
         }
         Ok(())
     })
+}
+
+/// The sorted claims that a tenant has after an update.
+fn checked_claims(state: &State, tenant: &Tenant, wanted: Vec<Claim>) -> Result<Arc<[Claim]>, Refusal> {
+    let slug = Claim::Slug(tenant.slug.clone());
+    let mut claims: BTreeSet<Claim> = wanted.into_iter().collect();
+    claims.extend(tenant.claims.contains(&slug).then_some(slug));
+    if claims.len() > CLAIMS_MAX {
+        let why = format!("has {}; at most {CLAIMS_MAX} are allowed", claims.len());
+        return Err(Refusal::field("tenant.claims", why));
+    }
+    let is_taken = |claim: &&Claim| state.claims.get(*claim).is_some_and(|id| *id != tenant.id);
+    match claims.iter().find(is_taken) {
+        Some(claim) => Err(Refusal::ClaimTaken(claim.clone())),
+        None => Ok(claims.into_iter().collect()),
+    }
 }
 
 /// Stops resolving an active tenant.

@@ -67,6 +67,12 @@ pub const INDEX_PAGES: u32 = 7;
 pub const ROW_DIGEST: u32 = 8;
 /// Since here the registry stores pushed schemas, agents list their schema folders, and a step keeps a longer error.
 pub const SCHEMAS: u32 = 9;
+/// Since here the state holds when each principal's newest certificate expires.
+pub const CERTIFICATE_EXPIRY: u32 = 9;
+/// Since here a group has PostgreSQL settings, and a tenant can have a locale.
+pub const GROUP_CONFIG: u32 = 9;
+/// Since here a tenant's claims can be changed.
+pub const EDITED_CLAIMS: u32 = 9;
 
 /// Layouts of a log entry, and since which version each is written.
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];
@@ -88,8 +94,13 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
+        Command::Witness(witness) if witness.validity.is_some() => CERTIFICATE_EXPIRY,
         Command::UploadSchemaChunks(_) | Command::PushSchema(_) => SCHEMAS,
         Command::ReportMember(order) if order.facts.schemas.is_some() => SCHEMAS,
+        Command::UpdateGroupConfig(_) | Command::RestartGroup { .. } => GROUP_CONFIG,
+        Command::ReportMember(order) if order.facts.config.is_some() || order.facts.icu_locales => GROUP_CONFIG,
+        Command::CreateTenant(Create { locale: Some(_), .. }) => GROUP_CONFIG,
+        Command::UpdateTenant(order) if order.claims.is_some() => EDITED_CLAIMS,
         Command::SetAllowlist(Allow { ends_all: true, .. })
         | Command::MintToken(MintToken { former: Some(_), .. }) => TURNS,
         Command::ReportMember(order) if !order.facts.unusable_channels.is_empty() => TURNS,
@@ -176,6 +187,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::TestAlert(_) => "TestAlert",
         Command::UploadSchemaChunks(_) => "UploadSchemaChunks",
         Command::PushSchema(_) => "PushSchema",
+        Command::UpdateGroupConfig(_) => "UpdateGroupConfig",
+        Command::RestartGroup { .. } => "RestartGroup",
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => "Rehearse",
     }

@@ -1,6 +1,6 @@
 //! Claims.
 
-use reeve_domain::words::{Claim, Domain, Slug};
+use reeve_domain::words::{Claim, Domain, Slug, WordError};
 
 use crate::convert::BadField;
 use crate::v1;
@@ -25,7 +25,7 @@ pub fn claim_from_wire(field: &str, wire: Option<&v1::Claim>) -> Result<Claim, B
     let wire = wire.ok_or_else(|| BadField::new(field, "is required"))?;
     let bad = |error| BadField::new(format!("{field}.key"), error);
     match wire.kind() {
-        Kind::Domain => Domain::parse(&wire.key).map(Claim::Domain).map_err(bad),
+        Kind::Domain => domain(&wire.key).map(Claim::Domain).map_err(bad),
         Kind::Slug => Slug::parse(&wire.key).map(Claim::Slug).map_err(bad),
         Kind::Header => Claim::header(&wire.key).map_err(bad),
         Kind::Subject => Claim::subject(&wire.key).map_err(bad),
@@ -33,5 +33,74 @@ pub fn claim_from_wire(field: &str, wire: Option<&v1::Claim>) -> Result<Claim, B
             format!("{field}.kind"),
             "is required: DOMAIN, SLUG, HEADER or SUBJECT",
         )),
+    }
+}
+
+/// Reads a list of claims; `field` is the list's name.
+pub fn claims_from_wire(field: &str, wire: &[v1::Claim]) -> Result<Vec<Claim>, BadField> {
+    let read = |(i, wire)| claim_from_wire(&format!("{field}[{i}]"), Some(wire));
+    wire.iter().enumerate().map(read).collect()
+}
+
+/// Reads a domain as people write it. An http(s) URL means its host, and a name with non-ASCII letters becomes the
+/// `xn--` form that browsers send (IDNA, UTS #46).
+pub fn domain(text: &str) -> Result<Domain, WordError> {
+    // Nearly every caller passes a Host header, which needs none of the work below.
+    Domain::parse(text).or_else(|_| {
+        let host = url_host(text)?;
+        if host.is_ascii() {
+            return Domain::parse(host);
+        }
+        let ascii = idna::domain_to_ascii(host);
+        Domain::parse(&ascii.map_err(|_| WordError::Form("is not a valid international domain name"))?)
+    })
+}
+
+/// The host and port of a URL. Text without a scheme only loses a final '/'.
+fn url_host(text: &str) -> Result<&str, WordError> {
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return Ok(text.strip_suffix('/').unwrap_or(text));
+    };
+    if !scheme.eq_ignore_ascii_case("http") && !scheme.eq_ignore_ascii_case("https") {
+        return Err(WordError::Form("is neither a domain nor an http or https URL"));
+    }
+    let host = rest.split(['/', '?', '#']).next().unwrap_or(rest);
+    match host.contains('@') {
+        true => Err(WordError::Form("is a URL with a user name; give only the domain")),
+        false => Ok(host),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_and_international_names_mean_their_ascii_domain() {
+        for (typed, meant) in [
+            ("https://a.example/", "a.example"),
+            ("HTTP://A.example:8080/login?next=b.example#c", "a.example"),
+            ("https://a.example?x=/", "a.example"),
+            ("a.example/", "a.example"),
+            ("bệnhviện.vn", "xn--bnhvin-ik8be.vn"),
+            ("be\u{323}\u{302}nhviện.vn", "xn--bnhvin-ik8be.vn"),
+            ("https://BỆNHVIỆN.vn:8443/", "xn--bnhvin-ik8be.vn"),
+            ("straße.de.", "xn--strae-oqa.de"),
+        ] {
+            assert_eq!(domain(typed).map(String::from), Ok(meant.to_owned()), "{typed}");
+        }
+        for refused in [
+            "https://",
+            "ftp://a.example",
+            "https://a.example@b.example/",
+            "https://a.example\\@b.example/",
+            "https://10.0.0.1/",
+            "a.example/clinic",
+            "bệnh viện.vn",
+            "a\u{202e}b.vn",
+            "*.a.example",
+        ] {
+            assert!(domain(refused).is_err(), "{refused}");
+        }
     }
 }

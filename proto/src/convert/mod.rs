@@ -7,6 +7,7 @@ mod audit;
 mod claim;
 mod credential;
 mod group;
+mod group_config;
 mod health;
 mod isolation;
 mod operation;
@@ -20,9 +21,10 @@ pub use access::{principal, role, role_from_wire};
 pub use agent::{facts, facts_from_wire, key, order, report, spec};
 pub use alert::alert;
 pub use audit::{record, record_from_wire};
-pub use claim::{claim, claim_from_wire};
+pub use claim::{claim, claim_from_wire, claims_from_wire, domain};
 pub use credential::credential;
 pub use group::{endpoint, group, member_state, region};
+pub use group_config::{config_status, config_update_from_wire, group_config};
 pub use health::{TENANTS_MAX, Told, cause, condition, grade, not_ready, told_from_wire, vitals};
 pub use isolation::{audited, finding, found, found_from_wire, scope, scope_from_wire};
 pub use operation::{
@@ -35,7 +37,7 @@ pub use tenant::{
     DISPLAY_NAME_BYTES_MAX, Wanted, allowlist_from_wire, class_from_wire, settings, status_from_wire, tenant,
     wanted_from_wire,
 };
-pub use text::{labels_from_wire, line, settings_from_wire};
+pub use text::{labels_from_wire, line, setting_from_wire, settings_from_wire};
 
 use reeve_domain::Revision;
 

@@ -9,7 +9,7 @@ use reeve_domain::words::{Cidr, Claim, Name, Slug};
 use reeve_domain::{State, Tenant};
 
 use crate::convert::{
-    BadField, claim, claim_from_wire, labels_from_wire, line, not_ready, settings_from_wire, tenant_state,
+    BadField, claim, claims_from_wire, labels_from_wire, line, not_ready, settings_from_wire, tenant_state,
     time, turn_from_wire,
 };
 use crate::v1;
@@ -71,6 +71,7 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
             .map(ToString::to_string)
             .collect(),
         not_ready: from.unready.as_deref().map(not_ready),
+        locale: state.locales.get(&from.id).cloned().unwrap_or_default(),
     }
 }
 
@@ -119,6 +120,7 @@ pub struct Wanted {
     pub settings: BTreeMap<String, Setting>,
     pub labels: BTreeMap<String, String>,
     pub turn: Turn,
+    pub locale: Option<String>,
 }
 
 /// Connections of a tenant that does not say.
@@ -158,10 +160,7 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<Wanted, BadFie
             regions.push(region);
         }
     }
-    let mut claims = Vec::new();
-    for (i, wire) in wire.claims.iter().enumerate() {
-        claims.push(claim_from_wire(&format!("claims[{i}]"), Some(wire))?);
-    }
+    let claims = claims_from_wire("claims", &wire.claims)?;
     let schema = wire
         .schema
         .as_ref()
@@ -191,6 +190,10 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<Wanted, BadFie
         settings: settings_from_wire("settings", wire.settings.as_ref())?,
         labels: labels_from_wire("labels", &wire.labels)?,
         turn: turn_from_wire(wire.turn.as_ref())?,
+        locale: match wire.locale.as_str() {
+            "" => None,
+            text => Some(reeve_domain::locale::parse(text).map_err(|e| BadField::new("locale", e))?),
+        },
     })
 }
 

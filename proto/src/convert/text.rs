@@ -63,8 +63,6 @@ pub fn settings_from_wire(
     field: &str,
     wire: Option<&prost_types::Struct>,
 ) -> Result<BTreeMap<String, Setting>, BadField> {
-    // Beyond this a double no longer holds every whole number.
-    const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
     check_count(field, wire.map_or(0, |wire| wire.fields.len()))?;
     let mut settings = BTreeMap::new();
     for (key, value) in wire.into_iter().flat_map(|s| &s.fields) {
@@ -72,22 +70,29 @@ pub fn settings_from_wire(
             let why = format!("keys have 1 to {KEY_BYTES_MAX} bytes, without control characters");
             return Err(BadField::new(field, why));
         }
-        let setting = match &value.kind {
-            Some(Kind::BoolValue(b)) => Setting::Bool(*b),
-            Some(Kind::NumberValue(n)) if n.fract() == 0.0 && n.abs() <= WHOLE_MAX => Setting::Int(*n as i64),
-            Some(Kind::StringValue(text)) if text.len() <= SETTING_BYTES_MAX && !text.contains('\0') => {
-                Setting::Text(text.clone())
-            }
-            _ => {
-                let why = format!(
-                    "must be a boolean, a whole number or a text of at most {SETTING_BYTES_MAX} bytes without NUL"
-                );
-                return Err(BadField::new(format!("{field}.{key}"), why));
-            }
+        let Some(setting) = setting_from_wire(value) else {
+            let why = format!(
+                "must be a boolean, a whole number or a text of at most {SETTING_BYTES_MAX} bytes without NUL"
+            );
+            return Err(BadField::new(format!("{field}.{key}"), why));
         };
         settings.insert(key.clone(), setting);
     }
     Ok(settings)
+}
+
+/// Reads one setting; none if the value cannot be one.
+pub fn setting_from_wire(wire: &prost_types::Value) -> Option<Setting> {
+    // Beyond this a double no longer holds every whole number.
+    const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
+    match wire.kind.as_ref()? {
+        Kind::BoolValue(b) => Some(Setting::Bool(*b)),
+        Kind::NumberValue(n) if n.fract() == 0.0 && n.abs() <= WHOLE_MAX => Some(Setting::Int(*n as i64)),
+        Kind::StringValue(text) if text.len() <= SETTING_BYTES_MAX && !text.contains('\0') => {
+            Some(Setting::Text(text.clone()))
+        }
+        _ => None,
+    }
 }
 
 fn check_count(field: &str, got: usize) -> Result<(), BadField> {

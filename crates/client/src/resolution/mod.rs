@@ -2,9 +2,10 @@
 
 mod words;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId};
+use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId, tenant::Setting};
+use reeve_proto::convert;
 use reeve_proto::v1::not_ready::Cause;
 use reeve_proto::v1::{self, tenant::State};
 
@@ -29,6 +30,8 @@ pub struct Resolution {
     pub not_ready: Option<Box<NotReady>>,
     pub(crate) home: Arc<Home>,
     pub(crate) words: Words,
+    /// None for a tenant without settings.
+    pub(crate) settings: Option<Arc<BTreeMap<String, Setting>>>,
 }
 
 /// What all tenants of a group have in common.
@@ -105,6 +108,17 @@ impl Resolution {
         &self.home.server_ca_pem
     }
 
+    /// One of the tenant's settings, as `reeve tenant set --setting` stored it.
+    pub fn setting(&self, name: &str) -> Option<&Setting> {
+        self.settings.as_ref()?.get(name)
+    }
+
+    /// All of the tenant's settings, ordered by name.
+    pub fn settings(&self) -> impl Iterator<Item = (&str, &Setting)> {
+        let all = self.settings.iter().flat_map(|settings| settings.iter());
+        all.map(|(name, value)| (name.as_str(), value))
+    }
+
     /// Whether connections may be opened at all.
     pub fn serves(&self) -> bool {
         self.state == State::Active && self.home.write.is_some()
@@ -163,8 +177,15 @@ impl TryFrom<v1::Resolution> for Resolution {
                 server_ca_pem: wire.server_ca_pem,
             }),
             words,
+            settings: wire.settings.map(|settings| Arc::new(known_settings(settings))),
         })
     }
+}
+
+/// Skips values of a type that only a newer registry knows: they must not keep the tenant from resolving.
+fn known_settings(wire: prost_types::Struct) -> BTreeMap<String, Setting> {
+    let known = |(name, value)| Some((name, convert::setting_from_wire(&value)?));
+    wire.fields.into_iter().filter_map(known).collect()
 }
 
 impl TryFrom<v1::Endpoint> for Host {

@@ -25,7 +25,7 @@ pub struct Hosts {
 impl Hosts {
     /// A host that all tenants share, such as `api.example`: it names none of them, and something else must.
     pub fn shared(mut self, host: &str) -> Result<Hosts, Error> {
-        let host = Domain::parse(host).map_err(|e| invalid("shared host", e))?;
+        let host = reeve_proto::convert::domain(host).map_err(|e| invalid("shared host", e))?;
         self.shared.insert(host);
         Ok(self)
     }

@@ -49,6 +49,19 @@ fn read(select: &Select, headers: &[(&str, &str)]) -> String {
 }
 
 #[test]
+fn an_international_shared_host_matches_what_browsers_send() {
+    let select = Select::domain_of(Hosts::default().shared("https://bệnhviện.vn/").unwrap());
+    assert_eq!(
+        read(&select, &[("host", "xn--bnhvin-ik8be.vn")]),
+        read(&select, &[])
+    );
+    assert_eq!(
+        read(&select, &[("host", "https://a.example/")]),
+        "TENANT_UNREADABLE"
+    );
+}
+
+#[test]
 fn a_host_is_read_from_where_the_request_was_sent_and_nowhere_else() {
     let select = Select::domain();
     let hosts =

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_domain::access::{Expect, MintToken, NodeAddresses, RedeemToken};
+use reeve_domain::access::{Expect, MintToken, NodeAddresses, RedeemToken, Validity};
 use reeve_domain::alert::{self, Kind, NoteTold, Raised, ReportAlerts, TestAlert};
 use reeve_domain::audit::Seed;
 use reeve_domain::command::{Found as Founding, Witness};
 use reeve_domain::credential::{Acknowledge, Next, Read, Slot};
 use reeve_domain::entry::FORMAT;
+use reeve_domain::group::config::SettingState;
 use reeve_domain::group::{Endpoint, Facts, Region, ReportMember};
 use reeve_domain::health::{Cause, ReportReadiness, Turned};
 use reeve_domain::ids::{AlertId, FindingId, TokenId};
@@ -28,6 +29,7 @@ use reeve_domain::{
 };
 
 use crate::gold;
+use crate::world::config::{configure, status};
 use crate::world::schema::{file, migrations, push_of, upload};
 use crate::world::{ADMIN, World, name, sealed};
 
@@ -116,6 +118,7 @@ fn commands() -> Vec<Command> {
             display_name: Some("Chợ Rẫy".into()),
             labels: Some(BTreeMap::new()),
             settings: None,
+            claims: None,
         }),
         Command::SuspendTenant {
             tenant: tenant.clone(),
@@ -167,6 +170,7 @@ fn commands() -> Vec<Command> {
             resource: format!("tenant/{tenant}"),
             tenant: Some(tenant),
             detail: "v1 slot a".into(),
+            validity: None,
         }),
         Command::RaiseVersion(RaiseVersion {
             to: 2,
@@ -232,6 +236,8 @@ fn commands() -> Vec<Command> {
             undo: true,
         }),
         Command::TestAlert(TestAlert { note: "drill".into() }),
+        configure("vn-1", "work_mem=8MB jit"),
+        Command::RestartGroup { group: name("vn-1") },
         upload("a d"),
         Command::PushSchema(Push {
             versions: vec![Migration {
@@ -336,7 +342,38 @@ fn grown() -> Vec<(&'static str, Command)> {
         }
         _ => None,
     });
+    let claims = commands().into_iter().find_map(|command| match command {
+        Command::UpdateTenant(order) => Some(Command::UpdateTenant(Update {
+            claims: Some(vec![Claim::header("x-tenant: cho-ray").unwrap()]),
+            ..order
+        })),
+        _ => None,
+    });
+    let certificate = Command::Witness(Witness {
+        action: "certificate.issue".into(),
+        resource: format!("principal/{ADMIN}"),
+        tenant: None,
+        detail: "serial 01 client".into(),
+        validity: Some(Validity {
+            issued: Stamp(1_000),
+            expires: Stamp(2_000),
+        }),
+    });
     let mut grown: Vec<_> = turned.collect();
+    grown.push(("Witness.validity", certificate));
+    grown.push(("UpdateTenant.claims", claims.unwrap()));
+    grown.extend(commands().into_iter().filter_map(|command| match command {
+        Command::ReportMember(mut order) => {
+            order.facts.config = Some(status(&[("work_mem", SettingState::PendingRestart)]));
+            order.facts.icu_locales = true;
+            Some(("ReportMember.config", Command::ReportMember(order)))
+        }
+        Command::CreateTenant(mut order) => {
+            order.locale = Some("vi-VN".into());
+            Some(("CreateTenant.locale", Command::CreateTenant(order)))
+        }
+        _ => None,
+    }));
     grown.push(("ReportMember.schemas", schemas.unwrap()));
     grown.push(("ReportMember.unusable_channels", unusable.unwrap()));
     grown.push(("MintToken.former", former.unwrap()));
@@ -454,6 +491,7 @@ fn variants() -> Vec<String> {
         of::<Outcome>("Outcome"),
         of::<Role>("Role"),
         of::<Setting>("Setting"),
+        of::<SettingState>("SettingState"),
         of::<reeve_domain::tenant::Class>("Class"),
         // What applying leaves in State and in the archive.
         of::<reeve_domain::Answer>("Answer"),
@@ -491,6 +529,7 @@ fn an_update_and_a_revocation_do_what_they_say() {
             display_name: Some("Chợ Rẫy".into()),
             labels: Some((0..beds).map(|i| (format!("l{i}"), "x".into())).collect()),
             settings: Some(BTreeMap::from([("beds".into(), Setting::Int(900))])),
+            claims: None,
         })
     };
     assert!(

@@ -240,9 +240,12 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         holders,
         alerts,
         alerts_told,
-        // Covered by the next test.
+        // Covered by the next tests.
         schemas: _,
         schema_chunks: _,
+        certificates: _,
+        group_configs: _,
+        locales: _,
     } = &state;
     let counts = [
         nodes.len(),
@@ -283,6 +286,28 @@ fn a_state_with_schemas_is_read_as_it_was_written() {
 }
 
 #[test]
+fn a_state_with_certificate_expiries_is_read_as_it_was_written() {
+    let validity = reeve_domain::access::Validity {
+        issued: Stamp(1_000),
+        expires: Stamp(2_000),
+    };
+    let mut state = State::default();
+    state.certificates.insert(world::ADMIN.to_owned(), validity);
+    gold::check("state.v9/certificates", &state);
+}
+
+#[test]
+fn a_state_with_settings_and_locales_is_read_as_it_was_written() {
+    let mut world = World::with_regions(&["vn"]);
+    world.report_config("vn-1", &[]);
+    world.say(world::config::configure("vn-1", "work_mem=8MB"));
+    world.create_with_locale(1, "vi-VN").outcome.unwrap();
+    let state = gold::kept("state.v9/group_config", &world.state);
+    assert_eq!(state.group_configs, world.state.group_configs);
+    assert_eq!(state.locales, world.state.locales);
+}
+
+#[test]
 fn every_event_is_read_as_it_was_written() {
     let (tenant, operation) = (TenantId::from_random(1), OperationId::from_random(2));
     let resolution = Resolution {
@@ -305,6 +330,7 @@ fn every_event_is_read_as_it_was_written() {
         claims: [Claim::Slug(Slug::parse("cho-ray").unwrap())].into(),
         modified: Revision(7),
         unready: None,
+        settings: Default::default(),
     };
     let unready = Resolution {
         unready: Some(Box::new(Unready {

@@ -12,6 +12,7 @@ fn update(tenant: &TenantId) -> Update {
         display_name: Some("Bệnh viện Chợ Rẫy".to_owned()),
         labels: None,
         settings: None,
+        claims: None,
     }
 }
 

@@ -401,6 +401,7 @@ fn play(world: &mut World, (act, at): (u8, usize)) {
                     display_name,
                     labels,
                     settings,
+                    claims: None,
                 }),
             );
         }

@@ -66,6 +66,7 @@ fn a_node_that_has_restarted_writes_the_same_records_before_a_raise_and_after() 
             display_name: Some(to.to_owned()),
             labels: None,
             settings: None,
+            claims: None,
         };
         let entry = world.entry(Actor::Principal(ADMIN.into()), None, Command::UpdateTenant(order));
         let stored = rmp_serde::to_vec_named(&world.state).unwrap();

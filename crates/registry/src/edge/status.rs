@@ -52,6 +52,26 @@ pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
     }
 }
 
+/// Reports a repeated create as such. The state machine names the first taken claim, which is usually a domain of the
+/// very tenant that exists already.
+pub(super) fn slug_first(refused: Status, state: &State, slug: &str) -> Status {
+    let is_taken = error::info(&refused).reason == Reason::ClaimTaken;
+    if !is_taken
+        || !state
+            .find_tenant(slug)
+            .is_ok_and(|tenant| tenant.slug.as_str() == slug)
+    {
+        return refused;
+    }
+    let message = format!("tenant {slug} already exists; change it, or choose another slug");
+    let claim = format!("slug {slug}");
+    error::status(
+        Reason::ClaimTaken,
+        message,
+        &[("claim", &claim), ("field", "slug")],
+    )
+}
+
 /// The field of a call that a refusal is about.
 fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
     Some(match (rpc, refusal) {
@@ -60,6 +80,7 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
         (Rpc::TenantCreateTenant, Refusal::RegionUnknown(_)) => "region_policy",
         (Rpc::TenantCreateTenant, Refusal::NoCapacity { .. }) => "region_policy.home",
         (Rpc::AccessCreateJoinToken, Refusal::RegionUnknown(_)) => "region",
+        (Rpc::TenantUpdateTenant, Refusal::ClaimTaken(_)) => "tenant.claims",
         (Rpc::TenantUpdateTenant, Refusal::EtagMismatch(_)) => "tenant.etag",
         (Rpc::OperationSetOperationLimits, Refusal::EtagMismatch(_)) => "instead_of",
         (_, Refusal::EtagMismatch(_)) => "etag",

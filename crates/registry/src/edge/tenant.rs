@@ -35,7 +35,8 @@ impl TenantService for Tenants {
         let answered = self
             .desk
             .propose_or_rehearse(&call, permit, intent, wire.validate_only)
-            .await?;
+            .await
+            .map_err(|refused| status::slug_first(refused, &self.desk.state(), &wire.slug))?;
         let (operation, tenant) = operation_of(&answered)?;
         Ok(Response::new(v1::CreateTenantResponse {
             operation: self.shown_operation(&answered.state, &operation).await?,
@@ -277,11 +278,12 @@ fn changes(tenant: TenantId, from: &v1::Tenant, mask: &[String]) -> Result<Updat
         display_name: None,
         labels: None,
         settings: None,
+        claims: None,
     };
     if mask.is_empty() {
         return Err(BadField::new(
             "update_mask",
-            "is required: display_name, labels or settings",
+            "is required: display_name, labels, settings or claims",
         ));
     }
     for (i, path) in mask.iter().enumerate() {
@@ -294,10 +296,11 @@ fn changes(tenant: TenantId, from: &v1::Tenant, mask: &[String]) -> Result<Updat
                     from.settings.as_ref(),
                 )?)
             }
+            "claims" => update.claims = Some(convert::claims_from_wire("tenant.claims", &from.claims)?),
             _ => {
                 return Err(BadField::new(
                     format!("update_mask[{i}]"),
-                    "may name display_name, labels or settings",
+                    "may name display_name, labels, settings or claims",
                 ));
             }
         }

@@ -66,6 +66,7 @@ fn nodes(csr: &str) -> Vec<Door> {
                 ("from_sequence", ANY),
                 ("follow", ANY),
                 ("limit", ANY),
+                ("newest", ANY),
             ],
         },
         Door {
@@ -199,6 +200,40 @@ fn groups() -> Vec<Door> {
             base: confirmed,
             ends: Ends::Refused(Reason::GroupNotFound),
             fields: all([fence(), vec![CONFIRM]]),
+        },
+        Door {
+            call: "GroupService/GetGroupConfig",
+            who: Who::Admin,
+            base: json!({"group": "vn-1"}),
+            ends: Ends::Done,
+            fields: all([vec![("group", NEVER)], read()]),
+        },
+        Door {
+            call: "GroupService/UpdateGroupConfig",
+            who: Who::Admin,
+            base: json!({
+                "requestId": "bad-1", "group": "nowhere",
+                "set": [{"name": "work_mem", "value": "8MB"}], "unset": ["jit"],
+            }),
+            ends: Ends::Refused(Reason::GroupNotFound),
+            fields: all([
+                fence(),
+                vec![
+                    ("set", Kind::Many(100)),
+                    ("set[].name", Kind::Text(|text| text == "ABC")),
+                    ("set[].value", Kind::Text(|text| is_line(text, 255))),
+                    ("set[].revision", Kind::Unread),
+                    ("unset", Kind::Many(100)),
+                    ("unset[]", Kind::Text(|text| text == "ABC")),
+                ],
+            ]),
+        },
+        Door {
+            call: "GroupService/RestartGroup",
+            who: Who::Admin,
+            base: nowhere.clone(),
+            ends: Ends::Refused(Reason::GroupNotFound),
+            fields: fence(),
         },
         Door {
             call: "GroupService/UnfenceGroup",

@@ -30,6 +30,11 @@ fn lifecycle() -> Vec<Door> {
                 vec![
                     ("request_id", REQUEST_ID),
                     ("slug", NEVER),
+                    // It has the form of a language, and only the agent knows those with three letters.
+                    (
+                        "locale",
+                        Kind::OnlyBad(&Kind::Text(|text| ["", "ABC"].contains(&text))),
+                    ),
                     ("display_name", Kind::Text(|text| is_line(text, 200))),
                     ("region_policy", Kind::Part(Some("region_policy.home"))),
                     ("region_policy.home", NEVER),
@@ -38,8 +43,11 @@ fn lifecycle() -> Vec<Door> {
                     ("class", Kind::Enum(true)),
                     ("claims", Kind::Many(63)),
                     ("claims[].kind", Kind::Enum(false)),
-                    // A domain in capitals is a Host header as it comes.
-                    ("claims[].key", Kind::Text(|text| text == "ABC")),
+                    // Capitals are lowered, and IDNA drops a zero-width space and encodes other letters.
+                    (
+                        "claims[].key",
+                        Kind::Text(|text| text == "ABC" || text == "a\u{200b}b"),
+                    ),
                     ("schema", Kind::Part(Some("schema.channel"))),
                     ("schema.channel", NEVER),
                     ("schema.target_version", ANY),
@@ -111,6 +119,7 @@ fn lifecycle() -> Vec<Door> {
                 ("tenant.credential_version", Kind::Unread),
                 ("tenant.mod_revision", Kind::Unread),
                 ("tenant.legal_hold", Kind::Unread),
+                ("tenant.locale", Kind::Unread),
                 ("tenant.fenced_because.*", Kind::Unread),
                 ("tenant.not_ready.*", Kind::Unread),
                 ("update_mask", Kind::Part(Some("update_mask"))),

@@ -123,6 +123,7 @@ async fn read(api: &Api, shard: &str, last: u64) -> Result<Vec<Record>> {
         from_sequence: 1,
         follow: true,
         limit,
+        ..Default::default()
     };
     let mut stream = api.audit().tail_records(asked).await?.into_inner();
     let mut records = Vec::new();

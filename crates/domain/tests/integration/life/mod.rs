@@ -16,6 +16,7 @@ use reeve_domain::tenant::{Create, Delete, Update};
 use reeve_domain::words::{Cidr, Slug};
 use reeve_domain::{Actor, Command, Entry, Epoch, OperationId, RequestId, Revision, TenantId};
 
+use crate::world::config::configure;
 use crate::world::schema::{migrations, push_of};
 use crate::world::{World, name, sealed};
 
@@ -34,6 +35,7 @@ pub fn told() -> Vec<Entry> {
     walls(&mut world);
     alerts(&mut world);
     schemas(&mut world);
+    group_config(&mut world);
     ends(&mut world);
     for (number, entry) in world.log.iter_mut().enumerate() {
         entry.request.get_or_insert_with(|| Key {
@@ -132,10 +134,22 @@ fn tenants(world: &mut World) {
             display_name: Some("Chợ Rẫy".into()),
             labels: Some((0..labels).map(|n| (n.to_string(), String::new())).collect()),
             settings: None,
+            claims: None,
         })
     };
     for (etag, labels) in [("", 1), ("old", 1), ("", 65)] {
         world.say(update(etag, labels));
+    }
+    for count in [2, 64, 1] {
+        let header = |n| reeve_domain::words::Claim::header(&format!("x-tenant: {n}")).unwrap();
+        world.say(Command::UpdateTenant(Update {
+            tenant: tenant(1),
+            etag: String::new(),
+            display_name: None,
+            labels: None,
+            settings: None,
+            claims: Some((0..count).map(header).collect()),
+        }));
     }
     for (serial, suspends) in [(1, false), (1, true), (1, true), (1, false), (99, true)] {
         let (tenant, etag) = (tenant(serial), String::new());
@@ -383,6 +397,19 @@ fn schemas(world: &mut World) {
                 ..shop(versions)
             },
         );
+    }
+    world.up("vn-1", true);
+}
+
+fn group_config(world: &mut World) {
+    // The agent is too old in the first round.
+    for _ in 0..2 {
+        for changes in ["work_mem=8MB jit=off", "work_mem=8MB", "jit"] {
+            world.say(configure("vn-1", changes));
+        }
+        world.say(Command::RestartGroup { group: name("vn-1") });
+        world.create_with_locale(70, "vi-VN");
+        world.report_config("vn-1", &[]);
     }
     world.up("vn-1", true);
 }

@@ -122,10 +122,11 @@ const ASKING: [&str; 20] = [
 /// The whole command line.
 pub fn command() -> Command {
     let command = Cli::command().mut_arg("nodes", |nodes| nodes.global(false));
-    command.mut_subcommands(|noun| match ASKING.contains(&noun.get_name()) {
+    let command = command.mut_subcommands(|noun| match ASKING.contains(&noun.get_name()) {
         true => with_nodes(noun),
         false => noun,
-    })
+    });
+    crate::flags::forgiving(command)
 }
 
 /// The arguments bring their own words about themselves; the noun keeps its.
@@ -137,8 +138,8 @@ fn with_nodes(noun: Command) -> Command {
 /// Does what the arguments say.
 pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let parsed = command().try_get_matches_from(arguments);
-    let cli = match parsed.and_then(|matches| read(&matches)) {
-        Ok(cli) => cli,
+    let (cli, matches) = match parsed.and_then(|matches| Ok((read(&matches)?, matches))) {
+        Ok(parsed) => parsed,
         Err(told) => {
             // Help and usage go where clap sends them; a closed stream has nobody to tell.
             let _ = told.print();
@@ -146,9 +147,21 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     let session = Session::new(cli.globals, cli.link);
-    match lead(cli.noun, &session).await {
+    let result = lead(cli.noun, &session).await;
+    match &result {
+        Ok(()) => session
+            .renew()
+            .await
+            .unwrap_or_else(|warning| session.say(&warning)),
+        Err(failure) if matches!(failure.exit, Exit::Unavailable | Exit::Interrupted) => {}
+        // The command's own error is the one to show.
+        Err(_) => drop(session.renew().await),
+    }
+    match result {
         Ok(()) => Exit::Ok.into(),
-        Err(mut failure) => {
+        Err(failure) => {
+            let mut failure = crate::quorum::explain(failure, &session).await;
+            crate::flags::name_in(&mut failure, &command(), &matches);
             if let (Exit::Unavailable, Some(id)) = (failure.exit, session.tried()) {
                 failure.fix = format!(
                     "say it again with --request-id {id}: it then happens once, whatever became of this"
@@ -249,6 +262,7 @@ mod tests {
         });
         let expected = [
             "tenant create",
+            "tenant apply",
             "tenant ls",
             "tenant get",
             "tenant status",
@@ -276,6 +290,10 @@ mod tests {
             "group get",
             "group fence",
             "group unfence",
+            "group config get",
+            "group config set",
+            "group config unset",
+            "group restart",
             "region ls",
             "region create",
             "isolation report",
@@ -345,6 +363,7 @@ mod tests {
                 "op wait",
                 "group ls",
                 "group get",
+                "group config get",
                 "region ls",
                 "isolation report",
                 "alert ls",
@@ -492,6 +511,56 @@ mod tests {
             parse("reeve bench resolve --rate 0").is_err() && parse("reeve bench watch --rate 9").is_ok()
         );
         assert!(parse("reeve resolve").is_err() && parse("reeve resolve a --header x").is_err());
+    }
+
+    #[test]
+    fn durations_take_days_hours_minutes_seconds_and_milliseconds() {
+        for (text, millis) in [
+            ("7d", 604_800_000),
+            ("1d12h", 129_600_000),
+            ("1.5h", 5_400_000),
+            ("2m30s", 150_000),
+            ("250ms", 250),
+        ] {
+            let cli = parse(&format!("reeve op wait op_1 --timeout {text}")).unwrap();
+            assert_eq!(
+                cli.globals.timeout,
+                Some(std::time::Duration::from_millis(millis)),
+                "{text}"
+            );
+        }
+        for refused in ["7", "1mo", "366d"] {
+            assert!(
+                parse(&format!("reeve op wait op_1 --timeout {refused}")).is_err(),
+                "{refused}"
+            );
+        }
+        assert!(parse("reeve cluster join-token --role node --ttl 1d").is_ok());
+    }
+
+    #[test]
+    fn names_and_choices_may_have_capitals_and_lists_spaces() {
+        for (typed, meant) in [
+            (
+                "tenant ls --region VN --state Active -o JSON",
+                "tenant ls --region vn --state active -o json",
+            ),
+            (
+                "tenant create Hue --region \tvn --allow ::1,\t::2",
+                "tenant create hue --region vn --allow ::1,::2",
+            ),
+            (
+                "group fence VN-1 --confirm VN-1",
+                "group fence vn-1 --confirm vn-1",
+            ),
+            ("region create EU", "region create eu"),
+        ] {
+            let parsed = |words| format!("{:?}", parse(&format!("reeve {words}")).unwrap());
+            assert_eq!(parsed(typed), parsed(meant));
+        }
+        for (words, kept) in [("context use Prod", "Prod"), ("url subject:iss|Ann", "Ann")] {
+            assert!(format!("{:?}", parse(&format!("reeve {words}")).unwrap()).contains(kept));
+        }
     }
 
     #[test]

@@ -48,7 +48,7 @@ pub struct Failure {
     pub fix: String,
     /// The stable reason, when the registry gave one.
     pub reason: Option<ErrorReason>,
-    /// The field of the request that was refused, where the words do not begin with it.
+    /// The field of the request that was refused, or the flag that filled it.
     pub field: Option<Box<str>>,
     /// When the registry would like to be asked again.
     pub pause: Option<Duration>,
@@ -94,7 +94,16 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.what)?;
-        let field = self.field.as_deref().unwrap_or_default();
+        let is_in_text = |field: &&str| {
+            [&self.what, &self.why]
+                .iter()
+                .any(|text| text.starts_with(&format!("{field}: ")))
+        };
+        let field = self
+            .field
+            .as_deref()
+            .filter(|field| !is_in_text(field))
+            .unwrap_or_default();
         for (label, text) in [("why", &*self.why), ("field", field), ("fix", &self.fix)] {
             if !text.is_empty() {
                 write!(f, "\n  {label}: {text}")?;
@@ -157,7 +166,6 @@ impl From<reeve_client::Error> for Failure {
             }
             _ => None,
         };
-        let field = field.filter(|field| !said.starts_with(&format!("{field}: ")));
         Failure {
             reason,
             field: field.map(Box::from),
@@ -258,7 +266,8 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         R::PrincipalRevoked => {
             "`reeve doctor` says whether you are still let in: then ask again; else talk to an admin"
         }
-        R::PrincipalNotFound | R::NodeNotFound => "look at the spelling",
+        R::PrincipalNotFound => "`reeve principal ls` shows the principals",
+        R::NodeNotFound => "`reeve cluster members` shows the nodes",
         R::LastAdmin => "enrol another admin first",
         R::QuorumAtRisk => "look at `reeve cluster check`; bring the others back, or add a node first",
         R::RateLimited | R::TooManyRequestsRemembered => "come back a little later",

@@ -36,7 +36,8 @@ const NAMING: [&str; 11] = [
 ];
 
 /// What lists without names, or goes on and on.
-const LISTING: [&str; 6] = [
+const LISTING: [&str; 7] = [
+    "tenant apply",
     "schema show",
     "isolation scan",
     "secret age",

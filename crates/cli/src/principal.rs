@@ -27,16 +27,16 @@ enum Verb {
 /// Turn an identity away, at once
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve principal revoke spiffe://hospital/svc/ehr --reason 'its laptop was stolen'\n\nIts calls are refused and its streams ended at once, whatever certificate it shows.\nAn admin can enrol it anew."
+    after_help = "Examples:\n  reeve principal revoke vera --reason 'her laptop was stolen'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nIts calls are refused and its streams ended at once, whatever certificate it shows.\nAn admin can enrol it anew."
 )]
 struct Revoke {
-    /// Its id, as `reeve principal ls` shows it
-    id: String,
+    /// Its name (vera), kind and name (person/vera), or id as `reeve principal ls` shows it
+    principal: String,
     /// One line for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// Its id, typed again; asked for on a terminal
-    #[arg(long, value_name = "ID")]
+    /// The same again; asked for on a terminal
+    #[arg(long, value_name = "PRINCIPAL")]
     confirm: Option<String>,
     #[command(flatten)]
     trial: Trial,
@@ -49,7 +49,7 @@ pub struct WhoAmI {}
 
 pub async fn run(principal: Principal, session: &Session) -> Result<(), Failure> {
     match principal.verb {
-        Verb::Ls => ls(session).await,
+        Verb::Ls => session.print(&list(session).await?),
         Verb::Revoke(args) => revoke(args, session).await,
     }
 }
@@ -66,7 +66,7 @@ pub async fn whoami(session: &Session) -> Result<(), Failure> {
     })
 }
 
-async fn ls(session: &Session) -> Result<(), Failure> {
+async fn list(session: &Session) -> Result<Principals, Failure> {
     let mut principals = Vec::new();
     let mut page_token = String::new();
     loop {
@@ -85,7 +85,7 @@ async fn ls(session: &Session) -> Result<(), Failure> {
         page_token = answer.next_page_token;
         if page_token.is_empty() {
             let freshness = Freshness::of(answer.freshness);
-            return session.print(&Principals {
+            return Ok(Principals {
                 principals,
                 freshness,
             });
@@ -93,18 +93,39 @@ async fn ls(session: &Session) -> Result<(), Failure> {
     }
 }
 
+/// The id of the one principal that a name stands for.
+async fn id_of(name: &str, session: &Session) -> Result<String, Failure> {
+    if name.contains(':') {
+        return Ok(name.to_owned());
+    }
+    let ending = format!("/{name}");
+    let ids = list(session).await?.principals.into_iter().map(|one| one.id);
+    let mut ids: Vec<String> = ids.filter(|id| id.ends_with(&ending)).collect();
+    match ids.len() {
+        1 => Ok(ids.remove(0)),
+        0 => {
+            let message = format!("no principal {name}");
+            Err(reeve_proto::error::status(v1::ErrorReason::PrincipalNotFound, message, &[]).into())
+        }
+        _ => Err(Failure::usage("the name is ambiguous", ids.join(", ")).fix("give one of these ids")),
+    }
+}
+
 async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
-    let id = args.id;
+    let name = args.principal;
+    let id = id_of(&name, session).await;
+    let id = id.map_err(|failure| failure.doing(format!("{name} was not revoked")))?;
     let stake = Stake {
-        word: &id,
+        word: &name,
         stays: format!("{id} was not revoked"),
         warning: format!("{id} would be turned away at once"),
     };
+    let confirm = confirmed(args.confirm, &stake, args.trial)?;
     let asked = v1::RevokePrincipalRequest {
         request_id: session.request_id(),
         principal_id: id.clone(),
         reason: args.reason,
-        confirm: confirmed(args.confirm, &stake, args.trial)?,
+        confirm: if confirm == name { id.clone() } else { confirm },
         validate_only: args.trial.dry_run,
     };
     let answer = session.api()?.access().revoke_principal(session.ask(asked)).await;

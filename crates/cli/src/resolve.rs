@@ -4,7 +4,7 @@ use clap::Args;
 use reeve_client::v1;
 
 use crate::fail::Failure;
-use crate::session::Session;
+use crate::session::{Colour, Session};
 use crate::show::resolution::Resolved;
 
 /// Find the database that a request goes to
@@ -14,7 +14,7 @@ use crate::show::resolution::Resolved;
 )]
 #[group(skip)]
 pub struct Resolve {
-    /// A domain, a slug, or kind:value with domain, slug, header or subject
+    /// A domain or URL, a slug, or kind:value with domain, slug, header or subject
     #[arg(required_unless_present = "header", conflicts_with = "header")]
     target: Option<String>,
     /// A header of the request
@@ -42,11 +42,30 @@ pub async fn run(resolve: Resolve, session: &Session) -> Result<(), Failure> {
     };
     let answer = session.api()?.resolver().resolve(session.ask(asked)).await;
     let answer = answer.map_err(|status| {
-        let told = reeve_proto::error::info(&status).metadata.remove("explanation");
+        let mut metadata = reeve_proto::error::info(&status).metadata;
+        if metadata.contains_key("stale") {
+            warn_stale(session, None);
+        }
+        let told = metadata.remove("explanation");
         if let Some(told) = told.filter(|told| !told.is_empty()) {
             session.say(&told);
         }
         Failure::from(status)
     })?;
-    session.print(&Resolved::of(answer.into_inner()))
+    let resolved = Resolved::of(answer.into_inner());
+    if resolved.freshness.stale {
+        warn_stale(session, resolved.freshness.staleness_ms);
+    }
+    session.print(&resolved)
+}
+
+fn warn_stale(session: &Session, age_ms: Option<u64>) {
+    let age = match age_ms {
+        Some(ms) => format!("up to {} s old", ms.div_ceil(1000)),
+        None => "out of date".to_owned(),
+    };
+    session.complain(&format!(
+        "{} the node that answered has no quorum, so this answer may be {age}; see `reeve cluster status`",
+        session.paint(Colour::Yellow, "warning:")
+    ));
 }

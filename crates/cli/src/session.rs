@@ -74,8 +74,15 @@ pub struct Link {
 pub struct Session {
     globals: Globals,
     nodes: Vec<String>,
-    api: OnceLock<Api>,
+    connection: OnceLock<Connection>,
     request_id: OnceLock<String>,
+}
+
+/// The registry, and the identity that is shown to it.
+struct Connection {
+    api: Api,
+    credentials: Credentials,
+    files: IdentityFiles,
 }
 
 const CALL_PATIENCE: Duration = Duration::from_secs(30);
@@ -88,19 +95,27 @@ impl Session {
         Session {
             globals,
             nodes: link.nodes,
-            api: OnceLock::new(),
+            connection: OnceLock::new(),
             request_id: OnceLock::new(),
         }
     }
 
     /// The registry, as the identity that is meant.
     pub fn api(&self) -> Result<&Api, Failure> {
-        match self.api.get() {
-            Some(api) => Ok(api),
+        match self.connection.get() {
+            Some(connection) => Ok(&connection.api),
             None => {
-                let api = self.connect()?;
-                Ok(self.api.get_or_init(|| api))
+                let connection = self.connect()?;
+                Ok(&self.connection.get_or_init(|| connection).api)
             }
+        }
+    }
+
+    /// Renews the certificate if this run has used it and it is due. The error is a warning for the user.
+    pub async fn renew(&self) -> Result<(), String> {
+        match self.connection.get() {
+            Some(used) => crate::renewal::renew_if_due(&used.api, &used.credentials, &used.files).await,
+            None => Ok(()),
         }
     }
 
@@ -217,9 +232,14 @@ impl Session {
         format!("\u{1b}[{}m{word}\u{1b}[0m", colour as u8)
     }
 
-    fn connect(&self) -> Result<Api, Failure> {
-        let (nodes, credentials) = self.doors()?;
-        Ok(Api::connect(&nodes, &credentials)?)
+    fn connect(&self) -> Result<Connection, Failure> {
+        let (nodes, files) = self.identity()?;
+        let credentials = load(&files)?;
+        Ok(Connection {
+            api: Api::connect(&nodes, &credentials)?,
+            credentials,
+            files,
+        })
     }
 
     /// A registry's client of its own, which outlives the certificate when that is a service's.
@@ -298,7 +318,11 @@ fn load(files: &IdentityFiles) -> Result<Credentials, Failure> {
         credentials.not_after(),
     );
     match now {
-        now if now >= to => Err(unusable(format!("it ended at {}", time(Some(to.into()))))),
+        now if now >= to => {
+            let fix = "get a join token from an admin and run `reeve cluster enroll`; if no admin can work, create one \
+                       on a registry node with `reeve-registry --config FILE admin-token`";
+            Err(unusable(format!("it expired at {}", time(Some(to.into())))).fix(fix))
+        }
         now if now < from => {
             let why = format!(
                 "it begins at {}, and this machine's clock says {}",
@@ -319,11 +343,12 @@ pub enum Colour {
     Yellow = 33,
 }
 
-/// Reads `90s`, `1m 30s` or `500ms`.
+/// Reads `7d`, `90s`, `1m 30s` or `500ms`. A day is 24 hours.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let parsed: jiff::SignedDuration = text
-        .parse()
-        .map_err(|_| format!("{text:?} is no time; write it like 30s, 5m or 1h"))?;
+    let parsed = text.trim().parse::<jiff::Span>();
+    let parsed = parsed
+        .and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()))
+        .map_err(|_| format!("{text:?} is not a duration; use d, h, m, s or ms, as in 7d or 1m30s"))?;
     match Duration::try_from(parsed) {
         Ok(time) if time <= TIME_MAX => Ok(time),
         Ok(_) => Err(format!("{text:?} is more than a year")),

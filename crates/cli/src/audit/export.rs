@@ -31,8 +31,13 @@ pub enum ExportError {
 /// Writes an export. A file of this name appears only when it is whole.
 pub async fn file(api: &Api, path: &Path) -> Result<Summary, ExportError> {
     let place = files::place(path).map_err(|source| wrote(path, source))?;
+    let is_export = |content: &[u8]| {
+        let first = content.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        Line::parse(&String::from_utf8_lossy(first)).is_ok()
+    };
+    files::ensure_replaceable(&place, "an audit export", is_export).map_err(|source| wrote(path, source))?;
     let mut part = place.as_os_str().to_owned();
-    part.push(".part");
+    part.push(format!(".{}.part", std::process::id()));
     let part = PathBuf::from(part);
     let summary = write_all(api, &part).await;
     if summary.is_err() {
@@ -142,6 +147,7 @@ async fn write_stream(
         from_sequence: last.sequence + 1,
         follow: false,
         limit: u32::try_from(head.sequence - last.sequence).unwrap_or(0),
+        ..Default::default()
     };
     let called = api.audit().tail_records(asked).await;
     let mut stream = called.map_err(reeve_client::Error::from)?.into_inner();

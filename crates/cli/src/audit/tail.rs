@@ -1,5 +1,6 @@
 //! `reeve audit tail`: the last records, and those to come.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use reeve_client::v1;
@@ -13,17 +14,19 @@ use crate::show::record::{Entries, Entry};
 use crate::tenant;
 
 const FLEET: &str = "fleet";
+/// The API's name for all shards. Their records are numbered by revision.
+const ALL: &str = "*";
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
-/// Show the last audit records of a shard
+/// Show the newest audit records
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  reeve audit tail\n  reeve audit tail --shard cho-ray --limit 5\n  reeve audit tail --follow -o json"
 )]
 pub struct Args {
-    /// "fleet", or a tenant (id or slug)
-    #[arg(long, default_value = FLEET, value_name = "SHARD")]
-    shard: String,
+    /// Only this shard: "fleet", or the id or slug of a tenant, even a deleted one
+    #[arg(long, visible_alias = "tenant", value_name = "SHARD")]
+    shard: Option<String>,
     /// So many records from the end
     #[arg(long, default_value_t = 20, value_name = "N")]
     limit: u64,
@@ -33,24 +36,71 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
-    let shard = shard(&args.shard, session).await?;
-    let last = last_sequence(&shard, session).await?;
-    let mut next = last.saturating_sub(args.limit) + 1;
-    if args.follow {
-        return follow(session, shard, next).await;
+    let named = args.shard.as_deref().unwrap_or(ALL);
+    let (mut shard, mut records) = match newest(session, named, args.limit).await {
+        // A node of the last release knows neither "*" nor slugs.
+        Err(failure) if failure.field.as_deref() == Some("shard") && named == ALL => {
+            session.complain("warning: this registry is too old to list all shards; showing the fleet shard");
+            (FLEET.to_owned(), newest(session, FLEET, args.limit).await?)
+        }
+        Err(failure) if failure.field.as_deref() == Some("shard") => {
+            let id = tenant::get(session, named).await?.0.id;
+            let records = newest(session, &id, args.limit).await?;
+            (id, records)
+        }
+        other => (named.to_owned(), other?),
+    };
+    let next = match records.back() {
+        Some(last) if shard == ALL => last.revision + 1,
+        Some(last) => {
+            shard.clone_from(&last.shard);
+            last.sequence + 1
+        }
+        None => {
+            let why = "no tenant with this id has a record";
+            let failure = Failure::new(Exit::NotFound, format!("there is no shard {shard}"), why);
+            return Err(failure.fix("`reeve tenant ls` shows the tenants; name one by its id or slug"));
+        }
+    };
+    if args.limit == 0 {
+        records.clear();
     }
-    let mut records = Vec::new();
-    let asked = request(&shard, next, false);
-    let mut stream = session.api()?.audit().tail_records(asked).await?.into_inner();
-    while next <= last {
-        let Some(answer) = stream.message().await? else {
-            break;
-        };
+    if !args.follow {
+        let records = records.into();
+        return session.print(&Entries { records });
+    }
+    for entry in records {
+        if !tell(session, entry)? {
+            return Ok(());
+        }
+    }
+    follow(session, shard, next).await
+}
+
+/// The newest records, and at least one: it shows where following starts.
+async fn newest(session: &Session, shard: &str, limit: u64) -> Result<VecDeque<Entry>, Failure> {
+    let newest = limit.max(1);
+    let request = v1::TailRecordsRequest {
+        shard: shard.to_owned(),
+        newest,
+        ..Default::default()
+    };
+    let mut stream = session
+        .api()?
+        .audit()
+        .tail_records(session.ask(request))
+        .await?
+        .into_inner();
+    let mut records = VecDeque::new();
+    while let Some(answer) = stream.message().await? {
         let Some(record) = answer.record else { continue };
-        next = record.sequence + 1;
-        records.push(Entry::of(&record_of(record)?)?);
+        records.push_back(Entry::of(&record_of(record)?)?);
+        // More arrive if records were added meanwhile, or if an older node ignored `newest`.
+        if records.len() as u64 > newest {
+            records.pop_front();
+        }
     }
-    session.print(&Entries { records })
+    Ok(records)
 }
 
 async fn follow(session: &Session, shard: String, mut next: u64) -> Result<(), Failure> {
@@ -76,13 +126,24 @@ enum Ended {
 
 async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), Ended> {
     let call = |status| Ended::Call(reeve_client::Error::from(status));
-    let asked = request(shard, *next, true);
+    let asked = v1::TailRecordsRequest {
+        shard: shard.to_owned(),
+        from_sequence: *next,
+        follow: true,
+        ..Default::default()
+    };
     let mut audit = session.api().map_err(Ended::Failure)?.audit();
     let mut stream = audit.tail_records(asked).await.map_err(call)?.into_inner();
     while let Some(answer) = stream.message().await.map_err(call)? {
         let Some(record) = answer.record else { continue };
-        *next = record.sequence + 1;
-        if !tell(session, record).map_err(Ended::Failure)? {
+        let record = record_of(record).map_err(|error| Ended::Failure(error.into()))?;
+        let entry = Entry::of(&record).map_err(Ended::Failure)?;
+        *next = 1 + if shard == ALL {
+            entry.revision
+        } else {
+            entry.sequence
+        };
+        if !tell(session, entry).map_err(Ended::Failure)? {
             return Err(Ended::Unread);
         }
     }
@@ -90,8 +151,7 @@ async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), En
 }
 
 /// Writes a record; says whether somebody still reads.
-fn tell(session: &Session, record: v1::AuditRecord) -> Result<bool, Failure> {
-    let entry = Entry::of(&record_of(record)?)?;
+fn tell(session: &Session, entry: Entry) -> Result<bool, Failure> {
     let text = match session.form() {
         Form::Json | Form::Jsonl => serde_json::to_string(&entry).unwrap_or_default(),
         Form::Yaml => format!("---\n{}", Entries { records: vec![entry] }.yaml()?),
@@ -101,38 +161,4 @@ fn tell(session: &Session, record: v1::AuditRecord) -> Result<bool, Failure> {
         }
     };
     session.put(&format!("{text}\n"))
-}
-
-/// A shard by its own name: tenants may be named by slug.
-async fn shard(named: &str, session: &Session) -> Result<String, Failure> {
-    if named == FLEET || named.starts_with("t_") {
-        return Ok(named.to_owned());
-    }
-    let (tenant, _) = tenant::get(session, named).await?;
-    Ok(tenant.id)
-}
-
-/// The number of a shard's last record. Only the fleet's own may have none yet.
-async fn last_sequence(shard: &str, session: &Session) -> Result<u64, Failure> {
-    let asked = session.ask(v1::ListShardsRequest::default());
-    let listed = session.api()?.audit().list_shards(asked).await?.into_inner();
-    let found = listed.shards.into_iter().find(|listed| listed.name == shard);
-    match found {
-        Some(found) => Ok(found.last_sequence),
-        None if shard == FLEET => Ok(0),
-        None => {
-            let why = "no tenant with this id has a record";
-            let failure = Failure::new(Exit::NotFound, format!("there is no shard {shard}"), why);
-            Err(failure.fix("`reeve tenant ls` shows the tenants; name one by its id or slug"))
-        }
-    }
-}
-
-fn request(shard: &str, from_sequence: u64, follow: bool) -> v1::TailRecordsRequest {
-    v1::TailRecordsRequest {
-        shard: shard.to_owned(),
-        from_sequence,
-        follow,
-        limit: 0,
-    }
 }

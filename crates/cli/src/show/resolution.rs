@@ -1,11 +1,14 @@
 //! Where a request goes, and why.
 
+use std::collections::BTreeMap;
+
 use reeve_client::v1;
 use serde::Serialize;
 
 use super::group::Endpoint;
 use super::tenant::Claim;
 use super::{Freshness, Page, Show, pairs, plain};
+use crate::tenant::setting;
 
 #[derive(Debug, Serialize)]
 pub struct Resolved {
@@ -23,6 +26,9 @@ pub struct Resolved {
     pub read: Vec<Endpoint>,
     pub schema_version: u32,
     pub claims: Vec<Claim>,
+    /// Left out while there are none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, serde_json::Value>,
     pub mod_revision: u64,
     pub explanation: Vec<String>,
     pub freshness: Freshness,
@@ -46,6 +52,7 @@ impl Resolved {
             read: found.read.into_iter().map(Endpoint::from).collect(),
             schema_version: found.schema_version,
             claims: found.claims.into_iter().map(Claim::from).collect(),
+            settings: setting::shown(found.settings.as_ref()),
             mod_revision: found.mod_revision,
             explanation: answer.explanation,
             freshness: Freshness::of(answer.freshness),
@@ -73,6 +80,7 @@ impl Show for Resolved {
                 format!("{}, credential {}", self.role, self.credential_version),
             ),
             ("schema", self.schema_version.to_string()),
+            ("settings", setting::lines(&self.settings)),
             (
                 "revision",
                 format!("{}, changed at {}", self.freshness.revision, self.mod_revision),

@@ -9,6 +9,7 @@ use super::group::Group;
 use super::health::Health;
 use super::operation::Operation;
 use super::{Freshness, Page, Show, col, cut, lines, pairs, plain, spare, table, time, wide};
+use crate::tenant::setting;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Tenant {
@@ -23,6 +24,9 @@ pub struct Tenant {
     pub claims: Vec<Claim>,
     pub group: String,
     pub database: String,
+    /// Left out for a database that sorts by code point.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub locale: String,
     pub schema_channel: String,
     pub schema_applied: u32,
     /// 0: the newest.
@@ -30,6 +34,9 @@ pub struct Tenant {
     pub allowlist_cidrs: Vec<String>,
     pub connections: u32,
     pub labels: BTreeMap<String, String>,
+    /// Left out while there are none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, serde_json::Value>,
     pub current_operation: String,
     /// Why a restore fenced it. Left out while nothing did.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -68,12 +75,14 @@ impl From<v1::Tenant> for Tenant {
             claims: tenant.claims.into_iter().map(Claim::from).collect(),
             group: place.group,
             database: place.database,
+            locale: tenant.locale,
             schema_channel: schema.channel,
             schema_applied: schema.applied_version,
             schema_target: schema.target_version,
             allowlist_cidrs: tenant.allowlist_cidrs,
             connections: tenant.limits.unwrap_or_default().connections,
             labels: tenant.labels.into_iter().collect(),
+            settings: setting::shown(tenant.settings.as_ref()),
             current_operation: tenant.current_operation,
             fenced_because: tenant.fenced_because,
             create_time: time(tenant.create_time),
@@ -123,6 +132,7 @@ impl Show for Tenant {
             ("allowed in", self.allowed_regions.join(", ")),
             ("group", self.group.clone()),
             ("database", self.database.clone()),
+            ("locale", self.locale.clone()),
             ("schema", self.schema()),
             (
                 "claims",
@@ -134,6 +144,7 @@ impl Show for Tenant {
                 "labels",
                 self.labels.iter().map(label).collect::<Vec<_>>().join(", "),
             ),
+            ("settings", setting::lines(&self.settings)),
             ("operation", self.current_operation.clone()),
             ("fenced because", self.fenced_because.join("\n")),
             ("created", self.create_time.clone()),

@@ -20,7 +20,7 @@ pub struct Allowlist {
     /// Its id or slug
     tenant: String,
     /// All ranges, IPv4 and IPv6; none: only show it
-    #[arg(value_name = "CIDR")]
+    #[arg(value_delimiter = ',', value_name = "CIDR")]
     cidrs: Vec<String>,
     /// From where the fleet's default says, and no list of its own
     #[arg(long, conflicts_with = "cidrs")]

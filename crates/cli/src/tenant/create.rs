@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 
 use clap::{Args, ValueEnum};
-use reeve_client::v1;
+use reeve_client::v1::{self, ErrorReason, claim::Kind};
+use reeve_domain::tenant::Setting;
+use reeve_proto::convert;
 
 use crate::fail::Failure;
 use crate::session::Session;
@@ -11,6 +13,8 @@ use crate::show::tenant::Tenant as Shown;
 use crate::trial::Trial;
 use crate::turn::Order;
 use crate::wait::{self, Goal, Wait};
+
+pub(super) const DEFAULT_CHANNEL: &str = "ehr";
 
 /// Onboard a tenant
 #[derive(Debug, Args)]
@@ -36,11 +40,14 @@ pub struct Create {
     #[arg(long, value_name = "ISSUER|SUBJECT")]
     subject: Vec<String>,
     /// Schema channel
-    #[arg(long, visible_alias = "schema", default_value = "ehr", value_name = "NAME")]
+    #[arg(long, visible_alias = "schema", default_value = DEFAULT_CHANNEL, value_name = "NAME")]
     channel: String,
     /// Schema version, by number or by its name in a pushed channel; the newest by default
     #[arg(long, default_value = "0", hide_default_value = true, value_name = "VERSION")]
     schema_version: String,
+    /// ICU locale by which its database sorts text, such as vi-VN; by code point by default. Cannot be changed later
+    #[arg(long, value_name = "LOCALE")]
+    locale: Option<String>,
     /// Its name for people
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
@@ -56,6 +63,9 @@ pub struct Create {
     /// Labels
     #[arg(long, value_delimiter = ',', value_parser = label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
+    /// A setting for its services: true, false, a whole number, or text ("900" in double quotes is text)
+    #[arg(long, value_parser = super::setting::pair, value_name = "NAME=VALUE")]
+    setting: Vec<(String, Setting)>,
     #[command(flatten)]
     trial: Trial,
     #[command(flatten)]
@@ -75,7 +85,7 @@ pub async fn run(args: Create, session: &Session) -> Result<(), Failure> {
     let order = order(&args, version, session.request_id())?;
     let answer = session.api()?.tenants().create_tenant(session.ask(order)).await;
     let answer = answer
-        .map_err(|status| Failure::from(status).doing(format!("{} was not created", args.slug)))?
+        .map_err(|status| not_created(status, &args.slug))?
         .into_inner();
     match answer.tenant.filter(|_| args.trial.dry_run) {
         Some(tenant) => {
@@ -83,6 +93,16 @@ pub async fn run(args: Create, session: &Session) -> Result<(), Failure> {
             args.trial.print(session, would, Shown::from(unborn(tenant)))
         }
         None => wait::answer(session, answer.operation, &args.wait, Goal::Done).await,
+    }
+}
+
+fn not_created(status: tonic::Status, slug: &str) -> Failure {
+    let failure = Failure::from(status).doing(format!("{slug} was not created"));
+    match (failure.reason, failure.field.as_deref()) {
+        (Some(ErrorReason::ClaimTaken), Some("slug")) => failure.fix(format!(
+            "`reeve tenant get {slug}` shows it, and `reeve tenant set {slug}` changes it"
+        )),
+        _ => failure,
     }
 }
 
@@ -131,29 +151,29 @@ fn order(args: &Create, schema_version: u32, request_id: String) -> Result<v1::C
         }),
         allowlist_cidrs: args.allow.clone(),
         limits: args.connections.map(|connections| v1::Limits { connections }),
-        settings: None,
+        settings: (!args.setting.is_empty())
+            .then(|| convert::settings(&args.setting.iter().cloned().collect())),
         labels: args.label.iter().cloned().collect::<HashMap<_, _>>(),
         validate_only: args.trial.dry_run,
         turn: args.order.wire(),
+        locale: args.locale.clone().unwrap_or_default(),
     })
 }
 
 fn claims(args: &Create) -> Result<Vec<v1::Claim>, Failure> {
-    let domains = args.domain.iter().map(|text| format!("domain:{text}"));
-    let headers = args.header.iter().map(|text| format!("header:{text}"));
-    let subjects = args.subject.iter().map(|text| format!("subject:{text}"));
-    let mut claims = Vec::new();
-    for text in domains.chain(headers).chain(subjects) {
-        claims.push(reeve_proto::convert::claim(
-            crate::claim::selector(&text)?.claim(),
-        ));
-    }
-    Ok(claims)
+    let claims = crate::claim::from_flags([
+        ("--domain", Kind::Domain, &args.domain),
+        ("--header", Kind::Header, &args.header),
+        ("--subject", Kind::Subject, &args.subject),
+    ])?;
+    Ok(claims.iter().map(convert::claim).collect())
 }
 
 pub(super) fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        Some((name, value)) if !name.trim().is_empty() => {
+            Ok((name.trim().to_owned(), value.trim().to_owned()))
+        }
         _ => Err(format!("{text:?} is not name=value")),
     }
 }

@@ -1,10 +1,13 @@
 //! `reeve tenant`: customers, each with a database of its own.
 
 mod allowlist;
+mod apply;
 mod create;
 mod delete;
 mod door;
+mod edit;
 mod set;
+pub(crate) mod setting;
 
 use clap::{Args, Subcommand, ValueEnum};
 use reeve_client::v1::{self, operation, tenant};
@@ -27,6 +30,7 @@ pub struct Tenant {
 #[derive(Debug, Subcommand)]
 enum Verb {
     Create(create::Create),
+    Apply(apply::Apply),
     /// List the tenants that you may see
     #[command(
         after_help = "Examples:\n  reeve tenant ls\n  reeve tenant ls --region vn --state active -o json"
@@ -69,7 +73,6 @@ enum State {
     Active,
     Suspended,
     Deleting,
-    Deleted,
     Failed,
 }
 
@@ -80,7 +83,6 @@ impl From<State> for tenant::State {
             State::Active => tenant::State::Active,
             State::Suspended => tenant::State::Suspended,
             State::Deleting => tenant::State::Deleting,
-            State::Deleted => tenant::State::Deleted,
             State::Failed => tenant::State::Failed,
         }
     }
@@ -89,6 +91,7 @@ impl From<State> for tenant::State {
 pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
     match tenant.verb {
         Verb::Create(args) => create::run(args, session).await,
+        Verb::Apply(args) => apply::run(args, session).await,
         Verb::Ls(args) => ls(args, session).await,
         Verb::Get(named) => {
             let (tenant, _) = get(session, &named.tenant).await?;

@@ -1,30 +1,60 @@
-//! `reeve tenant set`: what people call a tenant, and sort it by.
+//! `reeve tenant set`: changes a tenant's name, claims, labels and settings.
 
-use clap::{ArgGroup, Args};
-use reeve_client::v1;
+use clap::Args;
+use reeve_client::v1::claim::Kind;
+use reeve_domain::tenant::Setting;
 
-use super::{create::label, get};
+use super::edit::{Edit, Fields};
+use super::{create::label, get, setting};
+use crate::claim;
 use crate::fail::Failure;
 use crate::session::Session;
 use crate::trial::Trial;
 
-/// Change a tenant's name for people, or its labels
+const HELP: &str = "Examples:
+  reeve tenant set cho-ray --add-domain choray.example --remove-domain cho-ray.example
+  reeve tenant set cho-ray --setting beds=900 --setting teaching=true --unset-setting trial
+  reeve tenant set cho-ray --display-name 'Chợ Rẫy' --label tier=gold,city=hcmc --unlabel trial
+
+What is not named stays. Services see the change at once. If the tenant changes meanwhile, nothing is changed.";
+
+/// Change a tenant's domains and other claims, settings, labels or name
 #[derive(Debug, Args)]
-#[command(
-    group(ArgGroup::new("change").required(true).multiple(true).args(["display_name", "label", "unlabel"])),
-    override_usage = "reeve tenant set [OPTIONS] <TENANT>\n         <--display-name <TEXT>|--label <NAME=VALUE>|--unlabel <NAME>>",
-    after_help = "Examples:\n  reeve tenant set cho-ray --display-name 'Chợ Rẫy'\n  reeve tenant set cho-ray --label tier=gold,city=hcmc --unlabel trial\n\nLabels that are not named stay. When somebody else has changed the tenant meanwhile, nothing is changed."
-)]
+#[command(after_help = HELP)]
 pub struct Set {
     /// Its id or slug
     tenant: String,
     /// Its name for people
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
+    /// Domains to add
+    #[arg(long, value_delimiter = ',', value_name = "DOMAINS")]
+    add_domain: Vec<String>,
+    /// Domains to remove
+    #[arg(long, value_delimiter = ',', value_name = "DOMAINS")]
+    remove_domain: Vec<String>,
+    /// A header claim to add
+    #[arg(long, value_name = "NAME: VALUE")]
+    add_header: Vec<String>,
+    /// A header claim to remove
+    #[arg(long, value_name = "NAME: VALUE")]
+    remove_header: Vec<String>,
+    /// A token subject to add
+    #[arg(long, value_name = "ISSUER|SUBJECT")]
+    add_subject: Vec<String>,
+    /// A token subject to remove
+    #[arg(long, value_name = "ISSUER|SUBJECT")]
+    remove_subject: Vec<String>,
+    /// A setting for its services: true, false, a whole number, or text ("900" in double quotes is text)
+    #[arg(long, value_parser = setting::pair, value_name = "NAME=VALUE")]
+    setting: Vec<(String, Setting)>,
+    /// Settings to remove
+    #[arg(long, value_delimiter = ',', value_name = "NAME")]
+    unset_setting: Vec<String>,
     /// Labels to set
     #[arg(long, value_delimiter = ',', value_parser = label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
-    /// Labels to take away
+    /// Labels to remove
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     unlabel: Vec<String>,
     #[command(flatten)]
@@ -32,45 +62,75 @@ pub struct Set {
 }
 
 pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
-    let (mut tenant, _) = get(session, &args.tenant).await?;
-    let slug = tenant.slug.clone();
-    let mut update_mask = Vec::new();
+    let added = claim::from_flags([
+        ("--add-domain", Kind::Domain, &args.add_domain),
+        ("--add-header", Kind::Header, &args.add_header),
+        ("--add-subject", Kind::Subject, &args.add_subject),
+    ])?;
+    let removed = claim::from_flags([
+        ("--remove-domain", Kind::Domain, &args.remove_domain),
+        ("--remove-header", Kind::Header, &args.remove_header),
+        ("--remove-subject", Kind::Subject, &args.remove_subject),
+    ])?;
+    // From the flags and not from what differs: a command that is repeated with its --request-id sends the same request.
+    let fields = [
+        ("display_name", args.display_name.is_some()),
+        ("claims", !added.is_empty() || !removed.is_empty()),
+        ("labels", !args.label.is_empty() || !args.unlabel.is_empty()),
+        (
+            "settings",
+            !args.setting.is_empty() || !args.unset_setting.is_empty(),
+        ),
+    ];
+    let unchanged = |why: String| Failure::usage(format!("{} was not changed", args.tenant), why);
+    if fields.iter().all(|(_, is_named)| !is_named) {
+        return Err(
+            unchanged("no change was named".to_owned()).fix("`reeve tenant set --help` lists the options")
+        );
+    }
+    if let Some(claim) = added.iter().find(|claim| removed.contains(claim)) {
+        return Err(unchanged(format!("{claim} is both added and removed")).fix("leave one of them out"));
+    }
+
+    let (tenant, _) = get(session, &args.tenant).await?;
+    let slug = &tenant.slug;
+    let mut edit = Edit::of(&tenant);
+    let wanted = &mut edit.wanted;
+    if let Some(absent) = first_absent(wanted, &removed, &args) {
+        return Err(unchanged(format!("it has no {absent}"))
+            .fix(format!("`reeve tenant get {slug}` shows what it has")));
+    }
+    wanted.claims.retain(|claim| !removed.contains(claim));
+    wanted.claims.extend(added);
+    wanted.labels.retain(|name, _| !args.unlabel.contains(name));
+    wanted.labels.extend(args.label);
+    wanted
+        .settings
+        .retain(|name, _| !args.unset_setting.contains(name));
+    wanted.settings.extend(args.setting);
     if let Some(name) = args.display_name {
-        tenant.display_name = name;
-        update_mask.push("display_name".to_owned());
+        wanted.display_name = name;
     }
-    if !args.label.is_empty() || !args.unlabel.is_empty() {
-        if let Some(name) = args
-            .unlabel
-            .iter()
-            .find(|name| !tenant.labels.contains_key(*name))
-        {
-            let why = format!("it has no label {name}");
-            let failure = Failure::usage(format!("{slug} was not changed"), why);
-            return Err(failure.fix(format!("`reeve tenant get {slug}` shows its labels")));
-        }
-        args.unlabel
-            .iter()
-            .for_each(|name| drop(tenant.labels.remove(name)));
-        tenant.labels.extend(args.label);
-        update_mask.push("labels".to_owned());
-    }
-    // What is not changed is left out: the same words ask for the same, whatever else has changed meanwhile.
-    let tenant = v1::Tenant {
-        id: tenant.id,
-        etag: tenant.etag,
-        display_name: tenant.display_name,
-        labels: tenant.labels,
-        ..Default::default()
-    };
-    let asked = v1::UpdateTenantRequest {
-        request_id: session.request_id(),
-        tenant: Some(tenant),
-        update_mask,
-        validate_only: args.trial.dry_run,
-    };
-    let answer = session.api()?.tenants().update_tenant(session.ask(asked)).await;
+    let request = edit.request(session.request_id(), fields, args.trial.dry_run);
+    let answer = session.api()?.tenants().update_tenant(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(format!("{slug} was not changed")))?;
     let would = format!("{slug} would be changed");
     super::print(answer.into_inner().tenant, would, args.trial, session)
+}
+
+/// Something that is to be removed and is not there; most likely a typo.
+fn first_absent(fields: &Fields, claims: &[reeve_client::Claim], args: &Set) -> Option<String> {
+    let claim = claims.iter().find(|claim| !fields.claims.contains(claim));
+    let label = args
+        .unlabel
+        .iter()
+        .find(|name| !fields.labels.contains_key(*name));
+    let setting = args
+        .unset_setting
+        .iter()
+        .find(|name| !fields.settings.contains_key(*name));
+    claim
+        .map(ToString::to_string)
+        .or(label.map(|name| format!("label {name}")))
+        .or(setting.map(|name| format!("setting {name}")))
 }

@@ -189,7 +189,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     })
     .await?;
     // Only transitions are written down: never the same twice in a row.
-    let records = admin.json("audit tail --limit 200", 0)?;
+    let records = admin.json("audit tail --shard fleet --limit 200", 0)?;
     let all = records["records"].as_array().cloned().unwrap_or_default();
     let turned = all.iter().filter(|one| one["action"] == "tenant.readiness");
     let turned: Vec<&str> = turned.filter_map(|one| one["reason"].as_str()).collect();

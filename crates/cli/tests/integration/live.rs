@@ -175,7 +175,7 @@ fn a_person_brings_a_hospital_in_looks_at_it_and_takes_it_out() {
     dev.ok(&["op", "wait", id]);
     dev.ok(&["op", "watch", id]);
     assert!(
-        dev.ok(&["audit", "tail", "--limit", "3"])
+        dev.ok(&["audit", "tail", "--shard", "fleet", "--limit", "3"])
             .contains("member.report")
     );
 

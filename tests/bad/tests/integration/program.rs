@@ -89,7 +89,7 @@ fn folders() -> impl Iterator<Item = Row> {
             row(
                 &create,
                 USAGE,
-                &["BAD_FIELD", "schema.channel", "versions.toml", what, next],
+                &["BAD_FIELD", "--channel: ", "versions.toml", what, next],
             )
         })
 }
@@ -110,37 +110,37 @@ fn table(world: &World) -> Vec<Row> {
         row(
             &["tenant", "create", "cho-ray", "--region", "vn"],
             CONFLICT,
-            &["slug cho-ray", "field: slug", "CLAIM_TAKEN"],
+            &["cho-ray already exists", "field: slug", "CLAIM_TAKEN"],
         ),
         row(
             &["tenant", "create", "da-nang", "--region", "mars"],
             NOT_FOUND,
-            &["mars", "field: region_policy", "REGION_UNKNOWN"],
+            &["mars", "field: --region", "REGION_UNKNOWN"],
         ),
         row(
             &["tenant", "create", "da-nang", "--region", "eu"],
             CONFLICT,
-            &["eu", "field: region_policy.home", "NO_CAPACITY"],
+            &["eu", "field: --region", "NO_CAPACITY"],
         ),
         row(
             &["tenant", "create", "da-nang", "--region", "A!"],
             USAGE,
-            &["region_policy.home"],
+            &["--region: "],
         ),
         create(
             &["--domain", "cho-ray.example"],
             CONFLICT,
-            &["domain cho-ray.example", "field: claims", "CLAIM_TAKEN"],
+            &["domain cho-ray.example", "field: --domain", "CLAIM_TAKEN"],
         ),
         create(&["--domain", "a b"], USAGE, &["domain"]),
         create(&["--domain", "10.0.0.1"], USAGE, &["domain"]),
         create(&["--header", "X Tenant: a"], USAGE, &["header"]),
         create(&["--header", "X-Tenant: a\r\nX-Admin: b"], USAGE, &["header"]),
         create(&["--subject", "nobody"], USAGE, &["subject"]),
-        create(&["--allow", "10.0.0.1/8"], USAGE, &["allowlist_cidrs[0]"]),
-        create(&["--allow-region", "A!"], USAGE, &["region_policy.allowed[1]"]),
-        create(&["--channel", "../ehr"], USAGE, &["schema.channel"]),
-        create(&["--connections", "100000"], USAGE, &["limits.connections"]),
+        create(&["--allow", "10.0.0.1/8"], USAGE, &["--allow: "]),
+        create(&["--allow-region", "A!"], USAGE, &["--allow-region: "]),
+        create(&["--channel", "../ehr"], USAGE, &["--channel: "]),
+        create(&["--connections", "100000"], USAGE, &["--connections: "]),
         create(&["--connections", "-1"], USAGE, &["'-1'"]),
         create(&["--schema-version", "99999999999"], USAGE, &["--schema-version"]),
         create(&["--class", "giant"], USAGE, &["--class"]),
@@ -148,15 +148,15 @@ fn table(world: &World) -> Vec<Row> {
         create(
             &["--label", &format!("a={}", "x".repeat(256))],
             USAGE,
-            &["labels"],
+            &["--label: "],
         ),
-        create(&["--display-name", "a\nb"], USAGE, &["display_name"]),
+        create(&["--display-name", "a\nb"], USAGE, &["--display-name: "]),
         create(
             &["--request-id", World::USED_ID],
             USAGE,
-            &["field: request_id", "REQUEST_ID_REUSED"],
+            &["field: --request-id", "REQUEST_ID_REUSED"],
         ),
-        create(&["--request-id", "a b"], USAGE, &["request_id"]),
+        create(&["--request-id", "a b"], USAGE, &["--request-id: "]),
         create(&["--nonsense"], USAGE, &["--nonsense"]),
         row(
             &["tenant", "get", "nobody"],
@@ -184,7 +184,7 @@ fn table(world: &World) -> Vec<Row> {
         row(
             &["tenant", "allowlist", "cho-ray", "10.0.0.1/8"],
             USAGE,
-            &["allowlist_cidrs[0]"],
+            &["cidrs: "],
         ),
         row(&["tenant", "ls", "--state", "sleeping"], USAGE, &["--state"]),
         row(&["tenant", "ls", "--region", "A!"], USAGE, &["region"]),

@@ -1,0 +1,134 @@
+//! The columns of a tenant list, and a row as the CSV and YAML readers hand it over.
+
+use reeve_client::v1::claim::Kind;
+use reeve_domain::tenant::Setting;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Column {
+    Slug,
+    Name,
+    Region,
+    AllowedRegions,
+    Claims(Kind),
+    Channel,
+    SchemaVersion,
+    Class,
+    Allowlist,
+    Connections,
+    Locale,
+    Labels,
+    Settings,
+    /// `label.NAME`
+    Label(String),
+    /// `setting.NAME`
+    Setting(String),
+    /// Its heading starts with `#`.
+    Ignored,
+}
+
+/// Each column's name, then the other spellings that flags and JSON output suggest.
+const NAMES: [(&[&str], Column); 15] = [
+    (&["slug", "tenant"], Column::Slug),
+    (&["name", "display_name"], Column::Name),
+    (&["region", "home_region"], Column::Region),
+    (&["allowed_regions", "allow_region"], Column::AllowedRegions),
+    (&["domains", "domain"], Column::Claims(Kind::Domain)),
+    (&["headers", "header"], Column::Claims(Kind::Header)),
+    (&["subjects", "subject"], Column::Claims(Kind::Subject)),
+    (&["channel", "schema", "schema_channel"], Column::Channel),
+    (&["schema_version"], Column::SchemaVersion),
+    (&["class"], Column::Class),
+    (&["allowlist", "allow", "allowlist_cidrs"], Column::Allowlist),
+    (&["connections"], Column::Connections),
+    (&["locale"], Column::Locale),
+    (&["labels", "label"], Column::Labels),
+    (&["settings", "setting"], Column::Settings),
+];
+
+impl Column {
+    /// Reads a heading. Case, spaces, `-` and `_` do not matter, except in the name of a label or setting.
+    pub fn parse(heading: &str) -> Result<Column, String> {
+        let heading = heading.trim();
+        let letters = |text: &str| text.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
+        if heading.starts_with('#') {
+            return Ok(Column::Ignored);
+        }
+        let (word, key) = heading.split_once('.').unwrap_or((heading, ""));
+        // In `SETTING.BEDS` the capitals are the heading's style; in `setting.maxBeds` they are part of the name.
+        let key = match word.contains(char::is_uppercase) {
+            true => key.to_lowercase(),
+            false => key.to_owned(),
+        };
+        let word = letters(word);
+        let known = NAMES
+            .iter()
+            .find(|(names, _)| names.iter().any(|name| letters(name) == word));
+        match (known.map(|(_, column)| column), key.trim()) {
+            (Some(column), "") => Ok(column.clone()),
+            (Some(Column::Labels), key) => Ok(Column::Label(key.to_owned())),
+            (Some(Column::Settings), key) => Ok(Column::Setting(key.to_owned())),
+            _ => {
+                let names: Vec<&str> = NAMES.iter().map(|(names, _)| names[0]).collect();
+                Err(format!(
+                    "unknown column {heading:?}; use {}, label.NAME or setting.NAME, or start its name with # to skip it",
+                    names.join(", ")
+                ))
+            }
+        }
+    }
+
+    pub fn name(&self) -> String {
+        match self {
+            Column::Label(key) => format!("label.{key}"),
+            Column::Setting(key) => format!("setting.{key}"),
+            other => {
+                let known = NAMES.iter().find(|(_, column)| column == other);
+                known.map_or("#", |(names, _)| names[0]).to_owned()
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum Cell {
+    /// Trimmed, and not empty.
+    Text(String),
+    /// A YAML list. Its items are not split further, and an empty one means "none".
+    List(Vec<String>),
+    /// A setting with the type that YAML gave it.
+    Typed(Setting),
+}
+
+impl Cell {
+    /// None for an empty cell.
+    pub fn text(text: &str) -> Option<Cell> {
+        let text = trim(text);
+        (!text.is_empty()).then(|| Cell::Text(text.to_owned()))
+    }
+}
+
+/// Also removes the invisible characters that come along when text is pasted.
+pub(super) fn trim(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'))
+}
+
+/// Where a tenant is in its file: a row as a spreadsheet numbers it, or a line of YAML.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Place {
+    Row(u64),
+    Line(u64),
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Place::Row(number) => write!(f, "row {number}"),
+            Place::Line(number) => write!(f, "line {number}"),
+        }
+    }
+}
+
+pub(super) struct Row {
+    pub place: Place,
+    pub cells: Vec<(Column, Cell)>,
+}

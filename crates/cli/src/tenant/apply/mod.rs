@@ -1,0 +1,86 @@
+//! `reeve tenant apply`: creates and updates the tenants that a CSV or YAML file lists.
+//!
+//! ```text
+//! file ─► sheet | yaml ─► entries ─► plan (checked against the registry) ─► execute ─► report
+//! ```
+//! Each run compares the file with the registry, so a second run does only what is left.
+
+mod column;
+mod entry;
+mod execute;
+mod file;
+mod plan;
+mod problems;
+mod report;
+mod sheet;
+#[cfg(test)]
+mod tests;
+mod yaml;
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::fail::Failure;
+use crate::session::Session;
+use crate::trial::Trial;
+use crate::turn::Order;
+use problems::Problems;
+use report::Report;
+
+const HELP: &str = "Examples:
+  reeve tenant apply tenants.csv --dry-run
+  reeve tenant apply tenants.yaml --region vn --channel ehr
+
+A CSV file has a header row; a YAML file is a list with the same names as keys:
+  slug,region,name,domains,setting.beds
+  cho-ray,vn,Cho Ray,\"cho-ray.example, cr.example\",900
+
+Columns that are kept up to date: name, domains, headers, subjects, label.NAME, setting.NAME.
+Columns for new tenants: region, allowed_regions, channel, schema_version, class, allowlist, connections, locale.
+
+An empty cell or a missing column changes nothing; a new tenant gets the default. A filled domains, headers or \
+subjects cell is the whole list: others of that kind are removed. Tenants that are not in the file are left alone.
+Nothing starts unless the whole file is valid. Run the command again to finish after a failure or Ctrl-C.";
+
+/// Create or update the tenants that a CSV or YAML file lists; never deletes one
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct Apply {
+    /// A CSV or YAML file; - reads standard input
+    file: PathBuf,
+    /// Home region of new tenants whose row names none
+    #[arg(long, value_name = "REGION")]
+    region: Option<String>,
+    /// Schema channel of new tenants whose row names none
+    #[arg(long, default_value = super::create::DEFAULT_CHANNEL, value_name = "NAME")]
+    channel: String,
+    #[command(flatten)]
+    trial: Trial,
+    #[command(flatten)]
+    order: Order,
+}
+
+pub async fn run(args: Apply, session: &Session) -> Result<(), Failure> {
+    let name = args.file.display().to_string();
+    let unreadable = |why| {
+        Failure::usage(format!("{name} cannot be read; nothing was changed"), why)
+            .fix("`reeve tenant apply --help` shows the format")
+    };
+    let file = file::read(&args.file).map_err(unreadable)?;
+    if file.is_windows_1252 {
+        session.complain(&format!(
+            "warning: {name} is not UTF-8 and was read as Windows-1252; if names look wrong, save it as \"CSV UTF-8\""
+        ));
+    }
+    let mut problems = Problems::default();
+    let entries = entry::all(&file, &mut problems).map_err(unreadable)?;
+    let planned = plan::make(session, &args, entries, &mut problems).await;
+    // The file's own mistakes are worth reporting even when the registry cannot be reached.
+    problems.refuse(&name)?;
+    let steps = planned?;
+    match args.trial.dry_run {
+        true => session.print(&Report::planned(&steps)),
+        false => execute::all(session, &steps).await,
+    }
+}

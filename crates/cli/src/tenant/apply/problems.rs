@@ -1,0 +1,57 @@
+//! Collects what is wrong with a tenant list, so that one run reports all of it.
+
+use super::column::Place;
+use crate::fail::Failure;
+
+/// Messages that are printed, and rows that are named for each.
+const MESSAGES_MAX: usize = 50;
+const PLACES_MAX: usize = 5;
+
+#[derive(Debug, Default)]
+pub(super) struct Problems(Vec<(Place, String)>);
+
+impl Problems {
+    pub fn add(&mut self, place: Place, message: impl Into<String>) {
+        self.0.push((place, message.into()));
+    }
+
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// One line per message, in the order of the file. Rows with the same mistake share a line.
+    pub fn lines(mut self) -> Vec<String> {
+        self.0.sort_by_key(|(place, _)| *place);
+        let mut messages: Vec<(String, Vec<String>)> = Vec::new();
+        let mut more = 0;
+        for (place, message) in self.0 {
+            match messages.iter().position(|(known, _)| *known == message) {
+                Some(at) => messages[at].1.push(place.to_string()),
+                None if messages.len() < MESSAGES_MAX => messages.push((message, vec![place.to_string()])),
+                None => more += 1,
+            }
+        }
+        let line = |(message, places): (String, Vec<String>)| match places.split_at_checked(PLACES_MAX) {
+            Some((named, others @ [_, ..])) => {
+                format!("{} and {} more: {message}", named.join(", "), others.len())
+            }
+            _ => format!("{}: {message}", places.join(", ")),
+        };
+        let more = (more > 0).then(|| format!("and {more} more"));
+        messages.into_iter().map(line).chain(more).collect()
+    }
+
+    /// Fails if there is any.
+    pub fn refuse(self, file: &str) -> Result<(), Failure> {
+        let count = match self.count() {
+            0 => return Ok(()),
+            1 => "1 problem".to_owned(),
+            count => format!("{count} problems"),
+        };
+        let what = format!(
+            "{file} has {count}; nothing was changed\n  {}",
+            self.lines().join("\n  ")
+        );
+        Err(Failure::usage(what, "").fix("correct the file and run the command again"))
+    }
+}

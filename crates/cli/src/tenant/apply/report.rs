@@ -1,0 +1,132 @@
+//! The result of `reeve tenant apply`: what happened to each tenant, or what would.
+
+use serde::Serialize;
+
+use super::plan::{Action, Step};
+use crate::show::{Page, Show, col, lines, table, wrap};
+
+#[derive(Default, Serialize)]
+pub(super) struct Report {
+    dry_run: bool,
+    created: usize,
+    updated: usize,
+    unchanged: usize,
+    pub failed: usize,
+    /// Not finished when the run was interrupted.
+    pending: usize,
+    tenants: Vec<Line>,
+}
+
+#[derive(Serialize)]
+struct Line {
+    slug: String,
+    /// create, finish, update or none.
+    action: &'static str,
+    /// planned, pending, created, updated, unchanged or failed.
+    result: &'static str,
+    changes: Vec<String>,
+    error: String,
+}
+
+pub(super) enum Outcome {
+    Done,
+    Failed(String),
+}
+
+impl Report {
+    /// Before anything is done.
+    pub fn started(steps: &[Step]) -> Report {
+        let line = |step: &Step| {
+            let (action, result) = match step.action {
+                Action::Create(_) => ("create", "pending"),
+                Action::Finish(_) => ("finish", "pending"),
+                Action::Update(_) => ("update", "pending"),
+                Action::Unchanged => ("none", "unchanged"),
+            };
+            Line {
+                slug: step.entry.slug.clone(),
+                action,
+                result,
+                changes: step.details.clone(),
+                error: String::new(),
+            }
+        };
+        let tenants: Vec<Line> = steps.iter().map(line).collect();
+        let pending = tenants.iter().filter(|line| line.result == "pending").count();
+        Report {
+            pending,
+            unchanged: tenants.len() - pending,
+            tenants,
+            ..Report::default()
+        }
+    }
+
+    /// Counts what would be done.
+    pub fn planned(steps: &[Step]) -> Report {
+        let mut report = Report::started(steps);
+        report.dry_run = true;
+        for at in 0..steps.len() {
+            if report.tenants[at].result == "pending" {
+                report.record(at, Outcome::Done);
+                report.tenants[at].result = "planned";
+            }
+        }
+        report
+    }
+
+    /// Records how a pending step ended, and returns the word for it.
+    pub fn record(&mut self, at: usize, outcome: Outcome) -> &'static str {
+        let line = &mut self.tenants[at];
+        let (count, result) = match outcome {
+            Outcome::Done if line.action == "update" => (&mut self.updated, "updated"),
+            Outcome::Done => (&mut self.created, "created"),
+            Outcome::Failed(error) => {
+                line.error = error;
+                (&mut self.failed, "failed")
+            }
+        };
+        *count += 1;
+        self.pending -= 1;
+        line.result = result;
+        result
+    }
+
+    fn summary(&self) -> String {
+        let (created, updated, unchanged) = (self.created, self.updated, self.unchanged);
+        if self.dry_run {
+            return format!(
+                "{created} to create, {updated} to update, {unchanged} unchanged; nothing was changed"
+            );
+        }
+        let mut summary = format!("{created} created, {updated} updated, {unchanged} unchanged");
+        for (count, word) in [(self.failed, "failed"), (self.pending, "pending")] {
+            if count > 0 {
+                summary.push_str(&format!(", {count} {word}"));
+            }
+        }
+        summary
+    }
+}
+
+impl Show for Report {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.tenants)
+    }
+
+    fn page(&self) -> Page {
+        if self.unchanged == self.tenants.len() {
+            return Page::from(self.summary());
+        }
+        let row = |line: &Line| {
+            let word = if self.dry_run { line.action } else { line.result };
+            let details = match line.error.as_str() {
+                "" => line.changes.join(", "),
+                error => error.to_owned(),
+            };
+            vec![line.slug.clone(), word.to_owned(), details]
+        };
+        let rows = self.tenants.iter().filter(|line| line.result != "unchanged");
+        let heading = if self.dry_run { "ACTION" } else { "RESULT" };
+        table([col("TENANT"), col(heading), wrap("DETAILS")], rows.map(row)).and(self.summary())
+    }
+}

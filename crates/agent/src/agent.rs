@@ -25,23 +25,27 @@ use crate::records::{Keeper, Store};
 use crate::rounds::{self, Hosted};
 use crate::senses::health::Checker;
 use crate::senses::isolation::Auditor;
+use crate::tuner::Tuner;
 
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
+const PRUNE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Joins with a token and says what came of it.
 pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     let token = std::fs::read_to_string(token_file)
         .with_context(|| format!("cannot read the join token in {}", token_file.display()))?;
     let files = IdentityFiles::of(&config.data_dir);
-    if files.are_there() {
+    files.finish()?;
+    if files.are_there() && !files.has_expired() {
         bail!(
-            "this agent has joined already; its identity is in {}",
+            "this agent has joined already, and its certificate is valid; its identity is in {}",
             config.data_dir.join("identity").display()
         );
     }
     let joined = files
         .join(&config.registry.nodes, &token, &Names::of(config).wanted())
         .await?;
+    info!(identity = %joined, "joined the cluster");
     println!("joined as {joined}");
     Ok(())
 }
@@ -66,10 +70,14 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             config.name
         );
     }
+    info!(
+        name = config.name,
+        version = env!("CARGO_PKG_VERSION"),
+        "starting the agent"
+    );
     let host = Host::start(settings(&config, &files))
         .await
         .context("PostgreSQL did not start")?;
-    info!(port = config.postgres.port, "PostgreSQL is up");
 
     let api = Api::connect(&config.registry.nodes, &credentials)?;
     let performer = Performer::new(
@@ -107,6 +115,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         keeper,
         auditor.clone(),
         checker.clone(),
+        Tuner::start(host.clone()).await,
     );
 
     let http = http::serve(
@@ -119,18 +128,19 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     );
     tokio::spawn(async move {
         if let Err(error) = http.await {
-            warn!(%error, "the door for probes and metrics is closed");
+            warn!(%error, "cannot serve probes and metrics on http.listen");
         }
     });
     tokio::spawn(files.keep_fresh(api, credentials, host.clone(), names));
     tokio::spawn(watch(host.clone()));
+    tokio::spawn(prune_logs(host.clone()));
     tokio::spawn(rounds::run(auditor, performer, hosted));
     tokio::spawn(checker.run());
     tokio::spawn(link.run());
 
     wait_for_stop().await?;
-    info!("stopping PostgreSQL");
     host.stop().await.context("PostgreSQL did not stop")?;
+    info!("the agent has stopped");
     Ok(())
 }
 
@@ -151,9 +161,22 @@ async fn watch(host: Host) {
     beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         beat.tick().await;
-        if let Err(error) = host.ensure_running().await {
-            warn!(%error, "PostgreSQL is down and did not start");
+        // Checked without a connection, which PostgreSQL would log every second.
+        if host.is_running() {
+            continue;
         }
+        if let Err(error) = host.ensure_running().await {
+            warn!(%error, "PostgreSQL is still down");
+        }
+    }
+}
+
+async fn prune_logs(host: Host) {
+    loop {
+        tokio::time::sleep(PRUNE_PERIOD).await;
+        let host = host.clone();
+        // It logs its own errors.
+        let _ = tokio::task::spawn_blocking(move || host.prune_logs()).await;
     }
 }
 
@@ -176,10 +199,12 @@ fn settings(config: &Config, files: &IdentityFiles) -> host::Settings {
         listen: postgres.listen,
         port: postgres.port,
         max_connections: postgres.max_connections,
+        memory_mb: postgres.memory_mb,
         run_as: postgres.run_as,
         state_dir: config.data_dir.join("doors"),
         tls: files.tls(),
         default_cidrs: config.default_cidrs(),
         standbys: postgres.standbys,
+        logs: postgres.logs,
     }
 }

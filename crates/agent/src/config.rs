@@ -5,13 +5,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use figment::providers::{Env, Format, Serialized, Toml};
-use figment::{Figment, Source};
+use reeve_config::{Error, Layered, Sources};
 use reeve_domain::isolation::Rule;
 use reeve_domain::words::Cidr;
 use serde::{Deserialize, Serialize};
 
-use crate::host::{STANDBY, Standbys};
+use crate::host::{LogRetention, STANDBY, Standbys};
 use crate::mend::MENDABLE;
 use crate::place::{self, Place, Reach};
 use crate::senses::health;
@@ -55,6 +54,8 @@ pub struct Postgres {
     pub port: u16,
     /// Sessions at once, of all tenants together; ten of them are the agent's.
     pub max_connections: u32,
+    /// The memory that PostgreSQL's default settings are sized for. 0: the machine's, or the cgroup's limit.
+    pub memory_mb: u64,
     /// The OS user it runs as when the agent runs as root.
     pub run_as: Option<String>,
     /// The network under which services reach it at the advertised address.
@@ -68,6 +69,7 @@ pub struct Postgres {
     pub default_cidrs: Vec<Cidr>,
     /// Standbys of the house's own.
     pub standbys: Standbys,
+    pub logs: LogRetention,
 }
 
 /// Who runs the instance.
@@ -87,7 +89,9 @@ pub struct Isolation {
     pub every_s: u64,
     /// Databases that a round looks into, at least; the others come in the next ones.
     pub databases_per_round: usize,
-    /// Tenants that a round probes; the others come in the next ones.
+    /// Seconds between rounds that probe. A tenant with an open finding is probed in every round.
+    pub probe_every_s: u64,
+    /// Tenants that such a round probes; the others come in the next ones.
     pub probes_per_round: usize,
     /// Roles of the house that may be there; they are not looked at.
     pub roles: Vec<String>,
@@ -107,9 +111,13 @@ pub struct Isolation {
 pub struct Health {
     /// Seconds from one round to the next.
     pub every_s: u64,
-    /// Tenants as whom a round tries to come in, at least; the others come in the next ones.
+    /// Seconds between login probes of a tenant whose roles, database and HBA rules have not changed.
+    pub login_every_s: u64,
+    /// Seconds between measurements of a database's size and rows.
+    pub measure_every_s: u64,
+    /// Login probes in one round, of those that are due; the others come in the next ones.
     pub tries_per_round: usize,
-    /// Databases that a round measures from inside; the others come in the next ones.
+    /// Databases measured in one round, of those that are due.
     pub databases_per_round: usize,
     /// Whether /metrics has series of each tenant.
     pub tenant_metrics: bool,
@@ -143,6 +151,8 @@ impl Default for Health {
     fn default() -> Health {
         Health {
             every_s: 10,
+            login_every_s: 1_200,
+            measure_every_s: 3_600,
             tries_per_round: 64,
             databases_per_round: 32,
             tenant_metrics: true,
@@ -169,7 +179,8 @@ impl Default for Isolation {
         ];
         Isolation {
             every_s: 60,
-            databases_per_round: 64,
+            databases_per_round: 4,
+            probe_every_s: 600,
             probes_per_round: 1,
             roles: Vec::new(),
             databases: Vec::new(),
@@ -224,6 +235,7 @@ impl Default for Postgres {
             listen: "127.0.0.1".to_owned(),
             port: 5432,
             max_connections: 300,
+            memory_mb: 0,
             run_as: None,
             network: "default".to_owned(),
             advertise_host: "127.0.0.1".to_owned(),
@@ -234,67 +246,26 @@ impl Default for Postgres {
                 .filter_map(|c| Cidr::parse(c).ok())
                 .collect(),
             standbys: Standbys::default(),
+            logs: LogRetention::default(),
         }
     }
 }
 
-/// Why the settings cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error("configuration cannot be read")]
-    Read(#[source] Box<figment::Error>),
-    #[error("{field}: {why}")]
-    Field { field: &'static str, why: String },
-    #[error(transparent)]
-    Place(#[from] place::Error),
-}
-
-/// Settings, and where each came from.
-pub struct Layered {
-    pub config: Config,
-    figment: Figment,
-}
-
-const ENV_PREFIX: &str = "REEVE_AGENT_";
-
-/// Reads all layers and checks what they make.
-pub fn load(file: &Path, flags: &[String]) -> Result<Layered, Error> {
-    if !file.is_file() {
-        return Err(Error::Field {
-            field: "--config",
-            why: format!("{} is not a file", file.display()),
-        });
-    }
-    let mut figment = Figment::from(Serialized::defaults(Config::default()))
-        .merge(Toml::file_exact(file))
-        // The variable that says where the file is, is no setting in it.
-        .merge(Env::prefixed(ENV_PREFIX).ignore(&["config"]).split("__"));
-    for flag in flags {
-        let Some((key, value)) = flag.split_once('=') else {
-            return Err(Error::Field {
-                field: "--set",
-                why: format!("{flag:?} is not key=value"),
-            });
-        };
-        let value: figment::value::Value = value
-            .parse()
-            .unwrap_or_else(|_| figment::value::Value::from(value));
-        figment = figment.merge(Serialized::default(key, value));
-    }
-    let config: Config = figment.extract().map_err(|error| Error::Read(Box::new(error)))?;
-    config.validate()?;
-    Ok(Layered { config, figment })
+/// Reads all layers and checks the result.
+pub fn load(file: &Path, flags: &[String]) -> Result<Layered<Config>, Error> {
+    let sources = Sources {
+        file: Some(file),
+        env_prefix: "REEVE_AGENT_",
+        env: reeve_config::environment(),
+        flags,
+    };
+    reeve_config::load(&sources, Config::validate)
 }
 
 impl Config {
     /// Holds every field to what it must be; nothing is looked up on disk.
     fn validate(&self) -> Result<(), Error> {
-        let wrong = |field, why: &str| {
-            Err(Error::Field {
-                field,
-                why: why.to_owned(),
-            })
-        };
+        let wrong = |field: &str, why: &str| Err(Error::field(field, why));
         if reeve_domain::words::Name::parse(&self.name).is_err() {
             return wrong("name", "must be the agent's name: 1 to 63 of a-z, 0-9 and '-'");
         }
@@ -307,10 +278,7 @@ impl Config {
             ("postgres.socket_dir", &self.postgres.socket_dir),
         ] {
             if !path.is_absolute() {
-                return Err(Error::Field {
-                    field,
-                    why: "must be an absolute path".to_owned(),
-                });
+                return wrong(field, "must be an absolute path");
             }
         }
         // PostgreSQL puts ".s.PGSQL.<port>" behind it, and a Unix socket's path has 107 bytes at the most.
@@ -327,14 +295,14 @@ impl Config {
         if !(1..=60).contains(&self.isolation.every_s) {
             return wrong(
                 "isolation.every_s",
-                "must be 1 to 60: what is found must be found within a minute",
+                "must be 1s to 60s, so that a fault is found within a minute",
             );
         }
         if self.isolation.databases_per_round == 0 {
             return wrong("isolation.databases_per_round", "must be at least 1");
         }
         if !(1..=60).contains(&self.health.every_s) {
-            return wrong("health.every_s", "must be 1 to 60");
+            return wrong("health.every_s", "must be 1s to 60s");
         }
         for (field, many) in [
             ("health.tries_per_round", self.health.tries_per_round),
@@ -344,6 +312,26 @@ impl Config {
                 return wrong(field, "must be 1 to 1000");
             }
         }
+        for (field, seconds) in [
+            ("health.login_every_s", self.health.login_every_s),
+            ("health.measure_every_s", self.health.measure_every_s),
+            ("isolation.probe_every_s", self.isolation.probe_every_s),
+        ] {
+            if !(1..=86_400).contains(&seconds) {
+                return wrong(field, "must be 1s to 1d");
+            }
+        }
+        // PostgreSQL fills a file up to 10 MB, and the current file is never deleted.
+        if (1..20).contains(&self.postgres.logs.max_size_mb) {
+            return wrong(
+                "postgres.logs.max_size_mb",
+                "must be 0 (no limit) or at least 20MB",
+            );
+        }
+        if let Err(error) = tracing_subscriber::EnvFilter::try_new(&self.logs.filter) {
+            let why = format!("must be a filter such as \"info,reeve_agent=debug\": {error}");
+            return wrong("logs.filter", &why);
+        }
         self.rules()?;
         Ok(())
     }
@@ -352,12 +340,10 @@ impl Config {
     fn rules(&self) -> Result<BTreeSet<Rule>, Error> {
         let read = self.isolation.repair.iter().map(|code| {
             let rule = Rule::parse(code).filter(|rule| MENDABLE.contains(rule));
-            rule.ok_or_else(|| Error::Field {
-                field: "isolation.repair",
-                why: format!(
-                    "{code:?} is no rule that can be mended without a person: {}",
-                    MENDABLE.map(Rule::code).join(", ")
-                ),
+            rule.ok_or_else(|| {
+                let allowed = MENDABLE.map(Rule::code).join(", ");
+                let why = format!("{code:?} cannot be repaired automatically; use any of {allowed}");
+                Error::field("isolation.repair", why)
             })
         });
         read.collect()
@@ -371,6 +357,7 @@ impl Config {
             every: Duration::from_secs(isolation.every_s) * 5 / 6,
             databases: isolation.databases_per_round,
             probes: isolation.probes_per_round,
+            probe_every: Duration::from_secs(isolation.probe_every_s),
             reap_after: (isolation.reap_after_s > 0).then(|| Duration::from_secs(isolation.reap_after_s)),
             allowed: self.allowed(),
             // Read once already, when the settings were.
@@ -382,6 +369,8 @@ impl Config {
     pub fn health_plan(&self) -> health::Plan {
         health::Plan {
             every: Duration::from_secs(self.health.every_s),
+            login_every: Duration::from_secs(self.health.login_every_s),
+            measure_every: Duration::from_secs(self.health.measure_every_s),
             tries: self.health.tries_per_round,
             databases: self.health.databases_per_round,
         }
@@ -410,63 +399,6 @@ impl Config {
     }
 }
 
-impl Layered {
-    /// The settings as lines; with provenance, each with where it came from.
-    pub fn print(&self, provenance: bool) -> String {
-        let mut lines = Vec::new();
-        let value = figment::value::Value::serialize(&self.config);
-        if let Ok(value) = value {
-            flatten("", &value, &mut lines);
-        }
-        let width = lines
-            .iter()
-            .map(|(key, value)| key.len() + value.len() + 3)
-            .max()
-            .unwrap_or(0);
-        let shown = lines.into_iter().map(|(key, value)| {
-            let line = format!("{key} = {value}");
-            match provenance {
-                true => format!("{line:<width$}  # {}\n", self.source(&key)),
-                false => format!("{line}\n"),
-            }
-        });
-        shown.collect()
-    }
-
-    fn source(&self, key: &str) -> String {
-        let Some(metadata) = self.figment.find_metadata(key) else {
-            return "default".to_owned();
-        };
-        match &metadata.source {
-            Some(Source::File(path)) => path.display().to_string(),
-            _ if metadata.name.contains("environment") => {
-                format!("{ENV_PREFIX}{}", key.replace('.', "__").to_ascii_uppercase())
-            }
-            Some(Source::Code(_)) if metadata.name.contains("Config") => "default".to_owned(),
-            _ => "flag --set".to_owned(),
-        }
-    }
-}
-
-fn flatten(prefix: &str, value: &figment::value::Value, lines: &mut Vec<(String, String)>) {
-    match value.as_dict() {
-        Some(dict) if !dict.is_empty() => {
-            for (key, value) in dict {
-                let key = if prefix.is_empty() {
-                    key.clone()
-                } else {
-                    format!("{prefix}.{key}")
-                };
-                flatten(&key, value, lines);
-            }
-        }
-        _ => {
-            let text = serde_json::to_string(value).unwrap_or_default();
-            lines.push((prefix.to_owned(), text));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -483,7 +415,7 @@ mod tests {
         ehr = "/etc/reeve/ehr"
     "#;
 
-    fn layered(text: &str, flags: &[&str]) -> Result<Layered, Error> {
+    fn layered(text: &str, flags: &[&str]) -> Result<Layered<Config>, Error> {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("agent.toml");
         std::fs::write(&file, text).unwrap();
@@ -518,16 +450,10 @@ mod tests {
                 .to_string()
         };
         assert!(why(&vpn.replace("15432", "0")).starts_with("postgres.networks.onprem-vpn.port:"));
-        for unread in ["70000", "\"x\""] {
-            assert!(matches!(
-                layered(&format!("{FILE}\n{}", vpn.replace("15432", unread)), &[]),
-                Err(Error::Read(_))
-            ));
+        for port in ["70000", "\"x\""] {
+            assert!(why(&vpn.replace("15432", port)).starts_with("postgres.networks.onprem-vpn.port:"));
         }
-        assert!(matches!(
-            layered(&format!("{FILE}\n{vpn}colour = 1"), &[]),
-            Err(Error::Read(_))
-        ));
+        assert!(why(&format!("{vpn}colour = 1")).starts_with("postgres.networks.onprem-vpn.colour:"));
     }
 
     #[test]
@@ -580,7 +506,7 @@ mod tests {
             let wrong = format!("{FILE}\n[health]\n{setting}");
             assert!(why(&wrong).to_string().starts_with(field), "{field}");
         }
-        assert!(matches!(why(&format!("colour = 1\n{FILE}")), Error::Read(_)));
+        assert_eq!(why(&format!("colour = 1\n{FILE}")).key(), "colour");
         assert!(layered(FILE, &["nonsense"]).is_err());
     }
 }

@@ -29,3 +29,4 @@ pub mod schema;
 pub mod senses;
 mod stays;
 pub mod steps;
+mod tuner;

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::{debug, info, warn};
 
+use crate::backoff::Backoff;
 use crate::host::Pulse;
 use crate::names::Names;
 use crate::perform::Performer;
@@ -30,6 +31,7 @@ use crate::place::Place;
 use crate::records::Keeper;
 use crate::senses::health::{Checker, Fares};
 use crate::senses::isolation::Auditor;
+use crate::tuner::Tuner;
 
 const BEAT: Duration = Duration::from_secs(1);
 /// Without an acknowledged heartbeat for so long, the node is left.
@@ -50,6 +52,7 @@ pub struct Link {
     auditor: Auditor,
     checker: Checker,
     boot_id: String,
+    tuner: Tuner,
     /// Reports that no node has acknowledged.
     unsaid: Arc<Mutex<BTreeMap<Key, StepReport>>>,
     /// Orders that are being carried out.
@@ -76,6 +79,7 @@ impl Link {
         records: Keeper,
         auditor: Auditor,
         checker: Checker,
+        tuner: Tuner,
     ) -> Link {
         Link {
             api,
@@ -84,6 +88,7 @@ impl Link {
             records,
             auditor,
             checker,
+            tuner,
             boot_id: uuid::Uuid::new_v4().to_string(),
             unsaid: Arc::default(),
             at_work: Arc::default(),
@@ -111,22 +116,18 @@ impl Link {
 
     /// Keeps a session open for ever.
     pub async fn run(self) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
         loop {
-            let ended = self.session().await;
-            let was_connected = self.connected.swap(false, std::sync::atomic::Ordering::Relaxed);
-            pause = if was_connected {
-                PAUSE_MIN
-            } else {
-                (pause * 2).min(PAUSE_MAX)
-            };
-            info!(why = ended, "the session has ended; dialling again");
-            tokio::time::sleep(pause).await;
+            let why = self.session(&mut backoff).await;
+            self.connected.store(false, std::sync::atomic::Ordering::Relaxed);
+            let retry_in = backoff.note(Instant::now());
+            info!(why, ?retry_in, "not connected to the registry; reconnecting");
+            tokio::time::sleep(retry_in).await;
         }
     }
 
     /// One session, until it ends; says why it did.
-    async fn session(&self) -> String {
+    async fn session(&self, backoff: &mut Backoff) -> String {
         let (up, outbound) = mpsc::channel(QUEUE);
         let hello = SessionRequest {
             message: Some(Up::Hello(self.hello().await)),
@@ -142,7 +143,7 @@ impl Link {
             Err(_) => return "no node answered".to_owned(),
         };
         let node = response.extensions().get::<AnsweredBy>().copied();
-        let ended = self.converse(response.into_inner(), up).await;
+        let ended = self.converse(response.into_inner(), up, backoff).await;
         if let (Some(node), Ended::Silent | Ended::Stale) = (node, &ended) {
             self.api.channel().blame(node);
         }
@@ -153,6 +154,7 @@ impl Link {
         &self,
         mut inbound: tonic::Streaming<SessionResponse>,
         up: mpsc::Sender<SessionRequest>,
+        backoff: &mut Backoff,
     ) -> Ended {
         let mut beat = tokio::time::interval(BEAT);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -163,8 +165,13 @@ impl Link {
                 message = inbound.message() => match message {
                     Ok(Some(SessionResponse { message: Some(down) })) => {
                         heard = tokio::time::Instant::now();
+                        let has_lasted = matches!(&down, Down::BeatAck(ack) if ack.sequence > 1);
                         if let Some(ended) = self.take(down) {
                             return ended;
+                        }
+                        // A node without a quorum accepts a session too, and it ends with the first heartbeat.
+                        if has_lasted {
+                            backoff.reset();
                         }
                     }
                     Ok(Some(_)) => debug!("a message that this version does not know"),
@@ -250,7 +257,7 @@ impl Link {
                     group = welcome.group,
                     region = welcome.region,
                     epoch = welcome.epoch,
-                    "session open"
+                    "connected to the registry"
                 );
                 self.connected.store(true, std::sync::atomic::Ordering::Relaxed);
                 self.takes_health
@@ -261,6 +268,9 @@ impl Link {
                 let staleness = ack.freshness.and_then(|f| f.staleness).as_ref().and_then(length);
                 if staleness.is_some_and(|age| age > STALENESS_MAX) {
                     return Some(Ended::Stale);
+                }
+                if let Some(config) = ack.config {
+                    self.tuner.offer(config);
                 }
             }
             Down::Order(order) => self.begin(order),
@@ -324,6 +334,8 @@ impl Link {
             system_identifier: health.system_identifier,
             unusable_channels,
             schemas: Some(SchemaSupport { folders }),
+            config: Some(convert::config_status(&self.tuner.status())),
+            icu_locales: true,
         };
         (facts, health.connections)
     }
@@ -390,7 +402,7 @@ enum Ended {
 impl std::fmt::Display for Ended {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Ended::Silent => f.write_str("the node fell silent"),
+            Ended::Silent => f.write_str("the node stopped answering"),
             Ended::Stale => f.write_str("the node has lost its leader"),
             Ended::Closed(why) => f.write_str(why),
         }

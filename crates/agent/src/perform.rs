@@ -531,6 +531,7 @@ fn spec(order: &StepOrder) -> Result<TenantSpec, Failure> {
         target_version: wire.schema_version,
         active_slot: if wire.active_slot == "b" { Slot::B } else { Slot::A },
         credential_version: wire.credential_version,
+        locale: wire.locale.clone(),
     })
 }
 
@@ -544,6 +545,7 @@ fn unplaced(tenant: &TenantId, active_slot: Slot) -> TenantSpec {
         target_version: 0,
         active_slot,
         credential_version: 0,
+        locale: String::new(),
     }
 }
 

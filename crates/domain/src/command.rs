@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::{MintToken, RedeemToken, Redeemed};
+use crate::access::{MintToken, RedeemToken, Redeemed, Validity};
 use crate::alert::{Acknowledge, NoteTold, ReportAlerts, TestAlert};
 use crate::credential::{self, Read};
-use crate::group::{Region, ReportMember};
+use crate::group::{Region, ReportMember, config};
 use crate::health::ReportReadiness;
 use crate::ids::{AlertId, NodeId, OperationId, TenantId, TokenId};
 use crate::isolation::ReportFindings;
@@ -78,6 +78,10 @@ pub enum Command {
     TestAlert(TestAlert),
     UploadSchemaChunks(Upload),
     PushSchema(Push),
+    UpdateGroupConfig(config::Update),
+    RestartGroup {
+        group: Name,
+    },
     /// What a later release might bring: a command that only rehearsals of an upgrade know.
     #[cfg(feature = "mutants")]
     Rehearse(Region),
@@ -123,6 +127,9 @@ pub struct Witness {
     pub tenant: Option<TenantId>,
     /// What identifies the thing: a version, a serial.
     pub detail: String,
+    /// Of a certificate for the principal that `resource` names; it is kept in `State::certificates`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub validity: Option<Validity>,
 }
 
 /// What a command brought. Ids only: bodies are read from State at the answer's revision or later. A day's answers are

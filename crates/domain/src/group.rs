@@ -1,6 +1,8 @@
 //! Regions, and groups of PostgreSQL instances that host tenants' databases.
 
+pub mod config;
 mod place;
+pub mod protected;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,6 +74,21 @@ pub struct Facts {
     /// `None` for an agent that cannot fetch pushed schemas and does not list its folders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schemas: Option<Support>,
+    /// `None` for an agent that cannot apply its group's settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config: Option<config::Status>,
+    /// The agent can create a database with an ICU locale.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub icu_locales: bool,
+}
+
+impl Facts {
+    /// Removes the fields that came with cluster version 9, which earlier releases cannot read.
+    pub fn remove_version_9_fields(&mut self) {
+        self.schemas = None;
+        self.config = None;
+        self.icu_locales = false;
+    }
 }
 
 /// Where an instance can be reached from one network.

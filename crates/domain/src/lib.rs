@@ -20,6 +20,7 @@ pub mod group;
 pub mod health;
 pub mod ids;
 pub mod isolation;
+pub mod locale;
 pub mod operation;
 mod packed;
 pub mod pieces;

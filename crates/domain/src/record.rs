@@ -214,9 +214,9 @@ pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision
 pub fn of_group(state: &State, group: &Group) -> Option<(Revision, Said)> {
     let region = state.regions.get(&group.region)?.clone();
     let mut group = group.clone();
-    // An earlier release could not read a record with this field, and the agent reports it again after a restore.
+    // An earlier release could not read a record with these fields, and the agent reports them again after a restore.
     for member in &mut group.members {
-        member.facts.schemas = None;
+        member.facts.remove_version_9_fields();
     }
     Some((group.modified, Said::Group(Box::new(Hosting { group, region }))))
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use crate::access::{JoinToken, Principal};
+use crate::access::{JoinToken, Principal, Validity};
 use crate::alert::Alert;
 use crate::audit::Head;
 use crate::credential::Holding;
 use crate::digest::{self, Hash};
-use crate::group::{Group, Region};
+use crate::group::{Group, Region, config};
 use crate::ids::{AlertId, FindingId, NodeId, OperationId, Revision, Stamp, TenantId, TokenId};
 use crate::isolation::Finding;
 use crate::operation::{self, Limits, Operation, Priority};
@@ -80,6 +80,15 @@ pub struct State {
     /// The compressed content of their files. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub schema_chunks: OrdMap<ChunkHash, StoredChunk>,
+    /// The newest certificate issued to each agent, service and person, by principal. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub certificates: OrdMap<String, Validity>,
+    /// The PostgreSQL settings of groups. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub group_configs: OrdMap<Name, config::Config>,
+    /// The ICU locale of each tenant that has one. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub locales: OrdMap<TenantId, String>,
 }
 
 /// The cluster itself.
@@ -321,6 +330,7 @@ impl State {
             self.placed.insert(tenant.placement.group.clone(), placed);
         }
         self.holders.remove(id);
+        self.locales.remove(id);
         self.tombstones.insert(id.clone(), at);
     }
 

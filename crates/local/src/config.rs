@@ -75,9 +75,6 @@ impl NodeConfig {
         top.insert("node_id".into(), integer(self.node_id)?);
         top.insert("data_dir".into(), text(&self.data_dir));
         top.insert("listen".into(), Value::try_from(&self.listen)?);
-        // Somebody's own machine: little is kept back.
-        let disk = [("reserve_mb", 32), ("ballast_mb", 0)].map(|(key, mb)| (key.to_owned(), Value::from(mb)));
-        top.insert("disk".into(), Value::Table(disk.into_iter().collect()));
         top.insert("advertise".into(), Value::try_from(&self.advertise)?);
         let identity = [
             ("cert", identity.cert),
@@ -135,6 +132,8 @@ impl AgentConfig {
             ("listen", "127.0.0.1".into()),
             ("port", Value::from(i64::from(self.port))),
             ("socket_dir", text(&self.socket_dir())),
+            // Many instances share this machine.
+            ("memory_mb", 256.into()),
             ("network", "default".into()),
             ("advertise_host", "127.0.0.1".into()),
             ("advertise_port", Value::from(i64::from(self.advertise_port))),
@@ -167,6 +166,14 @@ impl AgentConfig {
         os::write(&path, &toml::to_string_pretty(&top)?)?;
         Ok(path)
     }
+}
+
+/// A node's settings on top of those for a developer's machine, where little disk space is kept back.
+pub(crate) fn for_development(settings: &Table) -> Table {
+    let disk = [("reserve_mb", 32), ("ballast_mb", 0)].map(|(key, mb)| (key.to_owned(), Value::from(mb)));
+    let mut merged = Table::from_iter([("disk".to_owned(), table(disk))]);
+    merge(&mut merged, settings);
+    merged
 }
 
 fn merge(into: &mut Table, from: &Table) {

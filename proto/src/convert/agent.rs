@@ -11,6 +11,7 @@ use reeve_domain::schema::Support;
 use reeve_domain::words::Name;
 use reeve_domain::{OperationId, State, Tenant};
 
+use crate::convert::group_config::{config_status, config_status_from_wire};
 use crate::convert::text::plain;
 use crate::convert::{BadField, endpoint, line, time};
 use crate::v1;
@@ -75,6 +76,7 @@ pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
         active_slot: tenant.credential.active.letter().to_owned(),
         credential_version: tenant.credential.version,
         schema_revision: pushed.map_or(0, |channel| channel.revision.0),
+        locale: state.locales.get(&tenant.id).cloned().unwrap_or_default(),
     }
 }
 
@@ -125,6 +127,8 @@ pub fn facts(from: &Facts) -> v1::MemberFacts {
         newest_version: *newest,
     };
     v1::MemberFacts {
+        config: from.config.as_ref().map(config_status),
+        icu_locales: from.icu_locales,
         schemas: from.schemas.as_ref().map(|support| v1::SchemaSupport {
             folders: support.folders.iter().map(folder).collect(),
         }),
@@ -161,6 +165,8 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
         Some((Name::parse(&one.channel).ok()?, plain(&why)))
     });
     Ok(Facts {
+        config: wire.config.as_ref().map(config_status_from_wire),
+        icu_locales: wire.icu_locales,
         schemas: wire.schemas.as_ref().map(support_from_wire),
         unusable_channels: unusable.take(UNUSABLE_MAX).collect(),
         endpoints: endpoints.into(),

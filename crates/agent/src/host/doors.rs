@@ -172,7 +172,7 @@ impl Host {
         checked
     }
 
-    async fn check_and_reload(&self) -> Result<(), Error> {
+    pub(super) async fn check_and_reload(&self) -> Result<(), Error> {
         let bad =
             sqlx::query("SELECT line_number, error FROM pg_hba_file_rules WHERE error IS NOT NULL LIMIT 1")
                 .fetch_optional(self)

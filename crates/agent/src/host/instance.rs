@@ -1,45 +1,50 @@
 //! The PostgreSQL process: made, started, adopted, stopped.
 
 use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions};
-use std::path::{Path, PathBuf};
+use std::fs;
 use std::process::Stdio;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
-use tracing::info;
+use tokio::time::Instant;
+use tracing::{info, warn};
 
 use super::ident::Ident;
 use super::{Error, Host};
+use crate::backoff::Backoff;
 
 const START_MAX: Duration = Duration::from_secs(60);
 const STOP_MAX: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(30);
-/// Newest first.
-const VERSIONS: [&str; 4] = ["18", "17", "16", "15"];
+const LOOK_EVERY_MAX: Duration = Duration::from_millis(500);
+const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Finds initdb and postgres.
-pub(super) fn find_bin_dir(given: Option<&Path>) -> Result<PathBuf, Error> {
-    let usual = VERSIONS.iter().flat_map(|v| {
-        [
-            PathBuf::from(format!("/usr/lib/postgresql/{v}/bin")),
-            PathBuf::from(format!("/usr/pgsql-{v}/bin")),
-        ]
-    });
-    let mut tried: Vec<PathBuf> = given
-        .map(|dir| vec![dir.to_owned()])
-        .unwrap_or_else(|| usual.collect());
-    let found = tried
-        .iter()
-        .position(|dir| dir.join("postgres").is_file() && dir.join("initdb").is_file());
-    match found {
-        Some(at) => Ok(tried.swap_remove(at)),
-        None => Err(Error::permanent(
-            "NO_POSTGRES",
-            "postgres.bin_dir: no PostgreSQL 15 to 18 was found; install it, or say where its bin folder is",
-        )),
+/// What is known of the postmaster, and when it may be started again.
+pub(super) struct Restarts {
+    phase: Phase,
+    backoff: Backoff,
+    /// Why the last start failed.
+    failure: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    Down,
+    /// Started by this agent; it has not accepted a connection yet.
+    Starting(u32),
+    Running(i32),
+}
+
+impl Default for Restarts {
+    fn default() -> Restarts {
+        Restarts {
+            phase: Phase::Down,
+            backoff: Backoff::between(RESTART_PAUSE_MIN, RESTART_PAUSE_MAX),
+            failure: None,
+        }
     }
 }
 
@@ -51,7 +56,8 @@ fn is(pid: i32, what: &str) -> bool {
 }
 
 impl Host {
-    fn command(&self, program: &str) -> Command {
+    /// A command that runs as PostgreSQL's user. A relative name is one of PostgreSQL's programs.
+    pub(super) fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.inner.bin_dir.join(program));
         if let Some((uid, gid)) = self.inner.owner.ids {
             command.uid(uid).gid(gid);
@@ -64,12 +70,36 @@ impl Host {
         command
     }
 
-    /// Makes a new instance in an empty folder, with checksums and SCRAM.
-    pub(super) async fn make_if_empty(&self) -> Result<(), Error> {
-        let data = &self.inner.settings.data_dir;
-        if data.join("PG_VERSION").is_file() {
-            return Ok(());
+    /// Creates the socket directory if it is missing. An existing one keeps its mode and owner.
+    pub(super) async fn prepare_socket_dir(&self) -> Result<(), Error> {
+        let (folder, owner) = (&self.inner.settings.socket_dir, &self.inner.owner);
+        let refused = |why: String| {
+            let message = format!("postgres.socket_dir: {}: {why}", folder.display());
+            Error::permanent("SOCKET_DIR", message)
+        };
+        if !folder.exists() {
+            owner
+                .folder(folder, 0o755)
+                .map_err(|error| refused(error.to_string()))?;
         }
+        // Asked as that user, so that ACLs and the parent directories count.
+        let mut writable = self.command("/bin/sh");
+        writable
+            .args(["-c", r#"test -d "$0" && test -w "$0""#])
+            .arg(folder);
+        match writable.status().await {
+            Ok(status) if !status.success() => Err(refused(format!(
+                "the user {} cannot write to this directory, and the agent does not change an existing one. \
+                 Grant that user access, or name a new directory",
+                owner.name
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes a new instance in an empty folder, with checksums and SCRAM.
+    pub(super) async fn initdb(&self) -> Result<(), Error> {
+        let data = &self.inner.settings.data_dir;
         self.inner.owner.folder(data, 0o700)?;
         let made = self
             .command("initdb")
@@ -91,7 +121,7 @@ impl Host {
                 format!("initdb failed: {}", why.trim()),
             ));
         }
-        info!(folder = %data.display(), "a new PostgreSQL instance was made");
+        info!(folder = %data.display(), "created a new PostgreSQL instance");
         Ok(())
     }
 
@@ -104,24 +134,44 @@ impl Host {
         self.bring_up().await
     }
 
-    fn spawn(&self) -> Result<(), Error> {
+    /// Returns the new postmaster's pid.
+    fn spawn(&self) -> std::io::Result<u32> {
         let data = &self.inner.settings.data_dir;
-        fs::create_dir_all(&self.inner.settings.state_dir)?;
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.inner.settings.state_dir.join("postgres.log"))?;
+        let log = self.open_startup_log()?;
         let mut command = self.command("postgres");
         command.arg("-D").arg(data).stdout(log.try_clone()?).stderr(log);
         // A group of its own: what ends the agent does not end the database.
         command.process_group(0);
         let child = command.spawn()?;
+        let pid = child.id().unwrap_or_default();
         *self.inner.child.lock() = Some(child);
-        Ok(())
+        Ok(pid)
+    }
+
+    /// The last line of `postmaster.pid`: "starting", "ready" or "stopping".
+    fn status(&self) -> Option<String> {
+        let text = fs::read_to_string(self.inner.settings.data_dir.join("postmaster.pid")).ok()?;
+        Some(text.lines().nth(7)?.trim().to_owned())
+    }
+
+    /// Whether the postmaster runs, is not paused, and reports that it accepts connections. Opens no connection.
+    pub(super) fn is_ready(&self) -> bool {
+        let is_active = |(_, state)| !matches!(state, 'T' | 't');
+        self.postmaster_state().is_some_and(is_active) && self.status().as_deref() == Some("ready")
+    }
+
+    /// Whether `ensure_running` has nothing to do. A start that outlasted its timeout still needs one more call.
+    pub fn is_running(&self) -> bool {
+        matches!(self.inner.restarts.lock().phase, Phase::Running(_)) && self.is_ready()
     }
 
     /// The postmaster's process, when it lives.
     fn postmaster(&self) -> Option<Pid> {
+        self.postmaster_state().map(|(pid, _)| pid)
+    }
+
+    /// The same, with its state in `/proc`.
+    fn postmaster_state(&self) -> Option<(Pid, char)> {
         // Our own child may have died and wait to be collected.
         if let Some(child) = self.inner.child.lock().as_mut() {
             let _ = child.try_wait();
@@ -133,8 +183,8 @@ impl Host {
         // collected yet.
         let stat = fs::read_to_string(format!("/proc/{raw}/stat")).ok()?;
         let (name, state) = stat.rsplit_once(')')?;
-        let lives = !matches!(state.trim_start().chars().next(), Some('Z' | 'X'));
-        (lives && name.ends_with("(postgres")).then_some(pid)
+        let state = state.trim_start().chars().next()?;
+        (!matches!(state, 'Z' | 'X') && name.ends_with("(postgres")).then_some((pid, state))
     }
 
     /// Every process that the postmaster has begun, but its logger: whoever comes in is one of them, long before a catalog
@@ -174,40 +224,102 @@ impl Host {
         }
     }
 
-    /// One that ends at once is tried again, and all tries are one start: what a killed postmaster left behind holds its
-    /// memory for a moment.
-    async fn bring_up(&self) -> Result<(), Error> {
+    /// A postmaster that exits at once is started again, with backoff, and all attempts count as one start: the children
+    /// of a killed postmaster hold its shared memory for a moment.
+    pub(super) async fn bring_up(&self) -> Result<(), Error> {
+        let began = Instant::now();
         let mut is_counted = false;
-        let mut try_start = || {
-            if !std::mem::replace(&mut is_counted, true) {
-                self.inner.starts.fetch_add(1, Ordering::Relaxed);
+        while !self.inner.stopping.load(Ordering::SeqCst) {
+            if began.elapsed() >= START_MAX {
+                return Err(self.start_timed_out());
             }
-            self.spawn()
-        };
-        if self.postmaster().is_none() {
-            try_start()?;
+            match self.postmaster() {
+                Some(pid) if self.accepts_connections().await => {
+                    self.note_running(pid.as_raw_nonzero().get());
+                    self.settle_start();
+                    break;
+                }
+                None if self.has_ended() => {
+                    self.note_exit().await;
+                    self.prepare_start();
+                    if self.start_if_due()? && !std::mem::replace(&mut is_counted, true) {
+                        self.inner.starts.fetch_add(1, Ordering::Relaxed);
+                    }
+                }
+                _ => {}
+            }
+            tokio::time::sleep((began.elapsed() / 10).clamp(LOOK_EVERY, LOOK_EVERY_MAX)).await;
         }
-        let look = async {
-            loop {
-                if self.control("postgres").await.is_ok() {
-                    return Ok(());
-                }
-                if self.postmaster().is_none() && self.has_ended() {
-                    try_start()?;
-                }
+        Ok(())
+    }
+
+    async fn accepts_connections(&self) -> bool {
+        // A refusal during a shutdown also closes the agent's idle sessions, which a smart shutdown waits for.
+        self.status().is_some_and(|status| status != "starting") && self.control("postgres").await.is_ok()
+    }
+
+    fn start_if_due(&self) -> Result<bool, Error> {
+        let mut restarts = self.inner.restarts.lock();
+        if !restarts.backoff.is_due(Instant::now()) {
+            return Ok(false);
+        }
+        let bin_dir = self.inner.bin_dir.display();
+        let pid = self.spawn().map_err(|error| {
+            restarts.backoff.note(Instant::now());
+            Error::retry("START", format!("cannot start {bin_dir}/postgres: {error}"))
+        })?;
+        info!(pid, %bin_dir, "starting PostgreSQL");
+        restarts.phase = Phase::Starting(pid);
+        Ok(true)
+    }
+
+    fn note_running(&self, pid: i32) {
+        let running = Restarts {
+            phase: Phase::Running(pid),
+            ..Restarts::default()
+        };
+        let port = self.inner.settings.port;
+        match std::mem::replace(&mut *self.inner.restarts.lock(), running).phase {
+            Phase::Starting(_) => info!(pid, port, "PostgreSQL has started and accepts connections"),
+            Phase::Running(known) if known == pid => {}
+            _ => info!(
+                pid,
+                port, "PostgreSQL is already running; the agent now manages it"
+            ),
+        }
+    }
+
+    /// Logs, once, that the postmaster is gone.
+    async fn note_exit(&self) {
+        let phase = std::mem::replace(&mut self.inner.restarts.lock().phase, Phase::Down);
+        let child = self.inner.child.lock().take();
+        // Only its parent learns how a process ended.
+        let status = child.and_then(|mut child| child.try_wait().ok()?);
+        let status = status.map_or("unknown".to_owned(), |status| status.to_string());
+        match phase {
+            Phase::Down => {}
+            Phase::Running(pid) => warn!(pid, status, "PostgreSQL exited unexpectedly; restarting it"),
+            Phase::Starting(pid) => {
+                // The logging collector writes the postmaster's last lines a moment after it has exited.
                 tokio::time::sleep(LOOK_EVERY).await;
-            }
-        };
-        match tokio::time::timeout(START_MAX, look).await {
-            Ok(result) => result,
-            Err(_) => {
-                let log = self.inner.settings.state_dir.join("postgres.log");
-                Err(Error::retry(
-                    "START",
-                    format!("PostgreSQL did not answer in time; see {}", log.display()),
-                ))
+                let reason = self.start_failure(pid);
+                self.take_back_settings().await;
+                let mut restarts = self.inner.restarts.lock();
+                let retry_in = restarts.backoff.note(Instant::now());
+                warn!(status, reason, ?retry_in, "PostgreSQL failed to start");
+                restarts.failure = Some(reason);
             }
         }
+    }
+
+    fn start_timed_out(&self) -> Error {
+        let failure = self.inner.restarts.lock().failure.clone();
+        let why = failure.unwrap_or_else(|| self.log_hint());
+        let seconds = START_MAX.as_secs();
+        Error::retry(
+            "START",
+            format!("PostgreSQL did not accept connections within {seconds} s: {why}"),
+        )
     }
 
     /// Whether the process that this life started is over.
@@ -222,19 +334,27 @@ impl Host {
     pub async fn stop(&self) -> Result<(), Error> {
         self.inner.stopping.store(true, Ordering::SeqCst);
         let _turn = self.inner.turn.lock().await;
+        self.shut_down().await
+    }
+
+    /// A fast shutdown. The caller holds `turn`.
+    pub(super) async fn shut_down(&self) -> Result<(), Error> {
         let Some(pid) = self.postmaster() else {
             return Ok(());
         };
+        info!("stopping PostgreSQL");
         kill_process(pid, Signal::INT).map_err(std::io::Error::from)?;
         let look = async {
             while self.postmaster().is_some() {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         };
-        match tokio::time::timeout(STOP_MAX, look).await {
-            Ok(()) => Ok(()),
-            Err(_) => Err(Error::retry("STOP", "PostgreSQL did not stop in time")),
-        }
+        tokio::time::timeout(STOP_MAX, look)
+            .await
+            .map_err(|_| Error::retry("STOP", "PostgreSQL did not stop in time"))?;
+        self.inner.restarts.lock().phase = Phase::Down;
+        info!("PostgreSQL has stopped");
+        Ok(())
     }
 
     /// Has PostgreSQL take new certificate files.

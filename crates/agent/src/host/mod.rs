@@ -6,7 +6,9 @@
 //! ```
 
 mod backend;
+mod binaries;
 mod conf;
+mod data_dir;
 mod doors;
 mod error;
 mod former;
@@ -14,7 +16,9 @@ pub mod hba;
 pub mod ident;
 mod instance;
 mod knock;
+pub mod listen;
 mod logins;
+mod logs;
 mod place;
 mod pulse;
 mod rested;
@@ -22,6 +26,7 @@ mod scram;
 mod session;
 mod standby;
 mod title;
+mod tuning;
 mod warden;
 
 use std::path::PathBuf;
@@ -34,6 +39,7 @@ use tokio::process::Child;
 
 pub use error::{Error, sqlstate_of};
 pub use knock::{Knock, Said};
+pub use logs::LogRetention;
 pub use pulse::{Look, Pulse};
 pub use scram::{random_password, verifier};
 pub use session::{PROBE, Statement};
@@ -58,6 +64,8 @@ pub struct Settings {
     pub port: u16,
     /// Sessions at once, of all tenants together and of the agent.
     pub max_connections: u32,
+    /// The memory that default settings are sized for. 0: the machine's, or the cgroup's limit.
+    pub memory_mb: u64,
     /// The OS user it runs as when this process is root.
     pub run_as: Option<String>,
     /// Where the agent keeps what the doors should be.
@@ -66,15 +74,13 @@ pub struct Settings {
     /// Who may connect to a tenant that lists nobody.
     pub default_cidrs: Vec<Cidr>,
     pub standbys: Standbys,
+    pub logs: LogRetention,
 }
 
 impl Settings {
     /// Where a probe of this machine reaches the instance.
     pub fn own_host(&self) -> &str {
-        match self.listen.as_str() {
-            "*" | "0.0.0.0" | "::" => "127.0.0.1",
-            listen => listen,
-        }
+        listen::probe_host(&self.listen)
     }
 
     /// The address that such a probe comes from, as pg_hba.conf writes it.
@@ -148,9 +154,11 @@ struct Inner {
     bin_dir: PathBuf,
     /// The process this life started; an adopted one is not our child.
     child: Mutex<Option<Child>>,
+    restarts: Mutex<instance::Restarts>,
     doors: doors::Doors,
     logins: logins::Logins,
     rested: rested::Rested,
+    tuning: tuning::Tuning,
     /// Starting and stopping, one at a time.
     turn: tokio::sync::Mutex<()>,
     stopping: std::sync::atomic::AtomicBool,
@@ -170,9 +178,11 @@ impl Host {
     /// Makes the instance when there is none, starts or adopts it, and waits until it answers.
     pub async fn start(settings: Settings) -> Result<Host, Error> {
         let owner = Owner::find(settings.run_as.as_deref())?;
-        let bin_dir = instance::find_bin_dir(settings.bin_dir.as_deref())?;
+        let version = data_dir::inspect(&settings.data_dir)?;
+        let bin_dir = binaries::find(settings.bin_dir.as_deref(), version.as_deref()).await?;
         let doors = doors::Doors::open(&settings.state_dir)?;
         let logins = logins::Logins::open(&settings.state_dir)?;
+        let tuning = tuning::Tuning::open(&settings)?;
         let own_ranges = settings.own_ranges().await?;
         let host = Host {
             inner: Arc::new(Inner {
@@ -181,9 +191,11 @@ impl Host {
                 owner,
                 bin_dir,
                 child: Mutex::new(None),
+                restarts: Mutex::default(),
                 doors,
                 logins,
                 rested: rested::Rested::nobody(),
+                tuning,
                 turn: tokio::sync::Mutex::new(()),
                 stopping: std::sync::atomic::AtomicBool::new(false),
                 starts: std::sync::atomic::AtomicU32::new(0),
@@ -191,7 +203,12 @@ impl Host {
                 facts: Mutex::new(None),
             }),
         };
-        host.make_if_empty().await?;
+        host.prepare_socket_dir().await?;
+        if version.is_none() {
+            host.initdb().await?;
+        }
+        // Old logs may be what fills the disk.
+        host.prune_logs();
         host.configure()?;
         // First: one that is adopted may let nobody in.
         host.keep_catalogs_open();
@@ -236,8 +253,11 @@ impl Host {
 
     async fn look(&self) -> Result<Health, Error> {
         self.inner.rested.close_old(tokio::time::Instant::now());
-        // A new one: it is to be known whether one can come in.
-        let mut session = self.control("postgres").await?;
+        // PostgreSQL logs every connection, so a new one is opened only when it is in doubt whether that would succeed.
+        let mut session = match self.is_ready() {
+            true => self.ready("postgres").await?,
+            false => self.control("postgres").await?,
+        };
         let row = sqlx::query(
             "SELECT current_setting('server_version'), (SELECT system_identifier::text FROM pg_control_system()), \
              count(*), current_setting('max_connections')::bigint, (SELECT max(age(datfrozenxid))::bigint FROM pg_database), \
@@ -252,6 +272,9 @@ impl Host {
         let version = version.split_whitespace().next().unwrap_or_default().to_owned();
         let (identifier, connections): (String, i64) = (row.try_get(1)?, row.try_get(2)?);
         *self.inner.facts.lock() = Some((version.clone(), identifier.clone()));
+        if connections < row.try_get::<i64, _>(3)? {
+            self.rest("postgres", session).await;
+        }
         Ok(Health {
             look: Look::Answered,
             version,

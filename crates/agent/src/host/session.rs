@@ -46,6 +46,9 @@ impl Host {
             // Shorter than any step's own limit: what a step gives up must not go on behind its back.
             .options([
                 ("statement_timeout", "50s"),
+                // A group's settings may limit these for tenants.
+                ("lock_timeout", "0"),
+                ("idle_session_timeout", "0"),
                 ("client_connection_check_interval", "1s"),
                 // Looks at catalogs are over before a compiler has been loaded, which each session would do anew.
                 ("jit", "off"),
@@ -86,6 +89,10 @@ impl Host {
             .options([
                 ("client_connection_check_interval", "1s"),
                 ("client_min_messages", "error"),
+                // A group's settings may limit these for tenants; a migration takes as long as it takes.
+                ("statement_timeout", "0"),
+                ("lock_timeout", "0"),
+                ("idle_session_timeout", "0"),
             ])
             .ssl_mode(PgSslMode::Disable);
         Ok(connect(&options).await?)

@@ -2,7 +2,7 @@
 
 use reeve_domain::TenantId;
 
-use super::{Context, Outcome, Proof, Result_};
+use super::{Context, Outcome, Proof, Result_, locale};
 use crate::host::ident::{Ending, Ident, literal};
 use crate::host::{Error, Host, Statement};
 
@@ -21,8 +21,9 @@ pub(super) async fn create(context: &Context<'_>) -> Result_ {
     if !exists(host, &tenant.id).await? {
         // A few more than both logins together, for migrations and for looking after it.
         let limit = tenant.connection_limit * 2 + 5;
+        let locale = locale::options(host, &tenant.locale).await?;
         host.alone(format!(
-            "CREATE DATABASE {name} OWNER ctl_owner TEMPLATE template0 ENCODING 'UTF8' CONNECTION LIMIT {limit}"
+            "CREATE DATABASE {name} OWNER ctl_owner TEMPLATE template0 ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}"
         ))
         .await
         .map_err(|error| match error.code() {

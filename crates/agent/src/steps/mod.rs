@@ -11,6 +11,7 @@ mod audit;
 mod database;
 mod doors;
 mod grants;
+mod locale;
 mod migrate;
 mod migration_role;
 mod probe;
@@ -52,6 +53,8 @@ pub struct TenantSpec {
     pub target_version: u32,
     pub active_slot: Slot,
     pub credential_version: u64,
+    /// An ICU locale; empty for the instance's default.
+    pub locale: String,
 }
 
 /// Which of the two logins is in use.

@@ -4,6 +4,7 @@ pub mod alert;
 pub mod cluster;
 pub mod env;
 pub mod group;
+pub mod group_config;
 pub mod health;
 pub mod isolation;
 pub mod operation;

@@ -24,6 +24,14 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         return digest::of(&(&change.resource, tenant, operation, group));
     }
     let tenant = tenant.map(|tenant| ByteArray::new(of_row(tenant)));
+    let config = change
+        .group
+        .as_ref()
+        .and_then(|name| state.group_configs.get(name));
+    let locale = change.tenant.as_ref().and_then(|id| state.locales.get(id));
+    if config.is_some() || locale.is_some() {
+        return digest::of(&(&change.resource, tenant, operation, group, config, locale));
+    }
     digest::of(&(&change.resource, tenant, operation, group))
 }
 

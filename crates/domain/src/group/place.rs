@@ -6,18 +6,13 @@ use super::{Facts, Group, MemberStatus};
 use crate::refusal::Refusal;
 use crate::schema;
 use crate::state::State;
-use crate::tenant::Class;
+use crate::tenant::{Class, Create};
 use crate::words::Name;
 
-/// Chooses where a new database goes: in its home region, ready, unfenced, with room, with an agent that can apply version
-/// `target` (0: the newest) of its schema channel, the emptiest first.
-pub fn place<'a>(
-    state: &'a State,
-    region: &'a Name,
-    class: Class,
-    channel: &Name,
-    target: u32,
-) -> Result<&'a Group, Refusal> {
+/// Chooses where a new database goes: in its home region, ready, unfenced, with room, with an agent that can apply its
+/// schema and its locale, the emptiest first.
+pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&'a Group, Refusal> {
+    let (class, channel, target) = (order.class, &order.channel, order.target);
     let pushed = state.schemas.get(channel);
     if let Some(newest) = pushed.map(|pushed| pushed.versions.len())
         && target as usize > newest
@@ -29,10 +24,18 @@ pub fn place<'a>(
     }
     let gap =
         |group: &'a Group| schema_gap(&group.primary_member()?.facts, pushed.is_some(), channel, target);
+    let lacks_locale = |group: &Group| {
+        order.locale.is_some() && !group.primary_member().is_some_and(|m| m.facts.icu_locales)
+    };
     let fit = of_region(state, region).filter(|group| obstacle(state, group, class).is_none());
     let best = fit.min_by_key(|group| {
         let rank = gap(group).map(|gap| gap.rank());
-        (rank, state.databases_in(&group.name), &group.name)
+        (
+            rank,
+            lacks_locale(group),
+            state.databases_in(&group.name),
+            &group.name,
+        )
     });
     let best = best.ok_or_else(|| Refusal::NoCapacity {
         region: region.clone(),
@@ -40,6 +43,12 @@ pub fn place<'a>(
     })?;
     match gap(best) {
         Some(gap) => Err(gap.refusal(state, &best.primary, channel, target)),
+        None if lacks_locale(best) => {
+            let agent = &best.primary;
+            let why =
+                format!("agent {agent} is too old to create a database with a locale; upgrade agent {agent}");
+            Err(Refusal::field("locale", why))
+        }
         None => Ok(best),
     }
 }

@@ -170,3 +170,22 @@ fn a_copy_whose_numbers_leave_no_room_is_refused_and_stays_as_it_is() {
     assert!(refused.to_string().contains("clock"), "{refused}");
     assert_eq!(state, sound);
 }
+
+#[test]
+fn settings_and_locales_survive_a_snapshot_and_a_restore() {
+    let mut world = World::with_regions(&["vn"]);
+    world.report_config("vn-1", &[]);
+    world.say(crate::world::config::configure("vn-1", "work_mem=8MB"));
+    world.create_with_locale(1, "vi-VN");
+    let mut gathering = reeve_domain::pieces::Gathering::default();
+    let read = reeve_domain::pieces::of(&world.state).find_map(|piece| {
+        let bytes = rmp_serde::to_vec_named(&piece).unwrap();
+        gathering.take(rmp_serde::from_slice(&bytes).unwrap()).unwrap()
+    });
+    let (state, _) = restored(&read.unwrap(), world.state.clock);
+    assert_eq!(
+        state.group_configs[&name("vn-1")].settings["work_mem"].value,
+        "8MB"
+    );
+    assert_eq!(state.locales.values().collect::<Vec<_>>(), ["vi-VN"]);
+}

@@ -1,4 +1,4 @@
-//! GroupService: regions, groups of PostgreSQL instances, and their fences.
+//! GroupService: regions, groups of PostgreSQL instances, their fences and their settings.
 
 use reeve_domain::group::Region;
 use reeve_domain::words::Name;
@@ -139,9 +139,81 @@ impl GroupService for Groups {
             group: self.changed(&answered).await?,
         }))
     }
+
+    async fn get_group_config(
+        &self,
+        request: Request<v1::GetGroupConfigRequest>,
+    ) -> Result<Response<v1::GetGroupConfigResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let name = parse::name("group", &wire.group)?;
+        let reading = self.desk.read(&call, level).await?;
+        policy::standing(&reading.state, &call.caller, call.action())?;
+        Ok(Response::new(v1::GetGroupConfigResponse {
+            config: Some(convert::group_config(&reading.state, &name)),
+            members: self.member_configs(&reading.state, &name).await?,
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn update_group_config(
+        &self,
+        request: Request<v1::UpdateGroupConfigRequest>,
+    ) -> Result<Response<v1::UpdateGroupConfigResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let order = convert::config_update_from_wire(&wire, parse::reason(wire.reason.clone())?)?;
+        let name = order.group.clone();
+        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let intent = Intent::new(Command::UpdateGroupConfig(order)).once(key);
+        let answered = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::UpdateGroupConfigResponse {
+            config: Some(convert::group_config(&answered.state, &name)),
+            members: self.member_configs(&answered.state, &name).await?,
+        }))
+    }
+
+    async fn restart_group(
+        &self,
+        request: Request<v1::RestartGroupRequest>,
+    ) -> Result<Response<v1::RestartGroupResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let name = parse::name("group", &wire.group)?;
+        let reason = parse::reason(wire.reason)?;
+        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let intent = Intent::new(Command::RestartGroup { group: name.clone() })
+            .once(key)
+            .because(reason);
+        let answered = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::RestartGroupResponse {
+            config: Some(convert::group_config(&answered.state, &name)),
+            members: self.member_configs(&answered.state, &name).await?,
+        }))
+    }
 }
 
 impl Groups {
+    async fn member_configs(&self, state: &State, name: &Name) -> Result<Vec<v1::MemberConfig>, Status> {
+        let group = state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+        let sight = self.desk.sight().await;
+        let members = convert::group(state, group, &sight.sightings, sight.now).members;
+        let configs = members
+            .into_iter()
+            .zip(&group.members)
+            .map(|(member, stored)| v1::MemberConfig {
+                member: Some(member),
+                status: stored.facts.config.as_ref().map(convert::config_status),
+            });
+        Ok(configs.collect())
+    }
+
     async fn shown(&self, state: &State, name: &Name) -> Option<v1::Group> {
         let group = state.groups.get(name)?;
         let sight = self.desk.sight().await;

@@ -53,6 +53,8 @@ canonical!(
     CreateRegionRequest,
     FenceGroupRequest,
     UnfenceGroupRequest,
+    UpdateGroupConfigRequest,
+    RestartGroupRequest,
     CancelOperationRequest,
     RetryOperationRequest,
     SetOperationLimitsRequest,

@@ -27,22 +27,30 @@ struct Seen {
     spiffe: Option<String>,
     certificate: Option<[u8; 32]>,
     source: SocketAddr,
+    /// See `for_root_key`. Left out otherwise, because older nodes reject unknown fields.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_root_key: bool,
 }
 
 /// Writes down who was seen at this node's door; empty for what no caller asked for.
 pub(super) fn pack(permit: &Permit) -> Result<Vec<u8>, Unavailable> {
     match &permit.caller {
-        Some(caller) => write_caller(caller),
+        Some(caller) => write(caller, permit.has_root_key),
         None => Ok(Vec::new()),
     }
 }
 
 /// Writes down who was seen at this node's door.
 pub fn write_caller(caller: &Caller) -> Result<Vec<u8>, Unavailable> {
+    write(caller, false)
+}
+
+fn write(caller: &Caller, has_root_key: bool) -> Result<Vec<u8>, Unavailable> {
     let seen = Seen {
         spiffe: caller.spiffe().map(ToString::to_string),
         certificate: caller.certificate,
         source: caller.address,
+        has_root_key,
     };
     rmp_serde::to_vec_named(&seen).map_err(|error| Unavailable::Broken(error.to_string()))
 }
@@ -69,6 +77,9 @@ pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
             permit.tenant.is_none()
                 && (permit.action == action || (permit.action == Action::KnowSelf && is_own))
         }
+        Needs::RootKeyOr(action) => {
+            permit.has_root_key || (Some(permit.action) == action && permit.tenant.is_none())
+        }
         Needs::Agent(_) => permit.action == Action::ServeAsAgent,
         Needs::Certificate => {
             matches!(
@@ -92,6 +103,8 @@ enum Needs<'a> {
     PilotOr(Action, Option<&'a TenantId>),
     /// Who may do this, or this node, when it comes back as a new one.
     ActionOrNode(Action, NodeId),
+    /// A node that was given the root key, or a caller who may do this action.
+    RootKeyOr(Option<Action>),
     /// An agent that speaks of itself.
     Agent(&'a Name),
     /// A certificate of the caller's own; whose it may be was decided where it was signed.
@@ -118,6 +131,15 @@ impl Gate {
                 let action = match is_node(&caller, node) {
                     true => Action::KnowSelf,
                     false => action,
+                };
+                decided(id, decide(state, &caller, action, None))
+            }
+            (Actor::Principal(id), Needs::RootKeyOr(action)) => {
+                let seen = unpack(id, proposal)?;
+                let caller = seen.caller()?;
+                let action = match seen.has_root_key && caller.node().is_some() {
+                    true => Action::KnowSelf,
+                    false => action.ok_or_else(|| Refusal::PrincipalRevoked(id.clone()))?,
                 };
                 decided(id, decide(state, &caller, action, None))
             }
@@ -158,6 +180,9 @@ fn needs(command: &Command) -> Needs<'_> {
             former: Some(former),
             ..
         }) => Needs::ActionOrNode(Action::ChangeAccess, *former),
+        Command::MintToken(MintToken {
+            role: Role::Admin, ..
+        }) => Needs::RootKeyOr(Some(Action::ChangeAccess)),
         Command::MintToken(_) | Command::RevokePrincipal { .. } => Needs::Action(Action::ChangeAccess, None),
         Command::RemoveNode { node } => Needs::ActionOrNode(Action::ChangeCluster, *node),
         Command::SetOperationLimits(_) => Needs::Action(Action::ChangeCluster, None),
@@ -172,6 +197,9 @@ fn needs(command: &Command) -> Needs<'_> {
         }
         Command::AcknowledgeAlert(_) | Command::TestAlert(_) => Needs::Action(Action::ChangeAlert, None),
         Command::UploadSchemaChunks(_) | Command::PushSchema(_) => Needs::Action(Action::PushSchema, None),
+        Command::UpdateGroupConfig(_) | Command::RestartGroup { .. } => {
+            Needs::Action(Action::ChangeGroup, None)
+        }
         Command::ReportMember(order) => Needs::Agent(&order.agent),
         Command::ReportStep(report) => Needs::Agent(&report.agent),
         Command::ReportFindings(order) => Needs::Agent(&order.agent),
@@ -193,6 +221,7 @@ fn witnessed(witness: &Witness) -> Needs<'_> {
         (super::CREDENTIAL_READ, Some(tenant)) => Needs::Action(Action::ReadCredential, Some(tenant)),
         (super::CERTIFICATE_ISSUE, None) => Needs::Certificate,
         (super::LEADER_TRANSFER | super::SNAPSHOT_SAVE, None) => Needs::Action(Action::ChangeCluster, None),
+        (super::ADMIN_RECOVER, None) => Needs::RootKeyOr(None),
         (super::SNAPSHOT_KEEP, None) => Needs::Pilot,
         _ => Needs::Nobody,
     }

@@ -53,6 +53,8 @@ pub fn action(rpc: Rpc) -> Action {
 
         Rpc::GroupListRegions | Rpc::GroupListGroups | Rpc::GroupGetGroup => Action::ReadGroup,
         Rpc::GroupCreateRegion | Rpc::GroupFenceGroup | Rpc::GroupUnfenceGroup => Action::ChangeGroup,
+        Rpc::GroupGetGroupConfig => Action::ReadGroup,
+        Rpc::GroupUpdateGroupConfig | Rpc::GroupRestartGroup => Action::ChangeGroup,
 
         Rpc::OperationGetOperation
         | Rpc::OperationListOperations

@@ -53,6 +53,9 @@ const MATRIX: &str = "\
 /reeve.v1.GroupService/GetGroup                ---oua
 /reeve.v1.GroupService/FenceGroup              ---o-a
 /reeve.v1.GroupService/UnfenceGroup            ---o-a
+/reeve.v1.GroupService/GetGroupConfig          ---oua
+/reeve.v1.GroupService/UpdateGroupConfig       ---o-a
+/reeve.v1.GroupService/RestartGroup            ---o-a
 /reeve.v1.OperationService/GetOperation        ---oua
 /reeve.v1.OperationService/ListOperations      ---oua
 /reeve.v1.OperationService/WaitOperation       ---oua
@@ -226,6 +229,7 @@ fn credential_read(tenant: &TenantId) -> Command {
         resource: format!("tenant/{tenant}"),
         tenant: Some(tenant.clone()),
         detail: String::new(),
+        validity: None,
     })
 }
 
@@ -281,6 +285,45 @@ fn what_was_revoked_on_the_way_is_turned_away_by_the_leader() {
     access::revoke(&mut after, id(Role::Operator)).unwrap();
     let refused = Gate.admit(&after, &proposal(&operator, fence()));
     assert_eq!(refused, Err(Refusal::PrincipalRevoked(id(Role::Operator).into())));
+}
+
+#[test]
+fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
+    let state = state();
+    let mint = |role| {
+        Command::MintToken(access::MintToken {
+            id: reeve_domain::ids::TokenId::parse("00000000000a").unwrap(),
+            secret_hash: [1; 32],
+            role,
+            name: Name::parse("ann").unwrap(),
+            region: None,
+            group: None,
+            tenants: Default::default(),
+            ttl_ms: 1_000,
+            former: None,
+        })
+    };
+    let record = Command::Witness(Witness {
+        action: super::ADMIN_RECOVER.into(),
+        resource: "principal/ann".into(),
+        tenant: None,
+        detail: String::new(),
+        validity: None,
+    });
+    let with_key = |role| super::for_root_key(&state, &caller(id(role))).unwrap();
+    for (permit, expected) in [
+        (with_key(Role::Node), [true, true, false]),
+        (with_key(Role::Service), [false; 3]),
+        (permit(&state, Role::Node, Action::KnowSelf), [false; 3]),
+        (
+            permit(&state, Role::Admin, Action::ChangeAccess),
+            [true, false, true],
+        ),
+    ] {
+        let commands = [mint(Role::Admin), record.clone(), mint(Role::Service)];
+        let admitted = commands.map(|command| Gate.admit(&state, &proposal(&permit, command)).is_ok());
+        assert_eq!(admitted, expected, "{permit:?}");
+    }
 }
 
 #[test]

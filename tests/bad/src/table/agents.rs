@@ -38,6 +38,8 @@ fn facts(part: &str) -> Fields {
         // Nothing of it is refused: it is left out, or cut.
         (path("facts.unusable_channels.*"), ANY),
         (path("facts.schemas.*"), ANY),
+        (path("facts.config.*"), ANY),
+        (path("facts.icu_locales"), ANY),
     ]
 }
 

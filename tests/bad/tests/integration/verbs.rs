@@ -30,7 +30,7 @@ const RESOLVE: &str = "/reeve.v1.ResolverService/Resolve";
 const RESOLVE_MANY: &str = "/reeve.v1.ResolverService/BatchResolve";
 
 /// What is tried of each verb that can be, in one form or another.
-const TRIED: [(&str, &str); 20] = [
+const TRIED: [(&str, &str); 23] = [
     ("tenant create da-nang --region vn --channel ehr", "table"),
     ("tenant set cho-ray --display-name x", "json"),
     ("tenant allowlist cho-ray 10.0.0.0/8", "yaml"),
@@ -41,6 +41,9 @@ const TRIED: [(&str, &str); 20] = [
     ("op limits --per-server 4", "table"),
     ("group fence vn-1 --confirm vn-1", "env"),
     ("group unfence vn-1", "json"),
+    ("group config set vn-1 work_mem=8MB", "table"),
+    ("group config unset vn-1 work_mem", "json"),
+    ("group restart vn-1", "yaml"),
     ("region create us", "yaml"),
     ("isolation scan cho-ray bach-mai", "table"),
     ("isolation scan --all", "jsonl"),

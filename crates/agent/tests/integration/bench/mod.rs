@@ -98,11 +98,13 @@ pub fn settings(folder: &Path) -> Settings {
         listen: "127.0.0.1".into(),
         port: free_port(),
         max_connections: 300,
+        memory_mb: 256,
         run_as: None,
         state_dir: folder.join("state"),
         tls: write_tls(folder),
         default_cidrs: vec![Cidr::parse("127.0.0.1/32").unwrap()],
         standbys: Standbys::default(),
+        logs: Default::default(),
     }
 }
 
@@ -174,6 +176,25 @@ impl Bench {
                 return;
             }
             tokio::task::yield_now().await;
+        }
+    }
+
+    /// How many logins of a role PostgreSQL has logged so far.
+    pub async fn logged_logins(&self, role: &str) -> usize {
+        // The collector writes in order, so everything earlier is there once this line is.
+        let mark = format!("mark {}", rand::random::<u64>());
+        let raise = sqlx::AssertSqlSafe(format!("DO $$ BEGIN RAISE LOG '{mark}'; END $$"));
+        sqlx::raw_sql(raise).execute(&self.host).await.unwrap();
+        loop {
+            let files = std::fs::read_dir(self.settings.data_dir.join("log")).unwrap();
+            let read = |file: std::io::Result<std::fs::DirEntry>| std::fs::read_to_string(file?.path());
+            let log: String = files.map(|file| read(file).unwrap()).collect();
+            if log.contains(&mark) {
+                return log
+                    .matches(&format!("connection authorized: user={role} "))
+                    .count();
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
@@ -258,6 +279,7 @@ impl Case {
             target_version: 0,
             active_slot: Slot::A,
             credential_version: 1,
+            locale: String::new(),
         };
         let login = Login {
             slot: Slot::A,
@@ -396,6 +418,7 @@ pub fn order(case: &Case, step: (u32, &str), attempt: u32, limit: Duration) -> S
             schema_version: 0,
             active_slot: "a".into(),
             credential_version: 1,
+            ..Default::default()
         }),
         not_before: None,
         leaked: false,

@@ -1,6 +1,7 @@
 //! A cluster in memory, driven by words: what stories and properties share.
 #![allow(dead_code, reason = "each test uses its own part of it")]
 
+pub mod config;
 pub mod schema;
 
 use std::collections::BTreeMap;
@@ -246,6 +247,7 @@ impl World {
             audit_key: sealed(&format!("audit/{id}")),
             id,
             turn: Turn::default(),
+            locale: None,
         }
     }
 
@@ -327,6 +329,7 @@ impl World {
             resource: format!("tenant/{tenant}"),
             tenant: Some(tenant.clone()),
             detail: "v1 slot a".into(),
+            validity: None,
         }))
     }
 

@@ -22,7 +22,7 @@ use reeve_proto::convert::{self, Told as Fares};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::{BeatAck, FindingsAck, Message as Down, ReportAck, Welcome};
-use reeve_proto::v1::{MemberFacts, Records, SessionRequest, SessionResponse, StepReport};
+use reeve_proto::v1::{GroupConfig, MemberFacts, Records, SessionRequest, SessionResponse, StepReport};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -264,9 +264,20 @@ impl Session {
             sequence: beat.sequence,
             freshness: Some(self.desk.stale().freshness),
             leader_heard,
+            config: self.config_to_apply(beat.facts.as_ref()),
         };
         put(outbox, Down::BeatAck(ack)).await?;
         self.transition(beat.facts.as_ref()).await
+    }
+
+    /// The group's settings, if the agent reports others or has a restart to do.
+    fn config_to_apply(&self, facts: Option<&MemberFacts>) -> Option<GroupConfig> {
+        let status = facts?.config.as_ref()?;
+        let state = self.desk.state();
+        let config = convert::group_config(&state, &state.group_of_agent(&self.agent)?.name);
+        let has_work =
+            config.revision != status.revision || config.restart_revision > status.restart_revision;
+        has_work.then_some(config)
     }
 
     /// Proposes facts that differ from State's; heartbeats alone never reach the log.
@@ -281,7 +292,7 @@ impl Session {
         }
         // Every heartbeat carries the facts, so the first one after the version has risen reports this.
         if state.cluster.version < version::SCHEMAS {
-            facts.schemas = None;
+            facts.remove_version_9_fields();
         }
         let group = self.group(&state)?;
         let status = match facts.postgres_up {

@@ -32,6 +32,7 @@ impl Hand {
             postgres_version: "16.4".into(),
             postgres_up: true,
             system_identifier: "7".into(),
+            config: Some(Default::default()),
             ..Default::default()
         };
         let hello = Hello {

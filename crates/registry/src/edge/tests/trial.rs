@@ -264,6 +264,22 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, groups.unfence_group(unfence));
+    let configure = v1::UpdateGroupConfigRequest {
+        group: "vn-1".into(),
+        set: vec![v1::PostgresSetting {
+            name: "work_mem".into(),
+            value: "8MB".into(),
+            revision: 0,
+        }],
+        ..Default::default()
+    };
+    let (would, _) = try_and_mean!(world, seen, groups.update_group_config(configure));
+    assert_eq!(would.config.unwrap().settings[0].value, "8MB");
+    let restart = v1::RestartGroupRequest {
+        group: "vn-1".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, groups.restart_group(restart));
 
     let mut schemas = SchemaServiceClient::new(world.channel_as(ADMIN));
     let upload = v1::UploadSchemaChunksRequest {

@@ -1,5 +1,9 @@
 //! `reeve group`: where databases can live.
 
+mod config;
+mod restart;
+mod wait;
+
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 
@@ -33,6 +37,8 @@ enum Verb {
     },
     Fence(Fence),
     Unfence(Unfence),
+    Config(config::Config),
+    Restart(restart::Restart),
 }
 
 /// Lead nobody to a group any more, whatever state it is in
@@ -75,6 +81,8 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
         },
         Verb::Fence(args) => fence(args, session).await,
         Verb::Unfence(args) => unfence(args, session).await,
+        Verb::Config(args) => config::run(args, session).await,
+        Verb::Restart(args) => restart::run(args, session).await,
     }
 }
 

@@ -1,0 +1,145 @@
+//! The PostgreSQL settings that operators chose for a group, and what each member reports about them.
+//!
+//! The registry stores the desired state. Agents receive it with a heartbeat's acknowledgement, and report their
+//! [`Status`] as part of their facts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Group, MemberStatus};
+use crate::audit;
+use crate::ids::Revision;
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::words::Name;
+
+/// The most settings that a group may have.
+pub const SETTINGS_MAX: usize = 100;
+
+/// The desired state of a group's instances.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    pub settings: BTreeMap<String, Setting>,
+    /// Of the last change to `settings`.
+    pub revision: Revision,
+    /// Of the last restart request; 0 if there was none.
+    pub restart_revision: Revision,
+}
+
+/// The desired value of one setting.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Setting {
+    pub value: String,
+    /// When it was set. An agent tries a rejected value again only when this changes.
+    pub revision: Revision,
+}
+
+/// How far one member has applied its group's [`Config`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Status {
+    /// The `Config::revision` that `settings` describes.
+    pub revision: Revision,
+    /// The last restart request that it carried out.
+    pub restart_revision: Revision,
+    /// The group's settings, the defaults sized from memory, and any other setting that waits for a restart.
+    pub settings: BTreeMap<String, SettingStatus>,
+}
+
+/// One setting on one member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SettingStatus {
+    pub state: SettingState,
+    /// The value that PostgreSQL uses now.
+    pub running: String,
+    /// PostgreSQL's message about a rejected value.
+    pub message: String,
+}
+
+/// What became of a setting on one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SettingState {
+    Applied,
+    PendingRestart,
+    /// The previous value stays in effect.
+    Rejected,
+    /// `ALTER SYSTEM` set it too, and takes precedence.
+    Overridden,
+}
+
+/// Sets and removes settings. Names and values are checked before this is proposed, so that the list of protected
+/// settings can differ between releases without their states diverging.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Update {
+    pub group: Name,
+    pub set: BTreeMap<String, String>,
+    pub unset: BTreeSet<String>,
+    pub reason: String,
+}
+
+impl Update {
+    /// One line for the audit log.
+    pub(crate) fn summary(&self) -> String {
+        let reason = Some(self.reason.clone()).filter(|reason| !reason.is_empty());
+        let set = self.set.iter().map(|(name, value)| format!("set {name}={value}"));
+        let unset = self.unset.iter().map(|name| format!("unset {name}"));
+        let parts: Vec<String> = reason.into_iter().chain(set).chain(unset).collect();
+        audit::told(parts.into_iter())
+    }
+}
+
+/// Changes a group's settings. Setting the same value again changes nothing, unless a member has rejected it.
+pub fn update(state: &mut State, order: Update) -> Result<Change, Refusal> {
+    let group = state.group(&order.group)?;
+    let before = state.group_configs.get(&order.group).cloned().unwrap_or_default();
+    let revision = state.revision.next();
+    let mut config = before.clone();
+    config.settings.retain(|name, _| !order.unset.contains(name));
+    for (name, value) in order.set {
+        let is_same = config.settings.get(&name).is_some_and(|old| old.value == value);
+        if !is_same || is_rejected(group, &name) {
+            config.settings.insert(name, Setting { value, revision });
+        }
+    }
+    if config.settings.len() > SETTINGS_MAX {
+        let why = format!(
+            "group {} would have {} settings; at most {SETTINGS_MAX} are allowed",
+            order.group,
+            config.settings.len()
+        );
+        return Err(Refusal::field("set", why));
+    }
+    if config == before {
+        return Ok(Change::none());
+    }
+    config.revision = revision;
+    state.group_configs.insert(order.group.clone(), config);
+    Ok(Change::group(&order.group))
+}
+
+fn is_rejected(group: &Group, name: &str) -> bool {
+    let statuses = group.members.iter().filter_map(|m| m.facts.config.as_ref());
+    statuses
+        .filter_map(|status| status.settings.get(name))
+        .any(|setting| setting.state == SettingState::Rejected)
+}
+
+/// Asks every member to restart PostgreSQL once. An agent that is away does so when it is back.
+pub fn restart(state: &mut State, name: &Name) -> Result<Change, Refusal> {
+    // Such an agent would restart by surprise on the day that it is upgraded.
+    let mut members = state.group(name)?.members.iter();
+    if let Some(old) = members.find(|m| m.status != MemberStatus::Joining && m.facts.config.is_none()) {
+        let agent = &old.name;
+        let why = format!("agent {agent} is too old to restart PostgreSQL on request; upgrade agent {agent}");
+        return Err(Refusal::field("group", why));
+    }
+    let mut config = state.group_configs.get(name).cloned().unwrap_or_default();
+    config.restart_revision = state.revision.next();
+    state.group_configs.insert(name.clone(), config);
+    Ok(Change::group(name))
+}

@@ -1,0 +1,128 @@
+//! A group's PostgreSQL settings in the registry, and the list of protected settings.
+
+use reeve_domain::audit::{self, Shown};
+use reeve_domain::group::config::{SETTINGS_MAX, SettingState};
+use reeve_domain::group::protected::{SettingError, check_setting};
+use reeve_domain::record::{self, Said};
+use reeve_domain::{Applied, Command, Refusal, version};
+
+use crate::world::config::configure;
+use crate::world::{World, name};
+
+fn settings(world: &World) -> String {
+    let settings = world.state.group_configs[&name("vn-1")].settings.iter();
+    let pairs: Vec<String> = settings.map(|(name, s)| format!("{name}={}", s.value)).collect();
+    pairs.join(" ")
+}
+
+fn audited(applied: &Applied) -> Shown {
+    audit::decode(&applied.record.as_ref().unwrap().canonical).unwrap()
+}
+
+fn restart() -> Command {
+    Command::RestartGroup { group: name("vn-1") }
+}
+
+#[test]
+fn changes_are_stored_and_audited_and_repeating_one_changes_nothing() {
+    let mut world = World::with_regions(&["vn"]);
+    let first = audited(&world.say(configure("vn-1", "jit=off work_mem=8MB")));
+    let second = audited(&world.say(configure("vn-1", "jit work_mem=9MB")));
+    assert_eq!(settings(&world), "work_mem=9MB");
+    assert_ne!(first.before, first.after);
+    assert_eq!(second.action, "group.configure");
+    assert_eq!(second.reason, "tuning; set work_mem=9MB; unset jit");
+
+    assert!(world.say(configure("vn-1", "jit work_mem=9MB")).record.is_none());
+    // After a rejection the same value is a request to try again.
+    world.report_config("vn-1", &[("work_mem", SettingState::Rejected)]);
+    let again = world.say(configure("vn-1", "work_mem=9MB")).revision;
+    assert_eq!(
+        world.state.group_configs[&name("vn-1")].settings["work_mem"].revision,
+        again
+    );
+
+    let many: Vec<String> = (0..SETTINGS_MAX).map(|n| format!("s{n}=1")).collect();
+    let refused = world.say(configure("vn-1", &many.join(" "))).outcome.unwrap_err();
+    assert!(refused.to_string().contains("at most 100"), "{refused}");
+    assert_eq!(settings(&world), "work_mem=9MB");
+    let unknown = world.say(configure("mars-1", "jit=off")).outcome;
+    assert!(matches!(unknown, Err(Refusal::GroupNotFound(_))));
+}
+
+#[test]
+fn a_restart_is_refused_while_an_agent_is_too_old() {
+    let mut world = World::with_regions(&["vn"]);
+    let refused = world.say(restart()).outcome.unwrap_err();
+    assert!(refused.to_string().contains("upgrade agent vn-1"), "{refused}");
+    world.report_config("vn-1", &[]);
+    let applied = world.say(restart());
+    assert_eq!(
+        world.state.group_configs[&name("vn-1")].restart_revision,
+        applied.revision
+    );
+    assert_eq!(audited(&applied).action, "group.restart");
+}
+
+#[test]
+fn settings_need_cluster_version_9_and_stay_out_of_signed_records() {
+    let mut world = World::with_regions(&["vn"]);
+    world.report_config("vn-1", &[]);
+    let Some((_, Said::Group(hosting))) = record::of_group(&world.state, &world.state.groups[&name("vn-1")])
+    else {
+        panic!("no record of the group");
+    };
+    let facts = &hosting.group.members[0].facts;
+    assert_eq!((&facts.config, facts.icu_locales), (&None, false));
+
+    world.state.cluster.version = version::GROUP_CONFIG - 1;
+    for applied in [
+        world.say(configure("vn-1", "jit=off")),
+        world.say(restart()),
+        world.report_config("vn-1", &[]),
+        world.create_with_locale(1, "vi-VN"),
+    ] {
+        assert!(matches!(
+            applied.outcome,
+            Err(Refusal::ClusterVersionTooLow { needs: 9, .. })
+        ));
+    }
+}
+
+#[test]
+fn settings_that_guarantees_depend_on_are_refused_by_name() {
+    let protected = "fsync FSYNC synchronous_commit full_page_writes zero_damaged_pages ignore_checksum_failure ssl \
+        ssl_ciphers ssl_passphrase_command password_encryption superuser_reserved_connections allow_system_table_mods \
+        listen_addresses port unix_socket_directories hba_file data_directory include include_dir include_if_exists \
+        archive_command restore_command archive_library session_preload_libraries shared_preload_libraries \
+        dynamic_library_path jit_provider plperl.on_init auto_explain.log_min_duration pg_stat_statements.track_utility \
+        log_statement log_min_duration_statement log_directory log_rotation_size debug_print_plan wal_level archive_mode \
+        primary_conninfo synchronous_standby_names max_replication_slots session_replication_role cluster_name \
+        search_path standard_conforming_strings default_transaction_read_only transaction_timeout";
+    for setting in protected.split_whitespace() {
+        let refused = check_setting(setting, "x").unwrap_err().to_string();
+        assert!(
+            refused.starts_with(&format!("{} cannot be changed", setting.to_lowercase())),
+            "{refused}"
+        );
+    }
+    let harmless = "work_mem shared_buffers max_connections max_wal_size wal_compression temp_file_limit TimeZone \
+        statement_timeout random_page_cost autovacuum_naptime log_lock_waits max_files_per_process pg_stat_statements.max";
+    for setting in harmless.split_whitespace() {
+        assert_eq!(check_setting(setting, "it's a \\ # value"), Ok(()));
+    }
+    assert_eq!(
+        check_setting("shared_preload_libraries", "pg_stat_statements"),
+        Ok(())
+    );
+    assert!(check_setting("shared_preload_libraries", "pg_stat_statements,auto_explain").is_err());
+    for bad in ["", "work-mem", "work_mem fsync", "1x", &"x".repeat(64)] {
+        assert_eq!(check_setting(bad, "1"), Err(SettingError::Name), "{bad}");
+    }
+    for bad in ["8MB\nfsync = off", "8MB\0", &"1".repeat(256)] {
+        assert_eq!(
+            check_setting("work_mem", bad),
+            Err(SettingError::Value("work_mem".into()))
+        );
+    }
+}

@@ -23,6 +23,8 @@ pub struct IdentityFiles {
 
 /// Between two tries to renew.
 const RENEW_PAUSE: Duration = Duration::from_secs(30);
+/// The longest sleep between two looks at the clock, which can jump and does not stop for a suspended machine.
+const CLOCK_POLL: Duration = Duration::from_secs(60);
 /// Says that every file of a swap is on disk.
 const SWAP: &str = "swap";
 
@@ -39,6 +41,15 @@ pub enum Error {
     Token(#[source] reeve_proto::identity::token::Error),
     #[error("no key could be made")]
     Key(#[source] rcgen::Error),
+    #[error("the join token is for another cluster than the one that this agent belongs to")]
+    OtherCluster,
+    #[error("the join token is for agent {token}, and this is agent {own}; create one with --name {own}")]
+    OtherAgent { token: String, own: String },
+    #[error(
+        "this agent's certificate has expired; stop the agent, run `reeve-agent --config FILE join --token-file FILE` \
+         with a new token for the same name, and start it"
+    )]
+    Expired,
     #[error("the registry did not let this agent in")]
     Join(#[source] reeve_client::Error),
     #[error("the certificate files do not belong together")]
@@ -83,6 +94,12 @@ impl IdentityFiles {
             &self.path("root.crt"),
         )
         .map_err(Error::Files)
+    }
+
+    /// Whether the agent has joined and its certificate has expired since.
+    pub fn has_expired(&self) -> bool {
+        self.credentials()
+            .is_ok_and(|own| own.not_after() <= SystemTime::now())
     }
 
     /// The root that everybody trusts.
@@ -164,15 +181,29 @@ impl IdentityFiles {
     /// Joins with a token. Safe to call again after any crash: the same request gets the same answer.
     pub async fn join(&self, nodes: &[String], token: &str, hosts: &[String]) -> Result<String, Error> {
         let token = JoinToken::parse(token.trim()).map_err(Error::Token)?;
+        let former = self.are_there().then(|| self.credentials()).transpose()?;
+        if former.is_some() && join::pin_of(&self.root_pem()?).ok() != Some(token.pin()) {
+            return Err(Error::OtherCluster);
+        }
         let (own, postgres) = (self.request("agent")?, self.request("pg")?);
         let joined = join::join_agent(nodes, &token, &own, &postgres, hosts)
             .await
             .map_err(Error::Join)?;
+        if let Some(former) = former.map(|former| former.spiffe())
+            && former != joined.identity.credentials.spiffe()
+        {
+            return Err(Error::OtherAgent {
+                token: joined.agent,
+                own: former.kind().name(),
+            });
+        }
         self.write("root.crt", &joined.identity.root_pem)?;
-        self.write("pg.key", &postgres.key_pem)?;
-        self.write("pg.crt", &joined.postgres_chain_pem)?;
-        self.write("agent.key", &own.key_pem)?;
-        self.write("agent.crt", &joined.identity.chain_pem)?;
+        self.swap(&[
+            ("agent.key", own.key_pem.as_str()),
+            ("agent.crt", joined.identity.chain_pem.as_str()),
+            ("pg.key", postgres.key_pem.as_str()),
+            ("pg.crt", joined.postgres_chain_pem.as_str()),
+        ])?;
         self.forget_requests();
         Ok(format!(
             "{} in group {} of region {}",
@@ -182,22 +213,27 @@ impl IdentityFiles {
 
     /// Renews at half of the certificate's life, and at once while PostgreSQL's holds other names than it must; for ever.
     pub async fn keep_fresh(self, api: Api, credentials: Credentials, host: Host, names: Names) {
+        let mut has_failed = false;
         loop {
-            if names.are_held() {
-                tokio::time::sleep(until_half_life(&credentials, SystemTime::now())).await;
+            let left = until_half_life(&credentials, SystemTime::now());
+            if !has_failed && names.are_held() && !left.is_zero() {
+                tokio::time::sleep(left.min(CLOCK_POLL)).await;
+                continue;
             }
             let renewed = self.renew(&api, &credentials, &host, &names).await;
+            has_failed = renewed.is_err();
             match &renewed {
                 Ok(()) => info!("certificates renewed"),
                 Err(error) => warn!(error = %chain(error), "certificates were not renewed; trying again"),
             }
-            if renewed.is_err() || !names.are_held() {
-                tokio::time::sleep(RENEW_PAUSE).await;
-            }
+            tokio::time::sleep(RENEW_PAUSE).await;
         }
     }
 
     async fn renew(&self, api: &Api, own: &Credentials, host: &Host, names: &Names) -> Result<(), Error> {
+        if own.not_after() <= SystemTime::now() {
+            return Err(Error::Expired);
+        }
         let request = KeyRequest::generate().map_err(Error::Key)?;
         let postgres = KeyRequest::generate().map_err(Error::Key)?;
         let order = RenewRequest {
@@ -232,7 +268,7 @@ impl IdentityFiles {
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
     let (from, to) = (credentials.not_before(), credentials.not_after());
     let half = from + to.duration_since(from).unwrap_or_default() / 2;
-    half.duration_since(now).unwrap_or(Duration::from_secs(1))
+    half.duration_since(now).unwrap_or_default()
 }
 
 /// An error with its causes, for one log line.

@@ -76,15 +76,21 @@ pub fn path() -> Result<PathBuf> {
     Ok(home.join(".config/reeve/config.toml"))
 }
 
+impl Context {
+    /// With absolute paths, so that it works from any folder.
+    pub fn new(nodes: &[String], ca: &Path, cert: &Path, key: &Path) -> Result<Context> {
+        Ok(Context {
+            nodes: nodes.to_vec(),
+            ca: std::path::absolute(ca)?,
+            cert: std::path::absolute(cert)?,
+            key: std::path::absolute(key)?,
+        })
+    }
+}
+
 /// Adds a context, or replaces the one of that name, and makes it the current one.
 pub fn write(name: &str, nodes: &[String], ca: &Path, cert: &Path, key: &Path) -> Result<()> {
-    let context = Context {
-        nodes: nodes.to_vec(),
-        ca: std::path::absolute(ca)?,
-        cert: std::path::absolute(cert)?,
-        key: std::path::absolute(key)?,
-    };
-    add(&path()?, name, context)
+    add(&path()?, name, Context::new(nodes, ca, cert, key)?)
 }
 
 fn add(path: &Path, name: &str, context: Context) -> Result<()> {

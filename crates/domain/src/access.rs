@@ -31,6 +31,14 @@ pub struct Principal {
     pub modified: Revision,
 }
 
+/// When a certificate was issued, and when it expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Validity {
+    pub issued: Stamp,
+    pub expires: Stamp,
+}
+
 /// A single-use invitation. Only the hash of its secret is kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -77,6 +77,12 @@ impl IdentityFiles {
         }
     }
 
+    /// Whether they can be read and the certificate has expired.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.load()
+            .is_ok_and(|held| held.not_after() <= SystemTime::now())
+    }
+
     /// Reads them.
     pub fn load(&self) -> Result<reeve_client::Credentials> {
         reeve_client::Credentials::from_files(&self.cert, &self.key, &self.ca)
@@ -137,6 +143,13 @@ pub fn cluster_init(options: &InitOptions) -> Result<Founded> {
         "{} holds a cluster already; name another folder",
         dir.display()
     );
+    for path in ["root.key", "admin"].map(|name| dir.join(name)) {
+        ensure!(
+            !path.exists(),
+            "{} exists and would be overwritten; name another folder",
+            path.display()
+        );
+    }
     let now = SystemTime::now();
     let root = ca::root(&options.cluster, now).context("the root certificate")?;
     let issuing = ca::issuing(&root, &options.cluster, now).context("the issuing certificate")?;
@@ -292,6 +305,7 @@ mod tests {
         let config: toml::Table = std::fs::read_to_string(&founded.config).unwrap().parse().unwrap();
         assert_eq!(config["node_id"].as_integer(), Some(1));
         assert_eq!(config["dial"]["peers"]["2"].as_str(), Some("127.0.0.1:9000"));
+        assert!(!config.contains_key("disk"), "a real node keeps the defaults");
         assert!(dir.path().join("n1/data/bootstrap.json").exists());
         let again = cluster_init(&options(dir.path())).unwrap_err();
         assert!(again.to_string().contains("holds a cluster already"), "{again}");

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use reeve_client::{Credentials, JoinToken, grpc::Api};
 
+use crate::init::IdentityFiles;
 use crate::ledger::Ledger;
 use crate::os;
 use crate::process::Process;
@@ -84,6 +85,24 @@ impl Node {
             self.token_file.clone().into(),
         ];
         self.process.run_once(args.into()).await
+    }
+
+    /// Replaces a certificate that expired while the node was stopped.
+    pub(crate) async fn renew_if_expired(&self) -> Result<()> {
+        let identity = IdentityFiles {
+            cert: self.certificate(),
+            key: self.config.with_file_name("node.key.pem"),
+            ca: self.config.with_file_name("root.crt"),
+        };
+        if !identity.has_expired() {
+            return Ok(());
+        }
+        let args = vec![
+            "--config".into(),
+            self.config.clone().into(),
+            "renew-certificate".into(),
+        ];
+        self.process.run_once(args).await
     }
 
     /// A variable of its environment, from its next start on.

@@ -113,7 +113,11 @@ fn main() -> ExitCode {
     let Err(error) = start() else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("Error: {error:?}");
+    match error.is::<config::Error>() {
+        // Without the backtrace that RUST_BACKTRACE would add.
+        true => eprintln!("Error: {error}"),
+        false => eprintln!("Error: {error:?}"),
+    }
     ExitCode::from(status(&error))
 }
 

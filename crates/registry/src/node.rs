@@ -25,6 +25,7 @@ use crate::config::{Config, RaftProfile};
 use crate::consensus::{Consensus, Dialer, DiskSettings, Fatal, Settings, Timing};
 use crate::hub::Hub;
 use crate::pilot::{self, SightingsBoard, VitalsBoard};
+use crate::recovery::admin_token;
 use crate::rooms::Rooms;
 use crate::sink::Sink;
 use crate::stop::{self, Part, Parts};
@@ -41,6 +42,7 @@ pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
         Credentials::from_files(&config.identity.cert, &config.identity.key, &config.identity.ca)
             .context("identity: the certificate files cannot be used")?;
     check_identity(&credentials, &config, node_id)?;
+    renew::check_not_expired(&credentials)?;
     let root: Arc<dyn KeyProvider> = Arc::new(RootKey::read(&config.keys.path).context("keys.path")?);
 
     let bootstrap = found::read(&config.data_dir)?;
@@ -98,6 +100,11 @@ fn spawn_loops(config: &Config, rooms: &Rooms, credentials: Credentials, node_id
         config.identity.clone(),
         node_id,
         config.api_address(),
+        stop.clone(),
+    ));
+    tasks.spawn(admin_token::serve(
+        rooms.clone(),
+        config.data_dir.clone(),
         stop.clone(),
     ));
     pilot::spawn(rooms, config.rotation, tasks, stop);
@@ -235,7 +242,7 @@ async fn build(
         .follow(move || Arc::new(published.published().state.clone()))
         .context("the archive")?;
     let rooms = Rooms {
-        authority: Authority::new(root, consensus.clone()),
+        authority: Authority::new(root, consensus.clone(), config.access.person_ttl()),
         sightings: SightingsBoard::new(consensus.clone()),
         vitals: VitalsBoard::new(consensus.clone()),
         terms: Terms {

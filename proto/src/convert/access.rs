@@ -49,5 +49,7 @@ pub fn principal(from: &Principal) -> v1::Principal {
         revoked: from.revoked,
         create_time: Some(time::timestamp(from.created)),
         mod_revision: from.modified.0,
+        certificate_issue_time: None,
+        certificate_expire_time: None,
     }
 }

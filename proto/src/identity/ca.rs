@@ -24,7 +24,11 @@ pub const ISSUING_TTL: Duration = Duration::from_secs(DAY.as_secs() * 730);
 pub const NODE_TTL: Duration = Duration::from_secs(DAY.as_secs() * 7);
 pub const AGENT_TTL: Duration = DAY;
 pub const SERVICE_TTL: Duration = DAY;
-pub const PERSON_TTL: Duration = Duration::from_secs(8 * 3_600);
+/// By default, how long after their last command a person can still run the next one.
+pub const PERSON_IDLE: Duration = Duration::from_secs(DAY.as_secs() * 30);
+/// The CLI renews the certificate that it used once that is this old.
+pub const CLI_RENEWS_AFTER: Duration = Duration::from_secs(3_600);
+pub const PERSON_TTL: Duration = PERSON_IDLE.saturating_add(CLI_RENEWS_AFTER);
 /// How far before now a certificate begins. Whoever signs may be an hour ahead, and whoever judges an hour behind: they
 /// still understand each other, and what was signed meanwhile is good when the clocks are right again.
 pub const SKEW: Duration = Duration::from_secs(3 * 3_600);
@@ -47,6 +51,19 @@ pub enum Usage {
     Client,
     /// PostgreSQL's own server certificate: names hosts, and no identity of the cluster.
     Postgres { hosts: Vec<String> },
+}
+
+impl Usage {
+    /// For a node that is reached at these `host:port` addresses.
+    pub fn node_at(addresses: [&str; 2]) -> Usage {
+        let host = |address: &str| {
+            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+            host.trim_start_matches('[').trim_end_matches(']').to_owned()
+        };
+        let mut hosts = addresses.map(host).to_vec();
+        hosts.dedup();
+        Usage::Node { hosts }
+    }
 }
 
 /// A signed leaf.

@@ -127,6 +127,11 @@ impl Credentials {
         self.0.load().leaf.not_before
     }
 
+    /// When the certificate was signed.
+    pub fn issued(&self) -> SystemTime {
+        self.not_before() + super::ca::SKEW
+    }
+
     /// The serial of the certificate in use.
     pub fn serial(&self) -> Vec<u8> {
         self.0.load().leaf.serial.clone()

@@ -18,6 +18,8 @@ const SILENT_MAX_MS: u64 = 10_000;
 const FSYNC_MAX_MS: u64 = 10;
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(24 * 3600);
+/// A CA must outlast a fleet that is switched off for 60 days, with time to act before that.
+const AUTHORITY_SOON: Duration = Duration::from_secs(120 * 24 * 3600);
 /// Chains are read twice a day.
 const AUDIT_AGE_MAX: Duration = Duration::from_secs(25 * 3600);
 
@@ -43,7 +45,7 @@ pub struct Alarm {
 
 /// All of them, the worst first.
 pub fn alarms(picture: &Picture) -> Vec<Alarm> {
-    let mut found = Found(Vec::new());
+    let mut found = Found(super::expiry::alarms(&picture.holders, picture.now));
     found.group(picture);
     found.alike(picture);
     for node in &picture.best.nodes {
@@ -383,8 +385,8 @@ impl Found {
             let left = at(not_after).duration_since(now).unwrap_or_default();
             let (whose, soon) = match end.role.as_str() {
                 "node" => ("its own certificate", 2 * DAY),
-                "issuer" => ("the issuing certificate", 30 * DAY),
-                _ => ("the root certificate", 90 * DAY),
+                "issuer" => ("the issuing certificate", AUTHORITY_SOON),
+                _ => ("the root certificate", AUTHORITY_SOON),
             };
             if left < soon {
                 let level = if left < DAY {
@@ -422,7 +424,7 @@ fn age(time: Timestamp, now: SystemTime) -> Duration {
 }
 
 /// In the largest unit that says enough.
-fn length(length: Duration) -> String {
+pub(super) fn length(length: Duration) -> String {
     match length.as_secs() {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7_200 => format!("{} min", seconds / 60),

@@ -130,6 +130,7 @@ pub async fn look(session: &Session) -> Result<Picture, Failure> {
         tokio::time::sleep(LOOK_AGAIN).await;
         picture = Picture::look_closely(session).await?;
     }
+    picture.holders = super::expiry::holders(session).await?;
     Ok(picture)
 }
 

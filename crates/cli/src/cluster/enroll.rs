@@ -6,9 +6,10 @@ use std::time::SystemTime;
 
 use clap::Args;
 use reeve_client::{Credentials, JoinToken, KeyRequest, join};
+use reeve_proto::identity::Kind;
 use serde::Serialize;
 
-use crate::context;
+use crate::context::{self, Context, Contexts};
 use crate::fail::Failure;
 use crate::files;
 use crate::session::Session;
@@ -17,7 +18,7 @@ use crate::show::{Page, Show, pairs};
 /// Get your first certificate with a join token, and a context to use it
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve cluster enroll --token-file vera.token --nodes n1.example:7400 --name hospital\n  reeve cluster enroll --token-file kiosk.token --nodes n1.example:7400 --name kiosk --dir /etc/kiosk"
+    after_help = "Examples:\n  reeve cluster enroll --token-file vera.token --nodes n1.example:7400 --name hospital\n  reeve cluster enroll --token-file kiosk.token --name kiosk --dir /etc/kiosk\n\nWithout --nodes, the nodes of the context NAME or of the current context are used.\nA person's context becomes the current one; a service's only if there is none."
 )]
 pub struct Enroll {
     /// The file that holds the token; tokens never belong on a command line
@@ -53,16 +54,13 @@ impl Show for Welcome {
 }
 
 pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
-    let seeds = session.nodes();
-    if seeds.is_empty() {
-        let why = "a token does not say where its cluster is";
-        return Err(Failure::usage("nobody was asked", why).fix("name a node with --nodes host:port"));
-    }
+    let seeds = &seeds(session, &args.name)?;
     let token = read_token(&args.token_file)?;
     let dir = match args.dir {
         Some(dir) => dir,
         None => context::path()?.with_file_name(&args.name),
     };
+    refuse_foreign_certificates(&dir, &token)?;
     let own = request(&dir)?;
     let enrolled = join::enroll(seeds, &token, &own).await?;
     let identity = &enrolled.identity;
@@ -74,17 +72,57 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
     } else {
         enrolled.nodes.clone()
     };
-    context::write(&args.name, &nodes, &ca, &cert, &key)?;
+    let context = Context::new(&nodes, &ca, &cert, &key)?;
+    let (name, is_current) = save_context(args.name, context, identity.credentials.spiffe().kind())?;
     let csr = dir.join("client.csr");
     fs::remove_file(&csr).map_err(|error| wrote(&csr, &error))?;
-    session.say(&format!("{} is the current context", args.name));
+    session.say(&match is_current {
+        true => format!("{name} is the current context"),
+        false => format!("the current context is unchanged; use this one with --context {name}"),
+    });
     session.print(&Welcome {
         principal_id: enrolled.principal_id,
         cluster: identity.cluster.clone(),
-        context: args.name,
+        context: name,
         nodes,
         cert,
     })
+}
+
+/// The nodes from --nodes, or else from the context that is replaced, or else from the current one.
+fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
+    // Read first in any case: a broken context file must not cost the token.
+    let replaced = Contexts::load(&context::path()?)?.contexts.remove(name);
+    if !session.nodes().is_empty() {
+        return Ok(session.nodes().to_vec());
+    }
+    let known = replaced.or_else(|| session.context().ok().map(|(_, current)| current));
+    known.map(|context| context.nodes).ok_or_else(|| {
+        let why = "a token does not say where its cluster is, and there is no context that does";
+        Failure::usage("no registry node is known", why).fix("name a node with --nodes host:port")
+    })
+}
+
+/// Returns the context's name and whether it is the current one. A service never displaces a person.
+fn save_context(mut name: String, context: Context, kind: &Kind) -> Result<(String, bool), Failure> {
+    let path = context::path()?;
+    let mut contexts = Contexts::load(&path)?;
+    let is_person = |context: &Context| {
+        let held = Credentials::from_files(&context.cert, &context.key, &context.ca);
+        held.is_ok_and(|held| matches!(held.spiffe().kind(), Kind::Person(_)))
+    };
+    if let Kind::Service(service) = kind {
+        while contexts.contexts.get(&name).is_some_and(is_person) {
+            name = format!("{name}-{service}");
+        }
+        contexts.current.get_or_insert_with(|| name.clone());
+    } else {
+        contexts.current = Some(name.clone());
+    }
+    contexts.contexts.insert(name.clone(), context);
+    contexts.save(&path)?;
+    let is_current = contexts.current.as_ref() == Some(&name);
+    Ok((name, is_current))
 }
 
 fn read_token(file: &Path) -> Result<JoinToken, Failure> {
@@ -94,6 +132,23 @@ fn read_token(file: &Path) -> Result<JoinToken, Failure> {
         Failure::usage(what(), error.to_string()).fix("ask an admin for a new join token")
     };
     JoinToken::parse(text.trim()).map_err(|error| bad(&error))
+}
+
+/// Refuses a folder whose certificates belong to something else. One with a key is judged by [`request`].
+fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
+    let [cert, key, ca] = files_of(dir);
+    if key.exists() {
+        return Ok(());
+    }
+    let is_our_root = |pem: &[u8]| {
+        let pin = reeve_proto::identity::token::pin_of(&String::from_utf8_lossy(pem));
+        pin.is_ok_and(|pin| pin == token.pin())
+    };
+    files::ensure_replaceable(&ca, "this cluster's root certificate", is_our_root)
+        .map_err(|error| wrote(&ca, &error))?;
+    // A certificate next to our root is what remains of an earlier identity.
+    files::ensure_replaceable(&cert, "part of an identity", |_| ca.exists())
+        .map_err(|error| wrote(&cert, &error))
 }
 
 /// Certificate, key and root.

@@ -21,6 +21,8 @@ pub struct Picture {
     pub best: v1::GetClusterResponse,
     pub answers: BTreeMap<u64, Answer>,
     pub now: SystemTime,
+    /// Certificates of people, services and agents. Only `cluster check` fetches them.
+    pub holders: Vec<super::expiry::Holder>,
 }
 
 /// What one node said of itself, or why it did not.
@@ -47,6 +49,10 @@ impl Picture {
     ) -> Result<Picture, Failure> {
         let mut client = session.api()?.cluster();
         let first = client.get_cluster(session.ask(stale())).await?.into_inner();
+        // `status --watch` can outlast a certificate, and `check` warns only of one that cannot be renewed.
+        if first.vitals.as_ref().is_some_and(|vitals| vitals.hears_quorum) {
+            drop(session.renew().await);
+        }
         let (_, credentials) = session.doors()?;
         let asked = first.nodes.iter().map(async |node| {
             let answer = match Api::connect(std::slice::from_ref(&node.api_address), &credentials) {
@@ -71,7 +77,12 @@ impl Picture {
             Some(best) if rank(best) >= rank(&first) => best.clone(),
             _ => first,
         };
-        Picture { best, answers, now }
+        Picture {
+            best,
+            answers,
+            now,
+            holders: Vec::new(),
+        }
     }
 
     /// What a node said of itself.

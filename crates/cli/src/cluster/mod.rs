@@ -5,6 +5,7 @@ pub(crate) mod alarms;
 mod change;
 pub(crate) mod check;
 mod enroll;
+mod expiry;
 mod init;
 pub(crate) mod look;
 mod remove_node;

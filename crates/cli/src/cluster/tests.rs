@@ -217,6 +217,10 @@ fn each_thing_that_is_wrong_is_found_and_nothing_else() {
         found(|v| v.certificates[0].not_after = at(NOW + 86_400)),
         [("certificate_ends", 3)]
     );
+    for authority in [1, 2] {
+        let expiring = found(|v| v.certificates[authority].not_after = at(NOW + 119 * 86_400));
+        assert_eq!(expiring, [("certificate_ends", 3)]);
+    }
     let differed = |hours: i64| found(move |v| v.differed_time = at(NOW - hours * 3_600));
     assert_eq!(differed(23), [("differed", 0)]);
     assert_eq!(differed(25), []);

@@ -32,7 +32,17 @@ pub fn sql_context(context: &str) -> String {
 }
 
 pub(super) async fn fetch(session: &Session, target: &Target) -> Result<Login, Failure> {
-    let Some(sql) = sql_session(session) else {
+    let sql = sql_session(session);
+    let login = fetch_as(session, sql.as_ref(), target).await?;
+    // psql replaces this process, so both identities are renewed now. The person's own may have expired.
+    for used in sql.iter().chain([session]).filter(|used| used.api().is_ok()) {
+        used.renew().await.unwrap_or_else(|warning| session.say(&warning));
+    }
+    Ok(login)
+}
+
+async fn fetch_as(session: &Session, sql: Option<&Session>, target: &Target) -> Result<Login, Failure> {
+    let Some(sql) = sql else {
         return match read(session, target).await {
             Err(failure) if failure.reason == Some(ErrorReason::PermissionDenied) => {
                 Err(needs_service_identity(session, target, failure).await)
@@ -40,7 +50,7 @@ pub(super) async fn fetch(session: &Session, target: &Target) -> Result<Login, F
             other => other,
         };
     };
-    read(&sql, target).await.map_err(|failure| match failure.exit {
+    read(sql, target).await.map_err(|failure| match failure.exit {
         // The user never named this context, so say that its rights or scope may be the cause.
         Exit::Auth | Exit::NotFound => {
             let name = sql.flags().context.as_deref().unwrap_or_default();
@@ -180,25 +190,22 @@ fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
 /// Adds the commands that create an identity which may read the password.
 async fn needs_service_identity(session: &Session, target: &Target, refusal: Failure) -> Failure {
     let person = principal_name(session).await.unwrap_or_else(|| "my".to_owned());
-    let nodes = session
-        .meant()
-        .map(|meant| meant.nodes.join(","))
-        .unwrap_or_default();
     let slug = match resolve_claim(session, target).await {
         Ok(resolution) => resolution.slug,
         Err(_) => target.tenant.clone(),
     };
+    let nodes = session
+        .meant()
+        .map(|meant| meant.nodes.join(","))
+        .unwrap_or_default();
     let (new_context, last) = match session.context() {
-        Ok((name, _)) if session.flags().cert.is_none() => {
-            (sql_context(&name), format!("reeve context use {name}"))
-        }
-        _ => ("sql".to_owned(), format!("reeve psql {slug} --context sql")),
+        Ok((name, _)) if session.flags().cert.is_none() => (sql_context(&name), String::new()),
+        _ => ("sql".to_owned(), format!("\n    reeve psql {slug} --context sql")),
     };
     let fix = format!(
         "get a service identity; an admin runs the first command (without --tenant: for all tenants)\n    \
          reeve cluster join-token --role service --name {person}-sql --tenant {slug} --out sql.token\n    \
-         reeve cluster enroll --token-file sql.token --nodes {nodes} --name {new_context}\n    \
-         {last}"
+         reeve cluster enroll --token-file sql.token --nodes {nodes} --name {new_context}{last}"
     );
     Failure {
         what: format!("you may not read the password of {slug}"),

@@ -103,7 +103,7 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
         Ok(Kind::Service(_)) => {
             "the service renews it by itself at half of its life: see whether it runs and may write it"
         }
-        _ => again,
+        _ => "any command that reaches the registry renews it, such as `reeve whoami`",
     };
     let Ok(left) = leaf.not_after.duration_since(now) else {
         let over = now.duration_since(leaf.not_after).unwrap_or_default();

@@ -34,6 +34,7 @@ mod records;
 mod schema;
 mod secrets;
 mod secrets_nowhere;
+mod tenant_files;
 mod tenants;
 mod terminal;
 mod total_loss;

@@ -57,6 +57,28 @@ impl IdentityFiles {
         super::keep_fresh(api, credentials, Some(self)).await;
     }
 
+    /// Renews the certificate now, in `credentials` and in these files. Of several processes that try at once, one renews.
+    pub async fn renew(&self, api: &Api, credentials: &Credentials) -> Result<(), Error> {
+        let refused = |why: &str| Error::Invalid {
+            what: "identity",
+            why: format!("{} {why}", self.chain.display()),
+        };
+        let _lock = match self.turn() {
+            Turn::Ours { _lock: lock } => lock,
+            Turn::Anothers => return Ok(()),
+            Turn::Nobodys => {
+                return Err(refused(
+                    "cannot be replaced; keep certificate and key in two files, in a writable folder",
+                ));
+            }
+        };
+        if self.take_newer(credentials)? {
+            return Ok(());
+        }
+        let (chain, key) = super::request_certificate(api, credentials).await?;
+        self.write(&chain, &key.key_pem)
+    }
+
     /// Reads them; a renewal that was cut off in between is completed first.
     pub fn credentials(&self) -> Result<Credentials, Error> {
         let read = || Credentials::from_files(&self.chain, &self.key, &self.root);
@@ -66,19 +88,33 @@ impl IdentityFiles {
             let next = next_of(&self.key);
             let whole = Credentials::from_files(&self.chain, &next, &self.root);
             let completed = whole.ok().filter(|_| fs::rename(&next, &self.key).is_ok());
-            completed.ok_or_else(|| unusable(&error))
+            // The writer, or another reader, may have completed it first.
+            completed.or_else(|| read().ok()).ok_or_else(|| unusable(&error))
         })
     }
 
     pub(super) fn turn(&self) -> Turn {
+        // Writing the chain would destroy a key that is kept in the same file.
+        if fs::canonicalize(&self.chain)
+            .is_ok_and(|chain| fs::canonicalize(&self.key).is_ok_and(|key| key == chain))
+        {
+            return Turn::Nobodys;
+        }
         let mut path = self.chain.clone().into_os_string();
         path.push(".lock");
-        let opened = OpenOptions::new()
+        let created = OpenOptions::new()
             .write(true)
-            .create(true)
-            .truncate(false)
+            .create_new(true)
             .mode(0o600)
             .open(&path);
+        if let (Ok(lock), Ok(chain)) = (&created, fs::metadata(&self.chain)) {
+            // A lock that root creates must stay usable for the identity's owner. Only root can change an owner.
+            let _ = fchown(lock, Some(chain.uid()), Some(chain.gid()));
+        }
+        let opened = created.or_else(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => OpenOptions::new().write(true).open(&path),
+            _ => Err(error),
+        });
         let locked = opened
             .map_err(TryLockError::Error)
             .and_then(|file| file.try_lock().map(|()| file));

@@ -41,7 +41,7 @@ enum Done {
     Later,
 }
 
-/// Keeps a service's certificate fresh, for ever. Of others there is nothing to keep: a person's session ends.
+/// Keeps a service's certificate fresh, for ever. A person's is renewed only when they run a command.
 pub(crate) async fn keep_fresh(api: Api, credentials: Credentials, files: Option<IdentityFiles>) {
     if !matches!(credentials.spiffe().kind(), Kind::Service(_)) {
         return;
@@ -82,6 +82,17 @@ async fn renew(api: &Api, credentials: &Credentials, files: Option<&IdentityFile
             return Ok(Done::Later);
         }
     }
+    let (chain, own) = request_certificate(api, credentials).await?;
+    if let (Some(files), Turn::Ours { .. }) = (files, &turn)
+        && let Err(error) = files.write(&chain, &own.key_pem)
+    {
+        warn!(%error, "the renewed certificate is in use, and not on disk");
+    }
+    Ok(Done::Renewed)
+}
+
+/// Gets a certificate for a new key and puts both to use. Returns them for writing to disk.
+async fn request_certificate(api: &Api, credentials: &Credentials) -> Result<(String, KeyRequest), Error> {
     let own = KeyRequest::generate().map_err(|error| Error::Invalid {
         what: "key",
         why: error.to_string(),
@@ -99,12 +110,7 @@ async fn renew(api: &Api, credentials: &Credentials, files: Option<&IdentityFile
     credentials
         .renew_pem(&chain, &own.key_pem)
         .map_err(|error| Error::Answer(error.to_string()))?;
-    if let (Some(files), Turn::Ours { .. }) = (files, &turn)
-        && let Err(error) = files.write(&chain, &own.key_pem)
-    {
-        warn!(%error, "the renewed certificate is in use, and not on disk");
-    }
-    Ok(Done::Renewed)
+    Ok((chain, own))
 }
 
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {

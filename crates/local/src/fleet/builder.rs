@@ -183,7 +183,7 @@ impl Builder {
         let hops = plan.open_hops().await?;
         let recipe = Recipe {
             program: binaries.registry.clone(),
-            settings: std::mem::take(&mut self.node_settings),
+            settings: crate::config::for_development(&self.node_settings),
             env: std::mem::take(&mut self.node_env),
         };
         match is_new {

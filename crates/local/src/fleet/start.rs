@@ -100,10 +100,16 @@ impl Fleet {
     pub(super) async fn come_back(&self, builder: &Builder) -> Result<()> {
         let begun = Instant::now();
         for node in &self.nodes {
+            node.renew_if_expired().await?;
             node.start()?;
         }
         for agent in &self.agents {
-            agent.start()?;
+            if agent.has_expired() {
+                self.wait_nodes().await?;
+                self.admit_agent(agent).await?;
+            } else {
+                agent.start()?;
+            }
         }
         self.rise(builder, begun).await
     }

@@ -12,7 +12,7 @@ mod sign;
 mod tests;
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::rand;
 use base64::Engine;
@@ -38,6 +38,7 @@ pub const FLEET_AUDIT_KEY: &str = "audit_key/fleet";
 pub struct Authority {
     root: Arc<dyn KeyProvider>,
     consensus: Consensus,
+    person_ttl: Duration,
 }
 
 /// Why no certificate was made.
@@ -55,8 +56,12 @@ pub enum IssueError {
 }
 
 impl Authority {
-    pub fn new(root: Arc<dyn KeyProvider>, consensus: Consensus) -> Authority {
-        Authority { root, consensus }
+    pub fn new(root: Arc<dyn KeyProvider>, consensus: Consensus, person_ttl: Duration) -> Authority {
+        Authority {
+            root,
+            consensus,
+            person_ttl,
+        }
     }
 
     /// Seals a secret to its place.
@@ -117,11 +122,13 @@ pub fn issue_alone(
     csr_pem: &str,
     principal: &SpiffeId,
     usage: Usage,
+    ttl: Duration,
 ) -> Result<String, IssueError> {
     sign::issue(
         root,
         state,
         &IssueOrder::new(csr_pem, principal, usage),
+        |_| ttl,
         SystemTime::now(),
     )
 }

@@ -15,8 +15,11 @@ use tracing::{info, warn};
 use crate::config::Identity;
 use crate::files;
 
-/// Between two tries; half of a certificate's life holds hundreds of them.
-const RETRY: Duration = Duration::from_secs(30);
+/// The lifetime of a certificate from `renew-certificate`. A node that starts with one renews it at once.
+pub const RECOVERY_TTL: Duration = Duration::from_secs(86_400);
+/// The pause between two tries doubles from the first to the second.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Clocks jump: nobody sleeps longer than this without looking again.
 const LOOK_EVERY: Duration = Duration::from_secs(600);
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -33,7 +36,8 @@ pub async fn run(
         Ok(asked) => asked,
         Err(error) => return warn!(%error, "certificates are not renewed: no signal can be heard"),
     };
-    let mut is_asked = false;
+    let mut is_asked = credentials.not_after() <= credentials.issued() + RECOVERY_TTL;
+    let mut retry = RETRY_MIN;
     loop {
         let pause = until_half_life(&credentials, SystemTime::now());
         if !is_asked && pause > Duration::ZERO {
@@ -46,7 +50,7 @@ pub async fn run(
         }
         match renew(&credentials, &identity, node, &api).await {
             Ok(()) => {
-                is_asked = false;
+                (is_asked, retry) = (false, RETRY_MIN);
                 info!("this node's certificate was renewed");
             }
             Err(error) => {
@@ -56,11 +60,24 @@ pub async fn run(
                 );
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    () = tokio::time::sleep(RETRY) => {}
+                    () = tokio::time::sleep(retry) => {}
                 }
+                retry = RETRY_MAX.min(retry * 2);
             }
         }
     }
+}
+
+/// Refuses an expired certificate, which no peer or client would accept.
+pub fn check_not_expired(credentials: &Credentials) -> anyhow::Result<()> {
+    let Ok(ago) = SystemTime::now().duration_since(credentials.not_after()) else {
+        return Ok(());
+    };
+    anyhow::bail!(
+        "identity.cert: this node's certificate expired {} hours ago; if this machine's clock is right, run \
+         `reeve-registry --config FILE renew-certificate` while the node is stopped",
+        ago.as_secs() / 3_600
+    )
 }
 
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
@@ -70,6 +87,7 @@ fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
 }
 
 async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &str) -> anyhow::Result<()> {
+    check_not_expired(credentials)?;
     let request = KeyRequest::generate()?;
     let dial = connector(credentials, Expect::Node(node))?;
     let mut client = ClusterServiceClient::new(channel(api, dial, &Tuning::default())?);

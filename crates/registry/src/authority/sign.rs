@@ -67,7 +67,11 @@ impl Authority {
         if !self.consensus.is_leader() {
             return Err(IssueError::NotLeader("another node leads".to_owned()));
         }
-        issue(self.root.as_ref(), view.state(), order, SystemTime::now())
+        let ttl = |kind: &Kind| match kind {
+            Kind::Person(_) => self.person_ttl,
+            other => ca::default_ttl(other),
+        };
+        issue(self.root.as_ref(), view.state(), order, ttl, SystemTime::now())
     }
 }
 
@@ -76,6 +80,7 @@ pub(super) fn issue(
     root: &dyn KeyProvider,
     state: &State,
     order: &IssueOrder,
+    ttl: impl Fn(&Kind) -> Duration,
     now: SystemTime,
 ) -> Result<String, IssueError> {
     let refused = |why: &dyn std::fmt::Display| IssueError::Refused(why.to_string());
@@ -92,7 +97,7 @@ pub(super) fn issue(
     let key =
         Zeroizing::new(String::from_utf8(key.to_vec()).map_err(|_| refused(&"the issuing key is no PEM"))?);
     let issuer = Issuer::new(issuing, &key, &cluster.root_ca_pem).map_err(|error| refused(&error))?;
-    let ttl = ca::default_ttl(id.kind());
+    let ttl = ttl(id.kind());
     // Whoever was let in anew by a clock that was ahead of this one needs a certificate from after that.
     let anew = state
         .principals

@@ -46,7 +46,14 @@ impl Founded {
         let request = KeyRequest::generate().unwrap();
         let id = SpiffeId::parse(id).unwrap();
         let order = IssueOrder::new(&request.csr_pem, &id, usage);
-        issue(&self.root, &self.state, &order, SystemTime::now()).map(|chain| (chain, request))
+        issue(
+            &self.root,
+            &self.state,
+            &order,
+            ca::default_ttl,
+            SystemTime::now(),
+        )
+        .map(|chain| (chain, request))
     }
 }
 

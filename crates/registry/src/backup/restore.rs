@@ -269,8 +269,9 @@ fn certify(
 ) -> Result<(), BackupError> {
     let refused = |why: String| BackupError::Odd(format!("certificate of {who}: {why}"));
     let request = KeyRequest::generate().map_err(|error| refused(error.to_string()))?;
-    let chain =
-        issue_alone(root, state, &request.csr_pem, who, usage).map_err(|error| refused(error.to_string()))?;
+    let ttl = reeve_proto::identity::ca::default_ttl(who.kind());
+    let chain = issue_alone(root, state, &request.csr_pem, who, usage, ttl)
+        .map_err(|error| refused(error.to_string()))?;
     files::write(&dir.join(key), request.key_pem.as_bytes())?;
     files::write(&dir.join(cert), chain.as_bytes())?;
     files::write(&dir.join("root.crt"), state.cluster.root_ca_pem.as_bytes())?;

@@ -136,6 +136,7 @@ async fn round(rooms: &Rooms, settings: &Backup) -> Result<(), Failure> {
         resource: "cluster".to_owned(),
         tenant: None,
         detail: settings.url.clone(),
+        validity: None,
     };
     let said = policy::propose(rooms, permit, Command::Witness(witness), PATIENCE).await;
     let said = said.map_err(|error| Failure::Unsaid(error.to_string()))?;

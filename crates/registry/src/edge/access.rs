@@ -125,8 +125,17 @@ impl AccessService for Access {
         policy::standing(&reading.state, &call.caller, call.action())?;
         let entries = page::behind(&reading.state.principals, page.after.as_ref()).map(|(_, known)| known);
         let (shown, next_page_token) = page.cut(entries, |principal| principal.id.clone());
+        let with_certificate = |principal: &access::Principal| {
+            let newest = reading.state.certificates.get(&principal.id);
+            v1::Principal {
+                certificate_issue_time: newest.map(|newest| time::timestamp(newest.issued)),
+                certificate_expire_time: newest.map(|newest| time::timestamp(newest.expires)),
+                ..convert::principal(principal)
+            }
+        };
+        let principals = shown.into_iter().map(with_certificate).collect();
         Ok(Response::new(v1::ListPrincipalsResponse {
-            principals: shown.into_iter().map(convert::principal).collect(),
+            principals,
             next_page_token,
             freshness: Some(reading.freshness),
         }))

@@ -1,10 +1,13 @@
 //! Certificates: signed by the leader, written down before they leave.
 
-use reeve_domain::Command;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use reeve_domain::access::Validity;
 use reeve_domain::command::Witness;
 use reeve_domain::policy::Action;
+use reeve_domain::{Command, Stamp, version};
 use reeve_proto::error;
-use reeve_proto::identity::{Certificate, SpiffeId, Usage};
+use reeve_proto::identity::{Certificate, SpiffeId, Usage, ca};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tonic::Status;
@@ -28,12 +31,7 @@ pub(super) async fn node(
     csr: &str,
     addresses: [&str; 2],
 ) -> Result<String, Status> {
-    let mut hosts: Vec<_> = addresses
-        .into_iter()
-        .map(|address| host(address).to_owned())
-        .collect();
-    hosts.dedup();
-    issue(desk, call, principal, csr, Usage::Node { hosts }).await
+    issue(desk, call, principal, csr, Usage::node_at(addresses)).await
 }
 
 /// For the PostgreSQL beside an agent.
@@ -54,18 +52,21 @@ async fn issue(desk: &Desk, call: &Call, principal: &str, csr: &str, usage: Usag
         Usage::Client => "client".to_owned(),
         Usage::Postgres { hosts } => format!("postgres {}", hosts.join(" ")),
     };
+    let is_tracked = usage == Usage::Client && desk.state().cluster.version >= version::CERTIFICATE_EXPIRY;
     let signed = desk.rooms.authority.issue(csr, &id, usage);
     let signed = tokio::time::timeout_at(call.deadline, signed)
         .await
         .map_err(|_| status::no_leader())?;
     let chain = signed.map_err(not_signed)?;
-    record(
-        desk,
-        call,
-        principal,
-        &format!("serial {} {what}", serial(&chain)?),
-    )
-    .await?;
+    let leaf = leaf(&chain)?;
+    let witness = Witness {
+        action: CERTIFICATE_ISSUE.to_owned(),
+        resource: format!("principal/{principal}"),
+        tenant: None,
+        detail: format!("serial {} {what}", hex::encode(&leaf.serial)),
+        validity: is_tracked.then(|| validity(&leaf)),
+    };
+    record(desk, call, witness).await?;
     Ok(chain)
 }
 
@@ -77,7 +78,7 @@ fn not_signed(error: IssueError) -> Status {
 }
 
 /// Without its record committed, a certificate stays here and is forgotten.
-async fn record(desk: &Desk, call: &Call, principal: &str, detail: &str) -> Result<(), Status> {
+async fn record(desk: &Desk, call: &Call, witness: Witness) -> Result<(), Status> {
     let state = desk.state();
     let permit = match call.caller.spiffe() {
         Some(_) if call.action() != Action::Join => {
@@ -85,30 +86,26 @@ async fn record(desk: &Desk, call: &Call, principal: &str, detail: &str) -> Resu
         }
         _ => policy::for_joiner(&state, &call.caller),
     };
-    let witness = Witness {
-        action: CERTIFICATE_ISSUE.to_owned(),
-        resource: format!("principal/{principal}"),
-        tenant: None,
-        detail: detail.to_owned(),
-    };
     desk.propose(call, permit, Intent::new(Command::Witness(witness)))
         .await?;
     Ok(())
 }
 
-/// The serial of a chain's leaf, as revocation lists write it.
-fn serial(chain_pem: &str) -> Result<String, Status> {
+/// The first certificate of a chain.
+fn leaf(chain_pem: &str) -> Result<Certificate, Status> {
     let unreadable =
         |error: &(dyn std::error::Error + 'static)| status::internal("reading a certificate", error);
     let leaf = CertificateDer::from_pem_slice(chain_pem.as_bytes()).map_err(|error| unreadable(&error))?;
-    let leaf = Certificate::read(&leaf).map_err(|error| unreadable(&error))?;
-    Ok(hex::encode(leaf.serial))
+    Certificate::read(&leaf).map_err(|error| unreadable(&error))
 }
 
-/// The host of `host:port`.
-fn host(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
+fn validity(leaf: &Certificate) -> Validity {
+    let stamp =
+        |time: SystemTime| Stamp(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() * 1_000);
+    Validity {
+        issued: stamp(leaf.not_before + ca::SKEW),
+        expires: stamp(leaf.not_after),
+    }
 }
 
 #[cfg(test)]
@@ -117,8 +114,16 @@ mod tests {
 
     #[test]
     fn hosts_lose_port_and_brackets() {
-        assert_eq!(host("n1.example:7400"), "n1.example");
-        assert_eq!(host("[::1]:7400"), "::1");
-        assert_eq!(host("127.0.0.1:7400"), "127.0.0.1");
+        let node = |hosts: &[&str]| Usage::Node {
+            hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
+        };
+        assert_eq!(
+            Usage::node_at(["n1.example:7400", "[::1]:7401"]),
+            node(&["n1.example", "::1"])
+        );
+        assert_eq!(
+            Usage::node_at(["127.0.0.1:7400", "127.0.0.1:7401"]),
+            node(&["127.0.0.1"])
+        );
     }
 }

@@ -175,6 +175,7 @@ impl ClusterService for Cluster {
             resource: format!("node/{heir}"),
             tenant: None,
             detail: format!("from node {}", self.desk.node_id()),
+            validity: None,
         };
         let intent = Intent::new(Command::Witness(witness));
         self.desk

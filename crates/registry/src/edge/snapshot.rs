@@ -34,6 +34,7 @@ pub(super) async fn stream(desk: &Desk, call: &Call) -> Result<Stream, Status> {
         resource: "cluster".to_owned(),
         tenant: None,
         detail: format!("through node {}", desk.node_id()),
+        validity: None,
     };
     let witnessed = desk
         .propose(call, permit, Intent::new(Command::Witness(witness)))

@@ -39,7 +39,8 @@ pub fn now(state: &State) -> Stamp {
     wall().max(state.clock)
 }
 
-fn wall() -> Stamp {
+/// This machine's clock.
+pub fn wall() -> Stamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Stamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

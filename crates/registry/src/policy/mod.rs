@@ -17,7 +17,9 @@ mod tests;
 
 pub use caller::Caller;
 pub use gate::{Gate, read_caller, write_caller};
-pub use permit::{Denied, Permit, Standing, decide, for_joiner, for_pilot, for_step, for_strike, standing};
+pub use permit::{
+    Denied, Permit, Standing, decide, for_joiner, for_pilot, for_root_key, for_step, for_strike, standing,
+};
 pub use propose::{Intent, propose, propose_in_turn, rehearse};
 pub use table::{action, is_change};
 
@@ -25,6 +27,8 @@ pub use table::{action, is_change};
 pub const CREDENTIAL_READ: &str = "credential.read";
 /// A certificate is about to leave.
 pub const CERTIFICATE_ISSUE: &str = "certificate.issue";
+/// An admin token is about to be created with the root key.
+pub const ADMIN_RECOVER: &str = "admin.recover";
 /// Leadership is about to be handed over.
 pub const LEADER_TRANSFER: &str = "leader.transfer";
 /// A copy of the registry is about to leave through the API.

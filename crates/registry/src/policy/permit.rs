@@ -22,6 +22,8 @@ pub struct Permit {
     pub(super) action: Action,
     pub(super) tenant: Option<TenantId>,
     pub(super) caller: Option<Caller>,
+    /// The caller is this node, acting on a request that was made with the root key.
+    pub(super) has_root_key: bool,
 }
 
 /// Policy said no.
@@ -112,6 +114,7 @@ impl<'a> Standing<'a> {
             action: self.action,
             tenant: tenant.cloned(),
             caller: Some(self.caller.clone()),
+            has_root_key: false,
         })
     }
 
@@ -164,6 +167,14 @@ pub fn for_strike(state: &State, caller: &Caller, node: NodeId) -> Result<Permit
     decide(state, caller, action, None)
 }
 
+/// For this node, once it has verified that a request for an admin token was made with the root key.
+pub fn for_root_key(state: &State, node: &Caller) -> Result<Permit, Denied> {
+    Ok(Permit {
+        has_root_key: true,
+        ..decide(state, node, Action::KnowSelf, None)?
+    })
+}
+
 /// For somebody without a certificate, who shows a join token; what the token says is checked at apply.
 pub fn for_joiner(state: &State, caller: &Caller) -> Permit {
     Permit {
@@ -173,6 +184,7 @@ pub fn for_joiner(state: &State, caller: &Caller) -> Permit {
         action: Action::Join,
         tenant: None,
         caller: Some(caller.clone()),
+        has_root_key: false,
     }
 }
 
@@ -192,5 +204,6 @@ pub async fn for_pilot(consensus: &Consensus) -> Result<Permit, Unavailable> {
         action: Action::CancelOperation,
         tenant: None,
         caller: None,
+        has_root_key: false,
     })
 }

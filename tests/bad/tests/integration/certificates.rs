@@ -130,7 +130,7 @@ pub fn mistaken(world: &World) -> Result<Vec<(&'static str, Leaf, &'static str)>
     let admin = "person/admin";
     let for_servers = ours.forged(&[&format!("spiffe://{CLUSTER}/{admin}")], &[Eku::ServerAuth])?;
     Ok(vec![
-        ("expired", ours.issued(admin, now - DAY)?, "it ended at"),
+        ("expired", ours.issued(admin, now - DAY)?, "it expired at"),
         ("of-tomorrow", ours.issued(admin, now + DAY)?, "it begins at"),
         (
             "of-another-authority",

@@ -76,6 +76,7 @@ impl World {
             resource: "cluster".into(),
             tenant: None,
             detail: String::new(),
+            validity: None,
         }));
         world
     }

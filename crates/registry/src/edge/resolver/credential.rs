@@ -76,6 +76,7 @@ pub(super) async fn give(
             resource: format!("tenant/{id}"),
             tenant: Some(id.clone()),
             detail: format!("v{version} slot {}", slot.letter()),
+            validity: None,
         }),
     };
     let answered = desk.propose(call, permit, Intent::new(command)).await?;

@@ -222,7 +222,7 @@ async fn rooms(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials)
     );
     let consensus = consensus.await.unwrap();
     Rooms {
-        authority: Authority::new(key, consensus.clone()),
+        authority: Authority::new(key, consensus.clone(), ca::PERSON_TTL),
         sightings: SightingsBoard::new(consensus.clone()),
         vitals: VitalsBoard::new(consensus.clone()),
         terms: Terms { credential_ms: 0 },

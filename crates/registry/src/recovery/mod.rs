@@ -1,0 +1,38 @@
+//! Regains access after certificates have expired, for an operator who has a node's files and the root key.
+
+pub mod admin_token;
+pub mod node_certificate;
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+
+use anyhow::{Context, ensure};
+
+use crate::config::Config;
+use crate::vault::{RootKey, Sealer, open_or_make};
+
+/// Reads the root key and opens the node's data key with it, which fails for any other root key.
+fn unlock(config: &Config) -> anyhow::Result<(RootKey, Sealer)> {
+    let data_dir = &config.data_dir;
+    let data_key = fs::metadata(data_dir.join("node.key")).with_context(|| {
+        format!(
+            "data_dir: {} holds no readable node.key; run this on a registry node that has been started before",
+            data_dir.display()
+        )
+    })?;
+    // The node could not read the files that another user leaves here.
+    ensure!(
+        data_key.uid() == rustix::process::geteuid().as_raw(),
+        "data_dir: {} belongs to user {uid}; run this as that user, for example with `sudo -u '#{uid}'`",
+        data_dir.display(),
+        uid = data_key.uid()
+    );
+    let root = RootKey::read(&config.keys.path).context("keys.path: the root key is required")?;
+    let sealer = open_or_make(data_dir, &config.cluster, &root).with_context(|| {
+        format!(
+            "keys.path: {} is not this node's root key",
+            config.keys.path.display()
+        )
+    })?;
+    Ok((root, sealer))
+}

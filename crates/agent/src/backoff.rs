@@ -1,4 +1,4 @@
-//! What may be in vain is done again after a pause that doubles, at the longest an hour.
+//! Exponential backoff: a pause that doubles after each attempt, up to a limit.
 
 use std::time::Duration;
 
@@ -10,15 +10,22 @@ const LONGEST: Duration = Duration::from_secs(3_600);
 #[derive(Debug)]
 pub struct Backoff {
     first: Duration,
+    longest: Duration,
     times: u32,
     until: Option<Instant>,
 }
 
 impl Backoff {
-    /// Nothing was done yet; the first pause will be so long.
+    /// Pauses from `first` up to an hour.
     pub fn of(first: Duration) -> Backoff {
+        Backoff::between(first, LONGEST)
+    }
+
+    /// Pauses from `first` up to `longest`.
+    pub fn between(first: Duration, longest: Duration) -> Backoff {
         Backoff {
             first,
+            longest,
             times: 0,
             until: None,
         }
@@ -29,11 +36,18 @@ impl Backoff {
         self.until.is_none_or(|until| now >= until)
     }
 
-    /// It is done now, maybe in vain.
-    pub fn note(&mut self, now: Instant) {
+    /// Records an attempt, and returns the pause before the next one.
+    pub fn note(&mut self, now: Instant) -> Duration {
         let pause = self.first.saturating_mul(2_u32.saturating_pow(self.times));
-        self.until = Some(now + pause.min(LONGEST));
-        self.times += 1;
+        let pause = pause.min(self.longest);
+        self.until = Some(now + pause);
+        self.times = self.times.saturating_add(1);
+        pause
+    }
+
+    /// An attempt succeeded: the next one is due at once.
+    pub fn reset(&mut self) {
+        *self = Backoff::between(self.first, self.longest);
     }
 }
 

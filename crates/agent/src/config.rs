@@ -151,7 +151,7 @@ impl Default for Health {
     fn default() -> Health {
         Health {
             every_s: 10,
-            login_every_s: 1_200,
+            login_every_s: 1_800,
             measure_every_s: 3_600,
             tries_per_round: 64,
             databases_per_round: 32,

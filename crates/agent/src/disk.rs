@@ -50,7 +50,11 @@ fn drafts(folder: &Path) -> io::Result<Vec<PathBuf>> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name();
-        let is_draft = name.as_encoded_bytes().ends_with(DRAFT.as_bytes());
+        // Only the names that `write_durably` makes: the operator may keep other files here.
+        let id = name
+            .to_str()
+            .and_then(|name| name.strip_prefix('.')?.strip_suffix(DRAFT));
+        let is_draft = id.is_some_and(|id| id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit()));
         if is_draft && !entry.file_type()?.is_dir() {
             found.push(entry.path());
         }
@@ -135,7 +139,12 @@ mod tests {
     fn what_was_cut_off_is_swept_away_and_nothing_else() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
-        for name in [".0123.draft", "old.draft", "fence.json", "draft"] {
+        for name in [
+            &format!(".{:032x}.draft", 7),
+            "notes.draft",
+            "fence.json",
+            "draft",
+        ] {
             fs::write(at(name), "").unwrap();
         }
         sweep(folder.path()).unwrap();
@@ -144,6 +153,6 @@ mod tests {
             .map(|entry| entry.unwrap().file_name())
             .collect();
         left.sort();
-        assert_eq!(left, ["draft", "fence.json"]);
+        assert_eq!(left, ["draft", "fence.json", "notes.draft"]);
     }
 }

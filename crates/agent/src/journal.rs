@@ -49,6 +49,7 @@ impl Journal {
                 .file_name()
                 .and_then(|n| n.to_str())
                 .and_then(|n| n.strip_suffix(".json"))
+                .filter(|n| reeve_domain::OperationId::parse(n).is_ok())
             else {
                 continue;
             };
@@ -112,16 +113,17 @@ impl Journal {
 
     fn drop_oldest(&self, held: &mut BTreeMap<String, Vec<Recorded>>) -> io::Result<()> {
         let mut files = Vec::new();
-        for entry in fs::read_dir(&self.folder)? {
-            let entry = entry?;
-            files.push((entry.metadata()?.modified()?, entry.path()));
+        for operation in held.keys() {
+            let path = self.folder.join(format!("{operation}.json"));
+            let modified = fs::metadata(&path).and_then(|file| file.modified()).ok();
+            files.push((modified, path, operation.clone()));
         }
         files.sort();
-        for (_, path) in files.iter().take(OPERATIONS_MAX / 10) {
-            fs::remove_file(path)?;
-            if let Some(operation) = path.file_stem().and_then(|n| n.to_str()) {
-                held.remove(operation);
+        for (modified, path, operation) in files.iter().take(OPERATIONS_MAX / 10) {
+            if modified.is_some() {
+                fs::remove_file(path)?;
             }
+            held.remove(operation);
         }
         Ok(())
     }

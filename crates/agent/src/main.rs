@@ -1,6 +1,7 @@
 //! `reeve-agent`: runs beside one PostgreSQL instance.
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
@@ -82,7 +83,15 @@ fn leave_no_core() -> std::io::Result<()> {
     Ok(setrlimit(Resource::Core, none)?)
 }
 
-fn main() -> anyhow::Result<()> {
+fn main() -> ExitCode {
+    let Err(error) = start() else {
+        return ExitCode::SUCCESS;
+    };
+    eprintln!("Error: {error:#}");
+    ExitCode::FAILURE
+}
+
+fn start() -> anyhow::Result<()> {
     let cli = Cli::parse();
     leave_no_core().context("limiting core files")?;
     let layered = config::load(&cli.config, &cli.set)?;

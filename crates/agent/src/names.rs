@@ -13,10 +13,8 @@ use parking_lot::Mutex;
 use reeve_proto::identity::certificate;
 
 use crate::config::Config;
+use crate::host::listen;
 use crate::place::Place;
-
-/// What listens at every address has no address of its own.
-const EVERYWHERE: [&str; 3] = ["*", "0.0.0.0", "::"];
 
 /// The names of one instance; a clone sees what the others learn.
 #[derive(Clone, Debug)]
@@ -30,9 +28,9 @@ impl Names {
     /// What the settings ask for; nothing is held before a certificate was read.
     pub fn of(config: &Config) -> Names {
         let places = config.places();
-        let listen = Some(config.postgres.listen.as_str()).filter(|at| !EVERYWHERE.contains(at));
+        let listen = listen::probe_host(&config.postgres.listen);
         let hosts = places.iter().map(|place| place.host.as_str());
-        let wanted = hosts.chain(["localhost", "127.0.0.1"]).chain(listen);
+        let wanted = hosts.chain(["localhost", "127.0.0.1", listen]);
         Names {
             wanted: Arc::new(wanted.map(plain).collect()),
             places: places.into(),

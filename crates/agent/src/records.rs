@@ -107,7 +107,7 @@ impl Store {
         };
         fs::create_dir_all(&folder).map_err(failed)?;
         let lock = lock(&folder)?;
-        remove_drafts(&folder).map_err(failed)?;
+        disk::sweep(&folder).map_err(failed)?;
         let mut held = BTreeMap::new();
         for (path, read) in files(&folder).map_err(failed)? {
             let Some(signed) = read else {
@@ -326,6 +326,12 @@ pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize
         records,
     };
     let file = std::path::absolute(file)?;
+    if disk::read_if_there(&file)?.is_some_and(|old| !old.is_empty() && Export::from_bytes(&old).is_err()) {
+        anyhow::bail!(
+            "{} exists and is not an export of records; it was not changed. Name another file",
+            file.display()
+        );
+    }
     disk::write_durably(&file, &export.to_bytes()?)?;
     info!(count, file = %file.display(), "records are exported");
     Ok(count)
@@ -344,17 +350,6 @@ fn lock(folder: &Path) -> Result<File, Error> {
         Err(TryLockError::WouldBlock) => Err(Error::InUse(folder.to_owned())),
         Err(TryLockError::Error(source)) => Err(failed(source)),
     }
-}
-
-/// What a crash left unfinished was never kept.
-fn remove_drafts(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "draft") {
-            fs::remove_file(&path)?;
-        }
-    }
-    Ok(())
 }
 
 /// Each file with what is in it; none when it is damaged. One that goes away meanwhile is no loss.

@@ -80,6 +80,7 @@ pub async fn run(auditor: Auditor, performer: Arc<Performer>, tenants: Arc<dyn T
         performer,
         tenants,
         prober: Prober::default(),
+        next_probe: Instant::now(),
         reaper,
         stays: Stays::default(),
     }));
@@ -131,6 +132,7 @@ struct Hands {
     performer: Arc<Performer>,
     tenants: Arc<dyn Tenants>,
     prober: Prober,
+    next_probe: Instant,
     reaper: Reaper,
     stays: Stays,
 }
@@ -235,7 +237,13 @@ impl Hands {
             self.prober.note(&tenant, Ok(()), &mut told);
         }
         let at_work = self.tenants.touched_since(Instant::now());
-        let many = self.eyes.auditor.plan().probes;
+        let (plan, now) = (self.eyes.auditor.plan(), Instant::now());
+        let mut many = 0;
+        if now >= self.next_probe {
+            // Rounds do not end exactly on time: the one nearest to the due time probes.
+            self.next_probe = now + plan.probe_every.saturating_sub(plan.every / 2);
+            many = plan.probes;
+        }
         for tenant in self.prober.next(&self.tenants.known(), &at_work, many) {
             if let Some(probed) = self.performer.probe(&tenant).await {
                 let mut told = self.eyes.probed.lock();

@@ -87,7 +87,10 @@ impl Tenants {
         self.dropped.set(dropped as i64);
         for (id, fares) in board.into_iter().take(SERIES_TENANTS_MAX) {
             let labels = [("tenant", id.to_string())];
-            let is_tried = fares.tried.is_some_and(|at| at.elapsed() <= known_for);
+            let is_tried = fares
+                .tried
+                .max(fares.proved())
+                .is_some_and(|at| at.elapsed() <= known_for);
             if let Some(verdict) = fares.verdict.as_ref().filter(|_| is_tried) {
                 self.up.get_or_create(&labels).set(i64::from(verdict.is_ok()));
             }

@@ -162,7 +162,7 @@ fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
     // The new record as far as it came: nothing, a piece, or all of it under a draft's name.
     let body = rmp_serde::to_vec_named(&new).unwrap();
     let whole = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
-    let draft = world.file(1).with_extension("draft");
+    let draft = world.file(1).with_file_name(format!(".{:032x}.draft", 1));
     for cut in [0, whole.len() / 2, whole.len()] {
         fs::write(&draft, &whole[..cut]).unwrap();
         assert_eq!(

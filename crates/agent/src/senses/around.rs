@@ -11,6 +11,9 @@ pub struct Around(Option<TenantId>);
 impl Around {
     /// Whose turn it is now: those behind the last one, and then from the beginning.
     pub fn next(&mut self, all: &BTreeSet<TenantId>, many: usize) -> Vec<TenantId> {
+        if many == 0 {
+            return Vec::new();
+        }
         let after = self.0.take();
         let is_behind = |id: &&TenantId| after.as_ref().is_none_or(|last| *id > last);
         let (behind, before): (Vec<_>, Vec<_>) = all.iter().partition(is_behind);
@@ -41,6 +44,10 @@ mod tests {
         }
         let expected: Vec<TenantId> = [1, 2, 3, 4, 5, 1, 2, 3, 4, 5].map(id).into();
         assert_eq!(seen, expected);
+        assert!(
+            around.next(&ids(&[2, 9]), 0).is_empty(),
+            "and the position is kept"
+        );
         assert_eq!(around.next(&ids(&[2, 9]), 1), [id(9)]);
         assert_eq!(around.next(&ids(&[2]), 5), [id(2)]);
         assert!(around.next(&ids(&[]), 5).is_empty());

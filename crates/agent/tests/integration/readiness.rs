@@ -71,7 +71,19 @@ struct Ward {
 }
 
 impl Ward {
+    /// Every tenant is due in every round.
     async fn new(tries: usize) -> Ward {
+        Ward::with_plan(Plan {
+            every: Duration::from_secs(10),
+            login_every: Duration::from_secs(10),
+            measure_every: Duration::from_secs(10),
+            tries,
+            databases: 8,
+        })
+        .await
+    }
+
+    async fn with_plan(plan: Plan) -> Ward {
         let bench = Bench::new().await;
         let (a, b) = (Case::new(&bench, "ehr"), Case::new(&bench, "ehr"));
         let registry = Arc::new(Registry::default());
@@ -82,11 +94,6 @@ impl Ward {
             let password = case.login.password.to_string();
             registry.passwords.lock().insert(case.tenant.id.clone(), password);
         }
-        let plan = Plan {
-            every: Duration::from_secs(10),
-            tries,
-            databases: 8,
-        };
         let checker = Checker::new(bench.host.clone(), plan, registry.clone(), registry.clone());
         Ward {
             bench,
@@ -338,4 +345,75 @@ async fn loads_are_the_tenants_own() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     sleeping.abort();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
+    let mut ward = Ward::with_plan(reeve_agent::config::Config::default().health_plan()).await;
+    let id = ward.a.tenant.id.clone();
+    let (login, database) = (format!("{id}_a"), id.to_string());
+    let [first, _] = ward.round().await;
+    assert!(first.vitals.size_bytes.is_some());
+
+    // Four minutes of rounds: one login a minute, shared by the two tenants, and no other connection.
+    let probes = ward.bench.logged_logins(&login).await;
+    let own = ward.bench.logged_logins("ctl_agent").await;
+    for _ in 0..23 {
+        ward.round().await;
+    }
+    let before_last_round = Instant::now();
+    let last = ward.round().await;
+    assert!(last.iter().all(|fares| fares.proved() >= Some(before_last_round)));
+    assert_eq!(ward.bench.logged_logins(&login).await - probes, 2);
+    assert!(ward.bench.logged_logins("ctl_agent").await - own <= 1);
+    // A real client is still logged.
+    let client = ward.bench.enter(&ward.a, &ward.a.login, &database).await;
+    client.unwrap().close().await.unwrap();
+    assert_eq!(ward.bench.logged_logins(&login).await - probes, 3);
+
+    for (change, undo) in [
+        ("ALTER ROLE T_a NOLOGIN", "ALTER ROLE T_a LOGIN"),
+        (
+            "ALTER ROLE T_a VALID UNTIL '2000-01-01'",
+            "ALTER ROLE T_a VALID UNTIL 'infinity'",
+        ),
+        (
+            "REVOKE CONNECT ON DATABASE T FROM T",
+            "GRANT CONNECT ON DATABASE T TO T",
+        ),
+        ("REVOKE T FROM T_a", "GRANT T TO T_a"),
+        (
+            "ALTER DATABASE T ALLOW_CONNECTIONS false",
+            "ALTER DATABASE T ALLOW_CONNECTIONS true",
+        ),
+    ] {
+        let sql = |text: &str| {
+            format!("{text} ")
+                .replace(" T_a ", &format!(" {login} "))
+                .replace(" T ", &format!(" {id} "))
+        };
+        ward.say("postgres", sql(change)).await;
+        assert_eq!(ward.cause().await, Some(Cause::TurnedAway), "{change}");
+        ward.say("postgres", sql(undo)).await;
+        assert_eq!(ward.verdict(1).await, Some(Ok(Some(6))), "{undo}");
+    }
+
+    // The tenant's services take all of its connections.
+    let mut sessions = Vec::new();
+    while let Ok(session) = ward.bench.enter(&ward.a, &ward.a.login, &database).await {
+        sessions.push(session);
+    }
+    assert_eq!(ward.cause().await, Some(Cause::Full));
+    drop(sessions);
+
+    // No catalog shows that the probes no longer trust the certificate. One routine probe finds it for all.
+    std::fs::remove_file(&ward.bench.settings.tls.ca).unwrap();
+    for _ in 0..8 {
+        ward.round().await;
+    }
+    let all = ward.round().await;
+    assert!(
+        all.iter().all(|fares| matches!(fares.verdict, Some(Err(_)))),
+        "{all:?}"
+    );
 }

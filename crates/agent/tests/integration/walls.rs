@@ -195,6 +195,7 @@ fn plan() -> Plan {
         every: Duration::from_secs(60),
         databases: 64,
         probes: 0,
+        probe_every: Duration::ZERO,
         reap_after: None,
         allowed: allowed(),
         repair: BTreeSet::new(),

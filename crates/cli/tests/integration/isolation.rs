@@ -54,7 +54,8 @@ fn fleet() -> Builder {
 }
 
 async fn started(repair: &str) -> Result<Fleet> {
-    let settings = format!("[isolation]\nevery_s = 1\nreap_after_s = 3\nrepair = {repair}");
+    let settings =
+        format!("[isolation]\nevery_s = 1\nprobe_every_s = 1\nreap_after_s = 3\nrepair = {repair}");
     let settings: toml::Table = toml::from_str(&settings)?;
     fleet().agent_settings(settings).start().await
 }
@@ -330,7 +331,7 @@ async fn what_may_be_mended_is_mended_by_itself_and_written_down() -> Result<()>
 fn a_run_that_fails_leaves_no_pass_of_an_earlier_one() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("walls.xml");
-    std::fs::write(&file, "<testsuites failures=\"0\"/>")?;
+    std::fs::write(&file, "<testsuites name=\"reeve isolation\" failures=\"0\"/>")?;
     let mut run = std::process::Command::new(env!("CARGO_BIN_EXE_reeve"));
     run.args(["isolation", "test", "--all", "--nodes", "127.0.0.1:1", "--junit"])
         .arg(&file)

@@ -200,7 +200,7 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
         .dir(&dir)
         .binaries(programs(&dir.join("n1/data/bootstrap.json"), &founded_on)?)
         .node_settings(loud("[raft]\nsnapshot_entries = 20")?)
-        .agent_settings(loud("[isolation]\nevery_s = 1")?)
+        .agent_settings(loud("[isolation]\nevery_s = 1\nprobe_every_s = 1")?)
         .start()
         .await?;
     let (admin, mut said) = (Admin::of(&fleet)?, Vec::new());

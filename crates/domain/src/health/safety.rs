@@ -172,7 +172,10 @@ fn ready(state: &State, tenant: &Tenant, vitals: Option<&Vitals>, now: Stamp) ->
         return tell(Grade::Unknown, "nobody has tried to come in lately".to_owned());
     };
     let took = vitals.and_then(|vitals| vitals.tried_ms).unwrap_or_default();
-    let told = format!("in as the tenant over TLS in {took} ms, {} ago", ago(now, tried));
+    let told = format!(
+        "in as the tenant over TLS in {took} ms; checked {} ago",
+        ago(now, tried)
+    );
     let counts_ms = counts_for_ms(PROVED_MS, state.databases_in(&tenant.placement.group));
     match now.millis_since(tried) > counts_ms {
         true => tell(Grade::Unknown, told),

@@ -369,6 +369,20 @@ fn versions_toml_gives_the_order_and_ignores_line_endings() {
 }
 
 #[test]
+fn versions_toml_accepts_upper_case_checksums() {
+    let upper_case = |line: &str| match line.strip_prefix("sha256") {
+        Some(rest) => format!("sha256{}\n", rest.to_uppercase()),
+        None => format!("{line}\n"),
+    };
+    let text: String = manifest().lines().map(upper_case).collect();
+    assert_ne!(text, manifest());
+    let root = folder_with(LISTED_FILES);
+    write(&root.path().join("versions.toml"), &text);
+    let folder = Folder::read(root.path(), &Options::default()).unwrap();
+    assert_eq!(versions(&folder), "n n_2");
+}
+
+#[test]
 fn versions_toml_must_agree_with_the_folder() {
     let good = manifest();
     for (path, text, expected) in [

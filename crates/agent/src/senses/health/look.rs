@@ -1,5 +1,7 @@
 //! What is measured: the load of all databases in one look, and a few of them from inside.
 
+use std::time::Duration;
+
 use reeve_domain::TenantId;
 use reeve_domain::health::Vitals;
 use sqlx::Row;
@@ -9,9 +11,18 @@ use crate::host::{Error, Host};
 
 /// Of each tenant's database: sessions, slow statements, the oldest transaction, blocks, deadlocks, and the age of its
 /// oldest row. Sessions of the agent's own do not count.
+///
+/// The last column changes whenever something changes that a login depends on: the database, its roles (`xmin` is new
+/// after each `ALTER` or `GRANT`), memberships, role settings, the loaded configuration, or a connection limit is reached.
 const ALL: &str = "
     SELECT d.datname::text, coalesce(a.sessions, 0), coalesce(a.slow, 0), coalesce(a.oldest, 0),
-        coalesce(s.blks_hit, 0), coalesce(s.blks_read, 0), coalesce(s.deadlocks, 0), age(d.datfrozenxid)::bigint
+        coalesce(s.blks_hit, 0), coalesce(s.blks_read, 0), coalesce(s.deadlocks, 0), age(d.datfrozenxid)::bigint,
+        concat_ws(' ', d.xmin, r.versions, coalesce(a.sessions, 0) >= least(nullif(d.datconnlimit, -1), r.most),
+            extract(epoch FROM pg_conf_load_time()), extract(epoch FROM pg_postmaster_start_time()),
+            (SELECT sum(xmin::text::bigint) FROM pg_auth_members),
+            (SELECT sum(xmin::text::bigint) FROM pg_db_role_setting),
+            (SELECT count(*) >= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+                FROM pg_stat_activity WHERE backend_type = 'client backend'))
     FROM pg_database d
     LEFT JOIN pg_stat_database s ON s.datid = d.oid
     LEFT JOIN (
@@ -22,6 +33,11 @@ const ALL: &str = "
         WHERE backend_type = 'client backend' AND left(usename, 14) = datname
         GROUP BY datid
     ) a ON a.datid = d.oid
+    LEFT JOIN (
+        SELECT left(rolname, 14) AS datname, min(nullif(rolconnlimit, -1)) FILTER (WHERE rolcanlogin) AS most,
+            string_agg(concat(xmin, rolvaliduntil < now()), ',' ORDER BY oid) AS versions
+        FROM pg_authid GROUP BY 1
+    ) r ON r.datname = d.datname
     WHERE d.datname ~ '^t_[0-9a-f]{12}$'";
 
 /// The load of one database.
@@ -33,6 +49,8 @@ pub(super) struct Load {
     read: i64,
     deadlocks: i64,
     xid_age: i64,
+    /// Opaque; see `ALL`.
+    pub(super) login_state: String,
 }
 
 impl Load {
@@ -53,11 +71,8 @@ fn permille(hit: i64, read: i64) -> Option<u32> {
 
 /// One look at all tenants' databases.
 pub(super) async fn at_all(host: &Host) -> Result<Vec<(TenantId, Load)>, Error> {
-    let mut session = host.control("postgres").await?;
-    sqlx::raw_sql("SET statement_timeout = '5s'")
-        .execute(&mut session)
-        .await?;
-    let rows = sqlx::query(ALL).fetch_all(&mut session).await?;
+    let rows = tokio::time::timeout(Duration::from_secs(5), sqlx::query(ALL).fetch_all(host)).await;
+    let rows = rows.map_err(|_| Error::retry("TIMEOUT", "PostgreSQL did not answer within 5 s"))??;
     let mut loads = Vec::with_capacity(rows.len());
     for row in rows {
         let name: String = row.try_get(0)?;
@@ -72,6 +87,7 @@ pub(super) async fn at_all(host: &Host) -> Result<Vec<(TenantId, Load)>, Error> 
             read: row.try_get(5)?,
             deadlocks: row.try_get(6)?,
             xid_age: row.try_get(7)?,
+            login_state: row.try_get(8)?,
         };
         loads.push((tenant, load));
     }

@@ -3,6 +3,9 @@
 //! ```text
 //! every few seconds: one look at all (loads) · a few tries as tenants (doors) · a few looks inside (sizes) ─► told
 //! ```
+//! PostgreSQL logs every connection, so a tenant is probed only when that can show something new: when its roles, database
+//! or the server's configuration have changed, after a failure, and once per `login_every` in any case.
+//!
 //! Beyond a thousand tenants the cost of a round does not grow with them but for the one look at all; whoever failed is
 //! tried again before it is the others' turn, in up to half of a round. Nothing that a tenant wrote is run with rights that
 //! are not its own.
@@ -38,10 +41,17 @@ const AT_ONCE: usize = 4;
 /// What is not tried any more is known for so long, and for as long as everybody had three turns.
 const SPARE: Duration = Duration::from_secs(60);
 
+/// Some tenant is probed at least this often, which finds faults that affect all, such as an expired certificate.
+const ANY_LOGIN_EVERY: Duration = Duration::from_secs(60);
+
 /// How often, and how much.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
     pub every: Duration,
+    /// The time between login probes of a tenant for which nothing has changed.
+    pub login_every: Duration,
+    /// The time between measurements of one database.
+    pub measure_every: Duration,
     /// Tenants that are tried in one round, unless there are so many that it has to be more; who failed counts among them.
     pub tries: usize,
     /// Databases that are looked into in one round.
@@ -71,8 +81,14 @@ impl Plan {
 pub struct Fares {
     /// When somebody last tried to come in.
     pub tried: Option<Instant>,
-    /// When somebody last came in: a failure proves nothing, however new.
+    /// When a login last succeeded, or a round last saw that nothing had changed since.
     came: Option<Instant>,
+    /// What a login depends on, as of this round.
+    login_state: String,
+    /// The same as of the last successful login. Unset when another probe is due.
+    verified_state: Option<String>,
+    /// Whether the size and row counts are recent enough.
+    is_measured: bool,
     /// What the tries came to, once it is sure: the schema version, or why nobody comes in.
     pub verdict: Option<Result<Option<u32>, (Cause, String)>>,
     failures: u32,
@@ -91,17 +107,24 @@ impl Fares {
         }
     }
 
+    /// Whether the last successful login still stands for the present.
+    fn is_verified(&self) -> bool {
+        self.verified_state.as_ref() == Some(&self.login_state)
+    }
+
     fn note(&mut self, tried: Result<tries::Came, (Cause, String)>) {
         self.tried = Some(Instant::now());
         match tried {
             Ok(came) => {
                 self.failures = 0;
                 self.came = self.tried;
+                self.verified_state = Some(self.login_state.clone());
                 self.vitals.tried_ms = Some(came.took.as_millis() as u64);
                 self.verdict = Some(Ok(came.schema_version));
             }
             Err(why) => {
                 self.failures += 1;
+                self.verified_state = None;
                 if self.failures >= FAILURES_MIN {
                     self.vitals.tried_ms = None;
                     self.verdict = Some(Err(why));
@@ -111,6 +134,7 @@ impl Fares {
     }
 
     fn note_inside(&mut self, inside: Inside) {
+        self.is_measured = true;
         self.vitals.size_bytes = Some(inside.size_bytes);
         self.vitals.live_rows = Some(inside.live_rows);
         self.vitals.dead_rows = Some(inside.dead_rows);
@@ -184,9 +208,16 @@ impl Checker {
         match look::at_all(&self.host).await {
             Ok(loads) => {
                 let mut board = self.board.lock();
+                // A database that was dropped has no row, and must be probed.
+                board.values_mut().for_each(|fares| fares.login_state.clear());
                 for (id, load) in loads.into_iter().filter(|(id, _)| known.contains(id)) {
+                    let credential = self.tenants.credential_version(&id);
                     let fares = board.entry(id).or_default();
                     load.put(&mut fares.vitals);
+                    fares.login_state = format!("{} {credential:?}", load.login_state);
+                    if fares.is_verified() {
+                        fares.came = Some(began);
+                    }
                 }
             }
             // Without a PostgreSQL that answers nobody is tried: the instance as a whole is told of elsewhere.
@@ -210,11 +241,17 @@ impl Checker {
         // A step may have been at work on it: then a failure proves nothing.
         let touched = self.tenants.touched_since(began);
         let mut board = self.board.lock();
+        let mut is_unexplained = false;
         for (tenant, tried) in tried {
             let verdict = tried.filter(|tried| tried.is_ok() || !touched.contains(&tenant));
             if let (Some(verdict), Some(fares)) = (verdict, board.get_mut(&tenant)) {
+                is_unexplained |= verdict.is_err() && fares.is_verified();
                 fares.note(verdict);
             }
+        }
+        // The catalogs do not show this fault, so it may affect every tenant.
+        if is_unexplained {
+            board.values_mut().for_each(|fares| fares.verified_state = None);
         }
     }
 
@@ -223,6 +260,8 @@ impl Checker {
         let touched = self.tenants.touched_since(since);
         let mut board = self.board.lock();
         for (_, fares) in board.iter_mut().filter(|(id, _)| touched.contains(*id)) {
+            fares.verified_state = None;
+            fares.is_measured = false;
             if let Some(Ok(version)) = &mut fares.verdict {
                 *version = None;
             }
@@ -238,8 +277,13 @@ impl Checker {
             .cloned()
             .collect();
         let mut board = self.board.lock();
+        let count = u32::try_from(with_door.len()).unwrap_or(u32::MAX);
+        let period = self.plan.login_every.min(ANY_LOGIN_EVERY * count);
+        let mut due = with_door.clone();
+        due.retain(|id| !board.get(id).is_some_and(Fares::is_verified));
+        due.extend(turn.logins.next(&with_door, self.plan.every, period));
         let least = self.plan.least_tries(with_door.len());
-        let chosen = turn.tries(&board, &with_door, self.plan.tries, least);
+        let chosen = turn.tries(&board, &due, self.plan.tries, least);
         let now = Instant::now();
         for (_, fares) in board.iter_mut().filter(|(id, _)| chosen.contains(*id)) {
             fares.begun = Some(now);
@@ -248,7 +292,18 @@ impl Checker {
     }
 
     async fn look_inside(&self, turn: &mut Turn, known: &BTreeSet<TenantId>) {
-        let chosen = turn.inside.next(known, self.plan.databases);
+        let due: BTreeSet<TenantId> = {
+            let mut board = self.board.lock();
+            let Plan {
+                every, measure_every, ..
+            } = self.plan;
+            for id in turn.measurements.next(known, every, measure_every) {
+                board.entry(id).and_modify(|fares| fares.is_measured = false);
+            }
+            let due = board.iter().filter(|(_, fares)| !fares.is_measured);
+            due.map(|(id, _)| id.clone()).collect()
+        };
+        let chosen = turn.inside.next(&due, self.plan.databases);
         let looks = chosen.into_iter().map(|tenant| async move {
             let looked = look::inside(&self.host, &tenant).await;
             (tenant, looked)
@@ -273,6 +328,8 @@ mod tests {
     fn a_try_is_known_for_three_turns_of_everybody_and_a_minute() {
         let plan = Plan {
             every: Duration::from_secs(10),
+            login_every: Duration::from_secs(1_200),
+            measure_every: Duration::from_secs(3_600),
             tries: 64,
             databases: 32,
         };

@@ -1,6 +1,7 @@
 //! Whose turn it is: half of a round is for who failed lately, the rest goes around and around.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use reeve_domain::TenantId;
 use tokio::time::Instant;
@@ -15,6 +16,33 @@ pub struct Turn {
     pub(super) began: Option<Instant>,
     tries: Around,
     pub(super) inside: Around,
+    /// Routine login probes, of tenants for which nothing has changed.
+    pub(super) logins: Rota,
+    pub(super) measurements: Rota,
+}
+
+/// Gives each tenant one turn per period, spread evenly over the rounds.
+#[derive(Debug, Default)]
+pub(super) struct Rota {
+    around: Around,
+    /// The remainder of the last division, in tenant-milliseconds.
+    credit: u128,
+}
+
+impl Rota {
+    /// The tenants whose turn it is in a round that runs every `every`.
+    pub(super) fn next(
+        &mut self,
+        all: &BTreeSet<TenantId>,
+        every: Duration,
+        period: Duration,
+    ) -> Vec<TenantId> {
+        let period = period.as_millis().max(1);
+        self.credit += all.len() as u128 * every.as_millis();
+        let many = usize::try_from(self.credit / period).unwrap_or(usize::MAX);
+        self.credit %= period;
+        self.around.next(all, many)
+    }
 }
 
 impl Turn {
@@ -78,7 +106,7 @@ mod tests {
         /// One round; whoever `proves` says so of has a verdict, and it is no.
         fn round(&mut self, proves: impl Fn(&TenantId) -> bool) -> BTreeSet<TenantId> {
             let chosen = self.turn.tries(&self.board, &self.all, TRIES, 1);
-            self.now += std::time::Duration::from_secs(10);
+            self.now += Duration::from_secs(10);
             for id in &chosen {
                 let fares = self.board.get_mut(id).unwrap();
                 fares.begun = Some(self.now);

@@ -64,6 +64,8 @@ pub struct Plan {
     pub allowed: Allowed,
     /// Tenants that are probed in one round, likewise.
     pub probes: usize,
+    /// The time between rounds that probe. Each probe writes about 70 lines to PostgreSQL's log.
+    pub probe_every: Duration,
     /// How long what a tenant that is gone left is told of before it is taken away; none: it stays.
     pub reap_after: Option<Duration>,
     pub repair: BTreeSet<Rule>,

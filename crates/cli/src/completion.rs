@@ -76,7 +76,15 @@ pub fn man(args: &Manual, session: &Session) -> Result<(), Failure> {
 /// One for the command and each below it. Says how many.
 fn pages(command: &Command, dir: &Path) -> io::Result<usize> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
-    fs::write(dir.join(format!("{name}.1")), page(command)?)?;
+    let path = dir.join(format!("{name}.1"));
+    let is_page = |content: &[u8]| {
+        let text = String::from_utf8_lossy(content);
+        text.lines()
+            .any(|line| line.starts_with(".TH ") && line.contains("\"reeve "))
+    };
+    crate::files::ensure_replaceable(&path, "a page of `reeve man`", is_page)
+        .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
+    fs::write(path, page(command)?)?;
     let mut written = 1;
     for below in command.get_subcommands() {
         written += pages(below, dir)?;

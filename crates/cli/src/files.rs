@@ -1,9 +1,32 @@
-//! Files that hold secrets: for their owner alone, and whole or not there.
+//! Writes files: secrets atomically and for their owner alone, and nothing over a file that Reeve did not write.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+
+/// How much of an existing file is read to recognise it.
+const RECOGNISED_BYTES_MAX: u64 = 64 << 20;
+
+/// Fails if `path` holds something other than `kind`, as `is_ours` judges by its content.
+///
+/// A missing or empty file holds nothing to lose, and neither does a pipe or a device.
+pub fn ensure_replaceable(path: &Path, kind: &str, is_ours: impl FnOnce(&[u8]) -> bool) -> io::Result<()> {
+    if !path.is_file() {
+        return Ok(());
+    }
+    let mut content = Vec::new();
+    File::open(path)?
+        .take(RECOGNISED_BYTES_MAX)
+        .read_to_end(&mut content)?;
+    if content.trim_ascii().is_empty() || is_ours(&content) {
+        return Ok(());
+    }
+    let why = format!(
+        "it exists and is not {kind}, so its content would be lost; name another file, or move it away"
+    );
+    Err(io::Error::new(io::ErrorKind::AlreadyExists, why))
+}
 
 /// Where a file goes that replaces another: behind links. A device stays what it is, though root could replace it.
 pub fn place(path: &Path) -> io::Result<PathBuf> {

@@ -88,6 +88,13 @@ impl Show for Minted {
 }
 
 pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
+    if let Some(file) = &args.out {
+        let is_token =
+            |content: &[u8]| reeve_client::JoinToken::parse(String::from_utf8_lossy(content).trim()).is_ok();
+        files::ensure_replaceable(file, "a join token", is_token).map_err(|error| {
+            Failure::error(format!("{} was not written", file.display()), error.to_string())
+        })?;
+    }
     let name = args.name.filter(|_| args.role != Role::Node).unwrap_or_default();
     let asked = v1::CreateJoinTokenRequest {
         request_id: session.request_id(),

@@ -69,6 +69,9 @@ impl Show for Made {
 type Part = (&'static str, &'static str, Result<String, Failure>);
 
 pub async fn run(args: Bundle, session: &Session) -> Result<(), Failure> {
+    let failed =
+        |error: std::io::Error| Failure::error(format!("writing {}", args.file.display()), error.to_string());
+    files::ensure_replaceable(&args.file, "a debug bundle", is_bundle).map_err(failed)?;
     let parts = parts(session).await;
     let said: Vec<Said> = parts
         .iter()
@@ -80,12 +83,17 @@ pub async fn run(args: Bundle, session: &Session) -> Result<(), Failure> {
         .collect();
     let packed = pack(&said, &parts)
         .map_err(|error| Failure::error("the bundle cannot be made", error.to_string()))?;
-    files::write_secret(&args.file, packed)
-        .map_err(|error| Failure::error(format!("writing {}", args.file.display()), error.to_string()))?;
+    files::write_secret(&args.file, packed).map_err(failed)?;
     session.print(&Made {
         file: args.file,
         parts: said,
     })
+}
+
+fn is_bundle(content: &[u8]) -> bool {
+    let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(content));
+    let first = tar.entries().ok().and_then(|mut entries| entries.next()?.ok());
+    first.is_some_and(|entry| *entry.path_bytes() == *b"reeve/MANIFEST.txt")
 }
 
 /// Each for itself: what is broken is what one wants to see.

@@ -73,6 +73,9 @@ fn forget(path: &Path) -> std::io::Result<()> {
     if path.exists() && !path.is_file() {
         return Ok(());
     }
+    let is_report =
+        |content: &[u8]| String::from_utf8_lossy(content).contains(r#"<testsuites name="reeve isolation""#);
+    crate::files::ensure_replaceable(path, "a report of `reeve isolation test`", is_report)?;
     let run = Case {
         name: "the run has come to its end".to_owned(),
         seconds: 0.0,

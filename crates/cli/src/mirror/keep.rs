@@ -1,7 +1,7 @@
 //! Writing the file, once or for as long as it is watched.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use tonic::{Code, Streaming};
 use super::passwords::Passwords;
 use super::roll::{Heard, Roll};
 use super::then::Then;
-use super::{Open, Plan, Shape};
+use super::{Open, Plan, Shape, hba};
 use crate::fail::{Exit, Failure};
 use crate::files;
 use crate::session::Session;
@@ -40,6 +40,8 @@ const LISTS_MAX: u32 = 10;
 struct Keeper<'a> {
     shape: Shape,
     plan: Plan,
+    /// For pgbouncer, which also gets HBA rules.
+    users: Option<Vec<hba::User>>,
     session: &'a Session,
     api: Api,
     roll: Roll,
@@ -52,13 +54,20 @@ struct Keeper<'a> {
     lists: u32,
 }
 
-pub(super) async fn run(shape: Shape, mut plan: Plan, session: &Session) -> Result<(), Failure> {
+pub(super) async fn run(
+    shape: Shape,
+    mut plan: Plan,
+    users: Option<Vec<hba::User>>,
+    session: &Session,
+) -> Result<(), Failure> {
     let file = std::path::absolute(&plan.file);
     plan.file = file.map_err(|error| cannot_write(&plan.file, &error))?;
+    refuse_foreign(shape, &plan.file, users.is_some())?;
     let _only = plan.watch.then(|| lock(&plan.file)).transpose()?;
     let (api, fresh) = session.lasting()?;
     let mut keeper = Keeper {
         shape,
+        users,
         session,
         api,
         roll: Roll::default(),
@@ -91,7 +100,9 @@ impl Keeper<'_> {
         loop {
             self.list().await?;
             let serving = self.roll.serving(&self.plan.tenants);
-            if let Some(name) = self.roll.missing(&self.plan.tenants).first() {
+            let granted = self.users.iter().flatten().flat_map(hba::User::tenants);
+            let named: Vec<String> = self.plan.tenants.iter().chain(granted).cloned().collect();
+            if let Some(name) = self.roll.missing(&named).first() {
                 let what = format!("there is no tenant {name}");
                 return Err(Failure::new(
                     Exit::NotFound,
@@ -239,7 +250,7 @@ impl Keeper<'_> {
             }
         }
         let mut text = (self.shape.head)(&self.ca);
-        let mut tenants = 0;
+        let mut listed = Vec::new();
         for (resolution, password) in fitting {
             let Some(write) = &resolution.write else {
                 continue;
@@ -252,7 +263,7 @@ impl Keeper<'_> {
             match (self.shape.entry)(&open, &self.ca) {
                 Ok(entry) => {
                     text.push_str(&entry);
-                    tenants += 1;
+                    listed.push(resolution);
                 }
                 Err(odd) => self
                     .session
@@ -260,14 +271,25 @@ impl Keeper<'_> {
             }
         }
         if self.text.as_ref() != Some(&text) {
+            // It may have been edited since the start.
+            refuse_foreign(self.shape, &self.plan.file, self.users.is_some())?;
             let authorities = authorities(&serving);
             // An empty one would verify nobody, and pgbouncer would not start with it.
             if !authorities.is_empty() {
+                // The CA may change, so a certificate next to a file of ours is taken for ours.
+                let has_written = fs::metadata(&self.plan.file).is_ok_and(|file| file.len() > 0);
+                let is_ours = |pem: &[u8]| has_written || pem == authorities.as_bytes();
+                files::ensure_replaceable(&self.ca, "the CA of these tenants", is_ours)
+                    .map_err(|error| cannot_write(&self.ca, &error))?;
                 put(&self.ca, &authorities)?;
+            }
+            if let Some(users) = &self.users {
+                put_rules(&self.plan.file, &hba::render(users, &listed))?;
             }
             put(&self.plan.file, &text)?;
             self.text = Some(text);
             self.then.owe(Instant::now());
+            let tenants = listed.len();
             let noun = if tenants == 1 { "tenant" } else { "tenants" };
             let told = format!("wrote {}: {tenants} {noun}", self.plan.file.display());
             self.session.say(&told);
@@ -288,6 +310,37 @@ impl Keeper<'_> {
         self.passwords
             .acknowledge(&self.api, self.session, Instant::now())
             .await
+    }
+}
+
+/// Fails if writing would destroy something that this command did not write.
+fn refuse_foreign(shape: Shape, file: &Path, has_rules: bool) -> Result<(), Failure> {
+    let rules = beside(file, ".hba");
+    let rules = has_rules.then_some((rules.as_path(), hba::is_ours as fn(&str) -> bool));
+    for (path, is_ours) in [(file, shape.is_ours)].into_iter().chain(rules) {
+        let is_ours = |content: &[u8]| is_ours(&String::from_utf8_lossy(content));
+        files::ensure_replaceable(path, "as this command wrote it", is_ours).map_err(|error| Failure {
+            // A watch waits for a conflict to be resolved.
+            exit: match error.kind() {
+                std::io::ErrorKind::AlreadyExists => Exit::Conflict,
+                _ => Exit::Error,
+            },
+            ..cannot_write(path, &error)
+        })?;
+    }
+    Ok(())
+}
+
+/// Writes `FILE.hba`. A new one gets the owner of `FILE`, or pgbouncer could not read it.
+fn put_rules(file: &Path, rules: &str) -> Result<(), Failure> {
+    let path = beside(file, ".hba");
+    let is_new = !path.exists();
+    put(&path, rules)?;
+    match fs::metadata(file) {
+        Ok(file) if is_new => {
+            chown(&path, Some(file.uid()), Some(file.gid())).map_err(|error| cannot_write(&path, &error))
+        }
+        _ => Ok(()),
     }
 }
 

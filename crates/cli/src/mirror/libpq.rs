@@ -8,10 +8,33 @@ use super::{Odd, Open, Shape};
 const LINE_BYTES_MAX: usize = 1_021;
 
 /// `pg_service.conf`.
-pub const SHAPE: Shape = Shape { head, entry };
+pub const SHAPE: Shape = Shape { head, entry, is_ours };
 
 fn head(_: &Path) -> String {
     "# Written by `reeve service-file`, and written anew when anything changes.\n".to_owned()
+}
+
+/// The first line must be ours, and every service must have the lines that `entry` writes and no others.
+fn is_ours(text: &str) -> bool {
+    let starts = [
+        "[",
+        "host=",
+        "port=",
+        "dbname=t_",
+        "user=t_",
+        "password=",
+        "sslmode=verify-full",
+        "sslrootcert=",
+    ];
+    let Some(services) = text.strip_prefix(&head(Path::new(""))) else {
+        return false;
+    };
+    let lines: Vec<&str> = services.lines().filter(|line| !line.is_empty()).collect();
+    lines.len().is_multiple_of(starts.len())
+        && lines
+            .iter()
+            .zip(starts.iter().cycle())
+            .all(|(line, start)| line.starts_with(start))
 }
 
 fn entry(one: &Open<'_>, ca: &Path) -> Result<String, Odd> {
@@ -74,10 +97,36 @@ mod tests {
         assert_eq!(written(SHAPE, "cho-ray", "db.example", "s3-_").unwrap(), libpq);
         let pgbouncer =
             ";; Written by `reeve pgbouncer-ini`, and written anew when anything changes. For [pgbouncer]:
-;; server_tls_sslmode = verify-full\n;; server_tls_ca_file = /etc/it's/reeve.crt\n
+;; server_tls_sslmode = verify-full\n;; server_tls_ca_file = /etc/it's/reeve.crt
+;; auth_type = hba\n;; auth_hba_file = /etc/it's/reeve.hba\n
 [databases]\ncho-ray = host='db.example' port=5432 dbname='t_01' user='t_01_a' password='it''s'\n";
         let found = written(pgbouncer::SHAPE, "cho-ray", "db.example", "it's");
         assert_eq!(found.unwrap(), pgbouncer);
+    }
+
+    #[test]
+    fn files_of_this_and_the_last_release_are_recognised_until_they_are_edited() {
+        let last_ini =
+            ";; Written by `reeve pgbouncer-ini`, and written anew when anything changes. For [pgbouncer]:
+;; server_tls_sslmode = verify-full\n;; server_tls_ca_file = /etc/reeve.ini.crt\n
+[databases]\ncho-ray = host='db.example' port=5432 dbname='t_01' user='t_01_a' password='s'\n";
+        let ini = written(pgbouncer::SHAPE, "cho-ray", "h", "s").unwrap();
+        for (shape, text) in [
+            (SHAPE, written(SHAPE, "cho-ray", "h", "s").unwrap()),
+            (pgbouncer::SHAPE, ini),
+            (pgbouncer::SHAPE, last_ini.to_owned()),
+        ] {
+            assert!((shape.is_ours)(&text), "{text}");
+            for added in [
+                "[mine]\nhost=h\n",
+                "connect_timeout=5\n",
+                "mine = host=h dbname=d\n",
+                "# note\n",
+            ] {
+                assert!(!(shape.is_ours)(&format!("{text}{added}")), "{text}{added}");
+                assert!(!(shape.is_ours)(&format!("{added}{text}")), "{added}{text}");
+            }
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! ```
 //! Deliberately absent: tenants that do not serve. Who looks for one of them finds nothing, and is turned away.
 
+mod hba;
 mod keep;
 mod libpq;
 mod passwords;
@@ -25,24 +26,29 @@ use crate::session::{self, Session};
 
 const SERVICE_HELP: &str = "Examples:
   reeve service-file pg_service.conf
-  reeve service-file ~/.pg_service.conf --watch
+  reeve service-file ~/.reeve_service.conf --watch
   reeve service-file pg_service.conf --tenant cho-ray --tenant bach-mai --watch
 
 One service for each tenant, by its slug: psql service=cho-ray, with PGSERVICEFILE naming the file.
+A file with entries that Reeve did not write is refused and left as it is.
 It holds passwords, and nobody but its owner may read it. Needs the identity of a service:
 `reeve cluster enroll` with a token of --role service.";
 
 const PGBOUNCER_HELP: &str = "Examples:
   reeve pgbouncer-ini /etc/pgbouncer/reeve.ini
+  reeve pgbouncer-ini reeve.ini --user ehr=cho-ray,bach-mai --user lab=cho-ray
   reeve pgbouncer-ini reeve.ini --watch --then \"psql -h /run/postgresql -p 6432 -U pgbouncer pgbouncer -c RELOAD\"
 
-One database for each tenant, by its slug. pgbouncer.ini takes it in by its last line, and says that
-servers are verified:
+One database for each tenant, by its slug. Put this in pgbouncer.ini, with %include as its last line:
   [pgbouncer]
+  auth_type = hba
+  auth_hba_file = /etc/pgbouncer/reeve.ini.hba
+  auth_file = /etc/pgbouncer/userlist.txt
   server_tls_sslmode = verify-full
   server_tls_ca_file = /etc/pgbouncer/reeve.ini.crt
   %include /etc/pgbouncer/reeve.ini
-Who may come to pgbouncer is its own affair (auth_file). Run this as pgbouncer's user: the file holds
+FILE.hba limits each user to its tenants; with another auth_type, every user can open every tenant. You keep
+the users' passwords in auth_file, as plain text or SCRAM secrets. Run this as pgbouncer's user: the file holds
 passwords, and nobody but its owner may read it; one that is there keeps its owner. Let --then ask pgbouncer
 itself, which says when it could not read the file; a signal says nothing. Where it pools sessions, --drain
 must outlast them. Needs the identity of a service.";
@@ -63,6 +69,10 @@ pub struct ServiceFile {
 pub struct PgbouncerIni {
     #[command(flatten)]
     plan: Plan,
+    /// Let a user of auth_file open these tenants; 'NAME=*' for all. Without --user, each tenant is open to the user
+    /// named like its slug
+    #[arg(long = "user", value_name = "NAME=TENANTS", value_parser = hba::User::parse)]
+    users: Vec<hba::User>,
 }
 
 #[derive(Debug, Args)]
@@ -99,6 +109,8 @@ struct Open<'a> {
 struct Shape {
     head: fn(&Path) -> String,
     entry: fn(&Open<'_>, &Path) -> Result<String, Odd>,
+    /// Whether an existing file holds only what this command writes.
+    is_ours: fn(&str) -> bool,
 }
 
 /// A value that the file's form cannot say.
@@ -107,9 +119,9 @@ struct Shape {
 struct Odd(&'static str);
 
 pub async fn service_file(file: ServiceFile, session: &Session) -> Result<(), Failure> {
-    keep::run(libpq::SHAPE, file.plan, session).await
+    keep::run(libpq::SHAPE, file.plan, None, session).await
 }
 
 pub async fn pgbouncer_ini(file: PgbouncerIni, session: &Session) -> Result<(), Failure> {
-    keep::run(pgbouncer::SHAPE, file.plan, session).await
+    keep::run(pgbouncer::SHAPE, file.plan, Some(file.users), session).await
 }

@@ -7,16 +7,31 @@ use super::{Odd, Open, Shape};
 /// pgbouncer's own database, of which there is no other.
 const RESERVED: &str = "pgbouncer";
 
-/// A section of databases.
-pub const SHAPE: Shape = Shape { head, entry };
+const FIRST_LINE: &str =
+    ";; Written by `reeve pgbouncer-ini`, and written anew when anything changes. For [pgbouncer]:\n";
 
-/// Not [pgbouncer]: a second section of that name would set all of the first back. So TLS is for its own file to say.
+/// A section of databases.
+pub const SHAPE: Shape = Shape { head, entry, is_ours };
+
+/// A second [pgbouncer] section would reset the first, so TLS and authentication must be set in pgbouncer's own file.
 fn head(ca: &Path) -> String {
     format!(
-        ";; Written by `reeve pgbouncer-ini`, and written anew when anything changes. For [pgbouncer]:\n\
-         ;; server_tls_sslmode = verify-full\n;; server_tls_ca_file = {}\n\n[databases]\n",
-        ca.display()
+        "{FIRST_LINE};; server_tls_sslmode = verify-full\n;; server_tls_ca_file = {}\n\
+         ;; auth_type = hba\n;; auth_hba_file = {}\n\n[databases]\n",
+        ca.display(),
+        ca.with_extension("hba").display(),
     )
+}
+
+/// Every line must be one that `head` or `entry` writes.
+fn is_ours(text: &str) -> bool {
+    let is_line = |line: &str| {
+        let is_entry = line.contains(" = host='") && line.contains(" dbname='t_") && line.ends_with('\'');
+        let is_hint = line.starts_with(";; server_tls_") || line.starts_with(";; auth_");
+        is_entry || is_hint || matches!(line, "" | "[databases]")
+    };
+    text.strip_prefix(FIRST_LINE)
+        .is_some_and(|rest| rest.lines().all(is_line))
 }
 
 fn entry(one: &Open<'_>, _: &Path) -> Result<String, Odd> {

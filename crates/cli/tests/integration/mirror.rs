@@ -125,17 +125,91 @@ impl House<'_> {
     }
 
     fn through_pgbouncer(&self, slug: &str) -> String {
-        format!("host=127.0.0.1 port={} dbname={slug} user=app", self.bouncer_port)
+        self.through_pgbouncer_as("app", slug)
+    }
+
+    fn through_pgbouncer_as(&self, user: &str, slug: &str) -> String {
+        let port = self.bouncer_port;
+        format!("host=127.0.0.1 port={port} dbname={slug} user={user} password={user}-secret")
+    }
+
+    /// Of the users with fewer rights than `app`, only these can open these tenants through pgbouncer.
+    fn opens_only(&self, allowed: &[(&str, &str)]) -> Result<()> {
+        for user in ["lab", "all", "cho-ray", "other"] {
+            for database in ["cho-ray", "bach-mai", "pgbouncer"] {
+                let opened = self.psql(&self.through_pgbouncer_as(user, database));
+                let is_refused = opened
+                    .as_ref()
+                    .is_err_and(|error| error.to_string().contains("connection to server"));
+                match allowed.contains(&(user, database)) {
+                    true => drop(opened?),
+                    false => ensure!(is_refused, "{user} in {database}: {opened:?}"),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Lines added to a written file, a certificate of something else and bad `--user` values are refused.
+    fn keeps_what_was_added(&self) -> Result<()> {
+        for (verb, named, edited, added) in [
+            (
+                "service-file",
+                "once.conf",
+                "once.conf",
+                "[mine]\nhost=db.example\n",
+            ),
+            (
+                "service-file",
+                "new.conf",
+                "new.conf.crt",
+                "another certificate\n",
+            ),
+            (
+                "pgbouncer-ini",
+                "reeve.ini",
+                "reeve.ini.hba",
+                "local all all peer\n",
+            ),
+        ] {
+            let content = fs::read_to_string(self.path(edited)).unwrap_or_default() + added;
+            fs::write(self.path(edited), &content)?;
+            let ran = self.reeve(verb).arg(self.path(named)).output()?;
+            ensure!(text(&ran).contains("would be lost"), "{edited}: {}", text(&ran));
+            ensure!(fs::read_to_string(self.path(edited))? == content, "{edited}");
+        }
+        for (user, code) in [
+            ("app", 2),
+            ("=cho-ray", 2),
+            ("app=", 2),
+            ("a\"b=cho-ray", 2),
+            ("app=typo", 3),
+        ] {
+            let mut command = self.reeve("pgbouncer-ini");
+            let ran = command
+                .args(["--user", user])
+                .arg(self.path("new.ini"))
+                .output()?;
+            ensure!(ran.status.code() == Some(code), "{user}: {}", text(&ran));
+        }
+        Ok(())
     }
 
     /// pgbouncer, as its manual says, with Reeve's part taken in.
     fn pgbouncer(&self) -> Result<Running> {
         let (ini, users) = (self.path("pgbouncer.ini"), self.path("users.txt"));
-        fs::write(&users, "\"app\" \"\"\n")?;
+        let names = ["app", "lab", "all", "cho-ray", "other"];
+        fs::write(
+            &users,
+            names
+                .map(|name| format!("\"{name}\" \"{name}-secret\"\n"))
+                .concat(),
+        )?;
         let settings = format!(
-            "[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\nauth_type = trust\n\
+            "[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\nauth_type = hba\nauth_hba_file = {}\n\
              auth_file = {}\nserver_tls_sslmode = verify-full\nserver_tls_ca_file = {}\npool_mode = transaction\nadmin_users = app\npidfile = {}\nlogfile = {}\n%include {}\n",
             self.bouncer_port,
+            self.path("reeve.ini.hba").display(),
             users.display(),
             self.path("reeve.ini.crt").display(),
             self.path("run/pid").display(),
@@ -270,12 +344,16 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         give_away(&house.path(given))?;
     }
     let reload = format!(
-        "if [ -e {} ]; then psql --no-psqlrc 'host=127.0.0.1 port={} dbname=pgbouncer user=app' -c RELOAD; fi && touch {}",
+        "if [ -e {} ]; then psql --no-psqlrc 'host=127.0.0.1 port={} dbname=pgbouncer user=app password=app-secret' -c RELOAD; fi && touch {}",
         house.path("run/pid").display(),
         house.bouncer_port,
         house.path("handed").display()
     );
-    let _ini = keep("pgbouncer-ini", "reeve.ini", Some(reload))?;
+    let ini = keep(
+        "pgbouncer-ini --user app=* --user lab=Cho-Ray --user all=bach-mai",
+        "reeve.ini",
+        Some(reload),
+    )?;
     until("the files", PATIENCE, async || {
         Ok((house.path("pg_service.conf").exists() && house.path("handed").exists()).then_some(()))
     })
@@ -303,6 +381,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         ensure!(house.asked(by, way)? == first, "{by:?}, {way}");
     }
     ensure!(house.psql("service=bach-mai")?.contains(" by TLS"));
+    house.opens_only(&[("lab", "cho-ray"), ("all", "bach-mai")])?;
 
     // While the leader dies and the password changes, everybody who comes comes in.
     let leader = fleet.leader().await?;
@@ -371,9 +450,26 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
     .await?;
     until("pgbouncer's database to go", PATIENCE, async || {
         let refused = house.psql(&house.through_pgbouncer("bach-mai")).err();
-        Ok(refused.filter(|error| error.to_string().contains("no such database")))
+        // Its rules go with it, and pgbouncer checks those first.
+        let is_listed = fs::read_to_string(house.path("reeve.ini"))?.contains("bach-mai");
+        Ok(refused.filter(|error| !is_listed && error.to_string().contains("connection to server")))
     })
     .await?;
     ensure!(house.psql("service=cho-ray")? == second);
+
+    // Without --user, a tenant is open to the user of its name.
+    drop(ini);
+    let rewritten = house
+        .reeve("pgbouncer-ini")
+        .arg(house.path("reeve.ini"))
+        .output()?;
+    ensure!(rewritten.status.success(), "{}", text(&rewritten));
+    let console = house.through_pgbouncer("pgbouncer");
+    let reloaded = Command::new("psql")
+        .args(["--no-psqlrc", &console, "-c", "RELOAD"])
+        .output()?;
+    ensure!(reloaded.status.success(), "{}", text(&reloaded));
+    house.opens_only(&[("cho-ray", "cho-ray")])?;
+    house.keeps_what_was_added()?;
     fleet.shutdown().await
 }

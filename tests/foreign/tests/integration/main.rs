@@ -4,6 +4,7 @@
 mod contract;
 mod live;
 mod pages;
+mod reflection;
 mod shown;
 mod walls;
 
@@ -28,6 +29,7 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
         walls::verifies(&world, &tools, language).await?;
     }
     contract::only_python_asks_for_health(&world, &tools, &cases).await?;
+    reflection::describes_every_service(&world, &tools).await?;
     shown::rust(&world).await?;
     for language in LANGUAGES {
         shown::follows_a_change(&world, &tools, language)

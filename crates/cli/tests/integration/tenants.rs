@@ -26,7 +26,8 @@ fn expect(admin: &Admin, words: &str, code: i32, parts: &[&str]) -> Result<Strin
     Ok(output)
 }
 
-async fn fleet(nodes: u64, schema: &Path) -> Result<Fleet> {
+/// A fleet with one region and a one-table channel `ehr`.
+pub async fn fleet(nodes: u64, schema: &Path) -> Result<Fleet> {
     std::fs::write(schema.join("001_notes.sql"), "CREATE TABLE notes (id int);\n")?;
     let fleet = Fleet::builder()
         .nodes(nodes)

@@ -85,14 +85,14 @@ impl Special<'_> {
             "-a.example",
             "a..example",
             ".example",
-            "a.example/",
+            "a.example/clinic",
             "ex ample",
             "10.0.0.1",
             "a:b",
-            "http://a.example",
+            "ftp://a.example",
             &format!("{}.example", "a".repeat(64)),
             &long,
-            "bệnh-viện.example",
+            "bệnh viện.example",
         ] {
             let order = |order: &mut CreateTenantRequest| order.claims[0].key = domain.to_owned();
             self.create(&format!("domain {domain:?}"), field("claims[0].key"), order)

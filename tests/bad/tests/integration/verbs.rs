@@ -122,7 +122,7 @@ fn much() -> [(&'static str, Row); 2] {
             with(
                 &["tenant", "allowlist", "cho-ray"],
                 &ranges,
-                &["allowlist_cidrs: ", "BAD_FIELD"],
+                &["cidrs: ", "BAD_FIELD"],
             ),
         ),
     ]

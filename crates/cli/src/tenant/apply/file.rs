@@ -28,7 +28,7 @@ pub(super) fn read(path: &Path) -> Result<File, String> {
     decode(&bytes, &path.extension().unwrap_or_default().to_string_lossy())
 }
 
-pub(super) fn decode(bytes: &[u8], extension: &str) -> Result<File, String> {
+fn decode(bytes: &[u8], extension: &str) -> Result<File, String> {
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
         return Err("it is a workbook or an archive; save the sheet as CSV".to_owned());
     }

@@ -13,8 +13,6 @@ mod plan;
 mod problems;
 mod report;
 mod sheet;
-#[cfg(test)]
-mod tests;
 mod yaml;
 
 use std::path::PathBuf;
@@ -62,7 +60,10 @@ pub struct Apply {
 }
 
 pub async fn run(args: Apply, session: &Session) -> Result<(), Failure> {
-    let name = args.file.display().to_string();
+    let name = match args.file.to_str() {
+        Some("-") => "standard input".to_owned(),
+        _ => args.file.display().to_string(),
+    };
     let unreadable = |why| {
         Failure::usage(format!("{name} cannot be read; nothing was changed"), why)
             .fix("`reeve tenant apply --help` shows the format")

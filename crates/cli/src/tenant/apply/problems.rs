@@ -20,7 +20,7 @@ impl Problems {
     }
 
     /// One line per message, in the order of the file. Rows with the same mistake share a line.
-    pub fn lines(mut self) -> Vec<String> {
+    fn lines(mut self) -> Vec<String> {
         self.0.sort_by_key(|(place, _)| *place);
         let mut messages: Vec<(String, Vec<String>)> = Vec::new();
         let mut more = 0;

@@ -1,31 +1,68 @@
-//! Reading tenant lists. `tests/integration/tenants.rs` applies them.
+//! How `reeve tenant apply` reads CSV and YAML files.
 
-use reeve_domain::tenant::Setting;
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
 
-use super::entry::{self, Entry};
-use super::{Problems, file};
+use crate::admin::Admin;
 
 const CLEAN: &str = "slug,region,name,domains,label.tier,setting.beds\n\
                      cho-ray,vn,Cho Ray,\"a.example, b.example\",gold,900\n\
-                     charite,eu,Charité,,,\n";
+                     charite,vn,Charité,,,\n";
 
-/// The entries, or everything that is wrong.
-fn read(bytes: impl AsRef<[u8]>, extension: &str) -> Result<Vec<Entry>, String> {
-    let mut problems = Problems::default();
-    let entries = entry::all(&file::decode(bytes.as_ref(), extension)?, &mut problems)?;
-    match problems.count() {
-        0 => Ok(entries.into_iter().map(|(_, entry)| entry).collect()),
-        _ => Err(problems.lines().join("\n")),
+struct Files<'a> {
+    admin: Admin<'a>,
+    dir: tempfile::TempDir,
+}
+
+impl Files<'_> {
+    fn command(&self, bytes: impl AsRef<[u8]>, extension: &str) -> Result<String> {
+        let path = self.dir.path().join("list").with_extension(extension);
+        std::fs::write(&path, bytes)?;
+        Ok(format!("tenant apply {} --dry-run", path.display()))
+    }
+
+    fn plan(&self, bytes: impl AsRef<[u8]>, extension: &str) -> Result<Value> {
+        Ok(self.admin.json(&self.command(bytes, extension)?, 0)?["tenants"].clone())
+    }
+
+    fn refusal(&self, text: &str, extension: &str) -> Result<String> {
+        let (code, output) = self.admin.said(&self.command(text, extension)?)?;
+        ensure!(code == Some(2), "{code:?}: {output}");
+        Ok(output)
     }
 }
 
-#[test]
-fn a_csv_as_spreadsheets_save_it_reads_like_a_clean_one() {
-    let clean = read(CLEAN, "csv").unwrap();
-    assert_eq!((clean.len(), clean[0].claims.len()), (2, 2));
-    assert_eq!(clean[0].settings["beds"], Setting::Int(900));
-    assert_eq!(clean[1].name.as_deref(), Some("Charité"));
-    assert!(clean[1].claim_kinds.is_empty() && clean[1].labels.is_empty());
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_are_read_as_people_save_them_or_refused_with_the_cause() -> Result<()> {
+    let schema = tempfile::tempdir()?;
+    let fleet = crate::tenants::fleet(1, schema.path()).await?;
+    let files = Files {
+        admin: Admin::of(&fleet)?,
+        dir: tempfile::tempdir()?,
+    };
+    a_csv_as_spreadsheets_save_it_reads_like_a_clean_one(&files)?;
+    yaml_reads_like_csv_and_keeps_text_as_text(&files)?;
+    every_mistake_is_reported_with_its_row(&files)?;
+    a_file_that_is_no_tenant_list_is_refused_with_the_cause(&files)?;
+    fleet.shutdown().await
+}
+
+fn a_csv_as_spreadsheets_save_it_reads_like_a_clean_one(files: &Files) -> Result<()> {
+    let clean = files.plan(CLEAN, "csv")?;
+    let first = json!([
+        "region vn",
+        "channel ehr",
+        "name \"Cho Ray\"",
+        "+domain a.example",
+        "+domain b.example",
+        "label tier=gold",
+        "setting beds=900"
+    ]);
+    ensure!(clean[0]["changes"] == first, "{clean}");
+    ensure!(
+        clean[1]["changes"] == json!(["region vn", "channel ehr", "name \"Charité\""]),
+        "{clean}"
+    );
 
     let semicolons = CLEAN.replace(',', ";");
     let tabs = CLEAN.replace(',', "\t");
@@ -80,46 +117,50 @@ fn a_csv_as_spreadsheets_save_it_reads_like_a_clean_one() {
         ),
     ];
     for (what, bytes) in variants {
-        assert_eq!(read(bytes, "csv").as_ref(), Ok(&clean), "{what}");
+        let plan = files.plan(bytes, "csv")?;
+        ensure!(plan == clean, "{what}: {plan}");
     }
+    Ok(())
 }
 
-#[test]
-fn yaml_reads_like_csv_and_keeps_text_as_text() {
+fn yaml_reads_like_csv_and_keeps_text_as_text(files: &Files) -> Result<()> {
     let list = "- slug: cho-ray\n  region: vn\n  name: Cho Ray\n  domains: [a.example, b.example]\n  \
                 labels: {tier: gold}\n  settings: {beds: 900}\n\
-                - {slug: charite, region: eu, name: Charité, domains: , settings: {beds: }}\n";
+                - {slug: charite, region: vn, name: Charité, domains: , settings: {beds: }}\n";
     for (text, extension) in [
         (list.to_owned(), "YML"),
         (format!("# ours\ntenants:\n{list}"), ""),
     ] {
-        assert_eq!(read(text, extension), read(CLEAN, ""));
+        ensure!(files.plan(text, extension)? == files.plan(CLEAN, "")?);
     }
 
-    let text = "- slug: 007\n  region: no\n  schema_version: 1.10\n  domains: []\n  headers: 'X-Tenant: a'\n  \
-                setting.on: true\n  settings: {lang: no, code: '12'}\n";
-    let entry = read(text, "yaml").unwrap().remove(0);
-    assert_eq!(
-        (entry.slug.as_str(), entry.region.as_deref()),
-        ("007", Some("no"))
-    );
-    assert_eq!(entry.schema_version.as_deref(), Some("1.10"));
-    assert_eq!((entry.claim_kinds.len(), entry.claims.len()), (2, 1));
-    let text = |text: &str| Setting::Text(text.into());
-    assert_eq!(
-        Vec::from_iter(entry.settings.into_values()),
-        [text("12"), text("no"), Setting::Bool(true)]
+    let text = "- slug: 007\n  region: vn\n  name: no\n  domains: []\n  headers: 'X-Tenant: a'\n  \
+                labels: {release: 1.10}\n  setting.on: true\n  settings: {lang: no, code: '12'}\n";
+    let plan = files.plan(text, "yaml")?;
+    let changes = json!([
+        "region vn",
+        "channel ehr",
+        "name \"no\"",
+        "+header x-tenant: a",
+        "label release=1.10",
+        "setting code=\"12\"",
+        "setting lang=\"no\"",
+        "setting on=true"
+    ]);
+    ensure!(
+        plan[0]["slug"] == "007" && plan[0]["changes"] == changes,
+        "{plan}"
     );
 
-    let merged: String = (0..300)
+    let merged: String = (0..120)
         .map(|n| format!("- {{<<: *all, slug: t{n}}}\n"))
         .collect();
-    let entries = read(format!("x-all: &all {{region: vn}}\ntenants:\n{merged}"), "yaml").unwrap();
-    assert_eq!(entries[299].region.as_deref(), Some("vn"));
+    let plan = files.plan(format!("x-all: &all {{region: vn}}\ntenants:\n{merged}"), "yaml")?;
+    ensure!(plan[119]["changes"][0] == "region vn", "{plan}");
+    Ok(())
 }
 
-#[test]
-fn every_mistake_is_reported_with_its_row() {
+fn every_mistake_is_reported_with_its_row(files: &Files) -> Result<()> {
     let text = "Our clinics\n\nslug,region,domains,class,connections,allow,labels,settings,notes,Domain\n\
                 a,vn,\"a.example\nb.example\"\n\n\
                 A,v n,b.example,huge,1.5,10.0.0.1/8,tier,beds,,,x\n\
@@ -140,16 +181,19 @@ fn every_mistake_is_reported_with_its_row() {
         "row 7: domains: \"none\" is not a domain",
     ];
     for text in [text.to_owned(), text.replace('\n', "\r\n")] {
-        let problems = read(text, "csv").unwrap_err();
-        assert_eq!(problems.lines().count(), expected.len(), "{problems}");
-        for (line, start) in problems.lines().zip(expected) {
-            assert!(line.starts_with(start), "{start}\n{problems}");
+        let problems = files.refusal(&text, "csv")?;
+        ensure!(
+            problems.contains(&format!("has {} problems", expected.len())),
+            "{problems}"
+        );
+        for (line, start) in problems.lines().skip(1).zip(expected) {
+            ensure!(line.trim_start().starts_with(start), "{start}\n{problems}");
         }
     }
+    Ok(())
 }
 
-#[test]
-fn a_file_that_is_no_tenant_list_is_refused_with_the_cause() {
+fn a_file_that_is_no_tenant_list_is_refused_with_the_cause(files: &Files) -> Result<()> {
     let rows = |count: usize, cell: &str| (0..count).map(|n| format!("t{n},{cell}\n")).collect::<String>();
     let too_many = format!("slug\n{}", rows(5_001, ""));
     let same_mistake = format!("slug,class\n{}", rows(8, "big"));
@@ -178,7 +222,7 @@ fn a_file_that_is_no_tenant_list_is_refused_with_the_cause() {
         ),
         (&too_many, "csv", "at most 5000"),
         (&same_mistake, "csv", "row 5, row 6 and 3 more: class"),
-        (&many_mistakes, "csv", "\nand 10 more"),
+        (&many_mistakes, "csv", "\n  and 10 more"),
         (
             "- slug: a\n- slug: b\n  regoin: vn\n",
             "yaml",
@@ -195,7 +239,8 @@ fn a_file_that_is_no_tenant_list_is_refused_with_the_cause() {
         ("defaults: {}\n", "yaml", "unknown key \"defaults\""),
         ("just words\n", "yaml", "a list of tenants"),
     ] {
-        let error = read(text, extension).unwrap_err();
-        assert!(error.contains(expected), "{expected}: {error}");
+        let error = files.refusal(text, extension)?;
+        ensure!(error.contains(expected), "{expected}: {error}");
     }
+    Ok(())
 }

@@ -155,7 +155,7 @@ fn international_domains_resolve_in_both_forms(home: &Home) -> Result<()> {
     }
     ensure!(home.ok("psql phòng-khám.example -- -Atc 'SELECT count(*) FROM post'")? == "0");
     let refusal = fails(&mut home.command("resolve 'phòng khám.example'")?, 2)?;
-    ensure!(refusal.contains("not a valid domain"), "{refusal}");
+    ensure!(refusal.contains("domain: holds ' '"), "{refusal}");
     Ok(())
 }
 

@@ -124,10 +124,10 @@ pub use layer::{TenantLayer, TenantService};
 #[cfg(feature = "mock")]
 pub use mock::{Failure, FleetMock};
 pub use pools::{Access, Limits};
-/// What signatures of this crate name of the fleet's own words.
-pub use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId, words::Claim};
 /// The value of a tenant's setting.
 pub use reeve_domain::tenant::Setting;
+/// What signatures of this crate name of the fleet's own words.
+pub use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId, words::Claim};
 pub use reeve_proto::identity::{Credentials, JoinToken, KeyRequest};
 pub use refused::Refused;
 pub use request::request_id;

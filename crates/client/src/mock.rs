@@ -114,8 +114,9 @@ impl FleetMock {
     pub fn setting(&self, tenant: &TenantId, name: &str, value: Setting) {
         let mut told = self.script.told.lock();
         for known in told.tenants.values_mut().filter(|known| known.tenant == *tenant) {
-            let settings = Arc::make_mut(known).settings.get_or_insert_default();
-            Arc::make_mut(settings).insert(name.to_owned(), value.clone());
+            let mut settings = known.words.settings().cloned().unwrap_or_default();
+            Arc::make_mut(&mut settings).insert(name.to_owned(), value.clone());
+            Arc::make_mut(known).words = known.words.clone().with_settings(Some(settings));
         }
     }
 
@@ -205,7 +206,6 @@ fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
             server_ca_pem: String::new(),
         }),
         words: words.expect("a slug has no 65 536 letters"),
-        settings: None,
     }
 }
 

@@ -30,8 +30,6 @@ pub struct Resolution {
     pub not_ready: Option<Box<NotReady>>,
     pub(crate) home: Arc<Home>,
     pub(crate) words: Words,
-    /// None for a tenant without settings.
-    pub(crate) settings: Option<Arc<BTreeMap<String, Setting>>>,
 }
 
 /// What all tenants of a group have in common.
@@ -110,12 +108,16 @@ impl Resolution {
 
     /// One of the tenant's settings, as `reeve tenant set --setting` stored it.
     pub fn setting(&self, name: &str) -> Option<&Setting> {
-        self.settings.as_ref()?.get(name)
+        self.words.settings()?.get(name)
     }
 
     /// All of the tenant's settings, ordered by name.
     pub fn settings(&self) -> impl Iterator<Item = (&str, &Setting)> {
-        let all = self.settings.iter().flat_map(|settings| settings.iter());
+        let all = self
+            .words
+            .settings()
+            .into_iter()
+            .flat_map(|settings| settings.iter());
         all.map(|(name, value)| (name.as_str(), value))
     }
 
@@ -176,8 +178,7 @@ impl TryFrom<v1::Resolution> for Resolution {
                 read: read?,
                 server_ca_pem: wire.server_ca_pem,
             }),
-            words,
-            settings: wire.settings.map(|settings| Arc::new(known_settings(settings))),
+            words: words.with_settings(wire.settings.map(|settings| Arc::new(known_settings(settings)))),
         })
     }
 }

@@ -6,9 +6,10 @@
 //! ```
 //! What is a part of another text already is held with it, as database and slug nearly always are.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use arrayvec::ArrayString;
+use reeve_domain::tenant::Setting;
 
 use crate::Selector;
 
@@ -17,7 +18,9 @@ const INLINE_BYTES: usize = 76;
 /// Ends each name; no claim has one in it.
 const END: char = '\n';
 
-/// Slug, role, database, and the claims that lead here.
+pub(crate) type Settings = BTreeMap<String, Setting>;
+
+/// Slug, role, database, the claims that lead here, and settings.
 #[derive(Clone, PartialEq)]
 pub(crate) enum Words {
     Inline {
@@ -27,6 +30,8 @@ pub(crate) enum Words {
     Elsewhere {
         text: Box<str>,
         marks: Marks<u16>,
+        /// Kept in this variant's spare room, so that tenants without settings take no more memory.
+        settings: Option<Arc<Settings>>,
     },
 }
 
@@ -105,7 +110,27 @@ impl Words {
 
     /// The same with one name more.
     pub(crate) fn with(&self, name: &Selector) -> Words {
-        Words::of(format!("{}{}{END}", self.text(), name.key()), self.marks())
+        let more = Words::of(format!("{}{}{END}", self.text(), name.key()), self.marks());
+        more.with_settings(self.settings().cloned())
+    }
+
+    pub(crate) fn settings(&self) -> Option<&Arc<Settings>> {
+        match self {
+            Words::Inline { .. } => None,
+            Words::Elsewhere { settings, .. } => settings.as_ref(),
+        }
+    }
+
+    /// The same with these settings, if there are any.
+    pub(crate) fn with_settings(self, settings: Option<Arc<Settings>>) -> Words {
+        if settings.is_none() {
+            return self;
+        }
+        Words::Elsewhere {
+            text: self.text().into(),
+            marks: self.marks(),
+            settings,
+        }
     }
 
     fn of(text: String, marks: Marks<u16>) -> Words {
@@ -118,6 +143,7 @@ impl Words {
             Err(_) => Words::Elsewhere {
                 text: text.into_boxed_str(),
                 marks,
+                settings: None,
             },
         }
     }

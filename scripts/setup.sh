@@ -77,6 +77,7 @@ if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
     command -v zsh >/dev/null || missing+=(zsh)
     command -v fish >/dev/null || missing+=(fish)
 fi
+[ "$purpose" != ci ] || command -v shellcheck >/dev/null || wanted+=(shellcheck)
 [ ${#missing[@]} -gt 0 ] || [ ${#wanted[@]} -gt 0 ] || { install_nextest; exit 0; }
 
 by_hand="apt-get install --no-install-recommends ${missing[*]} ${wanted[*]}"

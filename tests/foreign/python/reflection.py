@@ -3,7 +3,9 @@
 reflection.py NODES IDENTITY SERVICE_CONFIG
 """
 
-import pathlib, sys
+import pathlib
+import sys
+
 import registry
 from google.protobuf import descriptor_pool, json_format, message_factory
 from grpc_reflection.v1alpha import reflection_pb2

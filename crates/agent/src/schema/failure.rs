@@ -10,6 +10,8 @@ use crate::host::Error;
 const WITHHELD: &str = "[value withheld]";
 /// Connections, resources and shutdowns: the file is not at fault, and the general message says what to do.
 const SERVER_CLASSES: [&str; 3] = ["08", "53", "57"];
+/// In a migration it is the file's own transaction that uses the object, so a retry would fail the same way.
+const IN_USE: &str = "55006";
 /// Classes whose DETAIL and HINT name objects and never rows.
 const OBJECT_CLASSES: [&str; 6] = ["0A", "25", "2B", "3F", "42", "55"];
 
@@ -26,7 +28,9 @@ pub(super) fn describe(error: sqlx::Error, file: &File, statement: Option<&State
         .map(|refusal| message(refusal, file));
     let general = Error::from(error);
     let described = match message {
-        Some(message) if general.is_permanent() => Error::permanent(general.code(), message),
+        Some(message) if general.is_permanent() || general.code() == IN_USE => {
+            Error::permanent(general.code(), message)
+        }
         Some(message) => Error::retry(general.code(), message),
         None => general,
     };

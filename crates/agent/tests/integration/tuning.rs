@@ -230,7 +230,7 @@ async fn a_request_restarts_postgres_once_also_if_the_agent_crashes_half_way() {
     group.send().await;
     assert_eq!(group.postmaster(), second);
 
-    // Dropping the future is the crash: PostgreSQL has been told to stop, and the restart is not recorded as done.
+    // Dropping the future is the crash: PostgreSQL got the stop signal, and the restart is not recorded as done.
     group.request_restart();
     let pid_file = group.bench.settings.data_dir.join("postmaster.pid");
     let is_running = || {

@@ -9,7 +9,7 @@ use crate::session::Session;
 use crate::show::group_config::{GroupConfig, Member};
 
 const POLL: Duration = Duration::from_millis(200);
-/// After this time the user is told which agent the command waits for.
+/// After this time the command prints which agent it waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
 
 /// The group's settings and their state now.

@@ -12,6 +12,7 @@ use reeve_domain::entry::FORMAT;
 use reeve_domain::group::Region;
 use reeve_domain::words::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Refusal, Stamp};
+use reeve_storage::files;
 use serde::{Deserialize, Deserializer};
 use tokio::time::Instant;
 use tracing::info;
@@ -19,7 +20,6 @@ use zeroize::Zeroizing;
 
 use crate::authority::{FLEET_AUDIT_KEY, ISSUING_KEY, seal_new_key};
 use crate::consensus::{Consensus, Forwarded};
-use crate::files;
 use crate::vault::KeyProvider;
 
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -16,6 +16,7 @@ use reeve_proto::identity::{
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::read_level::Level;
 use reeve_proto::v1::{GetClusterRequest, JoinNodeRequest, ReadLevel};
+use reeve_storage::files;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateSigningRequestDer, PrivatePkcs8KeyDer};
 use tonic::transport::Channel;
@@ -24,7 +25,7 @@ use zeroize::Zeroizing;
 
 use crate::config::Config;
 use crate::consensus::Consensus;
-use crate::{files, release};
+use crate::release;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

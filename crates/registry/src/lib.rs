@@ -15,7 +15,6 @@ pub mod consensus;
 pub mod damage;
 pub mod descriptors;
 pub mod edge;
-pub mod files;
 pub mod fill;
 pub mod found;
 #[cfg(test)]

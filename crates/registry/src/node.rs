@@ -11,6 +11,7 @@ use reeve_domain::health::Terms;
 use reeve_proto::identity::{
     Bounds, ClientAuth, Credentials, Expect, Kind, Tuning, channel, connector, incoming, server_config,
 };
+use reeve_storage::envelope::Sealer;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
@@ -30,7 +31,7 @@ use crate::rooms::Rooms;
 use crate::sink::Sink;
 use crate::stop::{self, Part, Parts};
 use crate::telemetry::{self, Metrics};
-use crate::vault::{KeyProvider, RootKey, Sealer, open_or_make};
+use crate::vault::{KeyProvider, RootKey, open_or_make};
 use crate::{backup, descriptors, edge, fill, found, http, join, notify, rejoin, scrub};
 
 /// Runs until a signal, then hands over and drains. Consensus and the door for peers run on `home`.

@@ -15,6 +15,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, bail};
 use reeve_proto::identity::{Credentials, JoinToken, Kind, token};
+use reeve_storage::files;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 use zeroize::Zeroizing;
@@ -22,7 +23,7 @@ use zeroize::Zeroizing;
 use crate::authority::renew;
 use crate::config::Config;
 use crate::consensus::Consensus;
-use crate::{files, join};
+use crate::join;
 
 /// What was begun and has not ended.
 const NOTE: &str = "rejoin.json";
@@ -344,7 +345,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::files::tests::open_to_others;
+    use reeve_storage::files::open_to_others;
 
     fn names(folder: &Path) -> BTreeSet<String> {
         let entries = fs::read_dir(folder).unwrap();
@@ -378,7 +379,7 @@ mod tests {
         }
         fs::write(data.join("wal/000.log"), "entries").unwrap();
         set_aside(data, &aside, true).unwrap();
-        assert_eq!(open_to_others(&aside), Vec::<String>::new());
+        assert_eq!(open_to_others(&aside).unwrap(), Vec::<String>::new());
         assert_eq!(names(data), set(&["lock", NOTE, "quarantine-3", "quarantine-7"]));
         let kept = [
             "archive",
@@ -423,7 +424,7 @@ mod tests {
         let note = begin(&config).unwrap();
         let aside = config.data_dir.join(note.quarantine);
         assert_eq!(names(&aside), set(&IDENTITY));
-        assert_eq!(open_to_others(&aside), Vec::<String>::new());
+        assert_eq!(open_to_others(&aside).unwrap(), Vec::<String>::new());
     }
 
     #[test]

@@ -11,9 +11,8 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use reeve_storage::files;
 use rustix::io::Errno;
-
-use crate::files;
 
 pub(super) const NAME: &str = "blocks";
 

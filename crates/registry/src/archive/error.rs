@@ -2,8 +2,9 @@
 
 use std::io;
 
+use reeve_storage::files;
+
 use crate::damage::chain;
-use crate::files;
 use crate::release::NEXT;
 
 /// What went wrong.

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use reeve_storage::files;
 use tracing::warn;
 
 use super::ArchiveError;
 use super::store::{Cipher, Store};
 use super::suspect::{odd_file, place};
 use crate::damage::{Damages, Part, chain};
-use crate::files;
 
 /// Archives that were set aside and are kept for inspection; older ones go, or they would fill the disk.
 const ASIDE_MAX: usize = 2;

@@ -8,6 +8,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use reeve_domain::Revision;
+use reeve_storage::files;
 use tracing::{error, info};
 
 use super::check::Reading;
@@ -17,7 +18,6 @@ use super::store::Store;
 use super::suspect::{odd_file, place};
 use super::{ArchiveError, Change, Shared};
 use crate::damage::{Part, chain};
-use crate::files;
 use crate::mutant::Mutant;
 
 /// Changes written at once.

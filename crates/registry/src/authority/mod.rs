@@ -20,6 +20,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reeve_domain::State;
 use reeve_domain::secret::Sealed;
 use reeve_proto::identity::{SpiffeId, Usage};
+use reeve_storage::envelope;
 use zeroize::Zeroizing;
 
 pub use sign::{IssueOrder, WantedUsage};
@@ -140,6 +141,6 @@ pub fn seal_new_key(root: &dyn KeyProvider, aad: &str) -> Result<Sealed, vault::
 
 fn new_key() -> Result<Zeroizing<[u8; 32]>, vault::Error> {
     let mut key = Zeroizing::new([0; 32]);
-    rand::fill(key.as_mut_slice()).map_err(|_| vault::Error::NoRandomness)?;
+    rand::fill(key.as_mut_slice()).map_err(|_| envelope::Error::NoRandomness)?;
     Ok(key)
 }

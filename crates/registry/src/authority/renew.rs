@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime};
 use reeve_proto::identity::{Credentials, Expect, KeyRequest, Tuning, channel, connector};
 use reeve_proto::v1::RenewNodeRequest;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use reeve_storage::files;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::config::Identity;
-use crate::files;
 
 /// The lifetime of a certificate from `renew-certificate`. A node that starts with one renews it at once.
 pub const RECOVERY_TTL: Duration = Duration::from_secs(86_400);

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use reeve_domain::audit::{Head, Verifier};
 use reeve_domain::{Revision, State};
+use reeve_storage::envelope::Sealer;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -14,7 +15,7 @@ use super::frame::{Frame, FrameReader, Kind};
 use super::save::{Foot, KEY_PLACE, KeyFrame};
 use super::{BackupError, FORMAT, Header};
 use crate::archive::Change;
-use crate::vault::{KeyProvider, Sealer};
+use crate::vault::KeyProvider;
 
 /// What was found to be right.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -83,7 +83,7 @@ fn write(
     save(&mut to, root, &header, copy)?;
     to.flush()?;
     to.get_ref().sync_all()?;
-    crate::files::rename(&draft, file)?;
+    reeve_storage::files::rename(&draft, file)?;
     Ok((header, missing))
 }
 

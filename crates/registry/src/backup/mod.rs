@@ -28,6 +28,7 @@ use std::io;
 use std::path::PathBuf;
 
 use reeve_domain::audit::Break;
+use reeve_storage::envelope;
 use serde::{Deserialize, Serialize};
 
 pub use check::{Report, check, open};
@@ -98,6 +99,12 @@ pub enum BackupError {
     Archive(#[from] ArchiveError),
     #[error(transparent)]
     Vault(#[from] vault::Error),
+}
+
+impl From<envelope::Error> for BackupError {
+    fn from(error: envelope::Error) -> BackupError {
+        BackupError::Vault(error.into())
+    }
 }
 
 impl BackupError {

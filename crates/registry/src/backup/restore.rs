@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use reeve_domain::restore::{self as anew, Restored, Verdict};
 use reeve_domain::{Stamp, State};
 use reeve_proto::identity::{KeyRequest, Kind, SpiffeId, Usage};
+use reeve_storage::files;
 use serde::Serialize;
 
 use super::records::{Refused, Testimony, audit_keys, testimony};
@@ -23,8 +24,8 @@ use crate::authority::issue_alone;
 use crate::consensus::plant;
 use crate::mutant::Mutant;
 use crate::node::ArchiveCipher;
+use crate::release;
 use crate::vault::{KeyProvider, RootKey, open_or_make};
-use crate::{files, release};
 
 /// What is to be made.
 #[derive(Clone, Debug)]
@@ -231,7 +232,7 @@ fn begin_anew(
 /// All that the backup holds, and the restore itself, on the disk.
 fn fill_archive(
     data_dir: &Path,
-    sealer: &crate::vault::Sealer,
+    sealer: &reeve_storage::envelope::Sealer,
     state: &State,
     restored: &Restored,
     order: &Order,

@@ -7,13 +7,14 @@ use aws_lc_rs::rand;
 use reeve_domain::entry::FORMAT as ENTRY_FORMAT;
 use reeve_domain::secret::Sealed;
 use reeve_domain::{Revision, State};
+use reeve_storage::envelope::{self, Sealer};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::frame::{FrameWriter, Kind};
 use super::{BackupError, FORMAT, Header};
 use crate::archive::Change;
-use crate::vault::{self, KeyProvider, Sealer};
+use crate::vault::KeyProvider;
 
 /// Where the key of one file is sealed to.
 pub(super) const KEY_PLACE: &str = "backup_key";
@@ -74,7 +75,7 @@ pub fn save(
     copy: Copy<'_>,
 ) -> Result<[u8; 32], BackupError> {
     let mut key = Zeroizing::new([0; 32]);
-    rand::fill(key.as_mut_slice()).map_err(|_| vault::Error::NoRandomness)?;
+    rand::fill(key.as_mut_slice()).map_err(|_| envelope::Error::NoRandomness)?;
     let mut out = Sealing {
         frames: FrameWriter::begin(to)?,
         sealer: Sealer::new(&key),

@@ -18,13 +18,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use reeve_domain::State;
 use reeve_domain::digest::{Hash, hex};
+use reeve_storage::files;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::folder::REJOIN;
 use super::ground::time;
 use super::{Consensus, Fatal};
-use crate::{files, threads};
+use crate::threads;
 
 /// How far ahead the index lies: nobody shall have passed it when it hears of it.
 const AHEAD: u64 = 64;

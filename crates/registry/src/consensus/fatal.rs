@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::files;
+use reeve_storage::files;
 
 /// Whether this node may start again as it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -37,7 +37,7 @@ pub(super) fn make(path: &Path, cluster: &str, node_id: u64) -> io::Result<()> {
         cluster: cluster.to_owned(),
         node_id,
     };
-    crate::files::write(&file, &serde_json::to_vec(&owner)?)
+    reeve_storage::files::write(&file, &serde_json::to_vec(&owner)?)
 }
 
 /// Whose folder it is: the cluster's name and the node's id.

@@ -17,6 +17,7 @@ use openraft::{EntryPayload, RaftLogReader};
 use parking_lot::Mutex;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{Config, RaftLog};
+use reeve_storage::envelope::Sealer;
 
 use super::mark::{End, Mark};
 use super::recent::{self, Recent};
@@ -25,7 +26,6 @@ use super::types::{C, Entry, LogId, Vote};
 use super::wal::{Flushed, Untold, Wal, from_wal, to_wal, vote_from_wal, vote_to_wal};
 use super::{Fatal, Timer, ground};
 use crate::mutant::Mutant;
-use crate::vault::Sealer;
 
 /// Of a log's file. Until the first flush the library holds the whole of the newest one in memory.
 const CHUNK_BYTES_MAX: usize = 16 << 20;

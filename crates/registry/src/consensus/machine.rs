@@ -10,6 +10,7 @@ use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use reeve_domain::{Applied, State, apply};
+use reeve_storage::files;
 
 use super::compare::Compare;
 use super::decode::decode;
@@ -20,7 +21,6 @@ use super::snapshot::{Best, SnapshotFile, SnapshotStore};
 use super::types::{C, Committed, LogId, SnapshotMeta, StoredMembership};
 use super::under_way::UnderWay;
 use super::{AppliedSink, Fatal, NotDurable, Work};
-use crate::files;
 use crate::mutant::Mutant;
 use crate::release;
 

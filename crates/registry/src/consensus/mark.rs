@@ -7,13 +7,13 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use reeve_storage::files;
 use serde::{Deserialize, Serialize};
 
 use super::folder::REJOIN;
 use super::survivor::RECOVER;
 use super::types::{LogId, log_id};
 use super::wal::{WalVote, to_wal};
-use crate::files;
 
 const FILE: &str = "durable.json";
 

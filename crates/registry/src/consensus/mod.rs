@@ -63,6 +63,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use reeve_domain::{NodeId, Revision};
 use reeve_proto::internal::v1::peer_service_server::PeerServiceServer;
+use reeve_storage::envelope::Sealer;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -84,7 +85,6 @@ pub use survivor::{Missing, Survivor, read as read_survivor};
 pub use types::Committed;
 pub use versions::Program;
 
-use crate::vault::Sealer;
 use compare::Compare;
 use disk::Disk;
 use freshness::Freshness;

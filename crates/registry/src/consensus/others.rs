@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_proto::internal::v1 as wire;
+use reeve_storage::files;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
@@ -27,7 +28,6 @@ use super::folder::REJOIN;
 use super::ground::{self, time};
 use super::survivor::RECOVER;
 use super::{Consensus, Fatal, compare};
-use crate::files;
 use crate::mutant::Mutant;
 
 const FILE: &str = "others.json";

@@ -8,13 +8,13 @@ use openraft::BasicNode;
 use openraft::Membership;
 use openraft::storage::RaftLogStorage;
 use reeve_domain::State;
+use reeve_storage::envelope::Sealer;
 
 use super::Fatal;
 use super::folder::{self, Folder};
 use super::log::LogStore;
 use super::snapshot::SnapshotStore;
 use super::types::{SnapshotMeta, StoredMembership, Vote, log_id};
-use crate::vault::Sealer;
 
 /// The new group's first term, in which the node made itself its leader, and its only entry: the State.
 const TERM: u64 = 1;

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use openraft::EntryPayload;
 use reeve_domain::{Applied, State, apply};
+use reeve_storage::envelope::Sealer;
 use serde::Serialize;
 
 use super::compare;
@@ -17,7 +18,6 @@ use super::log::LogStore;
 use super::snapshot::SnapshotStore;
 use crate::mutant::Mutant;
 use crate::release;
-use crate::vault::Sealer;
 
 /// The way back when the others are too few to let a folder's node in again.
 pub(super) const RECOVER: &str = "when no quorum is left for that, `reeve cluster recover` begins anew \

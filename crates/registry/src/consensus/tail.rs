@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use raft_log::codeq::Decode;
 use raft_log::{RaftLogAction, RaftLogRecord};
+use reeve_storage::envelope::Sealer;
 use rustix::fs::{Advice, fadvise};
 
 use super::folder::REJOIN;
 use super::log::place;
 use super::wal::Wal;
 use crate::threads::give_way;
-use crate::vault::Sealer;
 
 /// What a disk writes whole or not at all.
 const SECTOR_BYTES: usize = 512;

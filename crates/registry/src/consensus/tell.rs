@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use reeve_proto::internal::v1 as wire;
+use reeve_storage::files;
 
 use super::compare::Mark;
 use super::ground::{self, time};
@@ -14,7 +15,6 @@ use super::leadership::Leadership;
 use super::links::Line;
 use super::wholes::Question;
 use super::{Consensus, Health, Work};
-use crate::files;
 
 /// How often the leader tells the others how fresh it is, and the durable mark is written.
 const LEAD_PERIOD: Duration = Duration::from_millis(100);

@@ -20,6 +20,7 @@ use reeve_domain::secret::Sealed;
 use reeve_domain::words::Name;
 use reeve_domain::{Command, Stamp};
 use reeve_proto::identity::{JoinToken, token};
+use reeve_storage::files;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -30,7 +31,7 @@ use crate::config::Config;
 use crate::consensus::Level;
 use crate::policy::{self, ADMIN_RECOVER, Caller};
 use crate::vault::KeyProvider;
-use crate::{Rooms, files, pilot};
+use crate::{Rooms, pilot};
 
 const REQUEST: &str = "admin-token.request";
 const RESULT: &str = "admin-token.result";

@@ -7,9 +7,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, ensure};
+use reeve_storage::envelope::Sealer;
 
 use crate::config::Config;
-use crate::vault::{RootKey, Sealer, open_or_make};
+use crate::vault::{RootKey, open_or_make};
 
 /// Reads the root key and opens the node's data key with it, which fails for any other root key.
 fn unlock(config: &Config) -> anyhow::Result<(RootKey, Sealer)> {

@@ -5,16 +5,16 @@
 //!                 └──wraps─► node.key ──data key──► log payloads, snapshot blocks, archive values
 //! ```
 
-mod aead;
 mod node_key;
 mod root;
 
-pub use aead::Sealer;
 pub use node_key::open_or_make;
 pub use root::{KeyProvider, RootKey};
 
 use std::io;
 use std::path::PathBuf;
+
+use reeve_storage::envelope;
 
 /// Why a key or a sealed thing could not be used.
 #[derive(Debug, thiserror::Error)]
@@ -37,10 +37,6 @@ pub enum Error {
     /// The wrapped key belongs to another root key, cluster or node.
     #[error("{} does not open: it is damaged, or was wrapped by another root key or for another node; use the root key it was made with, or bring the node back by `rejoin`", .0.display())]
     WrongRoot(PathBuf),
-    /// The bytes were changed, or sealed by another key or for another place.
-    #[error("sealed bytes for {0} cannot be opened: changed, or sealed by another key")]
-    Broken(String),
-    /// No randomness.
-    #[error("the system gives no random bytes")]
-    NoRandomness,
+    #[error(transparent)]
+    Envelope(#[from] envelope::Error),
 }

@@ -7,9 +7,10 @@ use std::path::Path;
 
 use aws_lc_rs::rand;
 use reeve_domain::secret::Sealed;
+use reeve_storage::envelope::{self, Sealer};
 use zeroize::Zeroizing;
 
-use crate::vault::{Error, KeyProvider, Sealer};
+use crate::vault::{Error, KeyProvider};
 
 const FILE: &str = "node.key";
 
@@ -34,7 +35,7 @@ pub fn open_or_make(folder: &Path, cluster: &str, root: &dyn KeyProvider) -> Res
         return Ok(Sealer::new(&Zeroizing::new(key)));
     }
     let mut key = Zeroizing::new([0; 32]);
-    rand::fill(key.as_mut_slice()).map_err(|_| Error::NoRandomness)?;
+    rand::fill(key.as_mut_slice()).map_err(|_| envelope::Error::NoRandomness)?;
     let sealed = root.seal(&aad, key.as_slice())?;
     let bytes = rmp_serde::to_vec_named(&sealed).map_err(|_| Error::NoKey(path.clone()))?;
     write_durably(folder, &path, &bytes).map_err(unreadable)?;

@@ -4,9 +4,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use reeve_domain::secret::{Parts, Sealed};
+use reeve_storage::envelope::{self, Sealer};
 use zeroize::Zeroizing;
 
-use crate::vault::{Error, Sealer};
+use crate::vault::Error;
 
 /// Gives the root key. Transit engines and cloud key services wrap instead of giving; they come with features.
 pub trait KeyProvider: Send + Sync {
@@ -73,16 +74,16 @@ impl KeyProvider for RootKey {
             aad,
             ciphertext: &ciphertext,
         };
-        Sealed::new(parts).ok_or_else(|| Error::Broken(aad.to_owned()))
+        Sealed::new(parts).ok_or_else(|| envelope::Error::Broken(aad.to_owned()).into())
     }
 
     fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error> {
         let parts = sealed.parts();
         if parts.aad != aad || parts.version != VERSION {
-            return Err(Error::Broken(aad.to_owned()));
+            return Err(envelope::Error::Broken(aad.to_owned()).into());
         }
         let bytes = [parts.nonce, parts.ciphertext].concat();
-        self.sealer.open(aad.as_bytes(), &bytes).map(Zeroizing::new)
+        Ok(Zeroizing::new(self.sealer.open(aad.as_bytes(), &bytes)?))
     }
 }
 

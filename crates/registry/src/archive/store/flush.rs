@@ -5,9 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use reeve_storage::files;
+
 use super::{Store, UNSYNCED_MAX};
 use crate::archive::{ArchiveError, mark};
-use crate::files;
 use crate::mutant::Mutant;
 
 impl Store {

@@ -9,11 +9,11 @@ use reeve_domain::restore::Leap;
 use reeve_domain::version::BLOCK_FILE;
 use reeve_domain::words::Slug;
 use reeve_domain::{Epoch, Event, OperationId, Revision, Stamp, State, TenantId, Versions};
+use reeve_storage::files::open_to_others;
 
 use super::store::UNSYNCED_MAX;
 use super::worker::Jobs;
 use super::{Archive, ArchiveError, Change, Cipher, Reading, mark};
-use crate::files::tests::open_to_others;
 
 mod block_file;
 mod early;
@@ -372,7 +372,7 @@ fn a_lost_tail_is_found_out_and_the_archive_set_aside() {
         .filter(|entry| entry.file_name().to_string_lossy().starts_with("archive.aside-"))
         .collect();
     assert_eq!(aside.len(), 1);
-    assert_eq!(open_to_others(&aside[0].path()), Vec::<String>::new());
+    assert_eq!(open_to_others(&aside[0].path()).unwrap(), Vec::<String>::new());
 }
 
 #[test]

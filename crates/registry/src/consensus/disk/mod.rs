@@ -23,11 +23,11 @@ use std::time::{Duration, Instant};
 use futures::future::join;
 use parking_lot::Mutex;
 use reeve_domain::Refusal;
+use reeve_storage::files;
 use tokio::time::MissedTickBehavior;
 
 use super::ground::{self, time};
 use super::{Consensus, tail};
-use crate::files;
 use decide::{Decision, decide};
 use old_log::OldLog;
 use slowness::Slowness;

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use reeve_domain::State;
+use reeve_storage::files;
 use tracing::warn;
 
 pub(super) use prune::free_piece_by_piece;
@@ -31,12 +32,11 @@ pub(super) use write::Writer;
 use super::folder::REJOIN;
 use super::types::SnapshotMeta;
 use crate::damage::{Damages, Part};
-use crate::files;
-use crate::vault::Sealer;
 use body::Unread;
 use layout::{SUM_BYTES, damaged, is_damage};
 use prune::{Readers, take_away};
 use read::{check_sum, meta_of, sum_of};
+use reeve_storage::envelope::Sealer;
 
 const KEEP: usize = 2;
 /// Damaged ones that are kept as evidence.

@@ -14,10 +14,10 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use parking_lot::Mutex;
+use reeve_storage::files;
 
 use super::write::rest;
 use super::{KEEP, SnapshotStore, evidence_of, is_same};
-use crate::files;
 use crate::threads::in_background;
 
 /// Freed between two rests of the disk.

@@ -6,6 +6,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{Context, SHA256};
+use reeve_storage::envelope::Sealer;
 
 use super::SnapshotStore;
 use super::layout::{
@@ -13,7 +14,6 @@ use super::layout::{
 };
 use super::prune::Reading;
 use crate::consensus::types::SnapshotMeta;
-use crate::vault::Sealer;
 
 /// A snapshot being read; its bytes are those of the state.
 pub(in crate::consensus) struct Reader {

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use reeve_domain::State;
+use reeve_storage::envelope::Sealer;
 
 use super::layout::{BLOCK_BYTES_MAX, FORMAT, Header, MAGIC};
 use super::spare::end_here;
 use super::{Draft, SnapshotFile, SnapshotStore, body};
 use crate::consensus::types::SnapshotMeta;
 use crate::threads::give_way;
-use crate::vault::Sealer;
 
 /// After so many bytes the disk is given a rest: the log's flushes share it, and wait behind what it was given.
 const BYTES_AT_ONCE: usize = 256 << 10;

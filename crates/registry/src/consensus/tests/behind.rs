@@ -7,6 +7,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use reeve_domain::group::Region;
 use reeve_domain::{Actor, Command, Revision, Stamp};
+use reeve_storage::envelope::Sealer;
 
 use super::cluster::{entry, founding, name};
 use super::store::{copy, panicking};
@@ -19,7 +20,6 @@ use crate::mutant::{Mutant, simulated::PLANTED};
 use crate::node::ArchiveCipher;
 use crate::sink::Sink;
 use crate::telemetry::Metrics;
-use crate::vault::Sealer;
 
 fn sealer() -> Sealer {
     Sealer::new(&[1; 32])

@@ -17,6 +17,7 @@ use reeve_domain::words::Name;
 use reeve_domain::{
     Actor, Answer, Applied, Command, Entry, NodeId, Refusal, RequestId, Revision, Stamp, State,
 };
+use reeve_storage::envelope::Sealer;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -26,7 +27,6 @@ use crate::consensus::{
     AppliedSink, Committed, Consensus, Dialer, DiskSettings, Fatal, Forwarded, Handlers, NotDurable,
     Settings, Timing,
 };
-use crate::vault::Sealer;
 
 pub(super) struct Plain;
 

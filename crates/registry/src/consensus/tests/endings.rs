@@ -11,6 +11,7 @@ use openraft::RaftSnapshotBuilder;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use parking_lot::Mutex;
 use reeve_domain::{Applied, Revision, State};
+use reeve_storage::files;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::cluster::Cluster;
@@ -22,8 +23,7 @@ use crate::consensus::snapshot::SnapshotStore;
 use crate::consensus::types::{SnapshotMeta, log_id};
 use crate::consensus::wal::vote_from_wal;
 use crate::consensus::{AppliedSink, Fatal, NotDurable, tail};
-use crate::files;
-use crate::vault::Sealer;
+use reeve_storage::envelope::Sealer;
 
 /// Small enough that a few records need another file of the log.
 const CHUNK_BYTES: usize = 700;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
+use reeve_storage::envelope::Sealer;
 
 use super::snapshots::snapshot_at;
 use super::store::{append_all, copy, entry, panicking, walk};
@@ -18,7 +19,6 @@ use crate::consensus::types::{Entry, log_id};
 use crate::consensus::wal::vote_from_wal;
 use crate::consensus::{Fatal, tail};
 use crate::damage::Part;
-use crate::vault::Sealer;
 
 /// Small enough that a short log is several files.
 const CHUNK_BYTES: usize = 700;

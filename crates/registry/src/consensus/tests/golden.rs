@@ -14,6 +14,7 @@ use openraft::{BasicNode, EntryPayload, Membership, RaftLogReader};
 use reeve_domain::entry::FORMAT;
 use reeve_domain::group::Region;
 use reeve_domain::{Actor, Answer, Command, Refusal, Revision, Stamp, State};
+use reeve_storage::envelope::Sealer;
 
 use super::cluster::name;
 use super::store::append_all;
@@ -24,7 +25,6 @@ use crate::consensus::snapshot::SnapshotStore;
 use crate::consensus::types::{C, Committed, Entry, Payload, SnapshotMeta, StoredMembership, Vote, log_id};
 use crate::consensus::{Fatal, wal};
 use crate::gold;
-use crate::vault::Sealer;
 
 /// The State that the domain's own golden file holds.
 const STATE: &str = include_str!("../../../../domain/tests/golden/state.v1/busy.hex");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use reeve_domain::restore::{Clash, Dispute};
 use reeve_domain::tenant::Setting;
 use reeve_domain::{Revision, State, Tenant, version};
+use reeve_storage::envelope::Sealer;
 use serde_bytes::ByteBuf;
 
 use super::cluster::name;
@@ -13,7 +14,6 @@ use crate::consensus::decode::StateGlimpse;
 use crate::consensus::snapshot::SnapshotStore;
 use crate::consensus::types::SnapshotMeta;
 use crate::gold;
-use crate::vault::Sealer;
 
 /// The last piece, behind its length.
 const END: &[u8] = b"\0\0\0\0\0\0\0\x04\xa3End";

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use reeve_domain::audit::Seed;
 use reeve_domain::version::RaiseVersion;
 use reeve_domain::{Actor, Command, State, Versions};
+use reeve_storage::envelope::Sealer;
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -16,7 +17,6 @@ use crate::consensus::Fatal;
 use crate::consensus::machine::{Board, Machine};
 use crate::consensus::snapshot::SnapshotStore;
 use crate::consensus::types::{Entry, Payload, SnapshotMeta, log_id};
-use crate::vault::Sealer;
 
 type Said = Arc<Mutex<String>>;
 

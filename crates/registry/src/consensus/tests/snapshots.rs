@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::RaftStateMachine;
 use reeve_domain::{Revision, State, version};
+use reeve_storage::files::open_to_others;
 
 use super::store::{Deaf, open, panicking, walk};
 use crate::consensus::machine::{Board, Machine};
 use crate::consensus::snapshot::{SnapshotFile, SnapshotStore};
 use crate::consensus::types::{SnapshotMeta, log_id};
-use crate::files::tests::open_to_others;
-use crate::vault::Sealer;
+use reeve_storage::envelope::Sealer;
 
 #[test]
 fn a_snapshot_holds_a_state_and_not_a_byte_more_or_less() {
@@ -343,7 +343,7 @@ fn a_damaged_snapshot_is_set_aside_for_an_older_one_that_the_log_reaches() {
         bytes[at] ^= 1 << (at % 8);
         std::fs::write(&newest, bytes).unwrap();
         let (meta, state) = open().best(Some(10)).unwrap().unwrap();
-        assert_eq!(open_to_others(&aside), Vec::<String>::new());
+        assert_eq!(open_to_others(&aside).unwrap(), Vec::<String>::new());
         assert_eq!(
             (meta.last_log_id, state.revision),
             (Some(log_id(1, 1, 10)), Revision(10)),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader};
+use reeve_storage::envelope::Sealer;
 use tempfile::TempDir;
 
 use crate::consensus::log::LogStore;
@@ -12,7 +13,6 @@ use crate::consensus::machine::{Board, Machine};
 use crate::consensus::snapshot::SnapshotStore;
 use crate::consensus::types::{C, Entry, Payload, log_id};
 use crate::consensus::{AppliedSink, Fatal, NotDurable};
-use crate::vault::Sealer;
 use reeve_domain::{Applied, Revision, State};
 
 pub(super) struct Deaf;

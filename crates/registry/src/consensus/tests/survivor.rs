@@ -11,6 +11,7 @@ use reeve_domain::group::Region;
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::words::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Stamp};
+use reeve_storage::envelope::Sealer;
 
 use super::snapshots::snapshot_at;
 use super::store::{append_all, copy, walk};
@@ -20,7 +21,6 @@ use crate::consensus::others::Others;
 use crate::consensus::snapshot::SnapshotStore;
 use crate::consensus::types::{self, Payload, log_id};
 use crate::consensus::{Consensus, Fatal, Missing, Survivor, read_survivor};
-use crate::vault::Sealer;
 
 const ADMIN: &str = "spiffe://test/person/ann";
 

@@ -13,6 +13,7 @@ use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use reeve_domain::State;
 use reeve_proto::internal::v1 as wire;
 use reeve_proto::internal::v1::peer_service_client::PeerServiceClient;
+use reeve_storage::envelope::Sealer;
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -27,7 +28,6 @@ use crate::consensus::snapshot::{SnapshotFile, SnapshotStore};
 use crate::consensus::types::{SnapshotMeta, StoredMembership, Vote, log_id};
 use crate::consensus::wal::vote_from_wal;
 use crate::consensus::{Consensus, Level};
-use crate::vault::Sealer;
 
 /// Hundreds of blocks, in these tests.
 const STATE_BYTES: usize = 400_000;

@@ -16,6 +16,7 @@ use reeve_proto::identity::{
     ClientAuth, Connector, Credentials, Expect, Issuer, KeyRequest, SpiffeId, Tuning, Usage, ca, channel,
     connector, incoming, pinned, server_config, token,
 };
+use reeve_storage::envelope::Sealer;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -33,7 +34,7 @@ use crate::policy::Gate;
 use crate::rooms::Rooms;
 use crate::sink::Sink;
 use crate::telemetry::{self, Metrics};
-use crate::vault::{KeyProvider, RootKey, Sealer};
+use crate::vault::{KeyProvider, RootKey};
 
 pub(super) const ADMIN: &str = "spiffe://hospital/person/ann";
 

@@ -8,6 +8,7 @@ use openraft::storage::RaftLogStorage;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use reeve_domain::State;
+use reeve_storage::envelope::Sealer;
 
 use super::super::store::{append_all, begin_to_append};
 use crate::consensus::Fatal;
@@ -15,7 +16,6 @@ use crate::consensus::log::LogStore;
 use crate::consensus::snapshot::SnapshotStore;
 use crate::consensus::types::{Entry, Payload, SnapshotMeta, log_id};
 use crate::consensus::wal::{vote_from_wal, vote_to_wal};
-use crate::vault::Sealer;
 
 const STEPS: usize = 160;
 /// Small, so that the log often goes on in a new file.

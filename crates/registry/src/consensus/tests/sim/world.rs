@@ -11,6 +11,7 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use reeve_domain::{Applied, Refusal, Revision, State};
+use reeve_storage::envelope::Sealer;
 use tokio::sync::oneshot;
 use tonic::transport::Channel;
 
@@ -29,7 +30,6 @@ use crate::consensus::snapshot::SnapshotStore;
 use crate::consensus::{
     AppliedSink, Consensus, Dialer, Fatal, Forwarded, Handlers, NotDurable, Settings, Timing, folder,
 };
-use crate::vault::Sealer;
 
 pub const CLUSTER: &str = "test";
 

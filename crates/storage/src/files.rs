@@ -62,6 +62,23 @@ pub fn restrict(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Lists every file and folder under `path` that [`restrict`] would change, each with its mode.
+pub fn open_to_others(path: &Path) -> io::Result<Vec<String>> {
+    let metadata = fs::symlink_metadata(path)?;
+    let mode = metadata.permissions().mode() & 0o777;
+    let wanted = if metadata.is_dir() { 0o700 } else { 0o600 };
+    let mut open = Vec::new();
+    if mode != wanted && !metadata.is_symlink() {
+        open.push(format!("{} {mode:o}", path.display()));
+    }
+    if metadata.is_dir() {
+        for entry in fs::read_dir(path)? {
+            open.extend(open_to_others(&entry?.path())?);
+        }
+    }
+    Ok(open)
+}
+
 /// Overwrites a file's bytes, then removes it.
 pub fn wipe(path: &Path) -> io::Result<()> {
     let length = fs::metadata(path)?.len();
@@ -128,25 +145,8 @@ fn sync_folder_of(path: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
-
-    /// Everything under a path that somebody else than its owner may read, write or enter.
-    pub(crate) fn open_to_others(path: &Path) -> Vec<String> {
-        let about = fs::symlink_metadata(path).unwrap();
-        let mode = about.permissions().mode() & 0o777;
-        let wanted = if about.is_dir() { 0o700 } else { 0o600 };
-        let mut open = Vec::new();
-        if mode != wanted && !about.is_symlink() {
-            open.push(format!("{} {mode:o}", path.display()));
-        }
-        if about.is_dir() {
-            for entry in fs::read_dir(path).unwrap() {
-                open.extend(open_to_others(&entry.unwrap().path()));
-            }
-        }
-        open
-    }
 
     #[test]
     fn what_is_restricted_is_its_owners_alone_and_links_lead_nowhere() {
@@ -158,14 +158,14 @@ pub(crate) mod tests {
             fs::set_permissions(at(name), Permissions::from_mode(0o644)).unwrap();
         }
         std::os::unix::fs::symlink(at("theirs"), at("kept/link")).unwrap();
-        assert!(open_to_others(&at("kept")).len() >= 2);
+        assert!(open_to_others(&at("kept")).unwrap().len() >= 2);
         restrict(&at("kept")).unwrap();
-        assert_eq!(open_to_others(&at("kept")), Vec::<String>::new());
+        assert_eq!(open_to_others(&at("kept")).unwrap(), Vec::<String>::new());
         let theirs = fs::metadata(at("theirs")).unwrap().permissions().mode();
         assert_eq!(theirs & 0o777, 0o644);
 
         make_private(&at("new/deep")).unwrap();
-        assert_eq!(open_to_others(&at("new")), Vec::<String>::new());
+        assert_eq!(open_to_others(&at("new")).unwrap(), Vec::<String>::new());
     }
     #[test]
     fn what_stands_in_the_place_of_a_draft_is_neither_followed_nor_kept() {
@@ -180,7 +180,7 @@ pub(crate) mod tests {
         write(&note, b"ours, too").unwrap();
         assert_eq!(fs::read(&theirs).unwrap(), b"theirs");
         assert_eq!(fs::read(&note).unwrap(), b"ours, too");
-        assert_eq!(open_to_others(&note), Vec::<String>::new());
+        assert_eq!(open_to_others(&note).unwrap(), Vec::<String>::new());
         assert!(!draft.exists());
     }
 

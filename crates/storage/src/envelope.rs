@@ -1,13 +1,23 @@
-//! AES-256-GCM with a fresh random nonce before each ciphertext.
+//! Encrypts with AES-256-GCM. An envelope is a random nonce, the ciphertext and the tag, in that order.
 
 use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::rand;
 
-use crate::vault::Error;
+/// Why bytes could not be encrypted or decrypted.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The bytes were changed, or encrypted with another key or other associated data.
+    #[error("sealed bytes for {0} cannot be opened: changed, or sealed by another key")]
+    Broken(String),
+    #[error("the system gives no random bytes")]
+    NoRandomness,
+}
 
-/// Seals and opens bytes under one key. What was sealed for one place does not open at another.
+/// Encrypts and decrypts with one key.
+///
+/// The associated data (`aad`) names where an envelope is stored, so one that is copied elsewhere does not decrypt.
 #[derive(Clone)]
 pub struct Sealer {
     key: Arc<LessSafeKey>,
@@ -30,8 +40,8 @@ impl Sealer {
         }
     }
 
-    /// Nonce, ciphertext, tag.
-    pub fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, Error> {
+    /// Encrypts `plain` into an envelope.
+    pub fn seal(&self, aad: &[u8], plain: &[u8]) -> Result<Vec<u8>, Error> {
         let mut nonce = [0; NONCE_LEN];
         rand::fill(&mut nonce).map_err(|_| Error::NoRandomness)?;
         let mut out = Vec::with_capacity(NONCE_LEN + plain.len() + AES_256_GCM.tag_len());
@@ -41,7 +51,7 @@ impl Sealer {
             .key
             .seal_in_place_separate_tag(
                 Nonce::assume_unique_for_key(nonce),
-                Aad::from(place),
+                Aad::from(aad),
                 &mut out[NONCE_LEN..],
             )
             .map_err(|_| Error::Broken("a seal".to_owned()))?;
@@ -49,15 +59,15 @@ impl Sealer {
         Ok(out)
     }
 
-    /// The plaintext, when key and place are right and nothing was changed.
-    pub fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, Error> {
-        let broken = || Error::Broken(String::from_utf8_lossy(place).into_owned());
+    /// Decrypts an envelope. Fails if the key or `aad` differs, or if a byte was changed.
+    pub fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, Error> {
+        let broken = || Error::Broken(String::from_utf8_lossy(aad).into_owned());
         let (nonce, body) = sealed.split_at_checked(NONCE_LEN).ok_or_else(broken)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| broken())?;
         let mut body = body.to_vec();
         let plain = self
             .key
-            .open_in_place(nonce, Aad::from(place), &mut body)
+            .open_in_place(nonce, Aad::from(aad), &mut body)
             .map_err(|_| broken())?;
         let len = plain.len();
         body.truncate(len);

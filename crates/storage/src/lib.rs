@@ -1,0 +1,4 @@
+//! Atomic file writes and encryption envelopes.
+
+pub mod envelope;
+pub mod files;

@@ -5,15 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use reeve_client::{Credentials, JoinToken, KeyRequest, grpc::Api, join};
-use reeve_domain::TenantId;
-use reeve_proto::v1::{ErrorReason, GetCredentialRequest, RenewRequest};
+use reeve_proto::v1::RenewRequest;
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
 use crate::disk;
 use crate::host::{Host, TlsFiles};
 use crate::names::Names;
-use crate::steps::{Login, Slot, Wanted};
 
 /// Where an agent keeps who it is.
 #[derive(Clone, Debug)]
@@ -38,7 +36,7 @@ pub enum Error {
         source: io::Error,
     },
     #[error("the join token cannot be read; copy it whole")]
-    Token(#[source] reeve_proto::identity::token::Error),
+    Token(#[source] reeve_pki::token::Error),
     #[error("no key could be made")]
     Key(#[source] rcgen::Error),
     #[error("the join token is for another cluster than the one that this agent belongs to")]
@@ -53,7 +51,7 @@ pub enum Error {
     #[error("the registry did not let this agent in")]
     Join(#[source] reeve_client::Error),
     #[error("the certificate files do not belong together")]
-    Files(#[source] reeve_proto::identity::credentials::Error),
+    Files(#[source] reeve_pki::credentials::Error),
     #[error("the registry did not renew the certificates")]
     Renew(#[source] Box<tonic::Status>),
 }
@@ -280,72 +278,6 @@ pub fn chain(error: &dyn std::error::Error) -> String {
         cause = next.source();
     }
     text
-}
-
-/// Where tenants' credentials come from.
-#[tonic::async_trait]
-pub trait CredentialSource: Send + Sync {
-    /// A login of a tenant that is placed here.
-    async fn fetch(&self, tenant: &TenantId, wanted: Wanted) -> Result<Login, String>;
-
-    /// Whether the registry knows of no such tenant here, now; an error when it does not say.
-    async fn is_gone(&self, tenant: &TenantId) -> Result<bool, String>;
-}
-
-// Bodies of async traits only delegate: llvm-cov (22.1) crashes on a branch inside one.
-#[tonic::async_trait]
-impl CredentialSource for Api {
-    async fn fetch(&self, tenant: &TenantId, wanted: Wanted) -> Result<Login, String> {
-        fetch(self, tenant, wanted).await
-    }
-
-    async fn is_gone(&self, tenant: &TenantId) -> Result<bool, String> {
-        is_gone(self, tenant).await
-    }
-}
-
-async fn fetch(api: &Api, tenant: &TenantId, wanted: Wanted) -> Result<Login, String> {
-    let (slot, version) = match wanted {
-        Wanted::InForce => ("", 0),
-        Wanted::Next {
-            slot: Slot::A,
-            version,
-        } => ("a", version),
-        Wanted::Next {
-            slot: Slot::B,
-            version,
-        } => ("b", version),
-    };
-    let request = GetCredentialRequest {
-        tenant_id: tenant.to_string(),
-        version,
-        slot: slot.to_owned(),
-        instance: String::new(),
-    };
-    let answer = api.resolver().get_credential(request).await;
-    let answer = answer.map_err(|status| format!("no credential: {}", status.message()))?;
-    let answer = answer.into_inner();
-    let slot = match answer.role.strip_prefix(tenant.as_str()) {
-        Some("_a") => Slot::A,
-        Some("_b") => Slot::B,
-        _ => return Err("a credential of another role was given".to_owned()),
-    };
-    Ok(Login {
-        slot,
-        password: Zeroizing::new(answer.password),
-    })
-}
-
-async fn is_gone(api: &Api, tenant: &TenantId) -> Result<bool, String> {
-    let request = GetCredentialRequest {
-        tenant_id: tenant.to_string(),
-        ..Default::default()
-    };
-    match api.resolver().get_credential(request).await {
-        Ok(_) => Ok(false),
-        Err(status) if reeve_client::grpc::reason(&status) == Some(ErrorReason::TenantNotFound) => Ok(true),
-        Err(status) => Err(status.message().to_owned()),
-    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 pub mod agent;
 mod backoff;
 pub mod config;
+pub mod credentials;
 pub mod disk;
 pub mod fence;
 mod hold;
@@ -21,7 +22,6 @@ pub mod link;
 pub mod mend;
 pub mod names;
 pub mod perform;
-pub mod place;
 pub mod reap;
 pub mod records;
 pub mod rounds;

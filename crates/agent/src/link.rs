@@ -24,10 +24,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tracing::{debug, info, warn};
 
 use crate::backoff::Backoff;
+use crate::config::Place;
 use crate::host::Pulse;
 use crate::names::Names;
 use crate::perform::Performer;
-use crate::place::Place;
 use crate::records::Keeper;
 use crate::senses::health::{Checker, Fares};
 use crate::senses::isolation::Auditor;

@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::Rule;
 
+use crate::credentials::Login;
 use crate::host::ident::{Ending, Ident, quoted};
 use crate::host::{CANARY, Error, Host, Statement};
 use crate::senses::isolation::Allowed;
-use crate::steps::{Login, acts_as_owner};
+use crate::steps::acts_as_owner;
 
 /// Rules that can be mended without asking anybody.
 pub const MENDABLE: [Rule; 7] = [

@@ -10,11 +10,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use reeve_proto::identity::certificate;
+use reeve_pki::certificate;
 
-use crate::config::Config;
+use crate::config::{Config, Place};
 use crate::host::listen;
-use crate::place::Place;
 
 /// The names of one instance; a clone sees what the others learn.
 #[derive(Clone, Debug)]
@@ -76,7 +75,7 @@ fn plain(host: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::place::Reach;
+    use crate::config::Reach;
 
     fn names(vpn: Option<&str>) -> Names {
         let mut config = Config::default();

@@ -21,16 +21,16 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use crate::credentials::{CredentialSource, Login, Slot, Wanted};
 use crate::fence::{Fence, Word};
 use crate::hold::{self, Moment};
 use crate::host::ident::{Ending, Ident};
 use crate::host::{self, Host};
-use crate::identity::CredentialSource;
 use crate::journal::Journal;
 use crate::latest::Latest;
 use crate::schema::{Channel, PushedChannels, folders};
 use crate::senses::isolation::Allowed;
-use crate::steps::{self, Context, Login, Outcome, Slot, TenantSpec, Wanted};
+use crate::steps::{self, Context, Outcome, TenantSpec};
 
 /// Tenants worked on at once.
 const TENANTS_MAX: usize = 64;

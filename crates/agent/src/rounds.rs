@@ -16,6 +16,7 @@ use reeve_domain::isolation::{Found, Rule};
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
+use crate::credentials::Wanted;
 use crate::host::{Error, Host};
 use crate::mend;
 use crate::perform::Performer;
@@ -24,7 +25,6 @@ use crate::records::Keeper;
 use crate::senses::isolation::{Auditor, Tenants, Turn, foreign};
 use crate::senses::prober::{Probed, Prober};
 use crate::stays::Stays;
-use crate::steps::Wanted;
 
 /// Files are read again on a signal.
 const AFTER_MENDING: Duration = Duration::from_millis(100);

@@ -3,9 +3,9 @@
 use reeve_domain::TenantId;
 
 use super::alter;
+use crate::credentials::Login;
 use crate::host::ident::{Ending, Ident, literal, quoted};
 use crate::host::{Error, Host, Statement, verifier};
-use crate::steps::Login;
 
 /// Roles of a tenant's that may log in, or have a password. `$1`: the tenant.
 const OPEN: &str = "SELECT rolname::text, rolcanlogin FROM pg_authid \

@@ -35,9 +35,8 @@ use std::time::Duration;
 
 use reeve_domain::TenantId;
 use reeve_domain::words::Cidr;
-use zeroize::Zeroizing;
 
-use crate::host::ident::Ending;
+use crate::credentials::{Login, Slot, Wanted};
 use crate::host::{self, Host};
 use crate::schema::Channel;
 use crate::senses::isolation::Allowed;
@@ -55,46 +54,6 @@ pub struct TenantSpec {
     pub credential_version: u64,
     /// An ICU locale; empty for the instance's default.
     pub locale: String,
-}
-
-/// Which of the two logins is in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Slot {
-    A,
-    B,
-}
-
-impl Slot {
-    /// The one that rests while this one is in use.
-    pub fn other(self) -> Slot {
-        match self {
-            Slot::A => Slot::B,
-            Slot::B => Slot::A,
-        }
-    }
-
-    /// How the role's name ends.
-    pub fn ending(self) -> Ending {
-        match self {
-            Slot::A => Ending::A,
-            Slot::B => Ending::B,
-        }
-    }
-}
-
-/// A login and its password.
-pub struct Login {
-    pub slot: Slot,
-    pub password: Zeroizing<String>,
-}
-
-/// Which of a tenant's logins is asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
-    /// The one in use.
-    InForce,
-    /// The one that is to come.
-    Next { slot: Slot, version: u64 },
 }
 
 /// What a step works with.

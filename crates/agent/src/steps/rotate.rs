@@ -9,7 +9,8 @@ use std::time::Duration;
 use sqlx::Connection;
 
 use super::sessions::{LOOK_EVERY, end_all_of};
-use super::{Context, Login, Outcome, Proof, Result_, Slot, TenantSpec, standbys};
+use super::{Context, Outcome, Proof, Result_, TenantSpec, standbys};
+use crate::credentials::{Login, Slot};
 use crate::hold::{self, Moment};
 use crate::host::ident::{Ident, literal};
 use crate::host::{Error, Host, Statement, verifier};

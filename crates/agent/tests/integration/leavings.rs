@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use reeve_agent::credentials::{CredentialSource, Login, Wanted};
 use reeve_agent::fence::Fence;
 use reeve_agent::host::ident::Ending;
-use reeve_agent::identity::CredentialSource;
 use reeve_agent::journal::Journal;
 use reeve_agent::perform::Performer;
 use reeve_agent::senses::isolation::{Whom, look};
-use reeve_agent::steps::{Login, Wanted};
 use reeve_domain::TenantId;
 
 use crate::bench::{Bench, Case, FORWARD, allowed, order};

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use reeve_agent::credentials::{Login, Slot};
 use reeve_agent::host::ident::{Ending, Ident};
 use reeve_agent::host::{Host, random_password, verifier};
-use reeve_agent::steps::{Context, Login, Outcome, Slot, forward, undo};
+use reeve_agent::steps::{Context, Outcome, forward, undo};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
 

@@ -3,8 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use reeve_agent::credentials::{Login, Slot};
 use reeve_agent::host::{Host, random_password};
-use reeve_agent::steps::{Context, Login, Slot, forward};
+use reeve_agent::steps::{Context, forward};
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::bench::{self, Bench, Case};

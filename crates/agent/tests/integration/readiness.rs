@@ -6,12 +6,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use reeve_agent::credentials::{CredentialSource, Login, Slot, Wanted};
 use reeve_agent::host::ident::{Ending, Ident, literal};
 use reeve_agent::host::{random_password, verifier};
-use reeve_agent::identity::CredentialSource;
 use reeve_agent::senses::health::{Checker, Fares, Plan, Turn};
 use reeve_agent::senses::isolation::Tenants;
-use reeve_agent::steps::{Login, Slot, Wanted};
 use reeve_domain::TenantId;
 use reeve_domain::health::Cause;
 use sqlx::Connection;

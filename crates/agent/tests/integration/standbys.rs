@@ -7,11 +7,12 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use reeve_agent::credentials::{Login, Slot};
 use reeve_agent::fence::Fence;
 use reeve_agent::host::{STANDBY, Standbys, random_password, verifier};
 use reeve_agent::journal::Journal;
 use reeve_agent::perform::Performer;
-use reeve_agent::steps::{Login, Outcome, Slot, undo};
+use reeve_agent::steps::{Outcome, undo};
 use reeve_domain::words::Cidr;
 use reeve_proto::v1::step_report::Outcome as Reported;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};

@@ -7,10 +7,10 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use reeve_agent::credentials::{Login, Slot};
 use reeve_agent::fence::Fence;
 use reeve_agent::journal::Journal;
 use reeve_agent::perform::Performer;
-use reeve_agent::steps::{Login, Slot};
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::step_report::Outcome as Reported;
 use reeve_proto::v1::{StepOrder, StepReport};

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use postgres_protocol::message::frontend::startup_message;
+use reeve_agent::credentials::{Login, Slot};
 use reeve_agent::fence::Fence;
 use reeve_agent::host::ident::{Ending, literal};
 use reeve_agent::host::{CANARY, Error, Host, STANDBY, verifier};
@@ -18,7 +19,7 @@ use reeve_agent::mend::{self, MENDABLE};
 use reeve_agent::perform::Performer;
 use reeve_agent::rounds;
 use reeve_agent::senses::isolation::{Auditor, Plan, Round, Tenants, Turn, Whom, look, look_at, plans};
-use reeve_agent::steps::{Login, Outcome, Slot, refused_ways};
+use reeve_agent::steps::{Outcome, refused_ways};
 use reeve_domain::TenantId;
 use reeve_domain::isolation::{Found, Rule};
 use reeve_proto::v1::step_report::Outcome as Reported;

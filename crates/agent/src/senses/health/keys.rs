@@ -11,9 +11,8 @@ use reeve_domain::TenantId;
 use tokio::time::Instant;
 
 use crate::backoff::Backoff;
-use crate::identity::CredentialSource;
+use crate::credentials::{CredentialSource, Login, Wanted};
 use crate::senses::isolation::Tenants;
-use crate::steps::{Login, Wanted};
 
 /// Before another password is asked for the first time.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -96,7 +95,7 @@ mod tests {
     use zeroize::Zeroizing;
 
     use super::*;
-    use crate::steps::Slot;
+    use crate::credentials::Slot;
 
     /// A registry that counts how often it is asked.
     #[derive(Default)]

@@ -30,8 +30,8 @@ use tracing::warn;
 use self::keys::Keys;
 use self::look::Inside;
 pub use self::turn::Turn;
+use crate::credentials::CredentialSource;
 use crate::host::Host;
-use crate::identity::CredentialSource;
 use crate::senses::isolation::Tenants;
 
 /// Failures in a row before it is said: one alone may be a restart, or a step at work.

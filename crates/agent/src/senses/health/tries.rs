@@ -9,9 +9,9 @@ use sqlx::{Connection, PgConnection};
 use tokio::time::Instant;
 
 use super::keys::Keys;
+use crate::credentials::Login;
 use crate::host::ident::{Ending, Ident};
 use crate::host::{Error, Host};
-use crate::steps::Login;
 
 /// Whoever takes longer is not served.
 const PATIENCE: Duration = Duration::from_secs(3);

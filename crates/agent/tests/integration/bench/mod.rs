@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use reeve_agent::config;
+use reeve_agent::credentials::{CredentialSource, Login, Slot, Wanted};
 use reeve_agent::host::{Host, Settings, Standbys, TlsFiles, random_password};
-use reeve_agent::identity::CredentialSource;
 use reeve_agent::senses::isolation::Allowed;
-use reeve_agent::steps::{Context, Login, Outcome, Slot, TenantSpec, Wanted, forward, undo};
+use reeve_agent::steps::{Context, Outcome, TenantSpec, forward, undo};
 use reeve_domain::TenantId;
 use reeve_domain::words::Cidr;
-use reeve_proto::identity::{Issuer, KeyRequest, Kind, SpiffeId, Usage, ca};
+use reeve_pki::{Issuer, KeyRequest, Kind, SpiffeId, Usage, ca};
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::{StepKey, StepOrder};
 use sha2::{Digest, Sha256};

@@ -5,11 +5,11 @@
 use std::fmt;
 
 use reeve_config::Error;
-use reeve_proto::identity::ca;
+use reeve_pki::ca;
 use reeve_proto::v1::Endpoint;
 use serde::{Deserialize, Serialize};
 
-use crate::config::Postgres;
+use super::Postgres;
 
 /// Networks besides the one of `postgres.network`.
 const FURTHER_MAX: usize = 8;
@@ -50,7 +50,7 @@ impl fmt::Display for Place {
 }
 
 /// Reads the places out of the settings; the one of `postgres.network` comes first.
-pub fn read(postgres: &Postgres) -> Result<Vec<Place>, Error> {
+pub(super) fn read(postgres: &Postgres) -> Result<Vec<Place>, Error> {
     let own = Place {
         network: postgres.network.clone(),
         host: postgres.advertise_host.clone(),

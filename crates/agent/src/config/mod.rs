@@ -1,5 +1,7 @@
 //! The agent's settings: defaults ◄ file (TOML) ◄ REEVE_AGENT_… (`__` between levels) ◄ --set key=value.
 
+mod endpoints;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,9 +12,9 @@ use reeve_domain::isolation::Rule;
 use reeve_domain::words::Cidr;
 use serde::{Deserialize, Serialize};
 
+pub use self::endpoints::{Place, Reach};
 use crate::host::{LogRetention, STANDBY, Standbys};
 use crate::mend::MENDABLE;
-use crate::place::{self, Place, Reach};
 use crate::senses::health;
 use crate::senses::isolation::{Allowed, Plan};
 
@@ -291,7 +293,7 @@ impl Config {
         if !(20..=10_000).contains(&self.postgres.max_connections) {
             return wrong("postgres.max_connections", "must be 20 to 10000");
         }
-        place::read(&self.postgres)?;
+        endpoints::read(&self.postgres)?;
         if !(1..=60).contains(&self.isolation.every_s) {
             return wrong(
                 "isolation.every_s",
@@ -395,7 +397,7 @@ impl Config {
     /// Where services reach the instance; the default network comes first.
     pub fn places(&self) -> Vec<Place> {
         // Read once already, when the settings were.
-        place::read(&self.postgres).unwrap_or_default()
+        endpoints::read(&self.postgres).unwrap_or_default()
     }
 }
 

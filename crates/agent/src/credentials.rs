@@ -1,0 +1,114 @@
+//! A tenant's two logins, and fetching their passwords from the registry.
+
+use reeve_client::grpc::Api;
+use reeve_domain::TenantId;
+use reeve_proto::v1::{ErrorReason, GetCredentialRequest};
+use zeroize::Zeroizing;
+
+use crate::host::ident::Ending;
+
+/// Which of the two logins is in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Slot {
+    A,
+    B,
+}
+
+impl Slot {
+    /// The one that rests while this one is in use.
+    pub fn other(self) -> Slot {
+        match self {
+            Slot::A => Slot::B,
+            Slot::B => Slot::A,
+        }
+    }
+
+    /// How the role's name ends.
+    pub fn ending(self) -> Ending {
+        match self {
+            Slot::A => Ending::A,
+            Slot::B => Ending::B,
+        }
+    }
+}
+
+/// A login and its password.
+pub struct Login {
+    pub slot: Slot,
+    pub password: Zeroizing<String>,
+}
+
+/// Which of a tenant's logins is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// The one in use.
+    InForce,
+    /// The one that is to come.
+    Next { slot: Slot, version: u64 },
+}
+
+/// Where tenants' credentials come from.
+#[tonic::async_trait]
+pub trait CredentialSource: Send + Sync {
+    /// A login of a tenant that is placed here.
+    async fn fetch(&self, tenant: &TenantId, wanted: Wanted) -> Result<Login, String>;
+
+    /// Whether the registry knows of no such tenant here, now; an error when it does not say.
+    async fn is_gone(&self, tenant: &TenantId) -> Result<bool, String>;
+}
+
+// Bodies of async traits only delegate: llvm-cov (22.1) crashes on a branch inside one.
+#[tonic::async_trait]
+impl CredentialSource for Api {
+    async fn fetch(&self, tenant: &TenantId, wanted: Wanted) -> Result<Login, String> {
+        fetch(self, tenant, wanted).await
+    }
+
+    async fn is_gone(&self, tenant: &TenantId) -> Result<bool, String> {
+        is_gone(self, tenant).await
+    }
+}
+
+async fn fetch(api: &Api, tenant: &TenantId, wanted: Wanted) -> Result<Login, String> {
+    let (slot, version) = match wanted {
+        Wanted::InForce => ("", 0),
+        Wanted::Next {
+            slot: Slot::A,
+            version,
+        } => ("a", version),
+        Wanted::Next {
+            slot: Slot::B,
+            version,
+        } => ("b", version),
+    };
+    let request = GetCredentialRequest {
+        tenant_id: tenant.to_string(),
+        version,
+        slot: slot.to_owned(),
+        instance: String::new(),
+    };
+    let answer = api.resolver().get_credential(request).await;
+    let answer = answer.map_err(|status| format!("no credential: {}", status.message()))?;
+    let answer = answer.into_inner();
+    let slot = match answer.role.strip_prefix(tenant.as_str()) {
+        Some("_a") => Slot::A,
+        Some("_b") => Slot::B,
+        _ => return Err("a credential of another role was given".to_owned()),
+    };
+    Ok(Login {
+        slot,
+        password: Zeroizing::new(answer.password),
+    })
+}
+
+async fn is_gone(api: &Api, tenant: &TenantId) -> Result<bool, String> {
+    let request = GetCredentialRequest {
+        tenant_id: tenant.to_string(),
+        ..Default::default()
+    };
+    match api.resolver().get_credential(request).await {
+        Ok(_) => Ok(false),
+        Err(status) if reeve_client::grpc::reason(&status) == Some(ErrorReason::TenantNotFound) => Ok(true),
+        Err(status) => Err(status.message().to_owned()),
+    }
+}

@@ -11,8 +11,9 @@ use tonic::{Code, Request};
 
 use crate::{
     Error,
-    grpc::{Api, Said},
+    error::status::Said,
     pools::{Acknowledgement, Held},
+    rpc::Api,
     trace::debug,
 };
 

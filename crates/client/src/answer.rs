@@ -2,14 +2,16 @@
 //!
 //! A node may be behind others: of two words the one of the later revision counts, whichever came first.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use reeve_proto::v1::{self, ErrorReason, Freshness};
 
 use crate::{
     Error, Resolution, Selector,
     cache::{Cache, LEASE, Learnt, Lookup},
-    watch::vouched,
 };
 
 /// Takes a tenant; what counts for whoever asked comes back.
@@ -89,6 +91,8 @@ pub(crate) fn unknown(selector: &Selector) -> Error {
     Error::Unknown(selector.to_string())
 }
 
-pub(crate) fn unanswered() -> Error {
-    tonic::Status::unavailable("others are waiting for the registry already").into()
+/// Up to when a node's word reaches: its own clock minus how far behind it may be. None: it does not know.
+pub(crate) fn vouched(freshness: &Freshness, now: Instant) -> Option<(u64, Instant)> {
+    let staleness = Duration::try_from(freshness.staleness?).ok()?;
+    Some((freshness.revision, now.checked_sub(staleness)?))
 }

@@ -1,13 +1,15 @@
 //! The fleet as a service sees it: resolve a tenant, get its pool.
 
 mod builder;
+#[cfg(feature = "mock")]
+pub(crate) mod mock;
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use reeve_proto::server_ca::ServerCa;
+use reeve_proto::server_ca::ServerCaCache;
 use reeve_proto::v1::{ErrorReason, GetCredentialRequest, GetCredentialResponse, ResolveRequest};
 use sqlx::PgPool;
 use tokio::{
@@ -18,21 +20,24 @@ use tokio::{
 use tonic::Request;
 
 pub use self::builder::Builder;
+#[cfg(feature = "mock")]
+use self::mock::Script;
+#[cfg(feature = "mock")]
+use crate::Limits;
 #[cfg(feature = "stand")]
 use crate::watch::Watch;
 use crate::{
     Access, Error, Resolution, Selector, acknowledge,
-    answer::{self, serving, unanswered, unknown},
+    answer::{self, serving, unknown},
     away::{Away, Leave},
     cache::{Cache, Lookup},
     counts::{Counts, Outcome, Source},
+    error::status::{reason, revision, unanswered},
     flight::Flights,
-    grpc::{self, AnsweredBy, Api},
     pools::Pools,
+    rpc::{AnsweredBy, Api},
     trace::Span,
 };
-#[cfg(feature = "mock")]
-use crate::{Limits, mock::Script};
 
 /// How long a resolve may look for a node that answers.
 const RESOLVE_PATIENCE: Duration = Duration::from_secs(3);
@@ -53,7 +58,7 @@ pub struct Fleet {
 pub(crate) struct Rooms {
     api: Api,
     network: String,
-    server_ca: ServerCa,
+    server_ca: ServerCaCache,
     cache: Arc<Cache>,
     pools: Arc<Pools>,
     flights: Flights<String>,
@@ -79,7 +84,7 @@ impl Rooms {
         Rooms {
             api: Api::nowhere(),
             network: String::new(),
-            server_ca: ServerCa::default(),
+            server_ca: ServerCaCache::default(),
             cache: Arc::default(),
             pools: Arc::new(Pools::new(limits, Arc::default(), instance, said)),
             flights: Flights::default(),
@@ -106,7 +111,7 @@ impl Rooms {
         &self.network
     }
 
-    pub(crate) fn server_ca(&self) -> &ServerCa {
+    pub(crate) fn server_ca(&self) -> &ServerCaCache {
         &self.server_ca
     }
 
@@ -377,7 +382,7 @@ impl Fleet {
         status: tonic::Status,
         asked_at: Instant,
     ) -> Result<Arc<Resolution>, Error> {
-        let (reason, revision) = (grpc::reason(&status), grpc::revision(&status));
+        let (reason, revision) = (reason(&status), revision(&status));
         let told = match reason {
             Some(ErrorReason::TenantNotFound) => unknown(selector),
             Some(ErrorReason::TenantNotServing) => Error::NotServing {
@@ -411,7 +416,7 @@ impl Fleet {
         let given = self.rooms.api.resolver().get_credential(request).await;
         given
             .map(tonic::Response::into_inner)
-            .map_err(|status| match grpc::reason(&status) {
+            .map_err(|status| match reason(&status) {
                 // Another version is in force than the one that was resolved.
                 Some(ErrorReason::Fenced) => Error::Superseded {
                     tenant: tenant.to_string(),

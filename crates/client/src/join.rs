@@ -5,18 +5,13 @@
 use std::time::Duration;
 
 use reeve_domain::Versions;
-use reeve_proto::{
-    identity::{
-        Credentials, JoinToken, KeyRequest, Tuning,
-        certificate::{Certificate, pinned_root},
-        pinned, token,
-    },
-    v1::{EnrollRequest, JoinNodeRequest, JoinNodeResponse, JoinRequest},
-};
+use reeve_pki::certificate::{Certificate, pinned_root};
+use reeve_pki::{Credentials, JoinToken, KeyRequest, Tuning, pinned, token};
+use reeve_proto::v1::{EnrollRequest, JoinNodeRequest, JoinNodeResponse, JoinRequest};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use tonic::Request;
 
-use crate::{Error, grpc::Api};
+use crate::{Error, rpc::Api};
 
 const JOIN_PATIENCE: Duration = Duration::from_secs(30);
 

@@ -96,12 +96,10 @@ mod lane;
 pub mod layer;
 #[cfg(feature = "metrics")]
 mod metrics;
-#[cfg(feature = "mock")]
-mod mock;
 mod pools;
-mod refused;
 mod request;
 mod resolution;
+mod rpc;
 pub mod select;
 mod selector;
 #[cfg(feature = "stand")]
@@ -118,20 +116,20 @@ mod watch;
 
 pub use cache::{GRACE, LEASE};
 pub use error::Error;
+#[cfg(feature = "mock")]
+pub use fleet::mock::{Failure, FleetMock};
 pub use fleet::{Builder, Fleet};
 pub use identity::IdentityFiles;
 pub use layer::{TenantLayer, TenantService};
-#[cfg(feature = "mock")]
-pub use mock::{Failure, FleetMock};
 pub use pools::{Access, Limits};
 /// The value of a tenant's setting.
 pub use reeve_domain::tenant::Setting;
 /// What signatures of this crate name of the fleet's own words.
 pub use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId, words::Claim};
-pub use reeve_proto::identity::{Credentials, JoinToken, KeyRequest};
-pub use refused::Refused;
+pub use reeve_pki::{Credentials, JoinToken, KeyRequest};
 pub use request::request_id;
 pub use resolution::{Host, NotReady, Resolution};
+pub use select::refused::Refused;
 pub use selector::Selector;
 pub use tenant_db::TenantDb;
 pub use warm::WarmUp;

@@ -21,8 +21,9 @@ use tonic::Request;
 
 use crate::{
     Error, Fleet, Resolution, Selector,
-    answer::{self, serving, unanswered, unknown},
+    answer::{self, serving, unknown},
     counts::{Outcome, Source},
+    error::status::unanswered,
 };
 
 /// Half of what a node takes, so that an answer whose tenants have many names is no message too long.

@@ -13,22 +13,20 @@ use std::{
 };
 
 use reeve_domain::TenantId;
-use reeve_proto::{
-    identity::connector::MESSAGE_BYTES_MAX,
-    v1::{
-        Freshness, WatchRequest, WatchResponse, resolver_service_client::ResolverServiceClient,
-        watch_response::Event,
-    },
-};
+use reeve_pki::connector::MESSAGE_BYTES_MAX;
+use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
+use reeve_proto::v1::watch_response::Event;
+use reeve_proto::v1::{WatchRequest, WatchResponse};
 use tokio::sync::watch::Sender;
 use tonic::Code;
 
 use crate::{
     Error,
+    answer::vouched,
     cache::Cache,
     counts::Counts,
-    grpc::{AnsweredBy, Failover},
     pools::Pools,
+    rpc::{AnsweredBy, Failover},
     trace::{debug, warn},
 };
 
@@ -204,12 +202,6 @@ fn abreast_at(message: &WatchResponse, now: Instant) -> Option<Instant> {
         Some(Event::Bookmark(bookmark)) => Some(vouched(bookmark.freshness.as_ref()?, now)?.1),
         _ => Some(now),
     }
-}
-
-/// Up to when a node's word reaches: its own clock minus how far behind it may be. None: it does not know.
-pub(crate) fn vouched(freshness: &Freshness, now: Instant) -> Option<(u64, Instant)> {
-    let staleness = Duration::try_from(freshness.staleness?).ok()?;
-    Some((freshness.revision, now.checked_sub(staleness)?))
 }
 
 #[cfg(test)]

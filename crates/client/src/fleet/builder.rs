@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use reeve_proto::identity::Credentials;
+use reeve_pki::Credentials;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{ASKING_MAX, Fleet, Rooms};
@@ -12,9 +12,9 @@ use crate::{
     cache::Cache,
     counts::Counts,
     flight::Flights,
-    grpc::Api,
     identity,
     pools::{Budget, Pools},
+    rpc::Api,
     watch::Watch,
 };
 

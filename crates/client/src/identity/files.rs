@@ -3,14 +3,15 @@
 use std::{
     ffi::OsString,
     fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Write},
+    io,
     os::unix::fs::{MetadataExt, OpenOptionsExt, fchown},
     path::{Path, PathBuf},
 };
 
-use reeve_proto::identity::Credentials;
+use reeve_pki::Credentials;
+use reeve_storage::files::AtomicWrite;
 
-use crate::{Error, grpc::Api, trace::warn};
+use crate::{Error, rpc::Api, trace::warn};
 
 /// Where a service's certificate is kept, and the next one put.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,9 +142,7 @@ impl IdentityFiles {
     /// Puts the next ones in place: both are on disk before the first is renamed.
     pub(super) fn write(&self, chain: &str, key: &str) -> Result<(), Error> {
         let files = [(&self.key, key), (&self.chain, chain)];
-        let written = files
-            .iter()
-            .try_for_each(|(path, text)| fill(&next_of(path), path, text));
+        let written = files.iter().try_for_each(|(path, text)| stage(path, text));
         let renamed = written.and_then(|()| {
             fs::rename(next_of(&self.chain), &self.chain)?;
             match fs::rename(next_of(&self.key), &self.key) {
@@ -165,27 +164,16 @@ fn next_of(path: &Path) -> PathBuf {
     next.into()
 }
 
-/// What an earlier process left there is no file that we would go on with.
-fn fill(path: &Path, beside: &Path, text: &str) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
-    // Whoever may read it now may read the next one: a root that renews takes it from nobody.
-    let (before, now) = (fs::metadata(beside)?, file.metadata()?);
-    if (before.uid(), before.gid()) != (now.uid(), now.gid()) {
-        fchown(&file, Some(before.uid()), Some(before.gid()))?;
-    }
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
+/// Writes the file that will replace `path`. It keeps the owner, so that a renewal by root does not lock the service out.
+fn stage(path: &Path, text: &str) -> io::Result<()> {
+    let before = fs::metadata(path)?;
+    AtomicWrite::new(path)
+        .temporary(next_of(path))
+        .owner(Some((before.uid(), before.gid())))
+        .stage(text.as_bytes())
 }
 
-fn unusable(error: &reeve_proto::identity::credentials::Error) -> Error {
+fn unusable(error: &reeve_pki::credentials::Error) -> Error {
     let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
     let why = causes.fold(error.to_string(), |why, cause| format!("{why}: {cause}"));
     Error::Invalid {

@@ -10,17 +10,15 @@ mod files;
 
 use std::time::{Duration, SystemTime};
 
-use reeve_proto::{
-    identity::{Credentials, KeyRequest, Kind},
-    v1::RenewCertificateRequest,
-};
+use reeve_pki::{Credentials, KeyRequest, Kind};
+use reeve_proto::v1::RenewCertificateRequest;
 use tonic::Request;
 
 pub use self::files::IdentityFiles;
 use self::files::Turn;
 use crate::{
     Error,
-    grpc::Api,
+    rpc::Api,
     trace::{info, warn},
 };
 

@@ -8,7 +8,8 @@ use http::{
 use http_body_util::Full;
 use serde_json::json;
 
-use crate::{Refused, grpc::refused as grpc};
+use super::grpc;
+use crate::Refused;
 
 const PROBLEM: HeaderValue = HeaderValue::from_static("application/problem+json");
 

@@ -11,6 +11,8 @@ mod answer;
 mod door;
 #[cfg(feature = "axum")]
 mod extract;
+mod grpc;
+pub(crate) mod interceptor;
 mod peer;
 
 use std::{
@@ -24,8 +26,8 @@ use http::{Request, Response};
 use http_body_util::{Either, Full};
 use tower::{Layer, Service};
 
-pub(crate) use self::door::Door;
-use crate::{Fleet, grpc, select::Select, trace::Span};
+use self::door::Door;
+use crate::{Fleet, select::Select, trace::Span};
 
 /// The answer's body: the inner service's, or ours.
 pub type Body<B> = Either<B, Full<Bytes>>;
@@ -87,7 +89,7 @@ where
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
         let wishes = door.read(request.uri(), request.headers(), request.extensions());
-        let outer = grpc::found(request.extensions());
+        let outer = interceptor::found(request.extensions());
         Box::pin(async move {
             let admitted = match outer.await {
                 Ok(outer) => door.admit(wishes, outer.as_ref()).await,
@@ -95,7 +97,7 @@ where
             };
             match admitted {
                 Ok((tenant, wishes)) => {
-                    let span = Span::request(&tenant.tenant().tenant, &request);
+                    let span = Span::request(&tenant.tenant().tenant, || operation(&request));
                     request.extensions_mut().insert(tenant);
                     if let Some(verified) = wishes.into_iter().find_map(|wish| wish.token) {
                         request.extensions_mut().insert(verified);
@@ -108,5 +110,13 @@ where
                 }
             }
         })
+    }
+}
+
+/// A gRPC method, or HTTP's: another path may hold a patient's number.
+fn operation<B>(request: &Request<B>) -> &str {
+    match grpc::is_grpc(request.method(), request.headers()) {
+        true => request.uri().path(),
+        false => request.method().as_str(),
     }
 }

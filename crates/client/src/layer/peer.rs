@@ -9,7 +9,7 @@ use crate::select::Peer;
 pub(super) fn of(extensions: &Extensions) -> Option<IpAddr> {
     let said = extensions.get::<Peer>().map(|peer| peer.0);
     said.or_else(|| axum(extensions))
-        .or_else(|| crate::grpc::refused::peer(extensions))
+        .or_else(|| super::grpc::peer(extensions))
 }
 
 #[cfg(feature = "axum")]

@@ -17,7 +17,7 @@ use super::{
     shelf::{LENT, Which},
     shut,
 };
-use crate::{Error, answer::unanswered};
+use crate::{Error, error::status::unanswered};
 
 /// What keeps a pool from being opened, as told to those who stand behind another's try.
 #[derive(Clone, Copy, Default)]

@@ -6,7 +6,7 @@ use super::*;
 use reeve_proto::v1::{self, tenant::State};
 
 use super::shelf::LENT;
-use crate::{answer::unanswered, resolution::Words};
+use crate::{error::status::unanswered, resolution::Words};
 
 fn resolution(tenant: u8, placement: u64) -> Resolution {
     placed(tenant.into(), placement)

@@ -9,6 +9,7 @@
 mod agree;
 mod bearer;
 mod host;
+pub(crate) mod refused;
 #[cfg(test)]
 mod tests;
 mod token;

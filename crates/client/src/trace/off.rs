@@ -1,9 +1,10 @@
 //! Without `tracing`.
 
-use http::Request;
+use std::fmt::Debug;
+
 use reeve_domain::TenantId;
 
-use crate::{Access, counts::Source};
+use crate::counts::Source;
 
 macro_rules! silence {
     ($($said:tt)*) => {{}};
@@ -22,11 +23,11 @@ impl Span {
         Span
     }
 
-    pub(crate) fn pool(_: &TenantId, _: Access) -> Span {
+    pub(crate) fn pool(_: &TenantId, _: impl Debug) -> Span {
         Span
     }
 
-    pub(crate) fn request<B>(_: &TenantId, _: &Request<B>) -> Span {
+    pub(crate) fn request<'a>(_: &TenantId, _: impl FnOnce() -> &'a str) -> Span {
         Span
     }
 

@@ -1,11 +1,12 @@
 //! With `tracing`.
 
-use http::Request;
+use std::fmt::Debug;
+
 use reeve_domain::TenantId;
 use tracing::{Instrument, debug_span, field, info_span, level_filters::LevelFilter};
 pub(crate) use tracing::{debug, error, info, warn};
 
-use crate::{Access, counts::Source, grpc::refused::is_grpc};
+use crate::counts::Source;
 
 /// Wherever a span is made, it is this crate's.
 const TARGET: &str = "reeve_client";
@@ -24,13 +25,13 @@ impl Span {
         Span(debug_span!(target: TARGET, "resolve", tenant = field::Empty, source = field::Empty))
     }
 
-    pub(crate) fn pool(tenant: &TenantId, access: Access) -> Span {
+    pub(crate) fn pool(tenant: &TenantId, access: impl Debug) -> Span {
         Span(debug_span!(target: TARGET, "pool", %tenant, ?access))
     }
 
     /// A request of a service's own, let in for this tenant.
-    pub(crate) fn request<B>(tenant: &TenantId, request: &Request<B>) -> Span {
-        Span(info_span!(target: TARGET, "request", %tenant, operation = operation(request)))
+    pub(crate) fn request<'a>(tenant: &TenantId, operation: impl FnOnce() -> &'a str) -> Span {
+        Span(info_span!(target: TARGET, "request", %tenant, operation = operation()))
     }
 
     /// Nobody looks at it.
@@ -51,13 +52,5 @@ impl Span {
 
     pub(crate) fn around<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         work.instrument(self.0.clone())
-    }
-}
-
-/// A gRPC method, or HTTP's: another path may hold a patient's number.
-fn operation<B>(request: &Request<B>) -> &str {
-    match is_grpc(request.method(), request.headers()) {
-        true => request.uri().path(),
-        false => request.method().as_str(),
     }
 }

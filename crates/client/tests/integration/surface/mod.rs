@@ -11,10 +11,16 @@ use walk::{Shown, named, shown, sources, spelled_out, words};
 const LISTED: &str = include_str!("../../surface/api.txt");
 /// Public data that callers make themselves, and therefore cannot be kept open: settings, and what a verifier says.
 const CLOSED: [&str; 6] = ["Access", "Head", "Issuer", "Limits", "Peer", "Verified"];
+/// Impls that connect types outside `grpc` to tonic. Only a caller that already uses tonic can depend on them.
+const TONIC_IMPLS: [&str; 3] = [
+    "impl From<Status> for Error",
+    "impl From<Refused> for Status",
+    "impl<S: NamedService> NamedService for TenantService<S>",
+];
 /// Crates whose types are let out here, and where those are written.
 const LENDERS: [(&str, &str); 2] = [
     ("reeve_domain", "../domain/src"),
-    ("reeve_proto::identity", "../../proto/src/identity"),
+    ("reeve_proto::identity", "../../crates/pki/src"),
 ];
 
 fn folder() -> &'static Path {
@@ -43,14 +49,29 @@ fn lent(all: &[Shown]) -> Vec<Shown> {
     LENDERS.into_iter().flat_map(of).collect()
 }
 
+/// The names that a `pub use` exports, without their paths. Empty for a glob and for any other item.
+fn exports(one: &Shown) -> Vec<&str> {
+    let paths = one.text.split_once("pub use ").map(|(_, paths)| paths);
+    let paths = paths.filter(|paths| !paths.contains('*')).unwrap_or_default();
+    paths.split(',').filter_map(|path| words(path).last()).collect()
+}
+
+/// An item's lines in the listing. A `pub use` has one per name, so that moving a private module changes none.
+fn lines(one: &Shown) -> Vec<String> {
+    let names = exports(one);
+    match one.text.split_once("pub use ") {
+        Some((attributes, _)) if !names.is_empty() => {
+            let line = |name| format!("{}: {attributes}pub use {name}", one.of);
+            names.into_iter().map(line).collect()
+        }
+        _ => vec![format!("{}: {}", one.of, one.text)],
+    }
+}
+
 #[test]
 fn what_callers_stand_on_changes_only_on_purpose() {
     let all = all();
-    let now: BTreeSet<String> = all
-        .iter()
-        .chain(&lent(&all))
-        .map(|one| format!("{}: {}", one.of, one.text))
-        .collect();
+    let now: BTreeSet<String> = all.iter().chain(&lent(&all)).flat_map(lines).collect();
     assert!(now.len() > 150, "only {} things were seen", now.len());
     if env::var_os("UPDATE").is_some() {
         let lines: Vec<&str> = now.iter().map(String::as_str).collect();
@@ -85,10 +106,13 @@ fn tonic_is_seen_in_one_module() {
     let sources = sources(&folder().join("src"));
     let all = all();
     let odd = |one: &&Shown| words(&one.text).any(|word| is_tonics(&sources[&one.file], word));
+    let grpc = all.iter().filter(|one| one.of == "reeve_client::grpc");
+    // `services!` generates the methods of `grpc::Api`.
+    let in_grpc: BTreeSet<&str> = grpc.flat_map(exports).chain(["services!"]).collect();
     let (inside, outside): (Vec<_>, Vec<_>) = all
         .iter()
         .filter(odd)
-        .partition(|one| one.file.starts_with("grpc/"));
+        .partition(|one| in_grpc.contains(one.of.as_str()) || TONIC_IMPLS.contains(&one.text.as_str()));
     assert!(outside.is_empty(), "tonic is seen outside of grpc: {outside:#?}");
     assert!(inside.len() > 5, "it is not even seen inside: {inside:#?}");
 }

@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use http::StatusCode;
 
-use crate::{
-    Error,
-    select::{InvalidToken, Mismatch},
-};
+use super::{InvalidToken, Mismatch};
+use crate::Error;
 
 /// How long a sender should wait for a tenant that is suspended, moving or failing over.
 const SERVING_PAUSE: Duration = Duration::from_secs(5);

@@ -29,14 +29,14 @@ impl From<Refused> for Status {
 }
 
 /// Only what a gRPC caller sends: to anybody else an answer with status 200 would say that all went well.
-pub(crate) fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
+pub(super) fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
     const GRPC: &[u8] = b"application/grpc";
     let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
     let rest = kind.and_then(|kind| kind.strip_prefix(GRPC));
     *method == Method::POST && matches!(rest, Some([] | [b'+' | b';', ..]))
 }
 
-pub(crate) fn answer(refused: &Refused) -> Response<Full<Bytes>> {
+pub(super) fn answer(refused: &Refused) -> Response<Full<Bytes>> {
     let mut response = status(refused).into_http();
     // It is a 200 to whoever does not know gRPC, a cache in between perhaps.
     response
@@ -46,7 +46,7 @@ pub(crate) fn answer(refused: &Refused) -> Response<Full<Bytes>> {
 }
 
 /// The address of the caller, where tonic's server accepted the connection itself.
-pub(crate) fn peer(extensions: &Extensions) -> Option<IpAddr> {
+pub(super) fn peer(extensions: &Extensions) -> Option<IpAddr> {
     // tonic knows where it has put it, with TLS of its own and without.
     let asked = tonic::Request::from_parts(MetadataMap::new(), extensions.clone(), ());
     Some(asked.remote_addr()?.ip())

@@ -1,10 +1,12 @@
 //! Errors, sorted by what the caller would do next.
 
+pub(crate) mod status;
+
 use std::time::Duration;
 
 use reeve_proto::v1::ErrorReason;
 
-use crate::grpc::{self, Said};
+use self::status::Said;
 
 /// Why a call did not succeed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -50,9 +52,9 @@ impl Error {
     pub fn reason(&self) -> Option<ErrorReason> {
         match self {
             Error::Retry(said) | Error::Conflict(said) | Error::Denied(said) | Error::Refused(said) => {
-                grpc::reason(said.status())
+                status::reason(said.status())
             }
-            Error::Busy { source, .. } => grpc::reason(source.status()),
+            Error::Busy { source, .. } => status::reason(source.status()),
             _ => None,
         }
     }

@@ -17,9 +17,9 @@ use http::{Extensions, Uri};
 use tonic::{Request, Status, body::Body, service::Interceptor};
 use tower::util::MapRequestLayer;
 
+use super::Door;
 use crate::{
     Error, Fleet, Refused, TenantDb,
-    layer::Door,
     select::{Select, Wish},
     trace::error,
 };
@@ -69,7 +69,7 @@ pub async fn tenant(extensions: &Extensions) -> Result<TenantDb, Refused> {
 }
 
 /// What the doors that a call has come through make of it, once they know; none when it came through none.
-pub(crate) fn found(
+pub(super) fn found(
     extensions: &Extensions,
 ) -> impl Future<Output = Result<Option<TenantDb>, Refused>> + Send + use<> {
     let tenant = extensions.get::<TenantDb>().cloned();

@@ -1,16 +1,18 @@
 //! Typed clients of every service, all over the failover channel.
 
-use reeve_proto::{
-    identity::{Connector, Credentials, Expect, Tuning, connector, connector::MESSAGE_BYTES_MAX},
-    v1::{
-        access_service_client::AccessServiceClient, agent_service_client::AgentServiceClient,
-        alert_service_client::AlertServiceClient, audit_service_client::AuditServiceClient,
-        cluster_service_client::ClusterServiceClient, database_service_client::DatabaseServiceClient,
-        group_service_client::GroupServiceClient, operation_service_client::OperationServiceClient,
-        resolver_service_client::ResolverServiceClient, schema_service_client::SchemaServiceClient,
-        tenant_service_client::TenantServiceClient,
-    },
-};
+use reeve_pki::connector::{self, MESSAGE_BYTES_MAX};
+use reeve_pki::{Connector, Credentials, ExpectedNode, Tuning};
+use reeve_proto::v1::access_service_client::AccessServiceClient;
+use reeve_proto::v1::agent_service_client::AgentServiceClient;
+use reeve_proto::v1::alert_service_client::AlertServiceClient;
+use reeve_proto::v1::audit_service_client::AuditServiceClient;
+use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use reeve_proto::v1::database_service_client::DatabaseServiceClient;
+use reeve_proto::v1::group_service_client::GroupServiceClient;
+use reeve_proto::v1::operation_service_client::OperationServiceClient;
+use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
+use reeve_proto::v1::schema_service_client::SchemaServiceClient;
+use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 
 use super::Failover;
 use crate::Error;
@@ -24,7 +26,7 @@ pub struct Api {
 impl Api {
     /// Over these nodes, as this identity. Nothing is dialled before the first call.
     pub fn connect(nodes: &[String], credentials: &Credentials) -> Result<Api, Error> {
-        let connector = connector(credentials, Expect::AnyNode).map_err(|e| Error::Invalid {
+        let connector = connector(credentials, ExpectedNode::AnyNode).map_err(|e| Error::Invalid {
             what: "credentials",
             why: e.to_string(),
         })?;

@@ -50,21 +50,12 @@
 //! # }
 //! ```
 
-mod api;
-pub(crate) mod channel;
-mod interceptor;
-pub(crate) mod refused;
-mod said;
-
-pub use self::{
-    api::Api,
-    channel::{AnsweredBy, Failover},
-    interceptor::{KeepHost, TenantInterceptor, keep_host, tenant},
-    said::{Said, reason},
+pub use crate::{
+    error::status::{Said, reason},
+    layer::interceptor::{KeepHost, TenantInterceptor, keep_host, tenant},
+    rpc::{AnsweredBy, Api, Failover},
 };
 /// How nodes are dialled.
-pub use reeve_proto::identity::{Connector, Tuning};
+pub use reeve_pki::{Connector, Tuning};
 /// The registry's messages, and the clients and servers that were generated for them.
 pub use reeve_proto::v1;
-
-pub(crate) use self::{interceptor::found, said::revision};

@@ -28,10 +28,8 @@ use bytes::Bytes;
 use futures::future::{Either, select};
 use http_body_util::{BodyExt, Full, Limited};
 use parking_lot::Mutex;
-use reeve_proto::{
-    error::info,
-    identity::{self, Connector, Tuning},
-};
+use reeve_pki::{Connector, Tuning};
+use reeve_proto::error::info;
 use tonic::{
     Code, ConnectError, Status,
     body::Body,
@@ -110,10 +108,11 @@ impl Failover {
             });
         }
         let node = |addr: &String| {
-            let channel = identity::channel(addr, connector.clone(), tuning).map_err(|_| Error::Invalid {
-                what: "nodes",
-                why: format!("{addr:?} is not host:port"),
-            })?;
+            let channel =
+                reeve_pki::channel(addr, connector.clone(), tuning).map_err(|_| Error::Invalid {
+                    what: "nodes",
+                    why: format!("{addr:?} is not host:port"),
+                })?;
             Ok(Node {
                 addr: addr.clone(),
                 channel,

@@ -53,6 +53,11 @@ impl From<Status> for Error {
     }
 }
 
+/// The error of a caller that timed out in this process's own queue for the registry.
+pub(crate) fn unanswered() -> Error {
+    Status::unavailable("others are waiting for the registry already").into()
+}
+
 /// The stable reason that a status carries.
 pub fn reason(status: &Status) -> Option<ErrorReason> {
     Some(info(status).reason).filter(|reason| *reason != ErrorReason::Unspecified)

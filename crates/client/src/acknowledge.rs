@@ -11,7 +11,7 @@ use tonic::{Code, Request};
 
 use crate::{
     Error,
-    error::status::Said,
+    error::status::RpcError,
     pools::{Acknowledgement, Held},
     rpc::Api,
     trace::debug,
@@ -43,7 +43,8 @@ pub(crate) async fn run(api: Api, held: Held, mut due: UnboundedReceiver<Acknowl
         let mut pause = PAUSE_MIN;
         while let Err(error) = say(&api, &one, PATIENCE).await {
             // What was refused for what it says would be refused again; all else may be mended meanwhile.
-            let is_nodes_fault = |said: &Said| said.status().code() == Code::Internal && pause < PAUSE_MAX;
+            let is_nodes_fault =
+                |said: &RpcError| said.status().code() == Code::Internal && pause < PAUSE_MAX;
             if matches!(&error, Error::Refused(said) if !is_nodes_fault(said)) {
                 debug!(tenant = %one.tenant, %error, "an acknowledgement is not wanted");
                 break;

@@ -51,7 +51,7 @@
 //! ```
 
 pub use crate::{
-    error::status::{Said, reason},
+    error::status::{RpcError, reason},
     layer::interceptor::{KeepHost, TenantInterceptor, keep_host, tenant},
     rpc::{AnsweredBy, Api, Failover},
 };
@@ -59,3 +59,7 @@ pub use crate::{
 pub use reeve_pki::{Connector, Tuning};
 /// The registry's messages, and the clients and servers that were generated for them.
 pub use reeve_proto::v1;
+
+/// The former name of [`RpcError`].
+#[deprecated(note = "renamed to RpcError")]
+pub type Said = RpcError;

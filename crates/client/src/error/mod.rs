@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use reeve_proto::v1::ErrorReason;
 
-use self::status::Said;
+use self::status::RpcError;
 
 /// Why a call did not succeed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -14,10 +14,10 @@ use self::status::Said;
 pub enum Error {
     /// Ask again after a pause; a mutating call with the same request_id.
     #[error("no registry node answered in time")]
-    Retry(#[source] Said),
+    Retry(#[source] RpcError),
     /// Slow down; come back after the pause.
     #[error("the registry asks to slow down")]
-    Busy { pause: Duration, source: Said },
+    Busy { pause: Duration, source: RpcError },
     /// Nobody of that name that the caller may see.
     #[error("{0} is not known here")]
     Unknown(String),
@@ -29,13 +29,13 @@ pub enum Error {
     Superseded { tenant: String },
     /// Read again and decide again: it changed, or another operation holds it.
     #[error("{}", .0.message())]
-    Conflict(#[source] Said),
+    Conflict(#[source] RpcError),
     /// Ask for a certificate or a role; asking again will not help.
     #[error("the registry does not permit this: {}", .0.message())]
-    Denied(#[source] Said),
+    Denied(#[source] RpcError),
     /// Change the request; asking again will not help.
     #[error("{}", .0.message())]
-    Refused(#[source] Said),
+    Refused(#[source] RpcError),
     /// All connections that this process may open are in use.
     #[error("no database connection is free within the process's budget of {connections_max}")]
     Exhausted { connections_max: u32 },

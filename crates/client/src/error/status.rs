@@ -7,11 +7,11 @@ use tonic::{Code, Status};
 
 use crate::Error;
 
-/// What a node said instead of an answer, or how the way to it ended.
+/// The gRPC status of a failed call: the error that a node returned, or a transport failure.
 #[derive(Clone, Debug)]
-pub struct Said(Status);
+pub struct RpcError(Status);
 
-impl Said {
+impl RpcError {
     /// In words.
     pub fn message(&self) -> &str {
         self.0.message()
@@ -23,13 +23,13 @@ impl Said {
     }
 }
 
-impl fmt::Display for Said {
+impl fmt::Display for RpcError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
     }
 }
 
-impl std::error::Error for Said {
+impl std::error::Error for RpcError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         std::error::Error::source(&self.0)
     }
@@ -38,7 +38,7 @@ impl std::error::Error for Said {
 impl From<Status> for Error {
     fn from(status: Status) -> Error {
         let (code, reason, pause) = (status.code(), reason(&status), pause(&status));
-        let said = Said(status);
+        let said = RpcError(status);
         match code {
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => {
                 Error::Retry(said)

@@ -6,7 +6,7 @@ use http::{Extensions, HeaderMap, Uri};
 use super::peer;
 use crate::{
     Error, Fleet, Refused, Resolution, TenantDb,
-    select::{Head, Kind, Mismatch, Select, Wish, agree, is_known},
+    select::{Head, Kind, Mismatch, Select, SelectorCandidate, agree, is_known},
     trace::{debug, warn},
 };
 
@@ -34,7 +34,7 @@ impl Door {
         uri: &Uri,
         headers: &HeaderMap,
         extensions: &Extensions,
-    ) -> Result<Vec<Wish>, Refused> {
+    ) -> Result<Vec<SelectorCandidate>, Refused> {
         self.select.read(&Head {
             uri,
             headers,
@@ -45,9 +45,9 @@ impl Door {
     /// The tenant that all names lead to, and that another door has found, if there is one around this.
     pub(crate) async fn admit(
         &self,
-        wishes: Result<Vec<Wish>, Refused>,
+        wishes: Result<Vec<SelectorCandidate>, Refused>,
         outer: Option<&TenantDb>,
-    ) -> Result<(TenantDb, Vec<Wish>), Refused> {
+    ) -> Result<(TenantDb, Vec<SelectorCandidate>), Refused> {
         let admitted = match wishes {
             Ok(mut wishes) => self
                 .find(&mut wishes)
@@ -59,7 +59,7 @@ impl Door {
         admitted.inspect_err(|refused| self.note(refused))
     }
 
-    async fn find(&self, wishes: &mut [Wish]) -> Result<TenantDb, Refused> {
+    async fn find(&self, wishes: &mut [SelectorCandidate]) -> Result<TenantDb, Refused> {
         let asked = wishes
             .iter()
             .filter(|wish| wish.alternatives.is_empty())
@@ -79,7 +79,7 @@ impl Door {
     }
 
     /// Narrows a token of several tenants to the one that the request selected; false if it does not name that one.
-    async fn narrow(&self, wish: &mut Wish, selected: &Resolution) -> Result<bool, Refused> {
+    async fn narrow(&self, wish: &mut SelectorCandidate, selected: &Resolution) -> Result<bool, Refused> {
         let mut names = vec![wish.selector.clone()];
         names.append(&mut wish.alternatives);
         let mut failure = None;
@@ -129,7 +129,11 @@ impl Door {
 }
 
 /// A door around this one has found a tenant, too: the same, or the request is refused.
-fn beside(outer: Option<&TenantDb>, found: TenantDb, wishes: &[Wish]) -> Result<TenantDb, Refused> {
+fn beside(
+    outer: Option<&TenantDb>,
+    found: TenantDb,
+    wishes: &[SelectorCandidate],
+) -> Result<TenantDb, Refused> {
     let (one, other) = (outer.map(|outer| &outer.tenant().tenant), &found.tenant().tenant);
     match (one, wishes.first()) {
         (Some(one), Some(wish)) if one != other => Err(Refused::Mismatch(Mismatch {

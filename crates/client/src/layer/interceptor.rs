@@ -20,7 +20,7 @@ use tower::util::MapRequestLayer;
 use super::Door;
 use crate::{
     Error, Fleet, Refused, TenantDb,
-    select::{Select, Wish},
+    select::{Select, SelectorCandidate},
     trace::error,
 };
 
@@ -90,7 +90,7 @@ impl TenantInterceptor {
         }
     }
 
-    fn read(&self, request: &Request<()>) -> Result<Vec<Wish>, Refused> {
+    fn read(&self, request: &Request<()>) -> Result<Vec<SelectorCandidate>, Refused> {
         let asked = request.extensions().get::<Asked>();
         if asked.is_none() && self.door.reads_host() {
             // To go on would be to pass over a name.

@@ -2,11 +2,15 @@
 
 use http::{HeaderMap, header::AUTHORIZATION};
 
-use super::{InvalidToken, Kind, Verify, Wish, only};
+use super::{InvalidToken, Kind, SelectorCandidate, Verify, only};
 use crate::Refused;
 
 /// Verifies the bearer token, if there is one. Another scheme is somebody else's, and no token.
-pub(super) fn read(headers: &HeaderMap, verify: &dyn Verify, wishes: &mut Vec<Wish>) -> Result<(), Refused> {
+pub(super) fn read(
+    headers: &HeaderMap,
+    verify: &dyn Verify,
+    wishes: &mut Vec<SelectorCandidate>,
+) -> Result<(), Refused> {
     let value = only(headers, &AUTHORIZATION)?;
     let after = value.and_then(after_bearer).ok_or(Refused::TokenMissing)?;
     // One space and one word: what another reader might take for a token is none that is passed over here.
@@ -16,7 +20,7 @@ pub(super) fn read(headers: &HeaderMap, verify: &dyn Verify, wishes: &mut Vec<Wi
         .filter(is_word)
         .ok_or(Refused::TokenInvalid(InvalidToken::Malformed))?;
     let (verified, alternatives) = verify.verify_all(token).map_err(Refused::TokenInvalid)?;
-    wishes.push(Wish {
+    wishes.push(SelectorCandidate {
         kind: Kind::Token,
         selector: verified.tenant.clone(),
         token: Some(verified),

@@ -1,7 +1,7 @@
 //! How a request says which tenant it means, and what is refused before anybody is asked.
 //!
 //! ```text
-//! Host, headers, bearer token ─► Select::read ─► Wishes (one per kind that is there) ─► resolve each ─► they must agree
+//! Host, headers, bearer token ─► Select::read ─► candidates (one per kind that is there) ─► resolve each ─► they must agree
 //! ```
 //! Nothing here waits. A kind that is present and cannot be read refuses the request: it is never passed over in favour
 //! of another one.
@@ -71,10 +71,10 @@ pub enum Kind {
     Layer,
 }
 
-/// One name of a tenant that a request brought.
+/// A tenant selector found in a request.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-pub struct Wish {
+pub struct SelectorCandidate {
     pub kind: Kind,
     pub selector: Selector,
     /// What else the token said; none for the other kinds.
@@ -82,6 +82,10 @@ pub struct Wish {
     /// The other tenants that the token names. One of them may take the place of `selector`.
     pub(crate) alternatives: Vec<Selector>,
 }
+
+/// The former name of [`SelectorCandidate`].
+#[deprecated(note = "renamed to SelectorCandidate")]
+pub type Wish = SelectorCandidate;
 
 impl Select {
     /// By the name of the host that was asked for: `:authority` or `Host`, and no other header.
@@ -122,7 +126,7 @@ impl Select {
     }
 
     /// Reads all that a request brings; at least one name comes back.
-    pub fn read(&self, head: &Head<'_>) -> Result<Vec<Wish>, Refused> {
+    pub fn read(&self, head: &Head<'_>) -> Result<Vec<SelectorCandidate>, Refused> {
         let mut wishes = Vec::new();
         self.0.read(head, &mut wishes)?;
         if wishes.iter().all(|wish| !wish.alternatives.is_empty()) {
@@ -138,10 +142,10 @@ impl Select {
 
 impl Rule {
     /// Adds what is there to the wishes, or says what is missing.
-    fn read(&self, head: &Head<'_>, wishes: &mut Vec<Wish>) -> Read {
+    fn read(&self, head: &Head<'_>, wishes: &mut Vec<SelectorCandidate>) -> Read {
         let wish = match self {
-            Rule::Domain(hosts) => hosts.read(head)?.map(Wish::domain),
-            Rule::Header(name) => header(head.headers, name)?.map(Wish::header),
+            Rule::Domain(hosts) => hosts.read(head)?.map(SelectorCandidate::domain),
+            Rule::Header(name) => header(head.headers, name)?.map(SelectorCandidate::header),
             Rule::Token(verify) => return bearer::read(head.headers, verify.as_ref(), wishes),
             // Both sides are read, so that nothing that is there stays unread.
             Rule::And(left, right) => return both(left.read(head, wishes), right.read(head, wishes)),
@@ -224,17 +228,17 @@ fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>
     Ok(Some(value))
 }
 
-impl Wish {
-    fn domain(selector: Selector) -> Wish {
-        Wish::unsigned(Kind::Domain, selector)
+impl SelectorCandidate {
+    fn domain(selector: Selector) -> SelectorCandidate {
+        SelectorCandidate::unsigned(Kind::Domain, selector)
     }
 
-    fn header(selector: Selector) -> Wish {
-        Wish::unsigned(Kind::Header, selector)
+    fn header(selector: Selector) -> SelectorCandidate {
+        SelectorCandidate::unsigned(Kind::Header, selector)
     }
 
-    fn unsigned(kind: Kind, selector: Selector) -> Wish {
-        Wish {
+    fn unsigned(kind: Kind, selector: Selector) -> SelectorCandidate {
+        SelectorCandidate {
             kind,
             selector,
             token: None,

@@ -20,7 +20,7 @@ const TONIC_IMPLS: [&str; 3] = [
 /// Crates whose types are let out here, and where those are written.
 const LENDERS: [(&str, &str); 2] = [
     ("reeve_domain", "../domain/src"),
-    ("reeve_proto::identity", "../../crates/pki/src"),
+    ("reeve_pki", "../../crates/pki/src"),
 ];
 
 fn folder() -> &'static Path {
@@ -68,10 +68,40 @@ fn lines(one: &Shown) -> Vec<String> {
     }
 }
 
+/// The old and the new name, if the item is a deprecated alias.
+fn alias(one: &Shown) -> Option<(&str, &str)> {
+    let (attributes, names) = one.text.split_once("pub type ")?;
+    names
+        .split_once(" = ")
+        .filter(|_| attributes.contains("#[deprecated"))
+}
+
+/// Lists a renamed type under its old name for as long as the alias exists, so that a rename only adds a line.
+fn with_old_names(line: String, aliases: &[(&str, &str)]) -> String {
+    if line.contains("#[deprecated") {
+        return line;
+    }
+    let old_name = |piece: &str| {
+        let word = words(piece).next();
+        match aliases.iter().find(|(_, new)| Some(*new) == word) {
+            Some((old, new)) => piece.replace(new, old),
+            None => piece.to_owned(),
+        }
+    };
+    let pieces = line.split_inclusive(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    pieces.map(old_name).collect()
+}
+
 #[test]
 fn what_callers_stand_on_changes_only_on_purpose() {
     let all = all();
-    let now: BTreeSet<String> = all.iter().chain(&lent(&all)).flat_map(lines).collect();
+    let aliases: Vec<_> = all.iter().filter_map(alias).collect();
+    let now: BTreeSet<String> = all
+        .iter()
+        .chain(&lent(&all))
+        .flat_map(lines)
+        .map(|line| with_old_names(line, &aliases))
+        .collect();
     assert!(now.len() > 150, "only {} things were seen", now.len());
     if env::var_os("UPDATE").is_some() {
         let lines: Vec<&str> = now.iter().map(String::as_str).collect();
@@ -86,6 +116,31 @@ fn what_callers_stand_on_changes_only_on_purpose() {
          What is gone, or is another one now, breaks callers: that needs the next minor version before 1.0, and the next \
          major one after it.\nTo accept it: UPDATE=1 cargo test -p reeve-client --test integration surface"
     );
+}
+
+#[test]
+#[allow(deprecated, reason = "this is code written for the last release")]
+fn code_that_uses_the_old_type_names_still_works() {
+    use reeve_client::{
+        Error, Selector,
+        grpc::Said,
+        select::{Head, Kind, Select, Wish},
+    };
+
+    let Error::Retry(said) = Error::from(tonic::Status::unavailable("no leader")) else {
+        panic!("UNAVAILABLE is not retried");
+    };
+    assert_eq!(Said::message(&said), "no leader");
+
+    let head = Head {
+        uri: &http::Uri::from_static("https://cho-ray.example/"),
+        headers: &http::HeaderMap::new(),
+        peer: None,
+    };
+    let wishes: Vec<Wish> = Select::domain().read(&head).unwrap();
+    let Wish { kind, selector, .. } = &wishes[0];
+    assert_eq!(*kind, Kind::Domain);
+    assert_eq!(*selector, Selector::domain("cho-ray.example").unwrap());
 }
 
 /// What is tonic's in a file, by its name there; and what was generated for it.

@@ -1,9 +1,10 @@
-//! Files that are whole or not there: written beside, fsynced, renamed, the folder fsynced.
+//! Writes the agent's state files atomically, and removes the temporary files that a crash left.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
+
+use reeve_storage::files::AtomicWrite;
 
 /// How the name of a file ends that is being written.
 const DRAFT: &str = ".draft";
@@ -11,30 +12,12 @@ const DRAFT: &str = ".draft";
 /// Replaces a file by one with these bytes, readable by its owner alone. A link in its place is replaced, too, and what
 /// it leads to stays as it is.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
-        Some(_) => Path::new("."),
-        None => return Err(io::Error::other("a file needs a folder")),
-    };
-    fs::create_dir_all(folder)?;
-    let draft = folder.join(format!(".{:032x}{DRAFT}", rand::random::<u128>()));
-    if let Err(error) = fill(&draft, bytes).and_then(|()| fs::rename(&draft, path)) {
-        // What cannot be removed either is swept away at the next start.
-        let _ = fs::remove_file(&draft);
-        return Err(error);
-    }
-    File::open(folder)?.sync_all()
-}
-
-/// Writes a file that nobody has laid out before: its name cannot be foreseen, and what is there already is not opened.
-fn fill(draft: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(draft)?;
-    file.write_all(bytes)?;
-    file.sync_all()
+    // A random name, so that writers of the same file do not share one.
+    let draft = path.with_file_name(format!(".{:032x}{DRAFT}", rand::random::<u128>()));
+    AtomicWrite::new(path)
+        .temporary(draft)
+        .create_folder()
+        .write(bytes)
 }
 
 /// Removes what was being written when an earlier process was cut off. For folders that are this agent's own.
@@ -100,17 +83,6 @@ mod tests {
             4,
             "no draft is left"
         );
-    }
-
-    #[test]
-    fn a_draft_is_never_one_that_is_there_already() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
-        fs::write(at("theirs"), "theirs").unwrap();
-        symlink(at("theirs"), at("draft")).unwrap();
-        let refused = fill(&at("draft"), b"ours").unwrap_err();
-        assert_eq!(refused.kind(), io::ErrorKind::AlreadyExists);
-        assert_eq!(fs::read(at("theirs")).unwrap(), b"theirs");
     }
 
     #[test]

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
+use reeve_storage::files::{AtomicWrite, Durability};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::os::{self, Seen};
+use crate::os::Seen;
 use crate::postgres;
 
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -83,9 +84,12 @@ impl Ledger {
         let mut page = self.page.lock();
         change(&mut page);
         let text = serde_json::to_string_pretty(&*page)?;
-        let fresh = self.path.with_extension("new");
-        os::write_secret(&fresh, &text)?;
-        fs::rename(&fresh, &self.path).with_context(|| format!("renaming to {}", self.path.display()))
+        // No process survives a power cut, so the list of them need not either.
+        AtomicWrite::new(&self.path)
+            .durability(Durability::None)
+            .create_folder()
+            .write(text.as_bytes())
+            .with_context(|| format!("writing {}", self.path.display()))
     }
 }
 

@@ -1,9 +1,11 @@
 //! Files and folders of the instance, owned by the user it runs as.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown, fchown};
+use std::fs;
+use std::io;
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
+
+use reeve_storage::files::AtomicWrite;
 
 use super::Error;
 
@@ -61,30 +63,14 @@ impl Owner {
         self.give(path)
     }
 
-    /// Replaces a file whole: beside, synced, owned, renamed, folder synced.
+    /// Atomically replaces a file that the instance owns.
     pub(super) fn file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         // A certificate and its key differ in their endings alone.
         let draft = path.with_added_extension("draft");
-        // The folder is the other user's: a draft that stands there, or a link, is not written through.
-        match fs::remove_file(&draft) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&draft)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        if let Some((uid, gid)) = self.ids {
-            fchown(&file, Some(uid), Some(gid))?;
-        }
-        fs::rename(&draft, path)?;
-        match path.parent() {
-            Some(folder) => File::open(folder)?.sync_all(),
-            None => Ok(()),
-        }
+        AtomicWrite::new(path)
+            .temporary(draft)
+            .owner(self.ids)
+            .write(bytes)
     }
 
     fn give(&self, path: &Path) -> io::Result<()> {

@@ -2,8 +2,10 @@
 //! a store that lost its tail is found out.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
+
+use reeve_storage::files::AtomicWrite;
 
 const NAME: &str = "durable";
 
@@ -57,13 +59,10 @@ pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
 /// Sets the mark; it is on the disk when this returns.
 pub(super) fn write(dir: &Path, revision: u64) -> io::Result<()> {
     let path = path(dir);
-    let temporary = path.with_extension("tmp");
-    let mut file = File::create(&temporary)?;
     let revision = revision.to_string();
-    writeln!(file, "{revision} {}", sum_of(&revision))?;
-    file.sync_all()?;
-    fs::rename(&temporary, &path)?;
-    File::open(path.parent().unwrap_or(dir))?.sync_all()
+    AtomicWrite::new(&path)
+        .mode(0o666)
+        .write(format!("{revision} {}\n", sum_of(&revision)).as_bytes())
 }
 
 fn sum_of(revision: &str) -> String {

@@ -3,11 +3,11 @@
 //! The vote is in it, too: a node that forgets a vote may give it twice.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use reeve_storage::files;
+use reeve_storage::files::{self, AtomicWrite, Durability};
 use serde::{Deserialize, Serialize};
 
 use super::folder::REJOIN;
@@ -243,11 +243,11 @@ impl Mark {
     }
 
     fn write(&self, mark: &OnDisk) -> io::Result<()> {
-        let draft = self.path.with_extension("tmp");
-        let mut file = fs::File::create(&draft)?;
-        file.write_all(&serde_json::to_vec(mark)?)?;
-        file.sync_all()?;
-        fs::rename(&draft, &self.path)
+        AtomicWrite::new(&self.path)
+            .temporary(self.path.with_extension("tmp"))
+            .mode(0o666)
+            .durability(Durability::ContentOnly)
+            .write(&serde_json::to_vec(mark)?)
     }
 
     /// A mark that rises may be forgotten in a power cut; one that was lowered may not.

@@ -1,13 +1,12 @@
 //! The data key of one node: random, kept wrapped beside the data.
 
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use aws_lc_rs::rand;
 use reeve_domain::secret::Sealed;
 use reeve_storage::envelope::{self, Sealer};
+use reeve_storage::files::AtomicWrite;
 use zeroize::Zeroizing;
 
 use crate::vault::{Error, KeyProvider};
@@ -38,22 +37,11 @@ pub fn open_or_make(folder: &Path, cluster: &str, root: &dyn KeyProvider) -> Res
     rand::fill(key.as_mut_slice()).map_err(|_| envelope::Error::NoRandomness)?;
     let sealed = root.seal(&aad, key.as_slice())?;
     let bytes = rmp_serde::to_vec_named(&sealed).map_err(|_| Error::NoKey(path.clone()))?;
-    write_durably(folder, &path, &bytes).map_err(unreadable)?;
+    AtomicWrite::new(&path)
+        .temporary(path.with_extension("tmp"))
+        .write(&bytes)
+        .map_err(unreadable)?;
     Ok(Sealer::new(&key))
-}
-
-fn write_durably(folder: &Path, path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let draft = path.with_extension("tmp");
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&draft)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&draft, path)?;
-    fs::File::open(folder)?.sync_all()
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! `reeve cluster snapshot restore`: the first node of a new cluster, from a copy of an old one.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use reeve_local::{Dial, Doors, NodeConfig};
+use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses, NodeConfig};
 use serde::Serialize;
 
 use super::super::init::listen;
@@ -124,11 +124,7 @@ pub(super) fn from(source: &Origin, place: Place, session: &Session) -> Result<(
         let _ = fs::remove_dir_all(&part);
     }
     let told = told?;
-    let moved = fs::rename(&part, &dir).and_then(|()| match dir.parent() {
-        Some(parent) => File::open(parent)?.sync_all(),
-        None => Ok(()),
-    });
-    moved.map_err(|error| Failure::error(&what, error.to_string()))?;
+    reeve_storage::files::rename(&part, &dir).map_err(|error| Failure::error(&what, error.to_string()))?;
 
     let config = config(&told, &place, &dir).write(&dir.join(node_of(&told)).join("registry.toml"))?;
     let [cert, key, ca] = ["admin.crt", "admin.key", "root.crt"].map(|name| dir.join("admin").join(name));
@@ -189,12 +185,12 @@ fn config(told: &Told, place: &Place, dir: &Path) -> NodeConfig {
         node_id: told.number("node_id"),
         data_dir: node_dir.join("data"),
         dir: node_dir,
-        listen: Doors {
+        listen: ListenAddresses {
             api: listen(place.bind.as_deref(), &place.api),
             peer: listen(place.bind.as_deref(), &place.peer),
             http: place.http.clone(),
         },
-        advertise: Dial {
+        advertise: AdvertisedAddresses {
             api: place.api.clone(),
             peer: place.peer.clone(),
         },

@@ -118,10 +118,7 @@ async fn receive(part: &Path, file: &Path, session: &Session) -> Result<Saved, F
         let why = "its bytes have another sum than the node says; the disk or the link changed them";
         return Err(Failure::error(format!("{} was not written", file.display()), why));
     }
-    fs::rename(part, file).map_err(wrote)?;
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let folder = File::open(folder.unwrap_or(Path::new("."))).map_err(wrote)?;
-    folder.sync_all().map_err(wrote)?;
+    reeve_storage::files::rename(part, file).map_err(wrote)?;
     Ok(Saved {
         file: file.to_owned(),
         cluster: about.cluster,

@@ -1,0 +1,12 @@
+//! Local files: atomic writes, owner-only permissions, and disk space and errors.
+
+mod atomic;
+// The client uses this crate on other systems too, and needs nothing of this module.
+#[cfg(target_os = "linux")]
+mod disk;
+mod private;
+
+pub use atomic::{AtomicWrite, Durability, rename, write};
+#[cfg(target_os = "linux")]
+pub use disk::{forget_cached, has_failed, hold_ahead, is_full, is_wanting};
+pub use private::{make_private, open_to_others, restrict, wipe};

@@ -21,7 +21,6 @@ pub mod found;
 #[path = "../../domain/tests/integration/gold/mod.rs"]
 mod gold;
 pub mod http;
-pub mod http_client;
 pub mod hub;
 pub mod join;
 pub mod mutant;

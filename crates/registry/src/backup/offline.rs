@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
+use reeve_storage::store::{Location, error_chain};
 use serde_json::{Value, json};
 
 use super::shelf::ShelfError;
-use super::shelf::source::{Source, is_url};
-use super::shelf::trouble::chain;
+use super::shelf::source::Source;
 use super::{BackupError, Header, Order, Report, check, extract, open, restore};
-use crate::config::{self, S3};
+use crate::config;
 use crate::vault::{KeyProvider, RootKey};
 
 /// Work on backups without a node.
@@ -82,10 +82,10 @@ impl From<ShelfError> for Error {
         match error {
             ShelfError::Backup(error) => Error::Backup(error),
             other => {
-                let trouble = other.trouble();
+                let diagnosis = other.diagnosis();
                 Error::Store {
-                    fix: trouble.reason.fix(),
-                    what: trouble.to_string(),
+                    fix: diagnosis.cause.fix(),
+                    what: diagnosis.to_string(),
                 }
             }
         }
@@ -101,11 +101,11 @@ impl From<crate::vault::Error> for Error {
 impl Origin {
     /// What it names in a store; none when it is a file of this machine.
     async fn source(&self) -> Result<Option<Source>, Error> {
-        let Some(url) = self.file.to_str().filter(|text| is_url(text)) else {
+        let Some(url) = self.file.to_str().filter(|text| Location::is_url(text)) else {
             return Ok(None);
         };
         let settings = config::load_backup(self.settings.as_deref(), reeve_config::environment());
-        let settings: S3 = settings.map_err(|error| Error::Settings(chain(&error)))?.s3;
+        let settings = settings.map_err(|error| Error::Settings(error_chain(&error)))?.s3;
         Ok(Some(Source::find(url, &settings).await?))
     }
 }

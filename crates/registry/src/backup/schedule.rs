@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime};
 use reeve_domain::Command;
 use reeve_domain::Revision;
 use reeve_domain::command::Witness;
+use reeve_storage::store::{Reason, StoreError, error_chain};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
-use super::shelf::trouble::{Reason, Trouble, chain};
+use super::shelf::diagnosis::{Cause, Diagnosis};
 use super::shelf::{Kept, Shelf, ShelfError, Slot};
 use super::{Copy, header};
 use crate::archive::LIMIT_MAX;
@@ -42,15 +43,15 @@ enum Failure {
 
 impl Failure {
     fn trouble(&self) -> BackupTrouble {
-        let trouble = match self {
-            Failure::Shelf(error) => error.trouble(),
-            Failure::Unsaid(_) => Trouble::new(Reason::Registry, self.to_string()),
-            Failure::Late(_) => Trouble::new(Reason::Late, self.to_string()),
+        let diagnosis = match self {
+            Failure::Shelf(error) => error.diagnosis(),
+            Failure::Unsaid(_) => Diagnosis::new(Cause::Registry, self.to_string()),
+            Failure::Late(_) => Diagnosis::new(Cause::Deadline, self.to_string()),
         };
         BackupTrouble {
-            reason: trouble.reason.word(),
-            what: trouble.what,
-            fix: trouble.reason.fix(),
+            reason: diagnosis.cause.label(),
+            what: diagnosis.what,
+            fix: diagnosis.cause.fix(),
         }
     }
 }
@@ -80,7 +81,7 @@ pub async fn run(rooms: Rooms, settings: Backup, stop: CancellationToken) {
             Err(failure) => {
                 failed += 1;
                 let trouble = failure.trouble();
-                error!(failure = %chain(&failure), reason = trouble.reason, fix = trouble.fix, "no backup was kept; a later look tries again");
+                error!(failure = %error_chain(&failure), reason = trouble.reason, fix = trouble.fix, "no backup was kept; a later look tries again");
                 rooms.metrics.backup_failures.inc();
                 rooms.metrics.backup(Some(trouble));
             }
@@ -160,7 +161,7 @@ async fn round(rooms: &Rooms, settings: &Backup) -> Result<(), Failure> {
     let gone = shelf.tidy(&seen, settings.keep, oldest(settings)).await?;
     let swept = shelf.sweep_uploads(&seen).await.unwrap_or_else(|error| {
         // The backup is kept all the same.
-        warn!(error = %chain(&error), "what cut uploads left cannot be swept; let the bucket end unfinished uploads by a rule");
+        warn!(error = %error_chain(&error), "what cut uploads left cannot be swept; let the bucket end unfinished uploads by a rule");
         0
     });
     match kept {
@@ -177,9 +178,9 @@ async fn round(rooms: &Rooms, settings: &Backup) -> Result<(), Failure> {
 }
 
 /// A backup of a time to come, made by a node whose clock was wrong, would keep others from being made.
-fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), Trouble> {
+fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
     match newest {
-        Some(slot) if slot.0 > now_ms.saturating_add(AHEAD_MAX_MS) => Err(Trouble::new(
+        Some(slot) if slot.0 > now_ms.saturating_add(AHEAD_MAX_MS) => Err(StoreError::new(
             Reason::ClockSkew,
             format!(
                 "the newest backup is of {} ms after 1970, which has not come; set the clock, or move that backup away",

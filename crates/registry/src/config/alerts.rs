@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use reeve_storage::http_client::is_loopback;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
 use super::Error;
-use crate::http_client::is_loopback;
 
 /// A webhook that the leader tells of each alert that is raised or resolved. All nodes should name the same.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use access::Access;
 pub use alerts::Alerts;
-pub use backup::{Backup, S3};
+pub use backup::Backup;
 pub use layers::{load, load_backup};
 pub use limits::{Limits, Rate, Rates};
 pub use reeve_config::Error;

@@ -18,7 +18,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use reeve_domain::alert::{self, Alert, NoteTold};
 use reeve_domain::ids::AlertId;
-use reeve_domain::{Command, Revision, State, version};
+use reeve_domain::{Command, Revision, State};
+use reeve_storage::http_client::{self, RequestError};
 use reqwest::StatusCode;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tokio::time::sleep;
@@ -28,7 +29,6 @@ use url::Url;
 use zeroize::Zeroizing;
 
 use crate::config::Alerts;
-use crate::http_client::{self, RequestError};
 use crate::{Rooms, policy};
 
 /// Between two looks at what is to be told.
@@ -102,8 +102,7 @@ fn pause(failed: u32) -> Duration {
 /// Tells what turned next; how many.
 async fn round(rooms: &Rooms, settings: &Alerts, unwanted: &mut Unwanted) -> Result<usize, Failure> {
     let published = rooms.consensus.published();
-    let is_ours = rooms.consensus.is_leader() && published.state.cluster.version >= version::TURNS;
-    if !is_ours || alert::untold(&published.state).is_empty() {
+    if !rooms.consensus.is_leader() || alert::untold(&published.state).is_empty() {
         return Ok(0);
     }
     let permit = policy::for_pilot(&rooms.consensus).await;

@@ -6,37 +6,27 @@
 //! ```
 //! What a node that died left half done is known by its slot: it is swept once that slot, or a later one, is kept.
 
-mod bucket;
-mod instance_role;
+pub mod diagnosis;
 mod names;
-mod parts;
 mod pipe;
-pub mod place;
 pub mod source;
 mod stock;
-mod transport;
-pub mod trouble;
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
+use reeve_storage::store::{Location, Reason, S3Settings, Store, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use self::bucket::Bucket;
+use self::diagnosis::{Cause, Diagnosis};
 use self::names::Names;
-use self::parts::Parts;
 use self::pipe::{QUEUE_MAX, Received, give};
-use self::place::Place;
 pub use self::stock::Seen;
-use self::trouble::{Reason, Trouble};
 use super::{BackupError, Copy, Header, Pieces, Report, check, save};
-use crate::config::S3;
 use crate::mutant::Mutant;
 use crate::vault::KeyProvider;
 
@@ -56,18 +46,9 @@ impl Slot {
 /// A place for backups of one cluster.
 #[derive(Clone)]
 pub struct Shelf {
-    store: Arc<dyn ObjectStore>,
-    home: Home,
-    /// Below it stand the names.
-    folder: Option<Path>,
+    store: Store,
     names: Names,
     cluster_id: String,
-}
-
-#[derive(Clone)]
-enum Home {
-    Folder(PathBuf),
-    Bucket(Bucket),
 }
 
 /// What makes a file count.
@@ -96,7 +77,7 @@ pub enum Kept {
 #[derive(Debug, thiserror::Error)]
 pub enum ShelfError {
     #[error(transparent)]
-    Trouble(#[from] Trouble),
+    Store(#[from] StoreError),
     #[error(transparent)]
     Backup(#[from] BackupError),
     #[error("the work ended unasked: {0}")]
@@ -105,33 +86,30 @@ pub enum ShelfError {
 
 impl From<object_store::Error> for ShelfError {
     fn from(error: object_store::Error) -> ShelfError {
-        ShelfError::Trouble(Trouble::of_store(&error))
+        ShelfError::Store(StoreError::of_store(&error))
     }
 }
 
 impl ShelfError {
-    /// What a person is told.
-    pub fn trouble(&self) -> Trouble {
-        let reason = match self {
-            ShelfError::Trouble(trouble) => return trouble.clone(),
-            ShelfError::Ended(_) => Reason::Other,
-            ShelfError::Backup(BackupError::Archive(_) | BackupError::Vault(_)) => Reason::Registry,
-            ShelfError::Backup(BackupError::File { .. }) => Reason::Folder,
-            ShelfError::Backup(_) => Reason::Damaged,
+    /// What the operator is shown.
+    pub fn diagnosis(&self) -> Diagnosis {
+        let cause = match self {
+            ShelfError::Store(error) => return error.clone().into(),
+            ShelfError::Ended(_) => Cause::Store(Reason::Other),
+            ShelfError::Backup(BackupError::Archive(_) | BackupError::Vault(_)) => Cause::Registry,
+            ShelfError::Backup(BackupError::File { .. }) => Cause::Store(Reason::Folder),
+            ShelfError::Backup(_) => Cause::Store(Reason::Damaged),
         };
-        Trouble::new(reason, self.to_string())
+        Diagnosis::new(cause, self.to_string())
     }
 }
 
 impl Shelf {
     /// Opens what a URL names; a folder is made when it is missing, a bucket is not.
-    pub fn open(url: &str, s3: &S3, cluster: &str, cluster_id: &str) -> Result<Shelf, ShelfError> {
-        let place = Place::parse(url).map_err(|why| Trouble::new(Reason::Settings, why))?;
-        let (store, home, folder) = open(&place, s3)?;
+    pub fn open(url: &str, s3: &S3Settings, cluster: &str, cluster_id: &str) -> Result<Shelf, ShelfError> {
+        let location = Location::parse(url).map_err(|why| StoreError::new(Reason::Settings, why))?;
         Ok(Shelf {
-            store,
-            home,
-            folder,
+            store: Store::open(&location, s3)?,
             names: Names::new(cluster, cluster_id),
             cluster_id: cluster_id.to_owned(),
         })
@@ -150,13 +128,13 @@ impl Shelf {
         let name = self
             .names
             .file(slot, header.revision, header.node, rand::random());
-        let file = self.at(&name);
+        let file = self.store.path(&name);
         let written = self.write(&file, root, header.clone(), write).await;
         let report = match written {
             Ok(report) => report,
             Err(error) => {
                 // What stopped it is worth more than what may stop the cleaning up.
-                let _ = self.store.delete(&file).await;
+                let _ = self.store.objects().delete(&file).await;
                 return match self.marked(slot).await {
                     Ok(Some(_)) => Ok(Kept::Theirs),
                     _ => Err(error),
@@ -177,7 +155,7 @@ impl Shelf {
         match self.mark(slot, &mark).await? {
             true => Ok(Kept::Ours(name)),
             false => {
-                self.store.delete(&file).await?;
+                self.store.objects().delete(&file).await?;
                 Ok(Kept::Theirs)
             }
         }
@@ -203,10 +181,10 @@ impl Shelf {
             })?;
             Ok::<_, BackupError>(sum)
         });
-        let mut parts = Parts::new(self.store.clone(), file.clone());
+        let mut upload = self.store.upload(file.clone());
         let mut put = Ok(());
         while let Some(piece) = pieces.recv().await {
-            put = parts.put(piece).await;
+            put = upload.put(piece).await;
             if put.is_err() {
                 break;
             }
@@ -219,12 +197,12 @@ impl Shelf {
         let finished: Result<_, ShelfError> = match (put, written) {
             (Err(error), _) => Err(error.into()),
             (Ok(()), Err(error)) => Err(error.into()),
-            (Ok(()), Ok(sum)) => parts.finish().await.map(|()| sum).map_err(ShelfError::from),
+            (Ok(()), Ok(sum)) => upload.finish().await.map(|()| sum).map_err(ShelfError::from),
         };
         let sum = match finished {
             Ok(sum) => sum,
             Err(error) => {
-                parts.give_up().await;
+                upload.abort().await;
                 return Err(error);
             }
         };
@@ -237,7 +215,7 @@ impl Shelf {
                 inside: None,
             });
         }
-        let report = read(self.store.as_ref(), file, Some(root)).await?;
+        let report = read(self.store.objects(), file, Some(root)).await?;
         let is_same = report
             .inside
             .as_ref()
@@ -256,9 +234,10 @@ impl Shelf {
             true => PutMode::Overwrite,
             false => PutMode::Create,
         };
-        let at = self.at(&self.names.mark(slot));
+        let at = self.store.path(&self.names.mark(slot));
         let put = self
             .store
+            .objects()
             .put_opts(&at, PutPayload::from(bytes), PutOptions::from(mode));
         let Err(error) = put.await else {
             return Ok(true);
@@ -271,54 +250,9 @@ impl Shelf {
     }
 
     async fn marked(&self, slot: Slot) -> Result<Option<Mark>, ShelfError> {
-        let at = self.at(&self.names.mark(slot));
-        read_mark(self.store.as_ref(), &at).await
+        let at = self.store.path(&self.names.mark(slot));
+        read_mark(self.store.objects(), &at).await
     }
-
-    fn at(&self, name: &str) -> Path {
-        at(self.folder.as_ref(), name)
-    }
-
-    fn name_of(&self, path: &Path) -> Option<String> {
-        name_of(self.folder.as_ref(), path)
-    }
-}
-
-type Opened = (Arc<dyn ObjectStore>, Home, Option<Path>);
-
-fn open(place: &Place, s3: &S3) -> Result<Opened, Trouble> {
-    match place {
-        Place::Folder(folder) => {
-            let wrong = |why: String| Trouble::new(Reason::Folder, format!("{}: {why}", folder.display()));
-            std::fs::create_dir_all(folder).map_err(|error| wrong(error.to_string()))?;
-            let store = LocalFileSystem::new_with_prefix(folder).map_err(|error| wrong(error.to_string()))?;
-            let store: Arc<dyn ObjectStore> = Arc::new(store.with_fsync(true));
-            Ok((store, Home::Folder(folder.clone()), None))
-        }
-        Place::Bucket { bucket, prefix } => {
-            let bucket = Bucket::open(bucket, s3)?;
-            let folder = (!prefix.is_empty()).then(|| Path::from(prefix.as_str()));
-            let store: Arc<dyn ObjectStore> = Arc::new(bucket.s3.clone());
-            Ok((store, Home::Bucket(bucket), folder))
-        }
-    }
-}
-
-fn at(folder: Option<&Path>, name: &str) -> Path {
-    match folder {
-        Some(folder) => Path::from(format!("{folder}/{name}")),
-        None => Path::from(name),
-    }
-}
-
-/// The name right below a folder.
-fn name_of(folder: Option<&Path>, path: &Path) -> Option<String> {
-    let mut name: &str = path.as_ref();
-    if let Some(folder) = folder {
-        let folder: &str = folder.as_ref();
-        name = name.strip_prefix(folder)?.strip_prefix('/')?;
-    }
-    (!name.contains('/')).then(|| name.to_owned())
 }
 
 async fn read_mark(store: &dyn ObjectStore, at: &Path) -> Result<Option<Mark>, ShelfError> {
@@ -326,7 +260,7 @@ async fn read_mark(store: &dyn ObjectStore, at: &Path) -> Result<Option<Mark>, S
         Err(object_store::Error::NotFound { .. }) => return Ok(None),
         found => found?,
     };
-    let odd = |why: String| Trouble::new(Reason::Damaged, format!("{at} is no mark of a backup: {why}"));
+    let odd = |why: String| StoreError::new(Reason::Damaged, format!("{at} is no mark of a backup: {why}"));
     if found.meta.size > MARK_BYTES_MAX {
         return Err(odd(format!("it is {} bytes long", found.meta.size)).into());
     }
@@ -334,7 +268,7 @@ async fn read_mark(store: &dyn ObjectStore, at: &Path) -> Result<Option<Mark>, S
     let mark: Mark = serde_json::from_slice(&bytes).map_err(|error| odd(error.to_string()))?;
     if mark.format != MARK_FORMAT {
         let what = format!("{at} has format {}; use a newer reeve-registry", mark.format);
-        return Err(Trouble::new(Reason::Damaged, what).into());
+        return Err(StoreError::new(Reason::Damaged, what).into());
     }
     Ok(Some(mark))
 }
@@ -351,15 +285,15 @@ async fn read(
         let root = root.as_deref();
         check(Received::new(receive), root, &mut |_| Ok(()))
     });
-    let mut trouble = None;
+    let mut failure = None;
     while let Some(piece) = stream.next().await {
         let piece = piece.map_err(|error| {
-            let seen = Trouble::of_store(&error);
-            trouble = Some(seen.clone());
+            let seen = StoreError::of_store(&error);
+            failure = Some(seen.clone());
             io::Error::other(seen)
         });
         // The reader may have seen enough; it says why itself.
-        if send.send(piece).await.is_err() || trouble.is_some() {
+        if send.send(piece).await.is_err() || failure.is_some() {
             break;
         }
     }
@@ -367,8 +301,8 @@ async fn read(
     let read = reading
         .await
         .map_err(|error| ShelfError::Ended(error.to_string()))?;
-    match trouble {
-        Some(trouble) => Err(trouble.into()),
+    match failure {
+        Some(failure) => Err(failure.into()),
         None => Ok(read?.0),
     }
 }

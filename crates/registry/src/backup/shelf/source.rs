@@ -6,15 +6,13 @@ use std::path::Path as File;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
+use object_store::ObjectStoreExt;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use reeve_storage::store::{Location, Reason, S3Settings, Store, StoreError};
 
 use super::names::{earlier_of_any, mark_of_any};
-use super::place::{self, Place};
-use super::trouble::{Reason, Trouble};
-use super::{Mark, ShelfError, Slot, at, name_of, open, read, read_mark};
+use super::{Mark, ShelfError, Slot, read, read_mark};
 use crate::backup::{BackupError, Report};
-use crate::config::S3;
 use crate::vault::KeyProvider;
 
 /// Objects that are looked at below a URL.
@@ -22,52 +20,43 @@ const OBJECTS_MAX: usize = 100_000;
 
 /// A backup in a folder or a bucket.
 pub struct Source {
-    store: Arc<dyn ObjectStore>,
+    store: Store,
     path: Path,
     mark: Option<Mark>,
 }
 
-/// Whether a text names a place as a URL, and not a file of this machine.
-pub fn is_url(text: &str) -> bool {
-    text.starts_with("s3://") || text.starts_with("file://")
-}
-
 impl Source {
-    pub async fn find(url: &str, s3: &S3) -> Result<Source, ShelfError> {
-        let wrong = |why| Trouble::new(Reason::Settings, why);
-        place::check(s3).map_err(|(field, why)| wrong(format!("{field}: {why}")))?;
-        let place = Place::parse(url).map_err(wrong)?;
-        match place.split() {
-            Some((place, name)) if name.ends_with(".snapshot") || name.ends_with(".kept") => {
-                let (store, _, folder) = open(&place, s3)?;
-                Source::named(store, folder.as_ref(), &name).await
+    pub async fn find(url: &str, s3: &S3Settings) -> Result<Source, ShelfError> {
+        let wrong = |why| StoreError::new(Reason::Settings, why);
+        s3.validate()
+            .map_err(|(field, why)| wrong(format!("{field}: {why}")))?;
+        let location = Location::parse(url).map_err(wrong)?;
+        match location.split() {
+            Some((parent, name)) if name.ends_with(".snapshot") || name.ends_with(".kept") => {
+                Source::named(Store::open(&parent, s3)?, &name).await
             }
             _ => {
-                let (store, _, folder) = open(&place, s3)?;
-                let name = newest(store.as_ref(), folder.as_ref(), url).await?;
-                Source::named(store, folder.as_ref(), &name).await
+                let store = Store::open(&location, s3)?;
+                let name = newest(&store, url).await?;
+                Source::named(store, &name).await
             }
         }
     }
 
-    async fn named(
-        store: Arc<dyn ObjectStore>,
-        folder: Option<&Path>,
-        name: &str,
-    ) -> Result<Source, ShelfError> {
-        let path = at(folder, name);
+    async fn named(store: Store, name: &str) -> Result<Source, ShelfError> {
+        let path = store.path(name);
         if !name.ends_with(".kept") {
             let mark = None;
             return Ok(Source { store, path, mark });
         }
-        let missing = || Trouble::new(Reason::Missing, format!("{path} is not there"));
-        let mark = read_mark(store.as_ref(), &path).await?.ok_or_else(missing)?;
+        let missing = || StoreError::new(Reason::Missing, format!("{path} is not there"));
+        let mark = read_mark(store.objects(), &path).await?.ok_or_else(missing)?;
         if mark.file.contains('/') || !mark.file.ends_with(".snapshot") {
             let what = format!("{path} names {:?}, which is no snapshot beside it", mark.file);
-            return Err(Trouble::new(Reason::Damaged, what).into());
+            return Err(StoreError::new(Reason::Damaged, what).into());
         }
         Ok(Source {
-            path: at(folder, &mark.file),
+            path: store.path(&mark.file),
             store,
             mark: Some(mark),
         })
@@ -85,7 +74,7 @@ impl Source {
 
     /// Reads it whole, as it comes; nothing reaches a disk.
     pub async fn verify(&self, root: Option<Arc<dyn KeyProvider>>) -> Result<Report, ShelfError> {
-        let report = read(self.store.as_ref(), &self.path, root).await?;
+        let report = read(self.store.objects(), &self.path, root).await?;
         is_meant(self.sum(), &report)?;
         Ok(report)
     }
@@ -94,7 +83,7 @@ impl Source {
     pub async fn fetch(&self, to: &File) -> Result<(), ShelfError> {
         let wrong = |error: std::io::Error| BackupError::file(to, error);
         let mut file = std::fs::File::create_new(to).map_err(wrong)?;
-        let mut stream = self.store.get(&self.path).await?.into_stream();
+        let mut stream = self.store.objects().get(&self.path).await?.into_stream();
         while let Some(piece) = stream.try_next().await? {
             file.write_all(&piece).map_err(wrong)?;
         }
@@ -115,17 +104,17 @@ pub fn is_meant(sum: Option<&str>, report: &Report) -> Result<(), BackupError> {
 }
 
 /// The newest that counts, when all below a URL are of one cluster.
-async fn newest(store: &dyn ObjectStore, folder: Option<&Path>, url: &str) -> Result<String, ShelfError> {
+async fn newest(store: &Store, url: &str) -> Result<String, ShelfError> {
     let mut clusters: BTreeMap<String, (Slot, String)> = BTreeMap::new();
-    let mut all = store.list(folder);
+    let mut all = store.objects().list(store.prefix());
     let mut count = 0;
     while let Some(object) = all.try_next().await? {
         count += 1;
         if count > OBJECTS_MAX {
             let what = format!("more than {OBJECTS_MAX} objects lie below {url}; name the file itself");
-            return Err(Trouble::new(Reason::Settings, what).into());
+            return Err(StoreError::new(Reason::Settings, what).into());
         }
-        let Some(name) = name_of(folder, &object.location) else {
+        let Some(name) = store.name_of(&object.location) else {
             continue;
         };
         let Some((cluster, slot)) = mark_of_any(&name).or_else(|| earlier_of_any(&name)) else {
@@ -148,7 +137,7 @@ async fn newest(store: &dyn ObjectStore, folder: Option<&Path>, url: &str) -> Re
         (Some((_, name)), 0) => Ok(name),
         (None, _) => {
             let what = format!("no backup that counts lies below {url}");
-            Err(Trouble::new(Reason::Missing, what).into())
+            Err(StoreError::new(Reason::Missing, what).into())
         }
         (Some(last), _) => {
             newest.push(last);
@@ -157,7 +146,7 @@ async fn newest(store: &dyn ObjectStore, folder: Option<&Path>, url: &str) -> Re
                 "backups of several clusters lie below {url}; name one: {}",
                 names.join(", ")
             );
-            Err(Trouble::new(Reason::Settings, what).into())
+            Err(StoreError::new(Reason::Settings, what).into())
         }
     }
 }

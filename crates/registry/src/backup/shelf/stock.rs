@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
-use object_store::path::Path;
+use reeve_storage::store::{Reason, StoreError};
 
 use super::names::Object;
-use super::trouble::{Reason, Trouble};
-use super::{Home, Shelf, ShelfError, Slot, parts};
+use super::{Shelf, ShelfError, Slot};
 
 /// Objects of one cluster; more are not looked at.
 const OBJECTS_MAX: usize = 10_000;
@@ -27,15 +26,18 @@ pub struct Seen {
 impl Shelf {
     /// Looks what is there.
     pub async fn look(&self) -> Result<Seen, ShelfError> {
-        let offset = self.at(self.names.begin());
+        let offset = self.store.path(self.names.begin());
         let own_begin = self.names.begin();
         let mut found = BTreeMap::new();
-        let mut all = self.store.list_with_offset(self.folder.as_ref(), &offset);
+        let mut all = self
+            .store
+            .objects()
+            .list_with_offset(self.store.prefix(), &offset);
         while let Some(object) = all.try_next().await? {
-            let Some(name) = self.name_of(&object.location) else {
+            let Some(name) = self.store.name_of(&object.location) else {
                 continue;
             };
-            if !name.starts_with(own_begin) && matches!(self.home, Home::Bucket(_)) {
+            if !name.starts_with(own_begin) && self.store.lists_in_order() {
                 // A bucket lists in order, so that a crowded one costs no more.
                 break;
             }
@@ -45,7 +47,7 @@ impl Shelf {
             found.insert(name, object);
             if found.len() > OBJECTS_MAX {
                 let what = format!("more than {OBJECTS_MAX} objects of this cluster lie there; keep fewer");
-                return Err(Trouble::new(Reason::Settings, what).into());
+                return Err(StoreError::new(Reason::Settings, what).into());
             }
         }
         self.sort_out(found).await
@@ -88,7 +90,7 @@ impl Shelf {
         let names = seen.surplus(keep, oldest);
         let mut gone = 0;
         for name in names.into_iter().take(GONE_MAX) {
-            match self.store.delete(&self.at(&name)).await {
+            match self.store.objects().delete(&self.store.path(&name)).await {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => gone += 1,
                 Err(error) => return Err(error.into()),
             }
@@ -104,24 +106,7 @@ impl Shelf {
         let names = self.names.clone();
         let is_dead =
             move |name: &str| matches!(names.read(name), Some(Object::File(slot)) if slot <= newest);
-        match &self.home {
-            Home::Folder(folder) => {
-                let folder = folder.clone();
-                let swept = tokio::task::spawn_blocking(move || parts::sweep(&folder, is_dead)).await;
-                Ok(swept.map_err(|error| ShelfError::Ended(error.to_string()))??)
-            }
-            Home::Bucket(bucket) => {
-                let mut gone = 0;
-                for upload in bucket.uploads(self.at(self.names.begin()).as_ref()).await? {
-                    let name = self.name_of(&Path::from(upload.key.as_str()));
-                    if name.is_some_and(|name| is_dead(&name)) {
-                        bucket.give_up(&upload).await?;
-                        gone += 1;
-                    }
-                }
-                Ok(gone)
-            }
-        }
+        Ok(self.store.abort_uploads(self.names.begin(), is_dead).await?)
     }
 }
 

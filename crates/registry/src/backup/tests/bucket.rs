@@ -6,13 +6,13 @@ use std::sync::Arc;
 use reeve_bucket::{ACCESS_KEY, Fault, Options, Rule, SECRET_KEY, Server};
 use reeve_domain::Command;
 use reeve_domain::command::Witness;
+use reeve_storage::store::{Reason, S3Settings};
 
 use super::shelf::{ID, keep, keep_world};
 use super::world::{World, key};
+use crate::backup::shelf::diagnosis::Cause;
 use crate::backup::shelf::source::Source;
-use crate::backup::shelf::trouble::{Reason, Trouble};
 use crate::backup::shelf::{Kept, Shelf, ShelfError, Slot};
-use crate::config::S3;
 use crate::mutant::{Mutant, simulated};
 
 const URL: &str = "s3://backups/reeve";
@@ -23,13 +23,13 @@ async fn server() -> Server {
     Server::start(Options::default()).await.unwrap()
 }
 
-fn settings(server: &Server) -> S3 {
-    S3 {
+fn settings(server: &Server) -> S3Settings {
+    S3Settings {
         endpoint: server.endpoint(),
         ca_file: server.ca_file(),
         access_key_file: server.access_key_file(),
         secret_key_file: server.secret_key_file(),
-        ..S3::default()
+        ..S3Settings::default()
     }
 }
 
@@ -121,7 +121,7 @@ async fn each_trouble_has_its_name_and_tells_no_key() {
     .await
     .unwrap();
 
-    type Change = Box<dyn Fn(&mut S3)>;
+    type Change = Box<dyn Fn(&mut S3Settings)>;
     let wrong = server.wrong_key_file();
     let also_wrong = wrong.clone();
     let elsewhere = settings(&skewed);
@@ -171,8 +171,8 @@ async fn each_trouble_has_its_name_and_tells_no_key() {
             Ok(shelf) => shelf.look().await.map(drop),
             Err(error) => Err(error),
         };
-        let trouble = looked.unwrap_err().trouble();
-        assert_eq!(trouble.reason, reason, "{trouble}");
+        let trouble = looked.unwrap_err().diagnosis();
+        assert_eq!(trouble.cause, Cause::Store(reason), "{trouble}");
         for hush in [SECRET_KEY, "not-the-key", "reeve-test-access"] {
             assert!(!format!("{trouble:?}").contains(hush), "{trouble}");
         }
@@ -193,7 +193,7 @@ async fn uploads_carry_the_checksum_that_object_lock_requires() {
             .unwrap(),
     );
 
-    let s3 = S3 {
+    let s3 = S3Settings {
         checksum: false,
         ..settings(&server)
     };
@@ -201,22 +201,12 @@ async fn uploads_carry_the_checksum_that_object_lock_requires() {
     let trouble = keep(&shelf, SECOND + 60_000, 1, false)
         .await
         .unwrap_err()
-        .trouble();
+        .diagnosis();
     assert!(
         trouble
             .what
             .contains("InvalidRequest: Content-MD5 OR x-amz-checksum- HTTP header is required"),
         "{trouble}"
-    );
-}
-
-#[test]
-fn the_message_of_a_store_is_shown_on_one_line_and_without_keys() {
-    let page = "<Error><Code>AccessDenied</Code><Message>Key &apos;AKIAIOSFODNN7EXAMPLE&apos;\nmay not \
-        s3:AbortMultipartUpload</Message><StringToSign>hidden</StringToSign></Error>";
-    assert_eq!(
-        Trouble::of_page(403, page).what,
-        "the store refuses (AccessDenied: Key '***' may not s3:AbortMultipartUpload)"
     );
 }
 
@@ -246,11 +236,11 @@ async fn the_metadata_service_is_asked_only_with_instance_role() {
     });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = server().await;
-    let mut s3 = S3 {
+    let mut s3 = S3Settings {
         endpoint: server.endpoint(),
         ca_file: server.ca_file(),
         metadata_endpoint: format!("http://{}", listener.local_addr().unwrap()),
-        ..S3::default()
+        ..S3Settings::default()
     };
     tokio::spawn(axum::serve(listener, metadata).into_future());
 
@@ -262,20 +252,19 @@ async fn the_metadata_service_is_asked_only_with_instance_role() {
 
     s3.instance_role = true;
     let shelf = Shelf::open(URL, &s3, "hospital", ID).unwrap();
-    let refused = shelf.look().await.map(drop).unwrap_err().trouble();
-    assert_eq!(refused.reason, Reason::Credentials, "{refused}");
+    let refused = shelf.look().await.map(drop).unwrap_err().diagnosis();
+    assert_eq!(refused.cause, Cause::Store(Reason::Credentials), "{refused}");
     name(keep(&shelf, FIRST, 1, false).await.unwrap());
     assert_eq!(requests.load(Ordering::Relaxed), 4, "the keys are fetched once");
 
-    let check = crate::backup::shelf::place::check;
-    let both = S3 {
+    let both = S3Settings {
         instance_role: true,
         metadata_endpoint: s3.metadata_endpoint.clone(),
         ..settings(&server)
     };
-    assert_eq!(check(&both).unwrap_err().0, "backup.s3.instance_role");
+    assert_eq!(both.validate().unwrap_err().0, "backup.s3.instance_role");
     s3.metadata_endpoint = "no url".to_owned();
-    assert_eq!(check(&s3).unwrap_err().0, "backup.s3.metadata_endpoint");
+    assert_eq!(s3.validate().unwrap_err().0, "backup.s3.metadata_endpoint");
 }
 
 #[tokio::test]
@@ -312,7 +301,7 @@ async fn a_mark_whose_answer_was_lost_is_known_as_ones_own() {
 #[tokio::test]
 async fn a_store_that_stands_still_is_given_up_and_nothing_counts() {
     let server = server().await;
-    let s3 = S3 {
+    let s3 = S3Settings {
         patience_ms: 200,
         ..settings(&server)
     };
@@ -320,8 +309,11 @@ async fn a_store_that_stands_still_is_given_up_and_nothing_counts() {
     for fault in [Fault::Stall { after: 1_000 }, Fault::Cut { after: 1_000 }] {
         server.fail(Rule::each("PUT", ".snapshot", fault));
         let error = keep(&shelf, FIRST, 1, false).await.unwrap_err();
-        let reason = error.trouble().reason;
-        assert!(matches!(reason, Reason::Stalled | Reason::Cut), "{error}");
+        let cause = error.diagnosis().cause;
+        assert!(
+            matches!(cause, Cause::Store(Reason::Stalled | Reason::Cut)),
+            "{error}"
+        );
         server.heal();
         assert_eq!(newest(&open(&server)).await, None);
         assert!(server.objects("reeve").unwrap().is_empty());
@@ -425,7 +417,7 @@ async fn a_bit_that_turned_in_the_store_is_found() {
         std::fs::write(&path, &flipped).unwrap();
         let source = Source::find(URL, &settings(&server)).await.unwrap();
         let error = source.verify(None).await.unwrap_err();
-        assert_eq!(error.trouble().reason, Reason::Damaged, "{error}");
+        assert_eq!(error.diagnosis().cause, Cause::Store(Reason::Damaged), "{error}");
     }
     // Another whole one in its place is not the one that was marked.
     std::fs::write(&path, World::busy().save()).unwrap();

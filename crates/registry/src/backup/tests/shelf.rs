@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use reeve_storage::store::S3Settings;
+
 use super::world::{World, key};
-use crate::backup::shelf::place::Place;
 use crate::backup::shelf::source::Source;
 use crate::backup::shelf::{Kept, Shelf, ShelfError, Slot};
 use crate::backup::{BackupError, Copy, Header};
-use crate::config::S3;
 
 pub(super) const ID: &str = "0123456789";
 
@@ -53,7 +53,7 @@ pub(super) async fn keep_world(
 
 fn open(folder: &Path, id: &str) -> Shelf {
     let url = format!("file://{}", folder.display());
-    Shelf::open(&url, &S3::default(), "hospital", id).unwrap()
+    Shelf::open(&url, &S3Settings::default(), "hospital", id).unwrap()
 }
 
 async fn newest(shelf: &Shelf) -> Option<Slot> {
@@ -133,7 +133,7 @@ async fn a_mark_is_set_once_and_only_for_what_is_whole() {
 async fn the_newest_of_a_folder_is_found_without_a_node() {
     let dir = tempfile::tempdir().unwrap();
     let (shelf, url) = (open(dir.path(), ID), format!("file://{}", dir.path().display()));
-    let find = async |url: &str| Source::find(url, &S3::default()).await;
+    let find = async |url: &str| Source::find(url, &S3Settings::default()).await;
     let none = find(&url).await.err().unwrap();
     assert!(none.to_string().contains("no backup that counts"), "{none}");
     std::fs::write(
@@ -158,37 +158,6 @@ async fn the_newest_of_a_folder_is_found_without_a_node() {
         two.contains("several clusters") && two.contains("hospital-other-"),
         "{two}"
     );
-}
-
-#[test]
-fn what_is_no_place_is_refused() {
-    assert_eq!(
-        Place::parse("file:///mnt/reeve"),
-        Ok(Place::Folder("/mnt/reeve".into()))
-    );
-    let bucket = |prefix: &str| {
-        Ok(Place::Bucket {
-            bucket: "backups".into(),
-            prefix: prefix.into(),
-        })
-    };
-    assert_eq!(Place::parse("s3://backups"), bucket(""));
-    assert_eq!(Place::parse("s3://backups/a/b/"), bucket("a/b"));
-    for odd in [
-        "",
-        "/mnt/reeve",
-        "file://mnt/reeve",
-        "s3://",
-        "s3://B/x",
-        "s3://backups//x",
-        "s3://backups/../x",
-        "s3://backups/x?y",
-        "gs://backups/x",
-    ] {
-        assert!(Place::parse(odd).is_err(), "{odd}");
-    }
-    let told = Place::parse("s3://key:hush@backups/x").unwrap_err();
-    assert!(!told.contains("hush"), "{told}");
 }
 
 #[test]

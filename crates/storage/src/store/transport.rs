@@ -1,11 +1,11 @@
-//! Gives `object_store` a `reqwest` client with the node's CAs and timeouts.
+//! Gives `object_store` a `reqwest` client with the configured CAs and timeouts.
 
 use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use http::Method;
 use http_body_util::{BodyExt, Limited};
-use hyper::Method;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
@@ -13,7 +13,7 @@ use object_store::client::{
 };
 use url::Url;
 
-use super::parts::PART_BYTES;
+use super::upload::PART_BYTES;
 use crate::http_client::{self, RequestError};
 
 /// `reqwest` counts the time to send a body towards its timeout, so a part gets one timeout for each of these.
@@ -54,17 +54,8 @@ impl Transport {
     pub(super) fn client(&self) -> HttpClient {
         HttpClient::new(self.clone())
     }
-}
 
-impl HttpConnector for Transport {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(self.client())
-    }
-}
-
-#[async_trait]
-impl HttpService for Transport {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let client = match request.body().content_length() > BYTES_PER_TIMEOUT {
             true => &self.uploads,
             false => &self.requests,
@@ -84,6 +75,19 @@ impl HttpService for Transport {
             });
             HttpResponseBody::new(limited)
         }))
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.client())
+    }
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        self.send(request).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! Configures `reqwest` for the requests that a node sends to S3 and to the alert webhook.
+//! Configures `reqwest` for outbound requests: to S3, and to the registry's alert webhook.
 //!
 //! Requests follow `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`. They never follow a redirect, which could take
 //! a token or a backup elsewhere.

@@ -7,19 +7,18 @@ use async_trait::async_trait;
 use object_store::aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider};
 use object_store::{CredentialProvider, RetryConfig};
 
-use super::place::metadata_endpoint;
+use super::error::{Reason, StoreError};
+use super::settings::S3Settings;
 use super::transport::Transport;
-use super::trouble::{Reason, Trouble};
-use crate::config::S3;
 
 /// The service runs on the machine's own hypervisor: it responds at once, or is not there.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRIES_MAX: usize = 2;
 
 /// Fetches keys when a request needs them, and again before they expire.
-pub(super) fn provider(bucket: &str, settings: &S3) -> Result<AwsCredentialProvider, Trouble> {
-    let wrong = |why| Trouble::new(Reason::Settings, format!("backup.s3.metadata_endpoint: {why}"));
-    let url = metadata_endpoint(settings).map_err(wrong)?;
+pub(super) fn provider(bucket: &str, settings: &S3Settings) -> Result<AwsCredentialProvider, StoreError> {
+    let wrong = |why| StoreError::new(Reason::Settings, format!("backup.s3.metadata_endpoint: {why}"));
+    let url = settings.metadata_url().map_err(wrong)?;
     // `object_store` exposes its provider only through a store.
     let store = AmazonS3Builder::new()
         .with_bucket_name(bucket)
@@ -30,7 +29,7 @@ pub(super) fn provider(bucket: &str, settings: &S3) -> Result<AwsCredentialProvi
             ..RetryConfig::default()
         })
         .build()
-        .map_err(|error| Trouble::of_store(&error))?;
+        .map_err(|error| StoreError::of_store(&error))?;
     Ok(Arc::new(InstanceRole(store.credentials().clone())))
 }
 
@@ -44,12 +43,12 @@ impl CredentialProvider for InstanceRole {
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         self.0.get_credential().await.map_err(|error| {
-            let why = Trouble::of_store(&error).what;
+            let why = StoreError::of_store(&error).what;
             let why = why.replace("the store", "the metadata service");
             let what = format!("the instance role gave no keys: {why}");
             object_store::Error::Generic {
                 store: "S3",
-                source: Box::new(Trouble::new(Reason::Credentials, what)),
+                source: Box::new(StoreError::new(Reason::Credentials, what)),
             }
         })
     }

@@ -1,5 +1,6 @@
-//! Why the shelf cannot be used, in words that a person can act on. What a store sends back is never shown whole: it
-//! repeats keys and signatures.
+//! Classifies the failures of an object store.
+//!
+//! A store's error response is never shown in full, because it repeats keys and signatures.
 
 use std::error::Error;
 use std::fmt;
@@ -11,16 +12,16 @@ const MESSAGE_CHARS_MAX: usize = 300;
 /// Access keys, signatures and tokens are at least this long.
 const KEY_CHARS_MIN: usize = 16;
 
-/// What is wrong with the shelf.
+/// The kind of a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Nobody answers there.
+    /// No connection could be made.
     Unreachable,
-    /// Whoever answers shows a certificate that nobody vouches for.
+    /// The server's certificate is not trusted.
     Untrusted,
-    /// It began and did not go on.
+    /// A request timed out.
     Stalled,
-    /// The connection ended in the middle.
+    /// The connection closed during a request.
     Cut,
     NoBucket,
     WrongKey,
@@ -29,25 +30,21 @@ pub enum Reason {
     ClockSkew,
     Busy,
     Full,
-    /// There is no key to use, or not one that may be used.
+    /// No usable access key was found.
     Credentials,
     Settings,
-    /// A folder, and what lies in it.
+    /// The local folder cannot be used.
     Folder,
-    /// What lies there is not what was written.
+    /// An object differs from what was written.
     Damaged,
-    /// Something was taken away that should be there.
+    /// An object that should exist does not.
     Missing,
-    /// The whole took too long.
-    Late,
-    /// The registry itself is not ready for it.
-    Registry,
     Other,
 }
 
 impl Reason {
-    /// A stable word.
-    pub fn word(self) -> &'static str {
+    /// The stable name that metrics and logs use.
+    pub fn label(self) -> &'static str {
         match self {
             Reason::Unreachable => "unreachable",
             Reason::Untrusted => "untrusted",
@@ -65,132 +62,94 @@ impl Reason {
             Reason::Folder => "folder",
             Reason::Damaged => "damaged",
             Reason::Missing => "missing",
-            Reason::Late => "late",
-            Reason::Registry => "registry",
             Reason::Other => "other",
-        }
-    }
-
-    /// What to do about it.
-    pub fn fix(self) -> &'static str {
-        match self {
-            Reason::Unreachable => {
-                "is backup.s3.endpoint right, its server up, and the way to it open from this node?"
-            }
-            Reason::Untrusted => {
-                "name the CA of the endpoint's certificate in backup.s3.ca_file; is it the right endpoint?"
-            }
-            Reason::Stalled | Reason::Cut => {
-                "look at the store and the network to it; on a slow line raise backup.s3.patience_ms"
-            }
-            Reason::NoBucket => "make the bucket, or name another one in backup.url",
-            Reason::WrongKey => {
-                "put the right keys in backup.s3.access_key_file and secret_key_file (or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY)"
-            }
-            Reason::WrongRegion => "set backup.s3.region to the bucket's",
-            Reason::Denied => "let this key list, read, write and delete below the prefix",
-            Reason::ClockSkew => "set this machine's clock (NTP)",
-            Reason::Busy => "look at the store; the next look tries again",
-            Reason::Full => "make room in the store, or raise its quota",
-            Reason::Credentials => {
-                "give backup.s3.access_key_file and secret_key_file, mode 0600, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; with backup.s3.instance_role, attach a role to the instance"
-            }
-            Reason::Settings => "put the [backup] settings right, and start the node again",
-            Reason::Folder => "mount the folder, make room in it, and give it to the node's user",
-            Reason::Damaged => {
-                "look at the store's disks and at this node's memory and archive; the next look writes another one"
-            }
-            Reason::Missing => "find out who deletes below the prefix; the next backup is whole again",
-            Reason::Late => "look at the store and the network to it, or raise backup.deadline_ms",
-            Reason::Registry => {
-                "it heals by itself once a leader is found and the archive is whole; else see the node's log"
-            }
-            Reason::Other => "see the node's log",
         }
     }
 }
 
-/// A reason, and what was seen.
+/// A failure of a store, with a message that is safe to show.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct StoreError {
     pub reason: Reason,
     pub what: String,
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for StoreError {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "{}: {}", self.reason.word(), self.what)
+        write!(to, "{}: {}", self.reason.label(), self.what)
     }
 }
 
-impl Error for Trouble {}
+impl Error for StoreError {}
 
-impl Trouble {
-    pub fn new(reason: Reason, what: impl Into<String>) -> Trouble {
+impl StoreError {
+    pub fn new(reason: Reason, what: impl Into<String>) -> StoreError {
         let what = what.into();
-        Trouble { reason, what }
+        StoreError { reason, what }
     }
 
-    /// Why a request was not answered.
-    fn of_request(error: &RequestError) -> Trouble {
+    /// Classifies a request that got no complete response.
+    fn of_request(error: &RequestError) -> StoreError {
         let reason = match error {
             RequestError::Connect { .. } => Reason::Unreachable,
             RequestError::Certificate { .. } => Reason::Untrusted,
             RequestError::Timeout { .. } => Reason::Stalled,
             RequestError::Interrupted { .. } => Reason::Cut,
         };
-        Trouble::new(reason, error.to_string())
+        StoreError::new(reason, error.to_string())
     }
 
-    /// What an object store's error means.
-    pub fn of_store(error: &object_store::Error) -> Trouble {
-        if let Some(trouble) = find::<Trouble>(error) {
-            return trouble.clone();
+    /// Classifies an error of `object_store`.
+    pub fn of_store(error: &object_store::Error) -> StoreError {
+        if let Some(classified) = find::<StoreError>(error) {
+            return classified.clone();
         }
         if let Some(request) = find::<RequestError>(error) {
-            return Trouble::of_request(request);
+            return StoreError::of_request(request);
         }
-        let text = chain(error);
+        let text = error_chain(error);
         if let Some(code) = between(&text, "<Code>", "</Code>") {
             return of_code(code, &text);
         }
         if text.contains("redirect") || text.contains("301 ") {
-            return Trouble::new(Reason::WrongRegion, "the store points elsewhere");
+            return StoreError::new(Reason::WrongRegion, "the store points elsewhere");
         }
         match error {
             object_store::Error::Unauthenticated { .. } => {
-                Trouble::new(Reason::WrongKey, "the store does not know this key")
+                StoreError::new(Reason::WrongKey, "the store does not know this key")
             }
             object_store::Error::PermissionDenied { .. } if !is_local(&text) => {
-                Trouble::new(Reason::Denied, "the store refuses")
+                StoreError::new(Reason::Denied, "the store refuses")
             }
             object_store::Error::NotFound { path, .. } => {
-                Trouble::new(Reason::Missing, format!("{path} is not there"))
+                StoreError::new(Reason::Missing, format!("{path} is not there"))
             }
             _ => match between(&text, "non-2xx status code: ", ":") {
-                Some(status) if status.starts_with("507") => Trouble::new(Reason::Full, "the store is full"),
-                Some(status) if status.starts_with('5') || status.starts_with("429") => {
-                    Trouble::new(Reason::Busy, format!("the store answers {status}"))
+                Some(status) if status.starts_with("507") => {
+                    StoreError::new(Reason::Full, "the store is full")
                 }
-                Some(status) => Trouble::new(Reason::Other, format!("the store answers {status}")),
-                None if is_local(&text) => Trouble::new(Reason::Folder, text),
-                None => Trouble::new(Reason::Other, "the store answers what is not understood"),
+                Some(status) if status.starts_with('5') || status.starts_with("429") => {
+                    StoreError::new(Reason::Busy, format!("the store answers {status}"))
+                }
+                Some(status) => StoreError::new(Reason::Other, format!("the store answers {status}")),
+                None if is_local(&text) => StoreError::new(Reason::Folder, text),
+                None => StoreError::new(Reason::Other, "the store answers what is not understood"),
             },
         }
     }
 
-    /// What a page means that came instead of an answer.
-    pub fn of_page(status: u16, page: &str) -> Trouble {
+    /// Classifies an error response by its status and body.
+    pub(super) fn of_page(status: u16, page: &str) -> StoreError {
         match between(page, "<Code>", "</Code>") {
             Some(code) => of_code(code, page),
-            None if status >= 500 => Trouble::new(Reason::Busy, format!("the store answers {status}")),
-            None => Trouble::new(Reason::Other, format!("the store answers {status}")),
+            None if status >= 500 => StoreError::new(Reason::Busy, format!("the store answers {status}")),
+            None => StoreError::new(Reason::Other, format!("the store answers {status}")),
         }
     }
 }
 
-/// A store's own word for what is wrong.
-fn of_code(code: &str, page: &str) -> Trouble {
+/// Classifies an S3 error code.
+fn of_code(code: &str, page: &str) -> StoreError {
     let (reason, what) = match code {
         "NoSuchBucket" => (Reason::NoBucket, "there is no such bucket"),
         "SignatureDoesNotMatch" => (
@@ -229,7 +188,7 @@ fn of_code(code: &str, page: &str) -> Trouble {
         Some(message) => format!("{what} ({code}: {})", readable(message)),
         None => format!("{what} ({code})"),
     };
-    Trouble::new(reason, what)
+    StoreError::new(reason, what)
 }
 
 /// A store's message as one short line, without anything that looks like a key.
@@ -267,7 +226,7 @@ fn between<'a>(text: &'a str, begin: &str, end: &str) -> Option<&'a str> {
     Some(rest[..rest.find(end)?].trim())
 }
 
-/// The first of a kind in a chain of causes.
+/// The first error of type `E` among the causes.
 fn find<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
     let mut next = Some(error);
     while let Some(cause) = next {
@@ -279,8 +238,8 @@ fn find<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a 
     None
 }
 
-/// An error with what is behind it, in one line.
-pub fn chain(error: &dyn Error) -> String {
+/// An error and its causes on one line.
+pub fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
@@ -291,4 +250,19 @@ pub fn chain(error: &dyn Error) -> String {
         next = cause.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_message_of_a_store_is_shown_on_one_line_and_without_keys() {
+        let page = "<Error><Code>AccessDenied</Code><Message>Key &apos;AKIAIOSFODNN7EXAMPLE&apos;\nmay not \
+            s3:AbortMultipartUpload</Message><StringToSign>hidden</StringToSign></Error>";
+        assert_eq!(
+            StoreError::of_page(403, page).what,
+            "the store refuses (AccessDenied: Key '***' may not s3:AbortMultipartUpload)"
+        );
+    }
 }

@@ -1,0 +1,83 @@
+//! Finds the keys that sign S3 requests: in files, in the environment, or from the instance role.
+
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use object_store::StaticCredentialProvider;
+use object_store::aws::{AwsCredential, AwsCredentialProvider};
+use zeroize::Zeroizing;
+
+use super::error::{Reason, StoreError};
+use super::instance_role;
+use super::settings::S3Settings;
+
+/// A key is a few dozen characters.
+const KEY_BYTES_MAX: u64 = 4 << 10;
+
+pub(super) fn provider(bucket: &str, settings: &S3Settings) -> Result<AwsCredentialProvider, StoreError> {
+    if settings.instance_role {
+        return instance_role::provider(bucket, settings);
+    }
+    let keys = Keys::read(settings)?;
+    Ok(Arc::new(StaticCredentialProvider::new(AwsCredential {
+        key_id: keys.access.to_string(),
+        secret_key: keys.secret.to_string(),
+        token: keys.token.map(|token| token.to_string()),
+    })))
+}
+
+/// Read each time a store is opened, so that new keys need no restart.
+struct Keys {
+    access: Zeroizing<String>,
+    secret: Zeroizing<String>,
+    token: Option<Zeroizing<String>>,
+}
+
+impl Keys {
+    fn read(settings: &S3Settings) -> Result<Keys, StoreError> {
+        let of = |file: &Path, name: &str| match file.as_os_str().is_empty() {
+            false => read_key(file).map(Some),
+            true => Ok(std::env::var(name)
+                .ok()
+                .filter(|text| !text.is_empty())
+                .map(Zeroizing::new)),
+        };
+        let none = || {
+            let what = "there is no access key: neither files in backup.s3 nor AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+            StoreError::new(Reason::Credentials, what)
+        };
+        let has_files = !settings.access_key_file.as_os_str().is_empty();
+        let token = match has_files && settings.session_token_file.as_os_str().is_empty() {
+            // A token of the environment belongs to the key of the environment.
+            true => None,
+            false => of(&settings.session_token_file, "AWS_SESSION_TOKEN")?,
+        };
+        Ok(Keys {
+            access: of(&settings.access_key_file, "AWS_ACCESS_KEY_ID")?.ok_or_else(none)?,
+            secret: of(&settings.secret_key_file, "AWS_SECRET_ACCESS_KEY")?.ok_or_else(none)?,
+            token,
+        })
+    }
+}
+
+/// Reads a key from a file that is not world-readable.
+fn read_key(file: &Path) -> Result<Zeroizing<String>, StoreError> {
+    let wrong = |why: String| StoreError::new(Reason::Credentials, format!("{}: {why}", file.display()));
+    let opened = std::fs::File::open(file).map_err(|error| wrong(error.to_string()))?;
+    let about = opened.metadata().map_err(|error| wrong(error.to_string()))?;
+    if about.permissions().mode() & 0o007 != 0 {
+        return Err(wrong(
+            "it can be read by others; set its mode to 0600 or 0640".to_owned(),
+        ));
+    }
+    let mut text = Zeroizing::new(String::new());
+    let read = opened.take(KEY_BYTES_MAX).read_to_string(&mut text);
+    read.map_err(|error| wrong(error.to_string()))?;
+    let key = text.trim();
+    if key.is_empty() || key.contains(char::is_whitespace) {
+        return Err(wrong("it must hold one key and nothing else".to_owned()));
+    }
+    Ok(Zeroizing::new(key.to_owned()))
+}

@@ -1,0 +1,127 @@
+//! Opens an object store, which is a local folder or a prefix in an S3 bucket, and uploads to it.
+//!
+//! Error messages name the settings as `backup.s3.*`, the section in which a server's configuration holds them.
+
+mod credentials;
+mod error;
+mod folder;
+mod instance_role;
+mod location;
+mod s3;
+mod settings;
+mod transport;
+mod upload;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use object_store::ObjectStore;
+use object_store::path::Path;
+
+pub use self::error::{Reason, StoreError, error_chain};
+pub use self::location::Location;
+use self::s3::Bucket;
+pub use self::settings::S3Settings;
+pub use self::upload::Upload;
+
+/// The objects at one [`Location`].
+#[derive(Clone)]
+pub struct Store {
+    objects: Arc<dyn ObjectStore>,
+    backend: Backend,
+    prefix: Option<Path>,
+}
+
+#[derive(Clone)]
+enum Backend {
+    Folder(PathBuf),
+    Bucket(Bucket),
+}
+
+impl Store {
+    /// Opens a store without sending a request. A missing folder is created; a missing bucket is not.
+    pub fn open(location: &Location, settings: &S3Settings) -> Result<Store, StoreError> {
+        match location {
+            Location::Folder(path) => Ok(Store {
+                objects: Arc::new(folder::open(path)?),
+                backend: Backend::Folder(path.clone()),
+                prefix: None,
+            }),
+            Location::Bucket { bucket, prefix } => {
+                let bucket = Bucket::open(bucket, settings)?;
+                Ok(Store {
+                    objects: Arc::new(bucket.s3.clone()),
+                    backend: Backend::Bucket(bucket),
+                    prefix: (!prefix.is_empty()).then(|| Path::from(prefix.as_str())),
+                })
+            }
+        }
+    }
+
+    /// Gets, puts, lists and deletes objects. It is not confined to the prefix: make paths with [`Store::path`].
+    pub fn objects(&self) -> &dyn ObjectStore {
+        self.objects.as_ref()
+    }
+
+    /// The prefix to list.
+    pub fn prefix(&self) -> Option<&Path> {
+        self.prefix.as_ref()
+    }
+
+    /// Whether listings are sorted by name. A folder's are not.
+    pub fn lists_in_order(&self) -> bool {
+        matches!(self.backend, Backend::Bucket(_))
+    }
+
+    /// The path of the object with this name.
+    pub fn path(&self, name: &str) -> Path {
+        match &self.prefix {
+            Some(prefix) => Path::from(format!("{prefix}/{name}")),
+            None => Path::from(name),
+        }
+    }
+
+    /// The name of an object, if it is directly below the prefix.
+    pub fn name_of(&self, path: &Path) -> Option<String> {
+        let mut name: &str = path.as_ref();
+        if let Some(prefix) = &self.prefix {
+            let prefix: &str = prefix.as_ref();
+            name = name.strip_prefix(prefix)?.strip_prefix('/')?;
+        }
+        (!name.contains('/')).then(|| name.to_owned())
+    }
+
+    /// Starts an object whose size is not known yet.
+    pub fn upload(&self, path: Path) -> Upload {
+        Upload::new(self.objects.clone(), path)
+    }
+
+    /// Aborts the unfinished uploads whose names `is_abandoned` accepts, and returns their number.
+    ///
+    /// Every such name must start with `name_prefix`, which narrows the listing of a bucket.
+    pub async fn abort_uploads(
+        &self,
+        name_prefix: &str,
+        is_abandoned: impl Fn(&str) -> bool + Send + 'static,
+    ) -> Result<usize, StoreError> {
+        match &self.backend {
+            Backend::Folder(path) => {
+                let path = path.clone();
+                tokio::task::spawn_blocking(move || folder::abort_uploads(&path, is_abandoned))
+                    .await
+                    .map_err(|error| StoreError::new(Reason::Other, error.to_string()))?
+            }
+            Backend::Bucket(bucket) => {
+                let mut aborted = 0;
+                for upload in bucket.uploads(self.path(name_prefix).as_ref()).await? {
+                    let name = self.name_of(&Path::from(upload.key.as_str()));
+                    if name.is_some_and(|name| is_abandoned(&name)) {
+                        bucket.abort(&upload).await?;
+                        aborted += 1;
+                    }
+                }
+                Ok(aborted)
+            }
+        }
+    }
+}

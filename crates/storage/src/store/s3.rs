@@ -1,0 +1,157 @@
+//! Opens an S3 bucket, and lists and aborts its unfinished multipart uploads.
+
+use std::time::Duration;
+
+use http::Method;
+use http_body_util::BodyExt;
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum, S3ConditionalPut};
+use object_store::client::{HttpRequest, HttpRequestBody};
+use object_store::multipart::MultipartStore;
+use object_store::path::Path;
+use object_store::signer::{SignedUrlOptions, Signer};
+use object_store::{BackoffConfig, RetryConfig};
+use url::Url;
+
+use super::credentials;
+use super::error::{Reason, StoreError};
+use super::settings::S3Settings;
+use super::transport::Transport;
+
+/// Retries of one request.
+const RETRIES_MAX: usize = 4;
+const RETRY_MAX: Duration = Duration::from_secs(120);
+const SIGNED_FOR: Duration = Duration::from_secs(300);
+/// Uploads in one listing. Once those are aborted, the next listing shows more.
+const UPLOADS_MAX: &str = "1000";
+
+/// The client for one bucket.
+#[derive(Clone, Debug)]
+pub(super) struct Bucket {
+    pub(super) s3: AmazonS3,
+    transport: Transport,
+}
+
+/// A multipart upload that was started and neither completed nor aborted.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct UnfinishedUpload {
+    pub(super) key: String,
+    id: String,
+}
+
+impl Bucket {
+    pub(super) fn open(bucket: &str, settings: &S3Settings) -> Result<Bucket, StoreError> {
+        let url = server(bucket, settings)?;
+        let timeout = Duration::from_millis(settings.patience_ms);
+        let transport = Transport::new(url.clone(), &settings.ca_file, timeout)
+            .map_err(|why| StoreError::new(Reason::Settings, format!("backup.s3.ca_file: {why}")))?;
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(bucket)
+            .with_region(&settings.region)
+            .with_endpoint(url.as_str().trim_end_matches('/'))
+            // Always given: without credentials `object_store` would ask the instance metadata service.
+            .with_credentials(credentials::provider(bucket, settings)?)
+            .with_virtual_hosted_style_request(!settings.path_style)
+            .with_conditional_put(S3ConditionalPut::ETagMatch)
+            // Not every server supports bulk deletes.
+            .with_disable_bulk_delete(true)
+            // `endpoint_url` has already refused plain HTTP where it is not allowed.
+            .with_allow_http(true)
+            .with_http_connector(transport.clone())
+            .with_retry(RetryConfig {
+                backoff: BackoffConfig::default(),
+                max_retries: RETRIES_MAX,
+                retry_timeout: RETRY_MAX,
+            });
+        if settings.checksum {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        let s3 = builder.build().map_err(|error| StoreError::of_store(&error))?;
+        Ok(Bucket { s3, transport })
+    }
+
+    /// Lists the unfinished uploads below a prefix.
+    pub(super) async fn uploads(&self, prefix: &str) -> Result<Vec<UnfinishedUpload>, StoreError> {
+        let odd = |error: &dyn std::error::Error| StoreError::new(Reason::Other, error.to_string());
+        let query = [("uploads", ""), ("prefix", prefix), ("max-uploads", UPLOADS_MAX)];
+        let options = SignedUrlOptions::new().with_query(query);
+        let signed = self
+            .s3
+            .signed_url_opts(Method::GET, &Path::default(), SIGNED_FOR, &options)
+            .await
+            .map_err(|error| StoreError::of_store(&error))?;
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.uri_mut() = signed.as_str().parse().map_err(|error| odd(&error))?;
+        let lost = |error: object_store::client::HttpError| {
+            StoreError::of_store(&object_store::Error::Generic {
+                store: "S3",
+                source: Box::new(error),
+            })
+        };
+        let answer = self.transport.client().execute(request).await.map_err(lost)?;
+        let status = answer.status();
+        let page = answer.into_body().collect().await.map_err(lost)?.to_bytes();
+        let page = String::from_utf8_lossy(&page);
+        match status.is_success() {
+            true => Ok(read_uploads(&page)),
+            false => Err(StoreError::of_page(status.as_u16(), &page)),
+        }
+    }
+
+    /// Aborts an upload, which deletes its parts.
+    pub(super) async fn abort(&self, upload: &UnfinishedUpload) -> Result<(), StoreError> {
+        let key = Path::from(upload.key.as_str());
+        match self.s3.abort_multipart(&key, &upload.id).await {
+            // Another process may have aborted it first.
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(StoreError::of_store(&error)),
+        }
+    }
+}
+
+/// The server that requests go to. Without `path_style` the bucket is part of its name.
+fn server(bucket: &str, settings: &S3Settings) -> Result<Url, StoreError> {
+    let wrong = |why| StoreError::new(Reason::Settings, format!("backup.s3.endpoint: {why}"));
+    let mut url = match settings.endpoint.is_empty() {
+        true => Url::parse(&format!("https://s3.{}.amazonaws.com", settings.region))
+            .map_err(|error| StoreError::new(Reason::Settings, format!("backup.s3.region: {error}")))?,
+        false => settings.endpoint_url().map_err(wrong)?,
+    };
+    if !settings.path_style {
+        let host = format!("{bucket}.{}", url.host_str().unwrap_or_default());
+        url.set_host(Some(&host))
+            .map_err(|error| wrong(error.to_string()))?;
+    }
+    Ok(url)
+}
+
+/// Parses a `ListMultipartUploads` response. Reeve's own object keys need no unescaping, and others are ignored.
+fn read_uploads(page: &str) -> Vec<UnfinishedUpload> {
+    let field = |upload: &str, name: &str| {
+        let rest = upload.split_once(&format!("<{name}>"))?.1;
+        Some(rest.split_once(&format!("</{name}>"))?.0.to_owned())
+    };
+    let uploads = page.split("<Upload>").skip(1).filter_map(|upload| {
+        let upload = upload.split_once("</Upload>")?.0;
+        Some(UnfinishedUpload {
+            key: field(upload, "Key")?,
+            id: field(upload, "UploadId")?,
+        })
+    });
+    uploads.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uploads_are_read_from_a_page() {
+        let page = "<ListMultipartUploadsResult><Bucket>b</Bucket><Upload><Initiated>x</Initiated><Key>p/a</Key><UploadId>1</UploadId></Upload><Upload><UploadId>2</UploadId><Key>p/b</Key></Upload></ListMultipartUploadsResult>";
+        let of = |key: &str, id: &str| UnfinishedUpload {
+            key: key.into(),
+            id: id.into(),
+        };
+        assert_eq!(read_uploads(page), [of("p/a", "1"), of("p/b", "2")]);
+        assert_eq!(read_uploads("<ListMultipartUploadsResult/>"), []);
+    }
+}

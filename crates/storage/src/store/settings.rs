@@ -1,0 +1,131 @@
+//! The settings for reaching an S3 bucket, and their validation.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use url::Url;
+
+use crate::http_client::is_loopback;
+
+/// How to reach a bucket. Keys are read from files or the environment, never from the configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct S3Settings {
+    /// `https://host:port`; empty for Amazon S3 in `region`.
+    pub endpoint: String,
+    pub region: String,
+    /// Puts the bucket name in the URL's path, not in the host name.
+    pub path_style: bool,
+    /// If both are empty, `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` are used.
+    pub access_key_file: PathBuf,
+    pub secret_key_file: PathBuf,
+    /// Only for temporary keys.
+    pub session_token_file: PathBuf,
+    /// Takes the keys of the EC2 instance's role, instead of files or the environment.
+    pub instance_role: bool,
+    /// Where `instance_role` gets them. Never contacted without it.
+    pub metadata_endpoint: String,
+    /// Sends a SHA-256 checksum with each upload, as Object Lock requires. Turn it off for a store that rejects the header.
+    pub checksum: bool,
+    /// PEM; when set, these CAs are trusted and no others.
+    pub ca_file: PathBuf,
+    /// Allows plain HTTP to an endpoint that is not on loopback.
+    pub allow_plain_http: bool,
+    /// A request fails after this long without a response. An upload of more than 1 MiB gets eight times as long.
+    pub patience_ms: u64,
+}
+
+impl Default for S3Settings {
+    fn default() -> S3Settings {
+        S3Settings {
+            endpoint: String::new(),
+            region: "us-east-1".to_owned(),
+            path_style: true,
+            access_key_file: PathBuf::new(),
+            secret_key_file: PathBuf::new(),
+            session_token_file: PathBuf::new(),
+            instance_role: false,
+            metadata_endpoint: "http://169.254.169.254".to_owned(),
+            checksum: true,
+            ca_file: PathBuf::new(),
+            allow_plain_http: false,
+            patience_ms: 30_000,
+        }
+    }
+}
+
+impl S3Settings {
+    /// Checks the settings. The error is the key that is wrong, and why.
+    pub fn validate(&self) -> Result<(), (&'static str, String)> {
+        let wrong = |field, why: &str| Err((field, why.to_owned()));
+        if self.region.is_empty() {
+            return wrong(
+                "backup.s3.region",
+                "must be set; any word will do for a server without regions",
+            );
+        }
+        if self.access_key_file.as_os_str().is_empty() != self.secret_key_file.as_os_str().is_empty() {
+            return wrong(
+                "backup.s3.secret_key_file",
+                "name both access_key_file and secret_key_file, or neither",
+            );
+        }
+        if self.instance_role {
+            if !self.access_key_file.as_os_str().is_empty() {
+                return wrong(
+                    "backup.s3.instance_role",
+                    "cannot be combined with access_key_file; remove one of them",
+                );
+            }
+            self.metadata_url()
+                .map_err(|why| ("backup.s3.metadata_endpoint", why))?;
+        }
+        if self.patience_ms < 100 {
+            return wrong("backup.s3.patience_ms", "must be at least 100");
+        }
+        if !self.endpoint.is_empty() {
+            self.endpoint_url().map_err(|why| ("backup.s3.endpoint", why))?;
+        }
+        Ok(())
+    }
+
+    /// Parses the endpoint. Plain HTTP needs a loopback address or `allow_plain_http`.
+    pub(super) fn endpoint_url(&self) -> Result<Url, String> {
+        let url = origin(&self.endpoint)?;
+        if url.scheme() == "http" && !self.allow_plain_http && !is_loopback(url.host()) {
+            return Err(
+                "it is plain http, where everybody on the way can read and change what passes; use https, or set backup.s3.allow_plain_http"
+                    .to_owned(),
+            );
+        }
+        Ok(url)
+    }
+
+    /// Parses the address of the instance metadata service, which uses plain HTTP.
+    pub(super) fn metadata_url(&self) -> Result<Url, String> {
+        origin(&self.metadata_endpoint)
+    }
+}
+
+/// Parses a URL that has only a scheme, a host and a port.
+fn origin(text: &str) -> Result<Url, String> {
+    let shape = || format!("{:?} is not https://host or https://host:port", redacted(text));
+    let url = Url::parse(text).map_err(|_| shape())?;
+    let is_bare = url.username().is_empty()
+        && url.password().is_none()
+        && matches!(url.path(), "" | "/")
+        && url.query().is_none()
+        && url.fragment().is_none();
+    if !matches!(url.scheme(), "http" | "https") || !is_bare || url.host().is_none() {
+        return Err(shape());
+    }
+    Ok(url)
+}
+
+/// Hides the user name and password of a URL.
+fn redacted(endpoint: &str) -> String {
+    match endpoint.rsplit_once('@') {
+        Some((_, rest)) => format!("***@{rest}"),
+        None => endpoint.to_owned(),
+    }
+}

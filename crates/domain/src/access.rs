@@ -10,7 +10,7 @@ use crate::ids::{NodeId, Revision, Stamp, TenantId, TokenId};
 use crate::policy::{Role, Scope};
 use crate::refusal::Refusal;
 use crate::state::{Change, Node, State};
-use crate::version::{self, Versions};
+use crate::version::Versions;
 use crate::words::Name;
 
 /// Somebody who may ask.
@@ -318,9 +318,7 @@ fn add_node(state: &mut State, addresses: NodeAddresses) -> Result<NodeId, Refus
 pub fn admit(state: &mut State, at: Stamp, id: &str, role: Role, scope: Scope) {
     let known = state.principals.get(id);
     let rev = known.map_or(1, |p| p.rev + 1);
-    let anew = known
-        .filter(|_| state.cluster.version >= version::TURNS)
-        .and_then(|p| if p.revoked { Some(at) } else { p.anew });
+    let anew = known.and_then(|p| if p.revoked { Some(at) } else { p.anew });
     let principal = Principal {
         id: id.to_owned(),
         role,

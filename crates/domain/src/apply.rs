@@ -230,7 +230,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         Command::BeginOperation(order) => operation::begin_one(state, at, &order).map(plain),
         Command::SetOperationLimits(order) => operation::set_limits(state, at, &order).map(plain),
         Command::Witness(witness) => Ok(self::witness(state, witness)),
-        Command::RaiseVersion(order) => version::raise(state, at, &order).map(plain),
+        Command::RaiseVersion(order) => version::raise(state, &order).map(plain),
         Command::RetryOperation(order) => operation::retry(state, at, order).map(plain),
         Command::ReportFindings(order) => isolation::report(state, at, order).map(plain),
         Command::ReportReadiness(order) => health::report(state, at, order).map(plain),

@@ -103,7 +103,7 @@ pub struct Cluster {
     pub issuing_chain_pem: String,
     pub issuing_key: Option<Sealed>,
     pub audit_key: Option<Sealed>,
-    /// Since when it is written down who was given a password. Left out where it always was.
+    /// Since when the holders of passwords are known. Unset unless the cluster was restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holders_since: Option<Stamp>,
     /// How many operations may be at work at once, where it is not as by default.

@@ -12,13 +12,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::MintToken;
 use crate::command::Command;
-use crate::ids::{NodeId, Stamp};
-use crate::operation::{Allow, Rotate, Scan};
+use crate::ids::NodeId;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
-use crate::tenant::{Create, Delete};
+use crate::tenant::Create;
 
 /// The cluster versions that a program knows, both ends included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +28,7 @@ pub struct Versions {
 
 impl Versions {
     /// What this program knows.
-    pub const KNOWN: Versions = Versions { min: 1, max: 9 };
+    pub const KNOWN: Versions = Versions { min: OLDEST, max: 9 };
 
     /// Whether a cluster at this version may be taken part in.
     pub fn holds(self, version: u32) -> bool {
@@ -48,23 +46,19 @@ impl fmt::Display for Versions {
     }
 }
 
-/// The version of a cluster whose founding names none.
+/// The oldest version that a release wrote. A node refuses to run a cluster at a lower one.
+pub const OLDEST: u32 = 8;
+/// The version of a `Found` command that names none.
 pub const FIRST: u32 = 1;
-/// Since here agents tell what their audits find, and a finding keeps a tenant out.
-pub const ISOLATION: u32 = 2;
-/// Since here credentials are changed, and it is written down who was given one.
-pub const ROTATION: u32 = 3;
 
-/// Since here operations wait for their turn, agents tell who is ready, and alerts are kept.
-pub const TURNS: u32 = 4;
+// A node's version is 0 until it has applied `Found`, so it can write the layouts from before these three in any cluster.
 /// Since here a node's snapshot holds State in pieces.
 pub const PIECES: u32 = 5;
 /// Since here a node's archive appends its blocks to a file of their own.
 pub const BLOCK_FILE: u32 = 6;
 /// Since here a node's archive keeps the index of audit records in pages.
 pub const INDEX_PAGES: u32 = 7;
-/// Since here an audit record shows a tenant by the hash of its row.
-pub const ROW_DIGEST: u32 = 8;
+
 /// Since here the registry stores pushed schemas, agents list their schema folders, and a step keeps a longer error.
 pub const SCHEMAS: u32 = 9;
 /// Since here the state holds when each principal's newest certificate expires.
@@ -98,21 +92,13 @@ pub fn since(command: &Command) -> u32 {
         Command::UploadSchemaChunks(_) | Command::PushSchema(_) => SCHEMAS,
         Command::ReportMember(order) if order.facts.schemas.is_some() => SCHEMAS,
         Command::UpdateGroupConfig(_) | Command::RestartGroup { .. } => GROUP_CONFIG,
-        Command::ReportMember(order) if order.facts.config.is_some() || order.facts.icu_locales => GROUP_CONFIG,
+        Command::ReportMember(order) if order.facts.config.is_some() || order.facts.icu_locales => {
+            GROUP_CONFIG
+        }
         Command::CreateTenant(Create { locale: Some(_), .. }) => GROUP_CONFIG,
         Command::UpdateTenant(order) if order.claims.is_some() => EDITED_CLAIMS,
-        Command::SetAllowlist(Allow { ends_all: true, .. })
-        | Command::MintToken(MintToken { former: Some(_), .. }) => TURNS,
-        Command::ReportMember(order) if !order.facts.unusable_channels.is_empty() => TURNS,
-        Command::CreateTenant(Create { turn, .. })
-        | Command::DeleteTenant(Delete { turn, .. })
-        | Command::ScanTenant(Scan { turn, .. })
-        | Command::SetAllowlist(Allow { turn, .. })
-        | Command::RotateCredential(Rotate { turn, .. })
-            if !turn.is_plain() =>
-        {
-            TURNS
-        }
+        // Every node must be able to read a raise, whatever it raises to.
+        Command::RaiseVersion(_) => FIRST,
         Command::CreateRegion(_)
         | Command::MintToken(_)
         | Command::RedeemToken(_)
@@ -130,20 +116,20 @@ pub fn since(command: &Command) -> u32 {
         | Command::TimeoutStep(_)
         | Command::CancelOperation(_)
         | Command::Witness(_)
-        // Every node must read the raise itself, whatever it raises to: it is as old as the founding.
-        | Command::RaiseVersion(_) => 1,
-        Command::ReportFindings(_)
+        | Command::ReportFindings(_)
         | Command::ScanTenant(_)
         | Command::RetryOperation(_)
-        | Command::SetAllowlist(_) => ISOLATION,
-        Command::RotateCredential(_) | Command::ReadCredential(_) | Command::AcknowledgeCredential(_) => ROTATION,
-        Command::BeginOperation(_)
+        | Command::SetAllowlist(_)
+        | Command::RotateCredential(_)
+        | Command::ReadCredential(_)
+        | Command::AcknowledgeCredential(_)
+        | Command::BeginOperation(_)
         | Command::SetOperationLimits(_)
         | Command::ReportReadiness(_)
         | Command::ReportAlerts(_)
         | Command::NoteTold(_)
         | Command::AcknowledgeAlert(_)
-        | Command::TestAlert(_) => TURNS,
+        | Command::TestAlert(_) => OLDEST,
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => Versions::KNOWN.max + 1,
     }
@@ -218,7 +204,7 @@ pub struct RaiseVersion {
 }
 
 /// Raises the version; it never falls, and no node of the roll is left behind.
-pub fn raise(state: &mut State, at: Stamp, order: &RaiseVersion) -> Result<Change, Refusal> {
+pub fn raise(state: &mut State, order: &RaiseVersion) -> Result<Change, Refusal> {
     if order.to <= state.cluster.version {
         return Ok(Change::none());
     }
@@ -229,9 +215,6 @@ pub fn raise(state: &mut State, at: Stamp, order: &RaiseVersion) -> Result<Chang
             order.to
         );
         return Err(Refusal::Fenced(why));
-    }
-    if state.cluster.version < ROTATION && order.to >= ROTATION {
-        state.cluster.holders_since = Some(at);
     }
     state.cluster.version = order.to;
     Ok(Change::of("cluster".to_owned()))

@@ -108,7 +108,6 @@ pub struct Seen {
     seen: Stamp,
     lag_bytes: u64,
     connections: u32,
-    /// A node that knows cluster version 1 only cannot read it, and hears of none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     audited: Option<Stamp>,
 }
@@ -362,7 +361,6 @@ mod tests {
         ];
         keep("question.v1", &questions);
         keep("reply.v1", &replies);
-        // What came with cluster version 2.
         let beat = r#"{"agent":"vn-1","lag_bytes":7,"connections":3,"last_audit_ms":1500}"#;
         gold::kept("message.v2/beat", &serde_json::from_str::<Beat>(beat).unwrap());
         let seen = r#"{"agent":"vn-1","seen":9,"lag_bytes":7,"connections":3,"audited":8}"#;

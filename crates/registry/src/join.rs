@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
-use reeve_domain::version;
-use reeve_proto::identity::{
-    Connector, Credentials, Expect, JoinToken, KeyRequest, Tuning, ca, channel, connector, pinned,
+use reeve_pki::{
+    Connector, Credentials, ExpectedNode, JoinToken, KeyRequest, Tuning, ca, channel, connector, pinned,
 };
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::read_level::Level;
@@ -72,14 +71,8 @@ pub async fn check_quorum(config: &Config, former: &Credentials) -> anyhow::Resu
         }),
         ..Default::default()
     };
-    let dial = connector(former, Expect::AnyNode)?;
-    let cluster = ask(config, &dial, async |mut seed| seed.get_cluster(asked).await).await?;
-    if cluster.cluster_version < version::TURNS {
-        bail!(
-            "below cluster version {} a node comes back with a token only",
-            version::TURNS
-        );
-    }
+    let dial = connector(former, ExpectedNode::AnyNode)?;
+    ask(config, &dial, async |mut seed| seed.get_cluster(asked).await).await?;
     Ok(())
 }
 
@@ -111,7 +104,7 @@ pub async fn join_if(
         version_max: release::known().max,
     };
     let dial = match former {
-        Some(former) => connector(former, Expect::AnyNode)?,
+        Some(former) => connector(former, ExpectedNode::AnyNode)?,
         None => pinned(token.pin())?,
     };
     let answer = ask(config, &dial, async |mut seed| {
@@ -128,7 +121,7 @@ pub async fn join_if(
     let root = root_of(&answer.certificate_chain_pem)?;
     let credentials = Credentials::from_pem(&answer.certificate_chain_pem, &request.key_pem, &root)
         .context("the certificate that came back does not fit")?;
-    let pin = reeve_proto::identity::token::pin_of(&root)?;
+    let pin = reeve_pki::token::pin_of(&root)?;
     if pin != token.pin() {
         bail!("the certificate does not lead to the root that the token names");
     }
@@ -251,7 +244,7 @@ fn root_of(chain_pem: &str) -> anyhow::Result<String> {
 mod tests {
     use std::time::SystemTime;
 
-    use reeve_proto::identity::{Issuer, SpiffeId, Usage};
+    use reeve_pki::{Issuer, SpiffeId, Usage};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Which release this program is: its own version, and the cluster versions that it knows.
 //!
-//! A build with the feature `mutants` may stand in for another release: `REEVE_PRETEND_VERSION=9` makes it one that
-//! knows the versions 1 to 9. What is different then is the set of versions, and with it the commands that it can read
+//! A build with the feature `mutants` may stand in for another release: `REEVE_PRETEND_VERSION=10` makes it one that
+//! knows the versions 8 to 10. What is different then is the set of versions, and with it the commands that it can read
 //! and propose; everything else is this program.
 
 use reeve_domain::Versions;
@@ -29,8 +29,8 @@ pub fn known() -> Versions {
         let asked = std::env::var("REEVE_PRETEND_VERSION").ok();
         let max = asked.and_then(|text| text.parse().ok());
         max.map_or(Versions::KNOWN, |max| Versions {
-            min: Versions::KNOWN.min.min(max),
             max,
+            ..Versions::KNOWN
         })
     })
 }
@@ -93,6 +93,8 @@ mod tests {
         assert_eq!(check_pretence(None), Ok(()));
         assert!(check_pretence(Some("next")).is_err());
         assert_eq!(check(0), Ok(()));
+        assert_eq!(check(8), Ok(()));
+        assert!(check(7).is_err());
         assert_eq!(check(Versions::KNOWN.max), Ok(()));
         let why = check(Versions::KNOWN.max + 1).unwrap_err();
         assert!(

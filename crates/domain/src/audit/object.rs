@@ -7,7 +7,6 @@ use crate::pieces::TenantRow;
 use crate::schema;
 use crate::state::{Change, State};
 use crate::tenant::Tenant;
-use crate::version;
 use crate::words::Name;
 
 /// Of all that a change names, as this State has it.
@@ -20,9 +19,6 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     let tenant = change.tenant.as_ref().and_then(|id| state.tenants.get(id));
     let operation = change.operation.as_ref().and_then(|id| state.operations.get(id));
     let group = change.group.as_ref().and_then(|name| state.groups.get(name));
-    if state.cluster.version < version::ROW_DIGEST {
-        return digest::of(&(&change.resource, tenant, operation, group));
-    }
     let tenant = tenant.map(|tenant| ByteArray::new(of_row(tenant)));
     let config = change
         .group

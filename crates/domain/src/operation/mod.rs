@@ -34,7 +34,6 @@ use crate::credential::Next;
 use crate::ids::{Epoch, OperationId, Revision, Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
-use crate::version;
 use crate::words::{Cidr, Slug};
 
 /// One durable job.
@@ -196,7 +195,7 @@ pub(crate) fn open(state: &mut State, at: Stamp, actor: &str, opening: Opening) 
         id: opening.id,
         kind: opening.kind,
         status: Status::Queued,
-        steps: steps(opening.kind, &group.primary, state.cluster.version),
+        steps: steps(opening.kind, &group.primary),
         tenant: tenant.id,
         slug: tenant.slug,
         cursor: 0,
@@ -213,7 +212,7 @@ pub(crate) fn open(state: &mut State, at: Stamp, actor: &str, opening: Opening) 
         wanted: opening.wanted,
         ends_all: false,
         priority: opening.priority,
-        entered: (state.cluster.version >= version::TURNS).then(|| state.revision.next()),
+        entered: Some(state.revision.next()),
         modified: state.revision.next(),
     };
     enter(state, at, operation)?;

@@ -13,7 +13,6 @@ use crate::operation::{
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::{Status, Tenant};
-use crate::version;
 
 /// The shortest and the longest time that clients may be waited for.
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 86_400_000;
@@ -41,9 +40,7 @@ pub struct Rotate {
 /// version than the next one is refused: two were asked for at once.
 pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Result<Change, Refusal> {
     if order.leaked {
-        if state.cluster.version >= version::TURNS {
-            state.tenant(&order.tenant)?.check_etag(&order.etag)?;
-        }
+        state.tenant(&order.tenant)?.check_etag(&order.etag)?;
         if let Some(change) = hasten(state, at, &order.tenant)? {
             return Ok(change);
         }
@@ -56,7 +53,7 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
         return Err(Refusal::field("grace", why));
     }
     state.tenant(&order.tenant)?.check_etag(&order.etag)?;
-    if order.leaked && state.cluster.version >= version::TURNS {
+    if order.leaked {
         give_up_stuck(state, at, &order)?;
     }
     let tenant = state.tenant(&order.tenant)?;
@@ -77,7 +74,7 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
         kind: Kind::Rotate,
         tenant: order.tenant,
         wanted,
-        priority: match order.leaked && state.cluster.version >= version::TURNS {
+        priority: match order.leaked {
             true => Priority::Urgent,
             false => order.turn.priority,
         },

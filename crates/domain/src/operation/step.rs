@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Stamp;
 use crate::operation::Kind;
-use crate::version;
 use crate::words::Name;
 
 /// One step of an operation.
@@ -216,8 +215,8 @@ impl Step {
     }
 }
 
-/// The steps of a kind, in order, as a cluster at a version knows them.
-pub fn steps(kind: Kind, agent: &Name, version: u32) -> Vec<Step> {
+/// The steps of a kind, in order.
+pub fn steps(kind: Kind, agent: &Name) -> Vec<Step> {
     let goals: &[Goal] = match kind {
         Kind::Onboard => &[
             Goal::CreateRoles,
@@ -251,8 +250,8 @@ pub fn steps(kind: Kind, agent: &Name, version: u32) -> Vec<Step> {
         }
         _ => Addressee::Agent(agent.clone()),
     };
-    let known = goals
+    goals
         .iter()
-        .filter(|goal| version >= version::ISOLATION || **goal != Goal::Audit);
-    known.map(|goal| Step::new(*goal, addressee(*goal))).collect()
+        .map(|goal| Step::new(*goal, addressee(*goal)))
+        .collect()
 }

@@ -15,7 +15,6 @@ use crate::operation::{Goal, Kind, Operation, Status, allow, rotate, scan};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::{self, Tenant};
-use crate::version;
 use crate::words::Name;
 
 /// Which of those that wait goes first.
@@ -171,9 +170,8 @@ pub(crate) fn is_free(state: &State, tenant: &Tenant, turn: Turn) -> Result<bool
 
 /// Writes a new operation down, and begins it if it is its turn. Nobody who waited can begin because it came.
 pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Result<(), Refusal> {
-    let is_limited = state.cluster.version >= version::TURNS;
     if holds_its_tenant(state, &operation) {
-        if !is_limited || Load::of(state, |_| true).full(state, &operation).is_none() {
+        if Load::of(state, |_| true).full(state, &operation).is_none() {
             begin(state, at, operation);
             return Ok(());
         }

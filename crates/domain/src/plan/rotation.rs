@@ -8,7 +8,6 @@ use crate::operation::{Kind, Status as End};
 use crate::plan::Sightings;
 use crate::state::State;
 use crate::tenant::{Status, Tenant};
-use crate::version;
 
 /// How old a credential may become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,9 +44,6 @@ pub fn due(
     now: Stamp,
     schedule: Schedule,
 ) -> Vec<TenantId> {
-    if state.cluster.version < version::ROTATION {
-        return Vec::new();
-    }
     let overdue = overdue(state, census, now, schedule.every_ms);
     if overdue.is_empty() {
         return Vec::new();

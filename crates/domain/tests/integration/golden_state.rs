@@ -203,8 +203,6 @@ fn busy() -> State {
 #[test]
 fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
     gold::kept("state.v1/busy", &busy());
-    gold::kept("state.v2/busy", &busy());
-    gold::kept("state.v3/busy", &busy());
     let (now, state) = (busy(), gold::kept("state.v4/busy", &busy()));
     let new: Vec<String> = gold::paths(&now)
         .difference(&gold::paths(&state))

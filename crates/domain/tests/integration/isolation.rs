@@ -341,18 +341,3 @@ fn a_scan_only_looks_and_the_tenant_is_served_meanwhile() {
         Err(Refusal::TenantNotFound(_))
     ));
 }
-
-#[test]
-fn a_cluster_that_has_not_risen_yet_knows_neither() {
-    let mut world = two();
-    world.state.cluster.version = 1;
-    assert!(matches!(
-        scan(&mut world, 1, 7).outcome,
-        Err(Refusal::ClusterVersionTooLow { needs: 2, is: 1, .. })
-    ));
-    let told = world.find("vn-1", vec![found(Rule::Hba, None, "open")]).unwrap();
-    assert!(matches!(told.outcome, Err(Refusal::ClusterVersionTooLow { .. })));
-    world.create(3, "hue", "vn", None);
-    let steps = &world.state.operations[&world.operation(3)].steps;
-    assert!(steps.iter().all(|step| step.goal != Goal::Audit));
-}

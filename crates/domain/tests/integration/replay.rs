@@ -33,8 +33,11 @@ fn a_kept_log_makes_the_state_that_it_has_always_made() {
         gold::kept(&format!("replay/v{newest}"), &log);
         std::fs::write(path(newest), replay(&log).join("\n") + "\n").unwrap();
     }
-    let mut kept = 0;
-    for version in (1..=newest).filter(|version| path(*version).exists()) {
+    for version in Versions::KNOWN.min..=newest {
+        assert!(
+            path(version).exists(),
+            "version {version} has no log; `UPDATE=1` writes the newest"
+        );
         let log = log(version);
         let then = std::fs::read_to_string(path(version)).unwrap();
         let now = replay(&log);
@@ -51,9 +54,7 @@ fn a_kept_log_makes_the_state_that_it_has_always_made() {
                 log[number].command,
             );
         }
-        kept = version;
     }
-    assert_eq!(kept, newest, "version {newest} has no log; `UPDATE=1` writes one");
 }
 
 /// What is new gets its line in the next log: a version's own is kept as it is.

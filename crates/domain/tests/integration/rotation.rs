@@ -9,7 +9,6 @@ use reeve_domain::plan::Sightings;
 use reeve_domain::plan::operations::{Reason, Verdict, judge, orders_for, plan};
 use reeve_domain::plan::rotation::{Schedule, due};
 use reeve_domain::policy::Role;
-use reeve_domain::version::ROTATION;
 use reeve_domain::{Actor, Applied, Command, Event, OperationId, Refusal, Stamp, TenantId};
 
 use crate::world::{World, name, sealed};
@@ -501,6 +500,4 @@ fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests()
         schedule,
     );
     assert!(silent.is_empty(), "an agent that is away is given orders");
-    world.state.cluster.version = ROTATION - 1;
-    assert!(now(&world).is_empty(), "not every node could read the order");
 }

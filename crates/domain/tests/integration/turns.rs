@@ -16,7 +16,6 @@ use reeve_domain::policy::Role;
 use reeve_domain::restore::{Restore, restore};
 use reeve_domain::{Actor, Applied, Command, Event, OperationId, Refusal, Stamp, TenantId};
 
-use crate::gold;
 use crate::world::{self, World, name};
 
 const QUEUE: Turn = Turn {
@@ -685,40 +684,4 @@ fn queues_are_bounded() {
     );
     assert!(world.state.find_tenant("late").is_err());
     world.create(50_001, "elsewhere", "eu", None).outcome.unwrap();
-}
-
-/// What an older node would not know must not be in the State of a cluster that has one.
-#[test]
-fn before_its_version_nobody_waits_for_a_turn_and_nothing_of_it_is_written() {
-    let mut world = World::with_regions(&["vn"]);
-    world.state.cluster.version = 3;
-    for serial in 1..=20 {
-        world.create(serial, &ward(serial), "vn", None).outcome.unwrap();
-        assert_eq!(status(&world, serial), Status::Running);
-    }
-    for serial in 1..=4 {
-        finish(&mut world, serial);
-    }
-    let refused = scan(&mut world, 30, 1, QUEUE).outcome;
-    assert!(
-        matches!(refused, Err(Refusal::ClusterVersionTooLow { needs: 4, .. })),
-        "{refused:?}"
-    );
-    scan(&mut world, 31, 1, Turn::default()).outcome.unwrap();
-    rotate(&mut world, 32, 2, true, Turn::default()).outcome.unwrap();
-    world.delete(33, "ward-3", "ward-3").outcome.unwrap();
-    // As it was refused then: the holder is told of before a wrong name is.
-    let busy = world.delete(34, "ward-3", "wrong").outcome;
-    assert!(
-        matches!(busy, Err(Refusal::OperationInProgress { .. })),
-        "{busy:?}"
-    );
-    let written = gold::paths(&world.state);
-    for new in ["priority", "entered", "queued", "limits", "unready"] {
-        let found: Vec<_> = written
-            .iter()
-            .filter(|path| path.split('.').any(|part| part == new))
-            .collect();
-        assert!(found.is_empty(), "{found:?}");
-    }
 }

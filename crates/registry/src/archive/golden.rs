@@ -1,6 +1,6 @@
 //! What the archive keeps, as the bytes that it had: a revision's change, and a block of two.
 
-use reeve_domain::{Event, Revision, State, apply};
+use reeve_domain::{Command, Event, Revision, State, apply, version};
 
 use super::{Change, block};
 use crate::gold;
@@ -18,6 +18,9 @@ fn changes() -> Vec<Change> {
         let text: String = text.split_whitespace().collect();
         let mut entry: reeve_domain::Entry = rmp_serde::from_slice(&hex::decode(text).unwrap()).unwrap();
         (entry.actor, entry.request) = (actor, None);
+        if let Command::Found(found) = &mut entry.command {
+            found.version = version::OLDEST;
+        }
         let applied = apply(&mut state, &entry);
         changes.extend(Change::of(&applied));
     }

@@ -2,7 +2,7 @@
 
 use reeve_domain::alert::{Acknowledge, TestAlert};
 use reeve_domain::ids::AlertId;
-use reeve_domain::{Answer, Command, Refusal, State, version};
+use reeve_domain::{Answer, Command, Refusal, State};
 use reeve_proto::convert::BadField;
 use reeve_proto::error::Reason;
 use reeve_proto::v1::alert_service_server::AlertService;
@@ -100,20 +100,12 @@ impl Alerts {
     }
 }
 
-/// Any alert may name tenants: they are for who sees all of them. An empty list where nobody looks would be no good news.
+/// Any alert may name tenants: they are for who sees all of them.
 fn check(state: &State, call: &Call) -> Result<(), Status> {
     if !policy::standing(state, &call.caller, call.action())?.sees_everything() {
         let why =
             "alerts are of the whole fleet, and you may see some tenants of it; ask somebody who sees all";
         return Err(error::status(Reason::PermissionDenied, why, &[]));
-    }
-    if state.cluster.version < version::TURNS {
-        return Err(error::refusal(&Refusal::ClusterVersionTooLow {
-            command: "alerts".to_owned(),
-            needs: version::TURNS,
-            is: state.cluster.version,
-            behind: String::new(),
-        }));
     }
     Ok(())
 }

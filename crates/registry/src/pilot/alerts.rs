@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use reeve_domain::Command;
 use reeve_domain::alert::ReportAlerts;
 use reeve_domain::census::Census;
 use reeve_domain::plan::alerts::{Memory, Seen, delta, look};
-use reeve_domain::{Command, version};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -77,7 +77,7 @@ async fn round(rooms: &Rooms, led: &mut Option<Term>) {
 async fn news(rooms: &Rooms, memory: &mut Memory, census: &mut Census) -> Option<ReportAlerts> {
     let published = rooms.consensus.published();
     let state = &published.state;
-    if state.cluster.id.is_empty() || state.cluster.version < version::TURNS {
+    if state.cluster.id.is_empty() {
         return None;
     }
     let now = pilot::now(state);

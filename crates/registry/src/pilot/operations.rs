@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use reeve_domain::Command;
 use reeve_domain::plan::{AGENT_SILENT_MS, operations, turns};
-use reeve_domain::{Command, version};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -59,8 +59,7 @@ async fn round(rooms: &Rooms, led: &mut Led) {
         info!(operation = %timeout.operation, step = timeout.step, attempt = timeout.attempt, "the time of a try is over");
         due.push(Command::TimeoutStep(timeout));
     }
-    let led_for_long = led.for_long(rooms.consensus.term());
-    if led_for_long && state.cluster.version >= version::TURNS {
+    if led.for_long(rooms.consensus.term()) {
         for begin in turns::plan(state, &sightings, now) {
             info!(operation = %begin.operation, "nobody is heard whom it waits for");
             due.push(Command::BeginOperation(begin));

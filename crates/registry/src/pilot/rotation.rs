@@ -5,7 +5,7 @@ use std::time::Duration;
 use reeve_domain::census::Census;
 use reeve_domain::operation::{Priority, Rotate, Turn};
 use reeve_domain::plan::rotation::{Schedule, due};
-use reeve_domain::{Command, OperationId, State, TenantId, version};
+use reeve_domain::{Command, OperationId, State, TenantId};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -92,12 +92,9 @@ fn order(rooms: &Rooms, state: &State, id: &TenantId, grace_ms: u64) -> Option<R
             next,
             leaked: false,
             grace_ms,
-            turn: match state.cluster.version >= version::TURNS {
-                true => Turn {
-                    queue: false,
-                    priority: Priority::Background,
-                },
-                false => Turn::default(),
+            turn: Turn {
+                queue: false,
+                priority: Priority::Background,
             },
         }),
         Err(cause) => {

@@ -21,7 +21,7 @@ pub struct Beat {
     pub agent: Name,
     pub lag_bytes: u64,
     pub connections: u32,
-    /// Since its isolation audit last came to the end of a round. A node that knows cluster version 1 only cannot read it.
+    /// Since its isolation audit last came to the end of a round.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_audit_ms: Option<u64>,
 }

@@ -13,8 +13,8 @@ use reeve_domain::ids::TokenId;
 use reeve_domain::policy::{Action, Role, Scope, allows};
 use reeve_domain::words::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Refusal, Stamp, State, TenantId};
+use reeve_pki::{ConnectionHandle, Peer, SpiffeId};
 use reeve_proto::Rpc;
-use reeve_proto::identity::{Line, Peer, SpiffeId};
 
 use super::*;
 use crate::consensus::Forwarded;
@@ -150,14 +150,13 @@ fn every_role_may_call_exactly_this() {
 fn who_comes_back_after_its_rights_were_taken_leaves_its_former_certificates_behind() {
     let mut state = state();
     let ehr = id(Role::Service);
-    state.cluster.version = reeve_domain::version::TURNS;
     let enrolled = |seconds: u64| Peer {
         spiffe: Some(SpiffeId::parse(ehr).unwrap()),
         cert_sha256: Some([7; 32]),
         issued: Some(UNIX_EPOCH + Duration::from_secs(seconds)),
         addr: "10.0.0.9:5000".parse().unwrap(),
         excess: None,
-        line: Line::default(),
+        line: ConnectionHandle::default(),
     };
     let knows = |state: &State, seconds| {
         decide(state, &Caller::of(&enrolled(seconds)), Action::KnowSelf, None).is_ok()

@@ -18,9 +18,9 @@ use reeve_chaos::storm::Played;
 use reeve_chaos::world::registry;
 use reeve_client::v1::{ErrorReason, Role, TransferLeaderRequest};
 use reeve_client::{Error, grpc::reason, request_id};
-use reeve_domain::version::{BLOCK_FILE, INDEX_PAGES, PIECES};
+use reeve_domain::version::OLDEST;
 use reeve_local::{Fleet, Mode, until};
-use reeve_proto::identity::KeyRequest;
+use reeve_pki::KeyRequest;
 
 const REGISTERS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -168,79 +168,36 @@ async fn an_old_program_is_told_by_a_snapshot_too() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// A step that was really taken: snapshots are written in pieces since, and a program of before cannot read those.
+/// From the last release's cluster version to this program's, with a node that catches up from a snapshot at each.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_stay_whole_until_the_last_program_that_needs_them_so_is_gone() -> Result<()> {
+async fn snapshots_are_installed_before_and_after_the_version_rises() -> Result<()> {
+    let current = reeve_domain::Versions::KNOWN.max;
     let settings = toml::toml! {
         [raft]
         snapshot_entries = 20
         trailing_entries = 5
     };
-    let before = registry().node_env(RELEASE, &(PIECES - 1).to_string());
+    let before = registry().node_env(RELEASE, &OLDEST.to_string());
     let fleet = before.node_settings(settings).start().await?;
     for id in [1, 2] {
-        change(&fleet, id, PIECES).await?;
+        change(&fleet, id, current).await?;
     }
-    ensure!(by_a_snapshot(&fleet).await? == PIECES - 1);
-    change(&fleet, 3, PIECES).await?;
+    ensure!(by_a_snapshot(&fleet).await? == OLDEST);
+    change(&fleet, 3, current).await?;
     until("the version to rise", PATIENCE, async || {
-        Ok((cluster(fleet.node(3)?).await?.cluster_version == PIECES).then_some(()))
+        Ok((cluster(fleet.node(3)?).await?.cluster_version == current).then_some(()))
     })
     .await?;
-    ensure!(by_a_snapshot(&fleet).await? == PIECES);
+    ensure!(by_a_snapshot(&fleet).await? == current);
     fleet.shutdown().await
 }
 
-/// Another one: the archive's blocks have a file of their own since, in which a program of before would not look.
+/// The index of audit records is buffered in memory, and written in pages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn archives_keep_their_blocks_where_they_were_until_the_last_program_that_needs_them_there_is_gone()
--> Result<()> {
-    let before = registry().node_env(RELEASE, &(BLOCK_FILE - 1).to_string());
-    let fleet = before.start().await?;
-    // How many nodes use the file, when all have a new change in their archives.
-    let in_use = async || {
-        create_region(fleet.api(), &format!("r-{}", request_id())).await?;
-        same_everywhere(&fleet).await?;
-        audit_chain_whole::hold(&fleet).await?;
-        let files = fleet
-            .nodes()
-            .iter()
-            .map(|node| node.data_dir().join("archive/blocks"));
-        anyhow::Ok(
-            files
-                .filter(|file| file.metadata().is_ok_and(|file| file.len() > 0))
-                .count(),
-        )
-    };
-    for id in [1, 2] {
-        change(&fleet, id, BLOCK_FILE).await?;
-    }
-    ensure!(in_use().await? == 0);
-    change(&fleet, 3, BLOCK_FILE).await?;
-    until("the version to rise", PATIENCE, async || {
-        Ok((cluster(fleet.node(3)?).await?.cluster_version == BLOCK_FILE).then_some(()))
-    })
-    .await?;
-    ensure!(in_use().await? == 3);
-    fleet.shutdown().await
-}
-
-/// Another one: the index of audit records gathers in memory since, and is written in pages.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_from_before_the_index_had_pages_and_those_that_a_kill_took_from_it_are_found() -> Result<()>
-{
-    let fleet = registry().node_env(RELEASE, &(INDEX_PAGES - 1).to_string());
-    let fleet = fleet.start().await?;
-    for id in [1, 2, 3] {
-        create_region(fleet.api(), &format!("before-{id}")).await?;
-        change(&fleet, id, INDEX_PAGES).await?;
-    }
-    until("the version to rise", PATIENCE, async || {
-        Ok((cluster(fleet.node(3)?).await?.cluster_version == INDEX_PAGES).then_some(()))
-    })
-    .await?;
+async fn records_that_a_kill_took_from_the_index_are_found() -> Result<()> {
+    let fleet = registry().start().await?;
     for number in 0..100 {
-        create_region(fleet.api(), &format!("since-{number}")).await?;
+        create_region(fleet.api(), &format!("r-{number}")).await?;
     }
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
     fleet.nodes().iter().try_for_each(|node| node.start())?;

@@ -20,13 +20,16 @@ fn golden() -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_file_of_every_format_verifies_and_restores() {
+async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores() {
     let file = golden();
     if !file.exists() && std::env::var_os("UPDATE").is_some() {
         fs::write(&file, World::busy().save()).unwrap();
     }
-    let (report, state) = check(open(&file).unwrap(), Some(&key()), &mut |_| Ok(())).unwrap();
-    let (inside, before) = (report.inside.unwrap(), state.unwrap());
+    let verify = |file: &Path| {
+        let (report, state) = check(open(file).unwrap(), Some(&key()), &mut |_| Ok(())).unwrap();
+        (report.inside.unwrap(), state.unwrap())
+    };
+    let (inside, _) = verify(&file);
     assert_eq!(
         (inside.header.format, inside.header.cluster_id.as_str()),
         (FORMAT, "c-1")
@@ -36,7 +39,7 @@ async fn a_file_of_every_format_verifies_and_restores() {
     let root_key = dir.path().join("root.key");
     fs::write(&root_key, hex::encode(KEY)).unwrap();
     fs::set_permissions(&root_key, fs::Permissions::from_mode(0o600)).unwrap();
-    let order = Order {
+    let mut order = Order {
         sum: None,
         file,
         root_key,
@@ -46,6 +49,13 @@ async fn a_file_of_every_format_verifies_and_restores() {
         admin: "vera".into(),
         records: None,
     };
+    // The file holds a cluster at version 1. The CLI's `last_release` tests restore a backup that a release wrote.
+    let refused = restore(&order).await.unwrap_err().to_string();
+    assert!(refused.contains("this cluster is at version 1,"), "{refused}");
+
+    order.file = dir.path().join("current.snapshot");
+    fs::write(&order.file, World::busy().save()).unwrap();
+    let (inside, before) = verify(&order.file);
     let made = restore(&order).await.unwrap();
     assert_eq!(
         (made.from_revision, made.records),

@@ -1,8 +1,8 @@
 //! What lies under a snapshot's blocks: a State, whole or in pieces.
 //!
 //! ```text
-//! before cluster version 5:  State
-//! since:                     head | (length | piece)*          see docs/decisions/0022
+//! before the cluster is founded:  State
+//! after:                          head | (length | piece)*          see docs/decisions/0022
 //! ```
 //! The head reads as a State of a later release, so a program of before says what to install, and takes it for no damage.
 
@@ -89,7 +89,7 @@ fn in_pieces(mut from: impl Read) -> Result<State, Unread> {
         Error::InvalidMarkerRead(error) | Error::InvalidDataRead(error) => Unread::File(error),
         other => Unread::Damaged(other.to_string()),
     })?;
-    if head.pieces != LAYOUT || release::known().max < version::PIECES {
+    if head.pieces != LAYOUT {
         let why = format!("its pieces have layout {}", head.pieces);
         return Err(Unread::Unknown(unknown_state(&head.cluster, &why)));
     }

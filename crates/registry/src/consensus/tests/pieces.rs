@@ -77,9 +77,9 @@ fn golden_pieces_are_read_as_they_were_written() {
 }
 
 #[test]
-fn a_cluster_that_may_have_older_programs_gets_its_state_whole() {
+fn a_state_without_a_cluster_version_is_written_whole() {
     let mut state = busy();
-    state.cluster.version = version::PIECES - 1;
+    state.cluster.version = 0;
     assert!(written(&state) == rmp_serde::to_vec_named(&state).unwrap());
     assert_eq!(load(&written(&state)).unwrap(), state);
 }
@@ -106,7 +106,7 @@ fn pieces_of_a_later_release_are_no_damage() {
         ]
         .concat()
     };
-    assert_eq!(load(&head(5)).unwrap_err().kind(), ErrorKind::InvalidData);
+    assert_eq!(load(&head(8)).unwrap_err().kind(), ErrorKind::InvalidData);
     let cases = [
         (head(99), "no beginning"),
         (replaced(&bytes, b"pieces\x01", b"pieces\x02"), "have layout 2"),

@@ -130,7 +130,7 @@ async fn an_entry_that_this_program_does_not_know_is_named_and_never_passed_over
 async fn a_raise_beyond_what_this_program_knows_ends_it() {
     let to = Versions::KNOWN.max + 1;
     let folder = tempfile::tempdir().unwrap();
-    let state = founded(1);
+    let state = founded(Versions::KNOWN.min);
     store(&folder).write(&at(40), &state, || Ok(())).unwrap();
     let (machine, said) = open(&folder);
     let mut machine = machine.unwrap();

@@ -18,7 +18,7 @@ use reeve_domain::plan::operations;
 use reeve_domain::record::Said;
 use reeve_domain::words::Name;
 use reeve_domain::{Command, Epoch, OperationId, Refusal, Revision, State, health, isolation, version};
-use reeve_proto::convert::{self, Told as Fares};
+use reeve_proto::convert::{self, TenantHealthReport as Fares};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::{BeatAck, FindingsAck, Message as Down, ReportAck, Welcome};
@@ -252,12 +252,11 @@ impl Session {
 
     async fn beat(&self, beat: Beat, outbox: &Outbox) -> Result<(), Status> {
         let last_audit = beat.last_audit.as_ref().and_then(convert::time::length);
-        let told = self.desk.state().cluster.version >= version::ISOLATION;
         let sighting = pilot::Beat {
             agent: self.agent.clone(),
             lag_bytes: beat.lag_bytes,
             connections: beat.connections,
-            last_audit_ms: last_audit.filter(|_| told).map(|ago| ago.as_millis() as u64),
+            last_audit_ms: last_audit.map(|ago| ago.as_millis() as u64),
         };
         let leader_heard = self.desk.sighted(sighting).await;
         let ack = BeatAck {
@@ -287,9 +286,6 @@ impl Session {
         };
         let mut facts = convert::facts_from_wire(facts)?;
         let state = self.desk.state();
-        if state.cluster.version < version::TURNS {
-            facts.unusable_channels.clear();
-        }
         // Every heartbeat carries the facts, so the first one after the version has risen reports this.
         if state.cluster.version < version::SCHEMAS {
             facts.remove_version_9_fields();
@@ -346,9 +342,6 @@ impl Session {
         let found = convert::found_from_wire(wire.found)?;
         let scope = convert::scope_from_wire(wire.scope)?;
         let state = self.desk.state();
-        if state.cluster.version < version::ISOLATION {
-            return Ok(());
-        }
         let mut refused = String::new();
         if let Some(order) = isolation::delta(&state, &self.agent, found, &scope) {
             let call = self.call_now();
@@ -374,9 +367,6 @@ impl Session {
         let held = Epoch(wire.epoch);
         let told = convert::told_from_wire(wire)?;
         let state = self.desk.state();
-        if state.cluster.version < version::TURNS {
-            return Ok(());
-        }
         let own = self.group(&state)?.name.clone();
         let is_here = |told: &Fares| {
             let tenant = state.tenants.get(&told.tenant);

@@ -5,7 +5,7 @@ use reeve_domain::command::Witness;
 use reeve_domain::credential::{Acknowledge, Next, Read, Slot};
 use reeve_domain::operation::{self, Wanted};
 use reeve_domain::policy::{Action, Role};
-use reeve_domain::{Command, State, Tenant, digest, tenant, version};
+use reeve_domain::{Command, State, Tenant, digest, tenant};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{AcknowledgeCredentialRequest, GetCredentialRequest, GetCredentialResponse};
 use rustls_pki_types::CertificateDer;
@@ -61,8 +61,7 @@ pub(super) async fn give(
     let given = which(&reading.state, &standing, tenant, wanted, wire.version)?;
     let (slot, version) = (given.slot(tenant), given.version(tenant));
 
-    let is_holder =
-        standing.principal().role != Role::Agent && reading.state.cluster.version >= version::ROTATION;
+    let is_holder = standing.principal().role != Role::Agent;
     let permit = standing.permit(&reading.state, Some(&id))?;
     let command = match is_holder {
         true => Command::ReadCredential(Read {

@@ -7,7 +7,6 @@ use anyhow::{Context, Result};
 use reeve_client::grpc::reason;
 use reeve_client::v1::{ErrorReason, Operation};
 use reeve_domain::operation::{Addressee, Goal, Kind, steps};
-use reeve_domain::version::Versions;
 use reeve_domain::words::Name;
 use reeve_local::{Builder, Fleet, tenants, until};
 
@@ -86,7 +85,7 @@ impl Case {
 /// The steps of an operation that are an agent's, as the domain says.
 fn goals(kind: Kind) -> Vec<Goal> {
     let agent = Name::parse(AGENT).unwrap();
-    let steps = steps(kind, &agent, Versions::KNOWN.max).into_iter();
+    let steps = steps(kind, &agent).into_iter();
     let its = steps.filter(|step| step.addressee != Addressee::Registry);
     its.map(|step| step.goal).collect()
 }

@@ -83,9 +83,12 @@ run_tests() {
     long) nextest tests-long default "not default() & $filter" --ignore-default-filter --no-tests=warn ;;
     esac
 }
-# `--doc` overrides `doctest = false`, and the client's examples need its features.
 run_doc_tests() {
-    instrument cargo test --locked --no-fail-fast "${packages[@]}" --exclude reeve-client-bare --doc || failed+=(doc-tests)
+    instrument cargo test --locked --no-fail-fast "${packages[@]}" --doc || failed+=(doc-tests)
+}
+# The workspace build turns on every feature of the client, so it misses code that only compiles with one of them.
+check_minimal_client() {
+    cargo clippy --locked -p reeve-client --no-default-features -- -D warnings || failed+=(client-without-features)
 }
 run_newest() {
     local bin status=0 none=fail
@@ -120,6 +123,7 @@ rm -rf "$profiles" "$reports"
 mkdir -p "$profiles" "$reports"
 phase format cargo fmt --all --check
 phase "build and lints" build
+if is_full_run; then phase "client without default features" check_minimal_client; fi
 if is_full_run; then phase "libraries of foreign clients" scripts/foreign.sh; fi
 take_oldest
 phase tests run_tests

@@ -192,6 +192,7 @@ mod tests {
     use std::time::Duration;
 
     use reeve_domain::TenantId;
+    use reeve_local::docs;
     use tokio::time::Instant;
 
     use super::*;
@@ -200,7 +201,6 @@ mod tests {
     use crate::senses::health::Fares;
 
     const HOUR: Duration = Duration::from_secs(3_600);
-    const LIST: &str = include_str!("../../../../docs/metrics.md");
     /// Of one tenant: five thousand of them are on one page, and a Prometheus reads many.
     const SERIES_MAX: usize = 6;
 
@@ -270,11 +270,6 @@ mod tests {
 
     #[test]
     fn every_metric_is_listed_as_it_is() {
-        let (_, listed) = LIST.split_once("\n## An agent\n").unwrap();
-        // What follows is the client's, which has a test of its own.
-        let (listed, _) = listed.split_once("\n## A service\n").unwrap();
-        let listed = listed.lines().filter(|line| line.starts_with("| `reeve_"));
-        let listed: BTreeSet<String> = listed.map(str::to_owned).collect();
         let metrics = Metrics::new();
         metrics
             .tenants
@@ -310,11 +305,6 @@ mod tests {
         };
         let shown: BTreeSet<String> = help.iter().map(row).collect();
         assert!(shown.len() > 8, "{page}");
-        let missing: Vec<_> = shown.difference(&listed).collect();
-        let gone: Vec<_> = listed.difference(&shown).collect();
-        assert!(
-            missing.is_empty() && gone.is_empty(),
-            "docs/metrics.md lacks {missing:#?}\nand lists {gone:#?}, which no agent shows"
-        );
+        docs::check("metrics.md", |text| docs::with_rows(text, "An agent", shown)).unwrap();
     }
 }

@@ -1,11 +1,15 @@
-//! `reeve explain`: what an error's reason means and what to do, from the same page that docs/errors.md is.
+//! `reeve explain`: what an error's reason means and what to do.
 
 mod operation;
+mod operation_codes;
+mod reasons;
+mod sqlstates;
 
 use std::fmt;
 
 use clap::Args;
-use reeve_proto::error::{code, from_word, word};
+use reeve_client::v1::ErrorReason;
+use reeve_proto::error::{code, word};
 use serde::Serialize;
 use tonic::Code;
 
@@ -14,9 +18,6 @@ use crate::fail::{Exit, Failure, exit_of, fix_of};
 use crate::form::Form;
 use crate::session::Session;
 use crate::show::{Page, Show, col, cut, table, wide, wrap};
-
-/// The page itself: a heading for each reason, and under it the gRPC code and what it means.
-const ERRORS: &str = include_str!("../../../../docs/errors.md");
 
 /// Explain an error's reason: what it means, what to do, and whether asking again helps
 #[derive(Debug, Args)]
@@ -118,26 +119,35 @@ fn unknown(wanted: &str) -> Failure {
     Failure::new(Exit::NotFound, format!("there is no reason {wanted}"), "").fix(fix)
 }
 
-/// Every reason, in the order of the page.
+/// Every reason, in the order of docs/errors.md.
 fn all() -> Vec<Explained> {
-    let sections = ERRORS.split("\n### ").skip(1);
-    sections.filter_map(explained).collect()
+    let reasons = reasons::SECTIONS.iter().flat_map(|(_, reasons)| *reasons);
+    reasons
+        .map(|(reason, meaning)| explained(*reason, meaning))
+        .collect()
 }
 
-fn explained(section: &str) -> Option<Explained> {
-    let (heading, text) = section.split_once('\n')?;
-    let reason = from_word(heading.trim())?;
-    let text = text.split("\n## ").next().unwrap_or(text);
-    // The code stands first on the page, and in a field of its own here.
-    let (told, meaning) = text.trim().strip_prefix('`')?.split_once("`. ")?;
-    Some(Explained {
+fn explained(reason: ErrorReason, meaning: &str) -> Explained {
+    Explained {
         reason: word(reason),
-        code: told.to_owned(),
+        code: code_name(code(reason)),
         exit: exit_of(reason) as u8,
         retry: Retry::of(code(reason)),
         meaning: without_links(meaning),
         fix: fix_of(reason),
-    })
+    }
+}
+
+/// `NotFound` as gRPC writes it: `NOT_FOUND`.
+fn code_name(code: Code) -> String {
+    let mut name = String::new();
+    for letter in format!("{code:?}").chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push('_');
+        }
+        name.push(letter.to_ascii_uppercase());
+    }
+    name
 }
 
 /// `[text](where)` is its text alone: where it leads is another page.
@@ -228,17 +238,49 @@ impl Show for Reasons {
 
 #[cfg(test)]
 mod tests {
-    use reeve_client::v1::ErrorReason;
+    use anyhow::Context;
+    use reeve_local::docs;
 
     use super::*;
+
+    /// The page's introduction and the text above each table are written by hand.
+    #[test]
+    fn the_errors_page_is_generated_from_this_text() -> anyhow::Result<()> {
+        let tables = [
+            ("Why an operation failed", operation_codes::CODES),
+            ("SQLSTATEs", sqlstates::SQLSTATES),
+            ("SQLSTATE classes", sqlstates::SQLSTATE_CLASSES),
+        ];
+        docs::check("errors.md", |current| {
+            let start = current.find("\n## ").context("no heading")?;
+            let end = current.find(&format!("\n## {}\n", tables[0].0));
+            let mut page = current[..start].to_owned();
+            for (heading, reasons) in reasons::SECTIONS {
+                page += &format!("\n## {heading}");
+                for (reason, meaning) in *reasons {
+                    page += &format!(
+                        "\n### {}\n`{}`. {meaning}\n",
+                        word(*reason),
+                        code_name(code(*reason))
+                    );
+                }
+            }
+            page += &current[end.context("no heading for failed operations")?..];
+            for (heading, rows) in tables {
+                let rows = rows
+                    .iter()
+                    .map(|(code, meaning, fix)| format!("| `{code}` | {meaning} | {fix} |"));
+                page = docs::with_rows(&page, heading, rows)?;
+            }
+            Ok(page)
+        })
+    }
 
     #[test]
     fn every_reason_is_explained_and_everything_explained_is_one() {
         let known = (1..1_000).filter_map(|number| ErrorReason::try_from(number).ok());
         let mut known: Vec<&str> = known.map(word).collect();
         let mut explained: Vec<&str> = all().iter().map(|one| one.reason).collect();
-        let headings = ERRORS.lines().filter(|line| line.starts_with("### ")).count();
-        assert_eq!(headings, explained.len(), "a heading is no reason");
         known.sort_unstable();
         explained.sort_unstable();
         assert_eq!(known, explained);
@@ -248,8 +290,6 @@ mod tests {
     fn each_says_what_it_means_what_to_do_and_whether_to_ask_again() {
         for one in all() {
             assert!(one.meaning.len() > 15, "{one:?}");
-            let same = format!("{:?}", code(from_word(one.reason).unwrap())).to_uppercase();
-            assert_eq!(one.code.replace('_', ""), same, "{one:?}");
             assert!(
                 !one.meaning.contains("](") && !one.meaning.contains("##"),
                 "{one:?}"

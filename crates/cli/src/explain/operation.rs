@@ -2,12 +2,13 @@
 
 use serde::Serialize;
 
-use super::{ERRORS, without_links};
+use super::operation_codes::CODES;
+use super::sqlstates::{SQLSTATE_CLASSES, SQLSTATES};
+use super::without_links;
 use crate::show::{Page, Show, col, table, wrap};
 
-const CODES: &str = "Why an operation failed";
-const SQLSTATES: &str = "SQLSTATEs";
-const SQLSTATE_CLASSES: &str = "SQLSTATE classes";
+/// A code, its meaning and what to do. The last two are Markdown.
+pub(super) type Row = (&'static str, &'static str, &'static str);
 
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct OperationReason {
@@ -16,12 +17,12 @@ pub(super) struct OperationReason {
     pub fix: String,
 }
 
-/// Reeve's own codes, in the order of the page.
+/// Reeve's own codes.
 pub(super) fn codes() -> Vec<OperationReason> {
     rows(CODES).collect()
 }
 
-/// A code or a SQLSTATE that the page lists; any other SQLSTATE by its class.
+/// A code or a SQLSTATE that has a row of its own; any other SQLSTATE by its class.
 pub(super) fn find(wanted: &str) -> Option<OperationReason> {
     let mut listed = rows(CODES).chain(rows(SQLSTATES));
     listed
@@ -44,18 +45,11 @@ fn by_class(wanted: &str) -> Option<OperationReason> {
     })
 }
 
-/// The rows of the table under a heading of the page.
-fn rows(heading: &'static str) -> impl Iterator<Item = OperationReason> {
-    let sections = ERRORS.split("\n## ");
-    let section = sections.filter(move |section| section.lines().next() == Some(heading));
-    section.flat_map(str::lines).filter_map(|line| {
-        let (reason, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
-        let (meaning, fix) = rest.strip_suffix(" |")?.split_once(" | ")?;
-        Some(OperationReason {
-            reason: reason.to_owned(),
-            meaning: without_links(meaning),
-            fix: without_links(fix),
-        })
+fn rows(table: &'static [Row]) -> impl Iterator<Item = OperationReason> {
+    table.iter().map(|(reason, meaning, fix)| OperationReason {
+        reason: (*reason).to_owned(),
+        meaning: without_links(meaning),
+        fix: without_links(fix),
     })
 }
 

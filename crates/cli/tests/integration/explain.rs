@@ -73,7 +73,7 @@ fn every_code_of_the_agent_and_the_state_machine_is_explained() -> Result<()> {
             missing.push(code);
         }
     }
-    ensure!(missing.is_empty(), "docs/errors.md does not explain {missing:?}");
+    ensure!(missing.is_empty(), "`reeve explain` does not know {missing:?}");
     Ok(())
 }
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prometheus_client::{encoding::text, registry::Registry};
 use reeve_client::stand;
+use reeve_local::docs;
 
-const PAGE: &str = include_str!("../../../../docs/metrics.md");
 const SOURCE: &str = include_str!("../../src/metrics.rs");
 
 /// Everything that is shown once the watch was heard: a row of the page for each metric.
@@ -45,16 +45,7 @@ fn shown() -> BTreeSet<String> {
 
 #[test]
 fn every_metric_is_listed_as_it_is() {
-    let (_, listed) = PAGE.split_once("\n## A service\n").unwrap();
-    let listed = listed.lines().filter(|line| line.starts_with("| `reeve_"));
-    let listed: BTreeSet<String> = listed.map(str::to_owned).collect();
-    let shown = shown();
-    let missing: Vec<_> = shown.difference(&listed).collect();
-    let gone: Vec<_> = listed.difference(&shown).collect();
-    assert!(
-        missing.is_empty() && gone.is_empty(),
-        "docs/metrics.md lacks {missing:#?}\nand lists {gone:#?}, which no fleet shows"
-    );
+    docs::check("metrics.md", |text| docs::with_rows(text, "A service", shown())).unwrap();
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use reeve_domain::Revision;
 use reeve_domain::alert::Kind;
+use reeve_local::docs;
 
 use super::{BackupTrouble, Metrics, disk};
 use crate::consensus::{Committed, Unavailable, Work};
@@ -15,22 +16,7 @@ use crate::consensus::{Committed, Unavailable, Work};
 fn every_metric_is_listed_as_it_is() {
     let page = page();
     let rows: BTreeSet<String> = families(&page).iter().map(|(name, f)| f.row(name)).collect();
-    let listed = read("docs/metrics.md");
-    // What follows is the agent's and the client's, which have tests of their own.
-    let (own, _) = listed
-        .split_once("\n## An agent\n")
-        .expect("both programs are on the page");
-    let listed: BTreeSet<String> = own
-        .lines()
-        .filter(|line| line.starts_with("| `reeve_"))
-        .map(str::to_owned)
-        .collect();
-    let missing: Vec<_> = rows.difference(&listed).collect();
-    let gone: Vec<_> = listed.difference(&rows).collect();
-    assert!(
-        missing.is_empty() && gone.is_empty(),
-        "docs/metrics.md lacks {missing:#?}\nand lists {gone:#?}, which no node shows"
-    );
+    docs::check("metrics.md", |text| docs::with_rows(text, "All of them", rows)).unwrap();
 }
 
 #[test]

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
+use reeve_bootstrap::{AdvertisedAddresses, IdentityFiles, ListenAddresses, NodeConfig};
 use reeve_client::v1;
 use reeve_client::v1::watch_response::Event;
-use reeve_local::init::IdentityFiles;
-use reeve_local::{Dial, Doors, Fleet, Node, NodeConfig, free_ports, tenants, until};
+use reeve_local::{Fleet, Node, free_ports, tenants, until};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -192,12 +192,12 @@ impl Ashes {
             cluster: fleet.cluster().to_owned(),
             node_id: 0,
             data_dir: dir.join("data"),
-            listen: Doors {
+            listen: ListenAddresses {
                 api: api.clone(),
                 peer: peer.clone(),
                 http,
             },
-            advertise: Dial { api, peer },
+            advertise: AdvertisedAddresses { api, peer },
             provider_key: self.root_key(),
             peers: Vec::new(),
             seeds: fleet.addresses(),
@@ -436,7 +436,7 @@ pub fn kept(shelf: &Path) -> Vec<PathBuf> {
 
 /// The options of a command as docs/guides/disaster-recovery.md shows it.
 pub fn documented(verb: &str) -> Result<Vec<String>> {
-    let page = include_str!("../../../../../docs/guides/disaster-recovery.md").replace("\\\n", " ");
+    let page = reeve_local::docs::read("guides/disaster-recovery.md")?.replace("\\\n", " ");
     let line = page
         .lines()
         .find(|line| line.starts_with(&format!("reeve {verb} ")));

@@ -3,14 +3,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
+use reeve_local::docs;
 
-const PAGE: &str = concat!(
-    include_str!("../../../../../docs/guides/install.md"),
-    include_str!("../../../../../docs/guides/nodes.md"),
-    include_str!("../../../../../docs/guides/access.md"),
-    include_str!("../../../../../docs/guides/upgrades.md"),
-    include_str!("../../../../../docs/guides/disaster-recovery.md"),
-);
+const GUIDES: [&str; 5] = ["install", "nodes", "access", "upgrades", "disaster-recovery"];
 
 /// Where a command runs when its block names no host.
 pub const DESK: &str = "your machine";
@@ -44,7 +39,8 @@ pub fn headings() -> BTreeSet<String> {
 }
 
 fn all() -> Vec<Step> {
-    let page = PAGE.replace("\\\n", " ");
+    let guides = GUIDES.map(|guide| docs::read(&format!("guides/{guide}.md")).unwrap());
+    let page = guides.concat().replace("\\\n", " ");
     let (mut heading, mut machine) = (String::new(), String::new());
     let mut is_shell = false;
     let mut steps = Vec::new();

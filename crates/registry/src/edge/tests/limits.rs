@@ -489,7 +489,7 @@ async fn a_connection_has_so_many_streams_and_http2_holds_back_more() {
 
 #[test]
 fn every_limit_is_written_down_with_its_default() {
-    const DOC: &str = include_str!("../../../../../docs/limits.md");
+    let page = reeve_local::docs::read("limits.md").unwrap();
     let defaults = toml::Table::try_from(Config::default().limits).unwrap();
     let mut missing = Vec::new();
     for (name, value) in &defaults {
@@ -500,12 +500,12 @@ fn every_limit_is_written_down_with_its_default() {
                         "| `limits.rates.{class}` | {} a second, {} at once |",
                         rate["per_second"], rate["burst"]
                     );
-                    missing.extend((!DOC.contains(&row)).then_some(row));
+                    missing.extend((!page.contains(&row)).then_some(row));
                 }
             }
             value => {
                 let row = format!("| `limits.{name}` | {value} |");
-                missing.extend((!DOC.contains(&row)).then_some(row));
+                missing.extend((!page.contains(&row)).then_some(row));
             }
         }
     }

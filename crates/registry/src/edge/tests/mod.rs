@@ -3,7 +3,6 @@
 mod again;
 mod bodies;
 mod copies;
-mod docs;
 mod hand;
 mod joining;
 mod kept;
@@ -30,7 +29,7 @@ mod yardstick;
 
 use std::time::Duration;
 
-use reeve_proto::identity::KeyRequest;
+use reeve_pki::KeyRequest;
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::agent_service_client::AgentServiceClient;
@@ -58,7 +57,7 @@ fn request() -> KeyRequest {
 async fn token(world: &World, wanted: v1::CreateJoinTokenRequest) -> (String, String) {
     let mut admin = AccessServiceClient::new(world.channel_as(ADMIN));
     let token = admin.create_join_token(wanted).await.unwrap().into_inner().token;
-    let token = reeve_proto::identity::JoinToken::parse(&token).unwrap();
+    let token = reeve_pki::JoinToken::parse(&token).unwrap();
     (token.id().to_owned(), token.secret_text().to_string())
 }
 

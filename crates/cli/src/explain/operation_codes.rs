@@ -1,0 +1,256 @@
+//! Reeve's own codes for why an operation failed. docs/errors.md is generated from this table.
+
+use super::operation::Row;
+
+/// In the order that `reeve explain list` prints them.
+pub(super) const CODES: &[Row] = &[
+    (
+        "SCHEMA_FOLDER",
+        "The agent has no usable migrations for the channel: the folder is missing or unreadable, a file \
+         cannot be run, or the requested version does not exist.",
+        "Fix the file that the message names, or push the channel with `reeve schema push`. `reeve schema \
+         ls` shows the channels.",
+    ),
+    (
+        "SCHEMA_FETCH",
+        "The agent could not fetch the channel's files from the registry. It retries.",
+        "Check `reeve cluster status` and the agent's connection to the registry.",
+    ),
+    (
+        "SCHEMA_DRIFT",
+        "The migrations recorded in the tenant's database differ from the channel's: one is missing, or \
+         its file changed after it was applied.",
+        "Restore the original file and put the change into a new migration.",
+    ),
+    (
+        "EXTENSION",
+        "A migration needs an extension that is not on the agent's allowlist, is not installed on the \
+         server, or cannot be created safely.",
+        "Install the extension and allow it under `[isolation]` in the agent's configuration, or remove \
+         it from the migration.",
+    ),
+    (
+        "DATA_DIR",
+        "`postgres.data_dir` holds something that the agent did not create, or cannot be read. The agent \
+         changed nothing.",
+        "Name a new or empty directory in the agent's configuration.",
+    ),
+    (
+        "SOCKET_DIR",
+        "PostgreSQL's user cannot use `postgres.socket_dir`. The agent does not change the owner or mode \
+         of an existing directory.",
+        "Let that user write to it, or name a new directory.",
+    ),
+    (
+        "UNKNOWN_LOCALE",
+        "The server's ICU library does not know a part of the tenant's locale, or PostgreSQL was built \
+         without ICU.",
+        "Delete the tenant and create it with another `--locale`. `SELECT collname FROM pg_collation \
+         WHERE collprovider = 'i'` lists the server's locales.",
+    ),
+    (
+        "UNUSABLE",
+        "The tenant's login could not use a schema, table, sequence or function that the migrations \
+         created, so the tenant was not activated.",
+        "Look for a `REVOKE` or a change of owner on the object that the message names, and remove it.",
+    ),
+    (
+        "FINDING",
+        "The isolation check found something in the tenant's database or roles that could reach beyond \
+         the tenant. The message names the rule and the object.",
+        "Look the rule up in [isolation.md](isolation.md), then change the migration or setting that \
+         causes it.",
+    ),
+    (
+        "LEAK",
+        "A test with the tenant's login succeeded at something that must be refused, such as opening \
+         another database or creating a table.",
+        "Remove the grant or `pg_hba.conf` rule that allows it. A common cause is a migration that grants \
+         rights to `PUBLIC`.",
+    ),
+    (
+        "INCONCLUSIVE",
+        "An isolation test was refused for an unrelated reason, such as too many connections, so it \
+         proves nothing. It is retried.",
+        "Explain the SQLSTATE in the message and fix that cause.",
+    ),
+    (
+        "TIMEOUT",
+        "A step did not finish in time, or its agent did not report.",
+        "Check that the agent is running (`reeve group ls`), and look for locks or a slow migration in \
+         PostgreSQL.",
+    ),
+    (
+        "CANCELLED",
+        "Someone cancelled the operation.",
+        "Nothing, if that was intended. `reeve audit tail` shows who did it.",
+    ),
+    (
+        "STEP_FAILED",
+        "A step failed without a more specific code, or could not be undone.",
+        "Read the step's message and the agent's log.",
+    ),
+    (
+        "NOT_POSSIBLE_ANY_MORE",
+        "While the operation waited, its tenant was deleted or changed to a state in which the operation \
+         makes no sense.",
+        "Check `reeve tenant get`, and repeat the command if it still applies.",
+    ),
+    (
+        "RESTORED",
+        "The registry was restored from a snapshot in which this operation had not ended.",
+        "Check `reeve tenant get`, and repeat the command if it is still needed.",
+    ),
+    (
+        "OVERTAKEN",
+        "The agent dropped this attempt because a newer one for the same operation arrived.",
+        "Nothing; the newer attempt continues.",
+    ),
+    (
+        "STOPPING",
+        "The agent was shutting down when the step arrived.",
+        "Start the agent again; the step is retried.",
+    ),
+    (
+        "BUSY",
+        "Another step is working on the tenant, or a lock is held in its database.",
+        "Wait. If it lasts, look for long transactions in `pg_stat_activity`.",
+    ),
+    (
+        "BAD_ORDER",
+        "The agent received a step with missing or invalid data.",
+        "Check that the agent and the registry run compatible releases. If they do, report a bug.",
+    ),
+    (
+        "UNKNOWN_STEP",
+        "The agent does not know this step, because it is older than the registry.",
+        "Upgrade the agent.",
+    ),
+    (
+        "REGISTRY",
+        "The agent could not ask the registry whether a tenant still exists.",
+        "Check `reeve cluster status` and the agent's connection to the registry.",
+    ),
+    (
+        "PLACED",
+        "The agent refused to remove a leftover database, because the registry still places its tenant \
+         there.",
+        "Use `reeve tenant delete` if the tenant should go.",
+    ),
+    (
+        "CREDENTIAL",
+        "The agent could not get the tenant's password from the registry.",
+        "Check `reeve cluster status`, and with `reeve principal ls` that the agent is not revoked.",
+    ),
+    (
+        "LOGIN",
+        "During a password rotation, the new login reached the wrong database or role, or the old login \
+         could still be used.",
+        "Check whether the tenant's roles were changed by hand; `reeve isolation scan` reports that.",
+    ),
+    (
+        "ROLES",
+        "One of the tenant's PostgreSQL roles is missing.",
+        "Check PostgreSQL's log for who dropped it; `reeve isolation scan` shows what else differs.",
+    ),
+    (
+        "GRANT",
+        "The agent could not revoke rights on the tenant's database, because another role granted them.",
+        "Revoke them as the role that granted them.",
+    ),
+    (
+        "OWNS",
+        "The tenant's roles cannot be dropped, because they own objects outside the tenant's database.",
+        "Reassign or drop the objects that the message names.",
+    ),
+    (
+        "DATABASE",
+        "The tenant's database still exists after it was dropped.",
+        "Check PostgreSQL's log for what blocks or recreates it.",
+    ),
+    (
+        "LEFTOVER",
+        "After a deletion, a database, role or access rule of the tenant is still there.",
+        "Remove what the message names, if retries do not.",
+    ),
+    (
+        "SESSIONS",
+        "PostgreSQL sessions that were told to end are still running.",
+        "Find them in `pg_stat_activity`; they may be waiting for the disk or the network.",
+    ),
+    (
+        "ENDS_ALL",
+        "The new allowlist would disconnect every session that the tenant has now.",
+        "Add the addresses that the message names, or repeat the command with `--ends-all`.",
+    ),
+    (
+        "STANDBY_BEHIND",
+        "A standby has not yet replayed the change.",
+        "Check replication lag with `reeve group get`, and repair or remove the standby.",
+    ),
+    (
+        "SILENT",
+        "PostgreSQL did not answer in time when asked for its standbys.",
+        "Check the server's load and its log.",
+    ),
+    (
+        "CONNECTION",
+        "The agent could not connect to PostgreSQL, or lost the connection.",
+        "Check that PostgreSQL is running, and read its log.",
+    ),
+    (
+        "KNOCK",
+        "PostgreSQL did not answer, or closed, a test connection to its network port.",
+        "Check that the agent can reach the address in `postgres.listen`, and read PostgreSQL's log.",
+    ),
+    (
+        "HBA",
+        "PostgreSQL rejected or did not load the access rules in `pg_hba.conf`.",
+        "Fix the line that the message names, and check that PostgreSQL is running.",
+    ),
+    (
+        "TLS",
+        "A certificate or key cannot be read, or PostgreSQL does not offer TLS.",
+        "Check the file that the message names, and PostgreSQL's `ssl` setting.",
+    ),
+    (
+        "LISTEN",
+        "The host name in the agent's `postgres.listen` does not resolve.",
+        "Fix the setting or the DNS record.",
+    ),
+    (
+        "DISK",
+        "A file or process operation on the PostgreSQL instance failed.",
+        "Check free space and the permissions of PostgreSQL's data folder.",
+    ),
+    (
+        "AGENT_DISK",
+        "The agent cannot write to its own data folder.",
+        "Check free space and the permissions of the agent's `data_dir`.",
+    ),
+    (
+        "NO_POSTGRES",
+        "The agent found no supported PostgreSQL installation.",
+        "Install PostgreSQL, or set `postgres.bin_dir`.",
+    ),
+    (
+        "INITDB",
+        "`initdb` failed to create the instance.",
+        "Fix what its output in the message says.",
+    ),
+    (
+        "RUN_AS",
+        "The user that should run PostgreSQL does not exist, or is root.",
+        "Set `postgres.run_as` to an existing unprivileged user.",
+    ),
+    (
+        "START",
+        "PostgreSQL did not accept connections in time after it was started.",
+        "Read the log that the message names.",
+    ),
+    (
+        "STOP",
+        "PostgreSQL did not stop in time.",
+        "Read its log; a long checkpoint is a common cause.",
+    ),
+];

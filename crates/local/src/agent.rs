@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
+use reeve_bootstrap::IdentityFiles;
 use reeve_client::JoinToken;
 
 use crate::config::AgentConfig;
-use crate::init::IdentityFiles;
 use crate::ledger::Ledger;
 use crate::os;
 use crate::postgres::Postgres;

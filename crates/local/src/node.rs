@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
+use reeve_bootstrap::IdentityFiles;
 use reeve_client::{Credentials, JoinToken, grpc::Api};
 
-use crate::init::IdentityFiles;
 use crate::ledger::Ledger;
 use crate::os;
 use crate::process::Process;

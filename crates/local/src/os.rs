@@ -1,11 +1,11 @@
 //! The few things asked of the operating system: files with a mode, processes by number, signals.
 
-use std::fs::{self, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+pub(crate) use reeve_bootstrap::files::{write, write_secret};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
@@ -15,33 +15,6 @@ pub(crate) const POSTGRES_USER: &str = "postgres";
 /// Whether we are root.
 pub(crate) fn is_root() -> bool {
     rustix::process::geteuid().is_root()
-}
-
-/// Writes a file that everyone may read, making its folder.
-pub(crate) fn write(path: &Path, text: &str) -> Result<()> {
-    write_mode(path, text, 0o644)
-}
-
-/// Writes a file that only its owner may read, making its folder.
-pub(crate) fn write_secret(path: &Path, text: &str) -> Result<()> {
-    write_mode(path, text, 0o600)
-}
-
-fn write_mode(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let at = || format!("writing {}", path.display());
-    if let Some(dir) = path.parent() {
-        fs::create_dir_all(dir).with_context(at)?;
-    }
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(mode)
-        .open(path)
-        .with_context(at)?;
-    file.set_permissions(fs::Permissions::from_mode(mode))
-        .with_context(at)?;
-    file.write_all(text.as_bytes()).with_context(at)
 }
 
 /// Every folder above must let others pass, or the unprivileged user could not reach its data.

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses, NodeConfig};
 use reeve_client::v1;
-use reeve_local::{Dial, Doors, NodeConfig};
 use serde::Serialize;
 
 use super::change;
@@ -155,12 +155,12 @@ fn config(args: &AddNode, dir: &Path, picture: &Picture) -> NodeConfig {
         node_id: 0,
         data_dir: dir.join("data"),
         dir: dir.to_owned(),
-        listen: Doors {
+        listen: ListenAddresses {
             api: listen(args.bind.as_deref(), &args.api),
             peer: listen(args.bind.as_deref(), &args.peer),
             http: args.http.clone(),
         },
-        advertise: Dial {
+        advertise: AdvertisedAddresses {
             api: args.api.clone(),
             peer: args.peer.clone(),
         },

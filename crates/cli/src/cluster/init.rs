@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use reeve_local::init::Region;
-use reeve_local::{Dial, Doors, InitOptions, cluster_init};
+use reeve_bootstrap::{AdvertisedAddresses, InitOptions, ListenAddresses, Region, cluster_init};
 use serde::Serialize;
 
 use crate::context;
@@ -83,12 +82,12 @@ pub fn run(args: Init, session: &Session) -> Result<(), Failure> {
         dir,
         admin: args.admin,
         regions: args.regions.iter().map(|name| region(name)).collect(),
-        listen: Doors {
+        listen: ListenAddresses {
             api: listen(args.bind.as_deref(), &args.api),
             peer: listen(args.bind.as_deref(), &args.peer),
             http: args.http,
         },
-        advertise: Dial {
+        advertise: AdvertisedAddresses {
             api: args.api.clone(),
             peer: args.peer,
         },

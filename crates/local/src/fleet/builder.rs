@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use reeve_bootstrap::{IdentityFiles, renew_admin};
 use reeve_client::grpc::Api;
 use toml::Table;
 
 use super::recipe::Recipe;
 use super::{Fleet, supervise};
-use crate::init::IdentityFiles;
 use crate::ledger::Ledger;
 use crate::plan::Plan;
-use crate::{Binaries, init, os, schemas};
+use crate::{Binaries, os, schemas};
 
 /// Hears of each stage that was reached, and how long it took.
 pub(super) type OnStage = Box<dyn Fn(&str, Duration) + Send + Sync>;
@@ -188,7 +188,7 @@ impl Builder {
         };
         match is_new {
             true => self.found(&recipe, &plan, &dir)?,
-            false => init::renew_admin(&plan.cluster, &dir, super::start::ADMIN)?,
+            false => renew_admin(&plan.cluster, &dir, super::start::ADMIN)?,
         }
         if self.builtin_examples {
             self.schemas.extend(schemas::write_examples(&dir)?);

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::join_all;
+use reeve_bootstrap::IdentityFiles;
 use reeve_client::v1::read_level::Level;
 use reeve_client::v1::{CreateJoinTokenRequest, GetClusterRequest, GetClusterResponse, ReadLevel, Role};
 use reeve_client::{Credentials, JoinToken, KeyRequest, grpc::Api, join};
@@ -22,7 +23,6 @@ use tonic::Request;
 pub use self::builder::{Builder, Restart};
 use crate::agent::Agent;
 use crate::hop::Hops;
-use crate::init::IdentityFiles;
 use crate::leak;
 use crate::ledger::Ledger;
 use crate::node::Node;

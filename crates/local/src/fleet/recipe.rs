@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
+use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses, NodeConfig};
 use reeve_client::Credentials;
 use toml::Table;
 
-use crate::config::{Dial, Doors, NodeConfig};
 use crate::ledger::Ledger;
 use crate::node::{Node, Parts};
 use crate::plan::{NodePlan, Plan, local};
@@ -87,16 +87,16 @@ fn config_path(dir: &Path, node: &NodePlan) -> PathBuf {
     dir.join(format!("n{}/registry.toml", node.id))
 }
 
-pub(super) fn doors(node: &NodePlan) -> Doors {
-    Doors {
+pub(super) fn doors(node: &NodePlan) -> ListenAddresses {
+    ListenAddresses {
         api: local(node.api),
         peer: local(node.peer),
         http: local(node.http),
     }
 }
 
-pub(super) fn dial(node: &NodePlan) -> Dial {
-    Dial {
+pub(super) fn dial(node: &NodePlan) -> AdvertisedAddresses {
+    AdvertisedAddresses {
         api: node.address(),
         peer: local(node.peer),
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
+use reeve_bootstrap::{InitOptions, Region, cluster_init};
 use reeve_client::v1::read_level::Level;
 use reeve_client::v1::{GetClusterRequest, ListGroupsRequest, ReadLevel, Role, member, node};
 
@@ -13,7 +14,6 @@ use super::recipe::{Recipe, dial, doors, peers};
 use super::{Builder, Fleet};
 use crate::agent::Agent;
 use crate::config::AgentConfig;
-use crate::init::{InitOptions, Region, cluster_init};
 use crate::ledger::Ledger;
 use crate::node::Node;
 use crate::plan::{AgentPlan, Plan, local};

@@ -1,4 +1,4 @@
-//! The beginning of a cluster: its certificate authorities, its first node and its first admin.
+//! Creates a cluster's certificate authorities, its first node's folder and its first admin's certificate.
 //!
 //! ```text
 //! dir/ca/     root.crt root.key        the offline root: take this folder off the machine
@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
-use reeve_proto::identity::{Authority, Issuer, KeyRequest, Kind, SpiffeId, Usage, ca};
+use reeve_pki::{Authority, Credentials, Issuer, KeyRequest, Kind, SpiffeId, Usage, ca};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use crate::config::{Dial, Doors, NodeConfig};
-use crate::os;
+use crate::files::{write, write_secret};
+use crate::node_config::{AdvertisedAddresses, ListenAddresses, NodeConfig};
 
 /// What a new cluster shall be.
 #[derive(Clone, Debug)]
@@ -30,8 +30,8 @@ pub struct InitOptions {
     pub admin: String,
     pub regions: Vec<Region>,
     /// Where the first node listens, and under which addresses others find it.
-    pub listen: Doors,
-    pub advertise: Dial,
+    pub listen: ListenAddresses,
+    pub advertise: AdvertisedAddresses,
     /// Where the first node reaches peers that are not to be dialled at their own address.
     pub peers: Vec<(u64, String)>,
     /// Further settings of the first node, as tables of its configuration file.
@@ -47,7 +47,7 @@ pub struct Region {
 
 /// Where what was made can be found.
 #[derive(Clone, Debug)]
-pub struct Founded {
+pub struct NewCluster {
     pub cluster_id: String,
     /// Configuration of the first node, ready to run.
     pub config: PathBuf,
@@ -78,14 +78,14 @@ impl IdentityFiles {
     }
 
     /// Whether they can be read and the certificate has expired.
-    pub(crate) fn has_expired(&self) -> bool {
+    pub fn has_expired(&self) -> bool {
         self.load()
             .is_ok_and(|held| held.not_after() <= SystemTime::now())
     }
 
     /// Reads them.
-    pub fn load(&self) -> Result<reeve_client::Credentials> {
-        reeve_client::Credentials::from_files(&self.cert, &self.key, &self.ca)
+    pub fn load(&self) -> Result<Credentials> {
+        Credentials::from_files(&self.cert, &self.key, &self.ca)
             .with_context(|| format!("identity {}", self.cert.display()))
     }
 }
@@ -135,7 +135,7 @@ impl Bootstrap<'_> {
 const FIRST_NODE: u64 = 1;
 
 /// Makes a cluster's authorities, first node and first admin; nothing is started.
-pub fn cluster_init(options: &InitOptions) -> Result<Founded> {
+pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     let dir = &options.dir;
     let node_dir = dir.join("n1");
     ensure!(
@@ -158,7 +158,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<Founded> {
 
     write_root(&dir.join("ca"), &root)?;
     let provider_key = dir.join("root.key");
-    os::write_secret(&provider_key, &random_hex())?;
+    write_secret(&provider_key, &random_hex())?;
     let config = first_node(options, &node_dir, &provider_key);
     let node = SpiffeId::new(&options.cluster, Kind::Node(FIRST_NODE))?;
     let usage = Usage::Node {
@@ -184,9 +184,9 @@ pub fn cluster_init(options: &InitOptions) -> Result<Founded> {
     };
     bootstrap.crc32c = bootstrap.sum();
     let text = Zeroizing::new(serde_json::to_string_pretty(&bootstrap)?);
-    os::write_secret(&config.data_dir.join("bootstrap.json"), &text)?;
+    write_secret(&config.data_dir.join("bootstrap.json"), &text)?;
     let config = config.write(&node_dir.join("registry.toml"))?;
-    Ok(Founded {
+    Ok(NewCluster {
         cluster_id,
         config,
         admin: admin_files,
@@ -218,8 +218,8 @@ pub fn renew_admin(cluster: &str, dir: &Path, admin: &str) -> Result<()> {
 }
 
 fn write_root(dir: &Path, root: &Authority) -> Result<()> {
-    os::write_secret(&dir.join("root.key"), &root.key_pem)?;
-    os::write(&dir.join("root.crt"), &root.cert_pem)
+    write_secret(&dir.join("root.key"), &root.key_pem)?;
+    write(&dir.join("root.crt"), &root.cert_pem)
 }
 
 fn first_node(options: &InitOptions, dir: &Path, provider_key: &Path) -> NodeConfig {
@@ -243,13 +243,13 @@ fn certify(issuer: &Issuer, id: &SpiffeId, usage: &Usage, files: &IdentityFiles,
     let issued = issuer
         .issue(&request.csr_pem, id, usage, ttl, SystemTime::now())
         .with_context(|| format!("certificate of {id}"))?;
-    os::write_secret(&files.key, &request.key_pem)?;
-    os::write(&files.cert, &issued.chain_pem)?;
-    os::write(&files.ca, root)
+    write_secret(&files.key, &request.key_pem)?;
+    write(&files.cert, &issued.chain_pem)?;
+    write(&files.ca, root)
 }
 
 /// The names a node's certificate carries: the hosts it is advertised under.
-fn hosts(advertise: &Dial) -> Result<Vec<String>> {
+fn hosts(advertise: &AdvertisedAddresses) -> Result<Vec<String>> {
     let mut hosts = Vec::new();
     for address in [&advertise.api, &advertise.peer] {
         let (host, _) = address
@@ -281,12 +281,12 @@ mod tests {
                 name: "vn".into(),
                 display_name: "Vietnam".into(),
             }],
-            listen: Doors {
+            listen: ListenAddresses {
                 api: "127.0.0.1:7400".into(),
                 peer: "127.0.0.1:7401".into(),
                 http: "127.0.0.1:7403".into(),
             },
-            advertise: Dial {
+            advertise: AdvertisedAddresses {
                 api: "n1.example:7400".into(),
                 peer: "[::1]:7401".into(),
             },

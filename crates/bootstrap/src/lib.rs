@@ -1,0 +1,11 @@
+//! Writes the files that a new cluster or registry node starts from: CAs, keys, certificates and configuration.
+//!
+//! `reeve cluster init`, `add-node` and `snapshot restore` use it, and so does the local fleet.
+
+pub mod files;
+mod init;
+mod node_config;
+pub mod tables;
+
+pub use init::{IdentityFiles, InitOptions, NewCluster, Region, cluster_init, renew_admin};
+pub use node_config::{AdvertisedAddresses, ListenAddresses, NodeConfig};

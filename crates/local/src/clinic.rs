@@ -4,14 +4,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use hyper::Request;
+use hyper::header::{AUTHORIZATION, HOST};
 use reeve_client::v1::Role;
 use reeve_client::{KeyRequest, join};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use crate::process::Process;
-use crate::{Fleet, free_ports, os, ready};
+use crate::{Fleet, free_ports, http, os, ready};
 
 const NAME: &str = "clinic";
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -65,22 +65,15 @@ impl Clinic {
         token: Option<&str>,
         body: &str,
     ) -> Result<(u16, Value)> {
-        let token = token.map_or_else(String::new, |token| format!("authorization: Bearer {token}\r\n"));
-        let length = body.len();
-        let text = format!(
-            "{request} HTTP/1.1\r\nhost: {host}\r\n{token}content-length: {length}\r\nconnection: close\r\n\r\n{body}"
-        );
-        let asking = async {
-            let mut stream = TcpStream::connect(&self.addr).await?;
-            stream.write_all(text.as_bytes()).await?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await?;
-            anyhow::Ok(answer)
-        };
-        let answer = tokio::time::timeout(PATIENCE, asking).await??;
-        let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
-        let status = head.split(' ').nth(1).context("no status")?.parse()?;
-        Ok((status, serde_json::from_str(body).unwrap_or_else(|_| json!(body))))
+        let (method, path) = request.split_once(' ').context("expected METHOD PATH")?;
+        let mut request = Request::builder().method(method).uri(path).header(HOST, host);
+        if let Some(token) = token {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let response = http::send(&self.addr, request.body(body.to_owned())?);
+        let (status, body) = tokio::time::timeout(PATIENCE, response).await??;
+        let answer = serde_json::from_str(&body).unwrap_or_else(|_| json!(body));
+        Ok((status.as_u16(), answer))
     }
 
     /// A patient of this number comes to the hospital of this host.

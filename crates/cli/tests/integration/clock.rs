@@ -1,8 +1,7 @@
 //! Days and months pass, by libfaketime: people stay enrolled, and a fleet that was switched off comes back.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -12,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_cli::context::{Context as CliContext, Contexts};
 use reeve_client::{Credentials, IdentityFiles, JoinToken, KeyRequest};
 use reeve_local::{Fleet, Node, program, until};
-use reeve_proto::identity::{Authority, Issuer, SpiffeId, Usage, ca};
+use reeve_pki::{Authority, Issuer, SpiffeId, Usage, ca};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -324,11 +323,8 @@ impl<'a> Site<'a> {
         }
         node.start()?;
         until("the node to be ready", TIMEOUT, async || {
-            let mut probe = TcpStream::connect(node.http())?;
-            probe.write_all(b"GET /readyz HTTP/1.0\r\n\r\n")?;
-            let mut response = String::new();
-            probe.read_to_string(&mut response)?;
-            Ok(response.contains(" 200 ").then_some(()))
+            reeve_local::http::get(node.http(), "/readyz").await?;
+            Ok(Some(()))
         })
         .await
     }

@@ -72,12 +72,7 @@ fn processes(dir: &Path) -> Result<Vec<Said>> {
 }
 
 async fn page(address: &str) -> Result<Said> {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let mut socket = tokio::net::TcpStream::connect(address).await?;
-    let asked = "GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    socket.write_all(asked.as_bytes()).await?;
-    let mut bytes = Vec::new();
-    socket.read_to_end(&mut bytes).await?;
+    let bytes = reeve_local::http::get(address, "/metrics").await?.into_bytes();
     ensure!(bytes.windows(6).any(|w| w == b"reeve_"), "no page at {address}");
     Ok(Said {
         whence: format!("metrics of {address}"),

@@ -5,11 +5,7 @@ use std::{fs, path::Path, process::Stdio, time::Duration};
 use anyhow::{Context, Result, ensure};
 use reeve_local::{Clinic, Fleet, free_ports, until};
 use serde_json::{Value, json};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-    process::Command,
-};
+use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -84,12 +80,6 @@ pub(crate) async fn scrapes_every_target(fleet: &Fleet, clinic: &Clinic) -> Resu
 
 /// The `data` of a response of Prometheus's HTTP API.
 async fn get(address: &str, path: &str) -> Result<Value> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream
-        .write_all(format!("GET /api/v1/{path} HTTP/1.0\r\n\r\n").as_bytes())
-        .await?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await?;
-    let (_, body) = response.split_once("\r\n\r\n").context("no body")?;
-    Ok(serde_json::from_str::<Value>(body)?["data"].take())
+    let body = reeve_local::http::get(address, &format!("/api/v1/{path}")).await?;
+    Ok(serde_json::from_str::<Value>(&body)?["data"].take())
 }

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
+use axum::extract::Request;
+use axum::http::request::Parts;
 use parking_lot::Mutex;
 use reeve_domain::alert::{Kind, Raised, ReportAlerts};
 use reeve_domain::{Revision, Stamp};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
@@ -153,43 +155,34 @@ fn what_is_refused_for_what_it_says_is_left_out_in_the_end_and_nothing_else_is()
     assert!(!unwanted.is_settled(&again) && !unwanted.was_refused(&again, bad));
 }
 
-/// A webhook that answers the next requests with these, and keeps what it was sent.
-async fn webhook(answers: &'static [&'static str]) -> (Alerts, Arc<Mutex<Vec<String>>>) {
+/// A webhook that answers the first requests with these statuses and later ones never, and keeps each request's head.
+async fn webhook(statuses: &'static [StatusCode]) -> (Alerts, Arc<Mutex<Vec<Parts>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let settings = Alerts {
         webhook: format!("http://{}/hook?key=7", listener.local_addr().unwrap()),
         patience_ms: 300,
         ..Alerts::default()
     };
-    let heard: Arc<Mutex<Vec<String>>> = Arc::default();
+    let heard: Arc<Mutex<Vec<Parts>>> = Arc::default();
     let seen = heard.clone();
-    tokio::spawn(async move {
-        for answer in answers {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            let mut text = Vec::new();
-            // The body is one short line, and comes with what is before it or after.
-            while !text.ends_with(b"}") {
-                if stream.read_buf(&mut text).await.unwrap() == 0 {
-                    break;
-                }
-            }
-            seen.lock().push(String::from_utf8(text).unwrap());
-            stream.write_all(answer.as_bytes()).await.unwrap();
-            if answer.is_empty() {
-                std::future::pending::<()>().await;
-            }
+    let app = Router::new().fallback(move |request: Request| async move {
+        let status = statuses.get(seen.lock().len());
+        seen.lock().push(request.into_parts().0);
+        match status {
+            Some(status) => (*status, [("location", "/elsewhere")]),
+            None => std::future::pending().await,
         }
     });
+    tokio::spawn(axum::serve(listener, app).into_future());
     (settings, heard)
 }
 
 #[tokio::test]
 async fn only_a_success_says_that_it_was_told() {
     let (settings, heard) = webhook(&[
-        "HTTP/1.1 500 No\r\ncontent-length: 0\r\n\r\n",
-        "HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:1/\r\ncontent-length: 0\r\n\r\n",
-        "HTTP/1.1 204 Fine\r\n\r\n",
-        "",
+        StatusCode::INTERNAL_SERVER_ERROR,
+        StatusCode::FOUND,
+        StatusCode::NO_CONTENT,
     ])
     .await;
     let token = tempfile::NamedTempFile::new().unwrap();
@@ -212,12 +205,10 @@ async fn only_a_success_says_that_it_was_told() {
         "{failure}"
     );
     for request in heard.lock().iter() {
-        assert!(request.starts_with("POST /hook?key=7 HTTP/1.1\r\n"), "{request}");
-        assert!(request.contains("authorization: Bearer t0ken\r\n"), "{request}");
-        assert!(
-            request.contains("content-type: application/json\r\n"),
-            "{request}"
-        );
+        assert_eq!(request.method, "POST");
+        assert_eq!(request.uri, "/hook?key=7");
+        assert_eq!(request.headers["authorization"], "Bearer t0ken");
+        assert_eq!(request.headers["content-type"], "application/json");
     }
 }
 

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::routing::post;
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 #[derive(Clone, Default)]
 pub struct Heard {
@@ -53,51 +56,24 @@ pub async fn listen() -> Result<(String, Heard)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}/alerts", listener.local_addr()?);
     let heard = Heard::default();
-    let hears = heard.clone();
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let hears = hears.clone();
-            // A caller that dies in the middle has told nothing.
-            tokio::spawn(async move { take(stream, &hears).await });
-        }
-    });
+    let app = Router::new()
+        .route("/alerts", post(receive))
+        .with_state(heard.clone());
+    tokio::spawn(axum::serve(listener, app).into_future());
     Ok((url, heard))
 }
 
-async fn take(stream: TcpStream, heard: &Heard) -> Result<()> {
-    let mut stream = BufReader::new(stream);
-    let mut length = 0;
-    loop {
-        let mut line = String::new();
-        if stream.read_line(&mut line).await? == 0 || line == "\r\n" {
-            break;
-        }
-        if let Some((name, value)) = line.split_once(':')
-            && name.eq_ignore_ascii_case("content-length")
-        {
-            length = value.trim().parse()?;
-        }
-    }
-    let mut body = vec![0; length];
-    stream.read_exact(&mut body).await?;
-    let message: Value = serde_json::from_slice(&body)?;
-    let answer = match heard.refuses.load(Ordering::SeqCst) {
-        true => {
-            heard.refused.store(true, Ordering::SeqCst);
-            "HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n"
-        }
-        false => {
-            let told = message["alerts"]
-                .as_array()
-                .context("no alerts")?
-                .iter()
-                .map(told);
-            heard.alerts.lock().extend(told);
-            "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
-        }
+async fn receive(State(heard): State<Heard>, body: String) -> StatusCode {
+    let message: Value = serde_json::from_str(&body).unwrap_or_default();
+    let Some(alerts) = message["alerts"].as_array() else {
+        return StatusCode::BAD_REQUEST;
     };
-    stream.get_mut().write_all(answer.as_bytes()).await?;
-    Ok(())
+    if heard.refuses.load(Ordering::SeqCst) {
+        heard.refused.store(true, Ordering::SeqCst);
+        return StatusCode::SERVICE_UNAVAILABLE;
+    }
+    heard.alerts.lock().extend(alerts.iter().map(told));
+    StatusCode::OK
 }
 
 fn told(alert: &Value) -> Told {

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A registry and an etcd of three nodes each on this machine, measured in turns; prints ratios, draws plots and
-# flamegraphs, and says where they are kept.
+# A registry and an etcd of three nodes each on this machine, measured in turns; prints ratios, draws plots,
+# profiles the nodes, and says where they are kept.
 #   scripts/bench.sh                 about half an hour after the build; keep the machine quiet
 #   scripts/bench.sh --quick         whether it works at all, with a registry that is built once and not guided
 #   scripts/bench.sh --part profile  only where the nodes' processor time goes
@@ -25,14 +25,6 @@ put() {
     cat "$results/performance.md" >$docs
 }
 
-# Pictures of a kind, by the pattern of their names, replace those that the page had.
-pictures() {
-    local pattern=$1
-    mkdir -p docs/benchmarks
-    find docs/benchmarks -name "$pattern" -delete
-    find "$results" -maxdepth 1 -name "$pattern" -exec cp {} docs/benchmarks/ \;
-}
-
 write_docs() {
     [ -s "$results/summary.md" ] && [ -s "$results/machine.md" ] || {
         echo "bench: nothing was measured yet; run scripts/bench.sh first" >&2
@@ -43,10 +35,10 @@ write_docs() {
         exit 1
     }
     put measured "$(cat "$results/machine.md" && echo && cat "$results/summary.md" && echo && cat "$results/plots.md")"
-    pictures '[!f]*.svg'
+    rm -f docs/benchmarks/*.svg
+    cp "$results"/*.svg docs/benchmarks/
     if [ -s "$results/profile.md" ]; then
         put profiled "$(cat "$results/profile.md")"
-        pictures 'flame-*.svg'
     else
         echo "bench: there is no profile yet; what the page says of one stays" >&2
     fi
@@ -70,7 +62,7 @@ case " $* " in
     programs=$CARGO_TARGET_DIR/release
     ;;
 *)
-    scripts/release.sh reeve-registry
+    scripts/release-pgo.sh reeve-registry
     programs=$CARGO_TARGET_DIR/dist
     ;;
 esac

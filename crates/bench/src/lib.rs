@@ -1,11 +1,7 @@
-//! The registry beside an etcd of the same machine: what is made of the measurements.
+//! Statistics, tables and plots for `make bench`, which compares the registry with etcd on one machine.
 //!
-//! ```text
-//! drive/ (the program: both clusters, interleaved rounds) ─► Samples ─► Pairing ─► Row ─► Summary (table, JSON) ─► plot (SVG)
-//!                                             kills ─► gap ────────────────────────┘
-//!         perf on busy nodes ─► profile (shares, flamegraphs)
-//! ```
-//! The load itself is `reeve bench`'s own. Deliberately absent: any number that is not beside its peer's.
+//! The program in `bin/reeve-bench` starts both clusters and measures them in interleaved rounds, under the loads of
+//! `reeve-load`.
 
 pub mod cpu;
 pub mod gap;

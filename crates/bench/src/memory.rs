@@ -1,8 +1,6 @@
 //! What a process holds in memory, and what a node says of itself over HTTP.
 
 use anyhow::{Context, Result};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 /// The resident set of a process, in bytes.
 pub fn resident(pid: i32) -> Result<u64> {
@@ -15,16 +13,6 @@ fn parse(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib * 1_024)
-}
-
-/// One plain HTTP answer, head and body.
-pub async fn http_get(address: &str, path: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    let asked = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(asked.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer)
 }
 
 /// The value of a metric whose labels hold this word; 0 while there is none.

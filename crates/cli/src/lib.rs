@@ -16,7 +16,7 @@ macro_rules! say {
 mod alert;
 pub mod app;
 pub mod audit;
-pub mod bench;
+mod bench;
 mod claim;
 mod cluster;
 mod completion;

@@ -1,25 +1,15 @@
-//! Pictures of what was measured: from the kept numbers to an SVG, and nothing else.
-//!
-//! ```text
-//! summary.json, rounds.json ─► Seen ─► writes · latency · ratios · clock · kills ─► Plot (SVG, or why there is none)
-//!                                       axis: where a value stands    canvas: title, legend, colours
-//! ```
-//! Deliberately absent: any value that is not in the summary, and any picture of half of its rows.
+//! Draws the plots of a stored run as SVG. A plot that lacks one of its rows is left out.
 
-mod axis;
-mod canvas;
-mod clock;
-mod kills;
-mod latency;
-mod ratios;
+mod chart;
+mod figures;
 mod seen;
-mod writes;
 
 #[cfg(test)]
 mod tests;
 
 use anyhow::Result;
 
+use self::chart::Chart;
 pub use self::seen::Seen;
 
 /// One picture, or what it lacks.
@@ -32,32 +22,36 @@ pub struct Plot {
 
 /// Every picture there can be, in the order of the page that shows them.
 pub fn all(seen: &Seen) -> [Plot; 5] {
-    let plot = |name, title, draw: fn(&Seen, &str) -> Result<String>| Plot {
+    let plot = |name, title, chart: fn(&Seen) -> Result<Chart>| Plot {
         name,
         title,
-        drawn: draw(seen, title),
+        drawn: chart(seen).and_then(|chart| chart.svg(title)),
     };
     [
-        plot("writes", "Writes a second, by calls in flight", writes::draw),
+        plot(
+            "writes",
+            "Writes a second, by calls in flight",
+            figures::write_throughput,
+        ),
         plot(
             "write-latency",
             "Latency of writes, by calls in flight",
-            latency::draw,
+            figures::write_latency,
         ),
         plot(
             "resolve-ratios",
             "Resolves beside others, round by round",
-            ratios::draw,
+            figures::resolve_ratios,
         ),
         plot(
             "by-the-clock",
             "Latency by the clock, each side at 70 % of what it can bear",
-            clock::draw,
+            figures::open_loop_latency,
         ),
         plot(
             "leader-kills",
             "Time without an acknowledged write when the leader is killed",
-            kills::draw,
+            figures::leader_kills,
         ),
     ]
 }

@@ -59,6 +59,7 @@ fn axes_say_their_units_and_where_they_begin() {
     for (svg, unit) in drawn.iter().zip(wanted) {
         assert!(svg.contains(unit), "{unit}: {svg}");
     }
+    assert!(drawn[2].contains("bounded / etcd: 2.75"), "{}", drawn[2]);
     assert!(drawn[3].contains("resolve 700 and 350"), "{}", drawn[3]);
     assert!(drawn[4].contains("longest 4.00 s"), "{}", drawn[4]);
 }

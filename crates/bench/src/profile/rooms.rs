@@ -10,11 +10,11 @@ pub(super) const ELSEWHERE: &str = "elsewhere";
 
 /// Crates and modules, and the room that they are.
 const MODULES: [(&str, &[&str]); 17] = [
-    ("`reeve_registry::consensus`", &["reeve_registry::consensus"]),
-    ("`reeve_registry::edge`", &["reeve_registry::edge"]),
+    ("`reeve_consensus`", &["reeve_consensus"]),
+    ("`reeve_registry::api`", &["reeve_registry::api"]),
     ("archive, `sled`", &["reeve_registry::archive", "sled"]),
-    ("`reeve_registry::hub`", &["reeve_registry::hub"]),
-    ("`reeve_registry`, the rest", &["reeve_registry"]),
+    ("`reeve_registry::watch`", &["reeve_registry::watch"]),
+    ("`reeve_registry`, the rest", &["reeve_registry", "reeve_storage"]),
     ("`reeve_domain`", &["reeve_domain"]),
     ("Protobuf (`prost`, `reeve_proto`)", &["prost", "reeve_proto"]),
     (
@@ -42,6 +42,7 @@ const MODULES: [(&str, &[&str]); 17] = [
     (
         "TLS (`rustls`, `aws_lc`)",
         &[
+            "reeve_pki",
             "rustls",
             "tokio_rustls",
             "aws_lc_rs",
@@ -227,7 +228,7 @@ mod tests {
         for (frames, wanted) in [
             (
                 &[
-                    "reeve_registry::edge::desk::run",
+                    "reeve_registry::api::run",
                     "reeve_domain::apply",
                     "core::slice::sort",
                 ][..],
@@ -236,9 +237,9 @@ mod tests {
             (
                 &[
                     "openraft::core::run",
-                    "<reeve_registry::consensus::log::Log as openraft::Storage>::append",
+                    "<reeve_consensus::log::Log as openraft::Storage>::append",
                 ],
-                "`reeve_registry::consensus`",
+                "`reeve_consensus`",
             ),
             (&["h2::proto::poll", "_mi_page_malloc"], "allocating"),
             (

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use clap::Args;
 use reeve_client::{Access, Fleet, Selector};
+use reeve_load::tally::Tally;
 use serde::Serialize;
 
 use super::at_least_one;
-use super::tally::Tally;
 use super::times::{Row, note, shown};
 use crate::fail::Failure;
 use crate::session::Session;

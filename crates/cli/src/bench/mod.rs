@@ -1,30 +1,19 @@
-//! `reeve bench`: calls kept up for a while, and how long the answers took.
-//!
-//! ```text
-//! Options ─► Target (connections to every node, known tenants) ─► load::drive ─► Tally ─► Report
-//!                     watch: changes in, time until each watcher hears ──────────┘
-//! ```
-//! Deliberately absent: any other way in. It calls as every client does, with a certificate, counted and permitted.
+//! `reeve bench`: runs a load against a cluster and reports throughput and latency.
 
-pub mod connect;
-pub mod empty;
-pub mod load;
-pub mod onboard;
-pub mod resolve;
-pub mod tally;
-pub mod target;
+mod connect;
+mod onboard;
+mod report;
 mod times;
-pub mod watch;
-pub mod write;
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use reeve_load::driver::Load;
+use reeve_load::target::Target;
+use reeve_load::{empty, resolve, watch, write};
 
-use self::load::Load;
-use self::tally::{Report, Settings};
-use self::target::Target;
+use self::report::{Report, Settings};
 use crate::fail::{Exit, Failure};
 use crate::session::{Session, duration};
 

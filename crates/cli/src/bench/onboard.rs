@@ -10,12 +10,12 @@ use clap::Args;
 use futures::stream::{self, StreamExt};
 use reeve_client::v1::operation::State;
 use reeve_client::{grpc::Api, v1};
+use reeve_load::tally::Tally;
+use reeve_load::target::reason_of;
 use serde::Serialize;
 use tonic::{Code, Request, Status};
 
 use super::at_least_one;
-use super::tally::Tally;
-use super::target::reason_of;
 use super::times::{Row, note, shown};
 use crate::fail::Failure;
 use crate::session::Session;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use reeve_load::tally::Tally;
 use serde::Serialize;
 
-use super::tally::Tally;
 use crate::show::{Page, table};
 
 /// How long one part took.

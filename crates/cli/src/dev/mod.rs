@@ -77,7 +77,7 @@ async fn run_fleet(args: &Args, schemas: &[UserSchema]) -> Result<()> {
 }
 
 /// Returns when a person or a service manager wants the end.
-pub async fn asked_to_end() -> Result<()> {
+pub(crate) async fn asked_to_end() -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use reeve_bench::profile::{Profile, Stacks, draw, markdown};
+use reeve_bench::profile::{Profile, Stacks, markdown};
 use reeve_bench::summary::Settings;
-use reeve_cli::bench::tally::Tally;
-use reeve_cli::bench::{resolve, write};
+use reeve_load::tally::Tally;
+use reeve_load::{resolve, write};
 
 use crate::perf::{FREQUENCY, Perf};
-use crate::plan::{CONNECTIONS, NODES, Plan, READING};
+use crate::plan::{CONNECTIONS, Plan, READING};
 use crate::registry::Registry;
 use crate::say;
 
@@ -36,7 +36,7 @@ enum What {
     Resolve(resolve::Level),
 }
 
-/// Writes flamegraphs and the table into this folder; where perf cannot record, that is said, and all else goes on.
+/// Writes the folded stacks and the table into this folder; where perf cannot record, that is said, and all else goes on.
 pub async fn run(plan: &Plan, program: &Path, to: &Path, call_graph: &str) -> Result<()> {
     let perf = match Perf::find(call_graph).await {
         Ok(perf) => perf,
@@ -54,13 +54,18 @@ pub async fn run(plan: &Plan, program: &Path, to: &Path, call_graph: &str) -> Re
             load,
             stacks: recorded(&perf, plan, &registry, what, file).await?,
         };
-        keep(&profile, plan, to, file)?;
+        let stacks = to.join(format!("stacks-{file}.txt"));
+        std::fs::write(&stacks, profile.stacks.folded())
+            .with_context(|| format!("writing {}", stacks.display()))?;
         profiles.push(profile);
     }
     registry.shutdown().await?;
     let page = page(&profiles, plan, call_graph);
     std::fs::write(to.join("profile.md"), page).with_context(|| format!("writing into {}", to.display()))?;
-    say(&format!("profile.md and flamegraphs are in {}", to.display()));
+    say(&format!(
+        "profile.md and the folded stacks are in {}",
+        to.display()
+    ));
     Ok(())
 }
 
@@ -121,14 +126,6 @@ async fn loaded(plan: &Plan, registry: &Registry, what: What, attempt: usize) ->
     })
 }
 
-fn keep(profile: &Profile, plan: &Plan, to: &Path, file: &str) -> Result<()> {
-    let at = || format!("writing the profile of {} into {}", profile.load, to.display());
-    let title = format!("{} nodes under {}, {READING} in flight", NODES, profile.load);
-    let svg = draw(&profile.stacks, &title, &circumstances(plan))?;
-    std::fs::write(to.join(format!("flame-{file}.svg")), svg).with_context(at)?;
-    std::fs::write(to.join(format!("stacks-{file}.txt")), profile.stacks.folded()).with_context(at)
-}
-
 fn circumstances(plan: &Plan) -> String {
     let Settings {
         commit,
@@ -144,16 +141,10 @@ fn circumstances(plan: &Plan) -> String {
 /// How docs/performance.md shows it.
 fn page(profiles: &[Profile], plan: &Plan, call_graph: &str) -> String {
     let samples: Vec<_> = profiles.iter().map(|p| p.stacks.count().to_string()).collect();
-    let mut text = format!(
+    format!(
         "{}; {READING} in flight; `perf record -F {FREQUENCY} --call-graph {call_graph}`, {} samples.\n\n{}",
         circumstances(plan),
         samples.join(" / "),
         markdown(profiles),
-    );
-    for (_, load, file) in LOADS {
-        text += &format!(
-            "\n[![Flamegraph of {load}](benchmarks/flame-{file}.svg)](benchmarks/flame-{file}.svg)\n"
-        );
-    }
-    text
+    )
 }

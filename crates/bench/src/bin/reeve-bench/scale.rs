@@ -13,17 +13,17 @@ use futures::{StreamExt, TryStreamExt, stream};
 use reeve_bench::memory;
 use reeve_bench::pairing::Pairing;
 use reeve_bench::summary::{Row, Settings, Unit};
-use reeve_cli::bench::load::Load;
-use reeve_cli::bench::tally::Tally;
-use reeve_cli::bench::target::Target;
-use reeve_cli::bench::{resolve, write};
 use reeve_client::v1::read_level::Level;
 use reeve_client::v1::{
     GetClusterRequest, ListTenantsRequest, ReadLevel, ResolveRequest, Role, Tenant, WaitOperationRequest,
     claim,
 };
 use reeve_client::{grpc::Api, v1};
-use reeve_local::{Fleet, Node, hand, tenants, until};
+use reeve_load::driver::Load;
+use reeve_load::tally::Tally;
+use reeve_load::target::Target;
+use reeve_load::{resolve, write};
+use reeve_local::{Fleet, Node, hand, http, tenants, until};
 
 use crate::plan::{CONNECTIONS, NODES, Plan};
 use crate::registry::{self, REGION, wait_whole};
@@ -389,7 +389,7 @@ async fn snapshots(fleet: &Fleet) -> Result<(f64, f64)> {
 
 /// The same of one node, and of those that it has written or installed.
 async fn snapshots_of(node: &Node, work: &str) -> Result<(f64, f64)> {
-    let page = memory::http_get(node.http(), "/metrics").await?;
+    let page = http::get(node.http(), "/metrics").await?;
     let of = |name| {
         memory::metric(
             &page,
@@ -486,12 +486,7 @@ async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
                 ..Default::default()
             };
             node.api().resolver().resolve(asked).await?;
-            ensure!(
-                memory::http_get(node.http(), "/readyz")
-                    .await?
-                    .starts_with("HTTP/1.1 200"),
-                "not ready"
-            );
+            http::get(node.http(), "/readyz").await?;
             Ok(Some(()))
         })
         .await?;
@@ -512,7 +507,7 @@ async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> 
     restart_all(fleet, snapshot_entries).await?;
     for node in fleet.nodes() {
         until("a node to read its files again", PATIENCE, async || {
-            let page = memory::http_get(node.http(), "/metrics").await?;
+            let page = http::get(node.http(), "/metrics").await?;
             let last = memory::gauge(&page, "reeve_data_scrub_last_timestamp_seconds");
             Ok((last > 0.0).then_some(()))
         })

@@ -1,12 +1,12 @@
 //! A little of everything that a registry is busy with, for a program that counts what it does: the compiler is guided by
-//! those counts (scripts/release.sh). Nothing is measured, and no etcd is needed.
+//! those counts (scripts/release-pgo.sh). Nothing is measured, and no etcd is needed.
 
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use reeve_cli::bench::resolve::Level;
-use reeve_cli::bench::tally::Tally;
-use reeve_cli::bench::{empty, resolve, watch, write};
+use reeve_load::resolve::Level;
+use reeve_load::tally::Tally;
+use reeve_load::{empty, resolve, watch, write};
 
 use crate::plan::{CONNECTIONS, Plan, WATCHERS, watcher_connections};
 use crate::registry::Registry;

@@ -6,12 +6,12 @@ use clap::ValueEnum;
 use reeve_client::grpc::v1::resolver_service_client::ResolverServiceClient;
 use reeve_client::v1;
 use reeve_client::v1::read_level::Level as Wire;
-use reeve_proto::server_ca::ServerCa;
+use reeve_proto::server_ca::ServerCaCache;
 use tonic::transport::Channel;
 
-use super::load::{Load, drive};
-use super::tally::Tally;
-use super::target::reason_of;
+use crate::driver::{Load, drive};
+use crate::tally::Tally;
+use crate::target::reason_of;
 
 /// How fresh each answer must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -60,7 +60,7 @@ pub fn claims(tenants: &[v1::Tenant]) -> Arc<[v1::Claim]> {
 
 /// Resolves for a while. There must be a claim. As a service's client does, it names the CA that it was sent.
 pub async fn measure(channels: &[Channel], claims: Arc<[v1::Claim]>, level: Level, load: &Load) -> Tally {
-    let server_ca = Arc::new(ServerCa::default());
+    let server_ca = Arc::new(ServerCaCache::default());
     drive(load, |worker| {
         let client = ResolverServiceClient::new(channels[worker % channels.len()].clone());
         let (claims, server_ca) = (claims.clone(), server_ca.clone());

@@ -4,9 +4,9 @@ use reeve_client::grpc::v1::bench_service_client::BenchServiceClient;
 use reeve_client::v1;
 use tonic::transport::Channel;
 
-use super::load::{Load, drive};
-use super::tally::Tally;
-use super::target::reason_of;
+use crate::driver::{Load, drive};
+use crate::tally::Tally;
+use crate::target::reason_of;
 
 /// Calls for a while.
 pub async fn measure(channels: &[Channel], load: &Load) -> Tally {

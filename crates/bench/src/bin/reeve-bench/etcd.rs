@@ -8,13 +8,11 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, ensure};
 use etcd_client::{Client, GetOptions, KvClient, PutOptions};
 use parking_lot::Mutex;
-use reeve_cli::bench::load::{Load, drive};
-use reeve_cli::bench::tally::Tally;
 use reeve_client::{Credentials, KeyRequest};
+use reeve_load::driver::{Load, drive};
+use reeve_load::tally::Tally;
 use reeve_local::{free_ports, until};
-use reeve_proto::identity::{
-    Connector, Expect, Issuer, Kind, SpiffeId, Tuning, Usage, ca, channel, connector,
-};
+use reeve_pki::{Connector, ExpectedNode, Issuer, Kind, SpiffeId, Tuning, Usage, ca, channel, connector};
 use tempfile::TempDir;
 
 use crate::plan::NODES;
@@ -88,7 +86,7 @@ impl Etcd {
         });
         let etcd = Etcd {
             members: members.collect(),
-            connector: connector(&credentials, Expect::AnyNode)?,
+            connector: connector(&credentials, ExpectedNode::AnyNode)?,
             keys: (registry.tenants.iter())
                 .map(|tenant| format!("tenant/{}", tenant.id))
                 .collect(),

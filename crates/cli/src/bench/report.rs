@@ -1,87 +1,11 @@
-//! How calls went: a histogram of the good ones, the others by reason, and the report of both.
+//! The report of a load run: its settings, throughput, latency quantiles and errors.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use hdrhistogram::Histogram;
+use reeve_load::tally::Tally;
 use serde::Serialize;
 
 use crate::show::{Page, Show, pairs};
-
-/// Three digits of each latency are kept, up to an hour; longer ones count as an hour.
-const DIGITS: u8 = 3;
-const LATENCY_US_MAX: u64 = 3_600_000_000;
-
-/// Latencies in microseconds and errors by reason.
-#[derive(Clone, Debug, Default)]
-pub struct Tally {
-    /// None until the first good call.
-    latencies: Option<Histogram<u64>>,
-    errors: BTreeMap<String, u64>,
-    /// When the first that counts could begin, and when the last ended.
-    from: Duration,
-    until: Duration,
-}
-
-impl Tally {
-    /// Writes down how one call went.
-    pub fn note(&mut self, ended: Duration, took: Duration, answered: Result<(), String>) {
-        self.until = self.until.max(ended);
-        match answered {
-            Ok(()) => self.took(took),
-            Err(reason) => self.failed(&reason, 1),
-        }
-    }
-
-    /// Counts some failures of one kind.
-    pub fn failed(&mut self, reason: &str, times: u64) {
-        *self.errors.entry(reason.to_owned()).or_insert(0) += times;
-    }
-
-    fn took(&mut self, took: Duration) {
-        if self.latencies.is_none() {
-            // It refuses only bounds and digits that no histogram can have.
-            self.latencies = Histogram::new_with_bounds(1, LATENCY_US_MAX, DIGITS).ok();
-        }
-        if let Some(latencies) = &mut self.latencies {
-            latencies.saturating_record(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
-        }
-    }
-
-    pub(super) fn begin_at(&mut self, from: Duration) {
-        self.from = from;
-    }
-
-    /// Good calls.
-    pub fn count(&self) -> u64 {
-        self.latencies.as_ref().map_or(0, Histogram::len)
-    }
-
-    /// Good calls a second, until the last one ended.
-    pub fn per_second(&self) -> f64 {
-        let span = self.until.saturating_sub(self.from).as_secs_f64();
-        if span > 0.0 {
-            self.count() as f64 / span
-        } else {
-            0.0
-        }
-    }
-
-    /// The latency that this part of the calls did not exceed: 0.5 is the median.
-    pub fn quantile_ms(&self, part: f64) -> f64 {
-        let at = self.latencies.as_ref().map(|all| all.value_at_quantile(part));
-        at.unwrap_or(0) as f64 / 1_000.0
-    }
-
-    pub fn max_ms(&self) -> f64 {
-        self.latencies.as_ref().map_or(0, Histogram::max) as f64 / 1_000.0
-    }
-
-    /// Failed calls by reason.
-    pub fn errors(&self) -> &BTreeMap<String, u64> {
-        &self.errors
-    }
-}
 
 /// What was run.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -128,7 +52,7 @@ impl Report {
             p999_ms: tally.quantile_ms(0.999),
             max_ms: tally.max_ms(),
             from_call_p99_ms: None,
-            errors: tally.errors.clone(),
+            errors: tally.errors().clone(),
         }
     }
 
@@ -175,6 +99,8 @@ impl Show for Report {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn tally() -> Tally {

@@ -6,8 +6,8 @@ use reeve_client::{
     grpc::{Api, reason},
     v1,
 };
+use reeve_pki::{Connector, ExpectedNode, Tuning, channel, connector};
 use reeve_proto::error::word;
-use reeve_proto::identity::{Connector, Expect, Tuning, channel, connector};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -25,7 +25,7 @@ pub struct Target {
 impl Target {
     /// Nothing is dialled yet.
     pub fn new(nodes: Vec<String>, credentials: Credentials) -> Result<Target, Error> {
-        let connector = connector(&credentials, Expect::AnyNode).map_err(|error| Error::Invalid {
+        let connector = connector(&credentials, ExpectedNode::AnyNode).map_err(|error| Error::Invalid {
             what: "credentials",
             why: error.to_string(),
         })?;

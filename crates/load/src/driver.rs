@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::tally::Tally;
+use crate::tally::Tally;
 
 /// A call without an answer for so long has failed.
 pub const CALL_PATIENCE: Duration = Duration::from_secs(10);

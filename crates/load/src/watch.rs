@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::load::{CALL_PATIENCE, NO_ANSWER};
-use super::tally::Tally;
-use super::target::reason_of;
-use super::write;
+use crate::driver::{CALL_PATIENCE, NO_ANSWER};
+use crate::tally::Tally;
+use crate::target::reason_of;
+use crate::write;
 
 /// Streams that are opened at the same time.
 const OPENING: usize = 64;

@@ -5,7 +5,7 @@
 //! Etcd (the peer) ─┴─► both stay up ─┼─► watch
 //!                                    └─► kills: the leader, over and over ─┬─► Summary ─► draw (SVG)
 //! scale: many tenants, in a registry of their own ───────────────────────────┘
-//! profile: perf on the nodes, in a registry of their own ─► flamegraphs, where the time goes
+//! profile: perf on the nodes, in a registry of their own ─► CPU shares, folded stacks
 //! train: a little of every load, before the registry is built for the last time
 //! ```
 
@@ -28,6 +28,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use reeve_bench::summary::{KEYS, Row, Summary};
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::etcd::Etcd;
 use self::plan::Plan;
@@ -37,10 +38,10 @@ use self::registry::Registry;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Set a registry beside an etcd of this machine; print ratios, draw plots and flamegraphs.
+/// Set a registry beside an etcd of this machine; print ratios, draw plots and profile the nodes.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "A whole run leaves summary.json, summary.md, rounds.json, the plots, and what perf saw (flame-*.svg, profile.md) in the summary's folder. A part leaves the same of its rows in part-PART below it, and `profile` its own beside the summary.\n\nExamples:\n  scripts/bench.sh --part rounds --rounds 8\n  scripts/bench.sh --part profile\n  reeve-bench --plot summary.json --to plots"
+    after_help = "A whole run leaves summary.json, summary.md, rounds.json, the plots, and what perf saw (stacks-*.txt, profile.md) in the summary's folder. A part leaves the same of its rows in part-PART below it, and `profile` its own beside the summary.\n\nExamples:\n  scripts/bench.sh --part rounds --rounds 8\n  scripts/bench.sh --part profile\n  reeve-bench --plot summary.json --to plots"
 )]
 pub struct Args {
     /// Short rounds and few kills: a smoke test, whose numbers are worth nothing
@@ -101,7 +102,7 @@ enum Part {
     Kills,
     /// Many tenants, without an etcd beside them
     Scale,
-    /// Flamegraphs, and where the nodes' time goes; needs perf
+    /// Where the nodes' CPU time goes; needs perf
     Profile,
 }
 
@@ -124,7 +125,7 @@ async fn main() -> ExitCode {
     let args = Args::parse();
     let ended = tokio::select! {
         ended = run(&args) => ended,
-        asked = reeve_cli::dev::asked_to_end() => asked.and_then(|()| bail!("interrupted")),
+        ended = interrupted() => ended,
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -133,6 +134,16 @@ async fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Fails on SIGINT or SIGTERM, so that the run is dropped and stops its child processes.
+async fn interrupted() -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        listened = tokio::signal::ctrl_c() => listened?,
+        _ = terminate.recv() => {}
+    }
+    bail!("interrupted")
 }
 
 async fn run(args: &Args) -> Result<()> {

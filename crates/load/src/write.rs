@@ -6,9 +6,9 @@ use reeve_client::grpc::v1::tenant_service_client::TenantServiceClient;
 use reeve_client::{request_id, v1};
 use tonic::transport::Channel;
 
-use super::load::{Load, drive};
-use super::tally::Tally;
-use super::target::reason_of;
+use crate::driver::{Load, drive};
+use crate::tally::Tally;
+use crate::target::reason_of;
 
 /// A change of each tenant, still without a name of its own.
 pub fn changes(tenants: Vec<v1::Tenant>) -> Arc<[v1::UpdateTenantRequest]> {

@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release demo dev test test-all chaos sim coverage bench bench-databases alerts deny buf docs
+.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-databases alerts deny buf docs
 .DEFAULT_GOAL := help
 
 help: ## what can be made
@@ -15,9 +15,14 @@ setup: ## install the missing Debian packages, or name them
 build: setup ## the three programs, development profile
 	@cargo build --locked --workspace --bins
 
-release: ## the three programs as they are meant to run; an hour on two cores
+release: ## the three programs, optimized
+	@scripts/setup.sh release
+	@cargo build --release --locked -p reeve-cli -p reeve-agent -p reeve-registry
+	@printf 'release: %s\n' "$(CARGO_TARGET_DIR)"/release/{reeve,reeve-agent,reeve-registry}
+
+release-pgo: ## the same with a profile-guided registry; an hour on two cores
 	@scripts/setup.sh bench
-	@scripts/release.sh
+	@scripts/release-pgo.sh
 
 demo: build ## a fleet, eight hospitals and a bad day, in under 90 s; SCHEMA=DIR uses your migrations
 ifdef SCHEMA
@@ -41,7 +46,7 @@ test-all: ## the same with the long tests and the newest PostgreSQL; ARGS=--long
 coverage: test ## `make test`, then every line as HTML
 	@scripts/coverage-html.sh "$(CARGO_TARGET_DIR)/profiles"
 
-bench: ## the registry beside an etcd of this machine, as ratios, plots and flamegraphs; ARGS=--quick only looks whether it works
+bench: ## the registry beside an etcd of this machine, as ratios, plots and a CPU profile; ARGS=--quick only looks whether it works
 	@scripts/setup.sh bench
 	@scripts/bench.sh $(ARGS)
 

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Makes this machine ready to build and run Reeve: installs missing Debian packages if it may, names them if it may not.
+#   scripts/setup.sh release  to build
 #   scripts/setup.sh demo     to build and run
 #   scripts/setup.sh test     and to run nextest, measure coverage, trace system calls, set clocks, lose packets, run clients in
 #                             Python and Node, and complete words in every shell
 #   scripts/setup.sh ci       the same: npm also brings what lints the proto files
-#   scripts/setup.sh bench    to build a release and to measure it beside etcd (scripts/etcd.sh fetches that one), and to
-#                             profile where perf can be had
+#   scripts/setup.sh bench    to make a profile-guided build and measure it beside etcd (scripts/etcd.sh fetches that one),
+#                             and to profile where perf can be had
 # Says nothing and changes nothing when all is there.
 set -euo pipefail
 
@@ -58,7 +59,7 @@ if [ "$purpose" = bench ]; then
     command -v protoc >/dev/null || missing+=(protobuf-compiler)
     "$(dirname "$0")/llvm.sh" profdata >/dev/null 2>&1 || missing+=("llvm-$llvm")
     command -v perf >/dev/null || wanted+=(linux-perf)
-else
+elif [ "$purpose" != release ]; then
     postgres_found || missing+=(postgresql-15 postgresql-client-15)
 fi
 if [ "$purpose" = test ] || [ "$purpose" = ci ]; then

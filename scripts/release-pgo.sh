@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Builds the programs as they are meant to run, into `dist` below the target folder. The registry is built twice: once so
-# that it counts what it does under a little of every load, and then guided by those counts (docs/decisions/0027).
-#   scripts/release.sh                  reeve, reeve-agent and reeve-registry
-#   scripts/release.sh reeve-registry   only those that are named
+# Builds the programs into `dist` below the target folder, the registry with profile-guided optimization: an instrumented
+# build runs the benchmark's loads, and its profile guides a second build (docs/decisions/0027).
+#   scripts/release-pgo.sh                  reeve, reeve-agent and reeve-registry
+#   scripts/release-pgo.sh reeve-registry   only those that are named
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -52,10 +52,10 @@ for program; do
         built=$target/release/$program
         ;;
     *)
-        echo "release: there is no program $program; there are reeve, reeve-agent and reeve-registry" >&2
+        echo "release-pgo: there is no program $program; there are reeve, reeve-agent and reeve-registry" >&2
         exit 2
         ;;
     esac
     install "$built" "$dist/$program"
-    echo "release: $dist/$program"
+    echo "release-pgo: $dist/$program"
 done

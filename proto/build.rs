@@ -128,13 +128,17 @@ fn shapes(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     }
     Ok(format!(
         "{shapes}\nimpl Rpc {{\n    /// What a request of it is made of.\n    \
-         pub fn request(self) -> &'static Shape {{\n        match self {{\n{requests}        }}\n    }}\n}}\n"
+         pub fn request(self) -> &'static MessageFields {{\n        match self {{\n{requests}        }}\n    }}\n}}\n"
     ))
 }
 
 fn shape(scope: &str, message: &DescriptorProto, out: &mut String) -> std::fmt::Result {
     let path = format!("{scope}.{}", message.name());
-    write!(out, "static {}: Shape = Shape(&[", constant(&path))?;
+    write!(
+        out,
+        "static {}: MessageFields = MessageFields(&[",
+        constant(&path)
+    )?;
     for field in &message.field {
         let inner = match field.r#type() {
             Type::Message => format!("Some(&{})", constant(field.type_name())),

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Lints proto/ with buf's STANDARD rules. Exit 3: the tool could not be had here.
-# What breaks callers is found by proto/tests/integration/wire.rs.
+# What breaks callers is found by proto/tests/integration/wire_compatibility.rs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,4 +1,4 @@
-//! How messages become bytes and back, in every generated client and service.
+//! The protobuf codec of every generated client and service.
 //!
 //! It is tonic's codec with less room taken ahead. That one begins each call, on either side, with 8 KiB to read into and
 //! 8 KiB to write into: hundreds of calls in flight then push each other out of the processor's cache.

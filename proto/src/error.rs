@@ -1,4 +1,4 @@
-//! Errors on the wire: a status that always carries `google.rpc.ErrorInfo` with a stable reason.
+//! gRPC errors: every status carries a `google.rpc.ErrorInfo` with a stable reason.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -108,7 +108,7 @@ fn usual_field(reason: Reason) -> Option<&'static str> {
 
 /// The same status, naming the field that it is about.
 pub fn about(status: &Status, field: &str) -> Status {
-    let Info {
+    let ErrorDetail {
         reason, mut metadata, ..
     } = info(status);
     metadata.insert("field".to_owned(), field.to_owned());
@@ -243,7 +243,7 @@ pub fn reason(refusal: &Refusal) -> Reason {
 
 /// What a status carries, as a client reads it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Info {
+pub struct ErrorDetail {
     /// Its reason; `Unspecified` when it is none of ours.
     pub reason: Reason,
     /// What names the thing at hand.
@@ -253,10 +253,10 @@ pub struct Info {
 }
 
 /// Reads the details of a status.
-pub fn info(status: &Status) -> Info {
+pub fn info(status: &Status) -> ErrorDetail {
     let details = status.get_error_details();
     let ours = details.error_info().filter(|info| info.domain == DOMAIN);
-    Info {
+    ErrorDetail {
         reason: ours
             .and_then(|info| from_word(&info.reason))
             .unwrap_or(Reason::Unspecified),

@@ -1,17 +1,15 @@
-//! The wire: generated code, who is at the other end, and wire ⇄ domain conversions.
+//! Generated gRPC code, and conversions between wire and domain types.
 
 pub mod codec;
 pub mod convert;
 pub mod error;
-pub mod identity;
+mod message_fields;
 mod redacted;
 mod rpc;
-pub mod seats;
 pub mod server_ca;
-mod shape;
 
+pub use message_fields::MessageFields;
 pub use rpc::Rpc;
-pub use shape::Shape;
 
 /// The public API, one file per service.
 #[allow(clippy::all, missing_docs, reason = "generated")]

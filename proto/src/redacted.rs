@@ -1,4 +1,4 @@
-//! Messages that hold a secret are printed without it: whoever logs one gives nothing away.
+//! `Debug` implementations that omit the secrets in messages, so that they are safe to log.
 
 include!(concat!(env!("OUT_DIR"), "/redacted.rs"));
 

@@ -1,4 +1,6 @@
-//! The CA of the database servers is three quarters of a resolution, and always the same: who has it is not sent it again.
+//! Omits the database servers' CA certificate from a resolution when the client already has it.
+//!
+//! It never varies, and is three quarters of a resolution's size.
 //!
 //! ```text
 //! caller: known() ─► its SHA-256 in the request ─► node: unless_known() ─► caller: complete(), from what it had named
@@ -14,29 +16,29 @@ use crate::v1;
 
 /// The `server_ca_pem` that was seen last, so that it is hashed once.
 #[derive(Debug, Default)]
-pub struct ServerCa(ArcSwapOption<Hashed>);
+pub struct ServerCaCache(ArcSwapOption<HashedPem>);
 
 /// What a caller had when it asked.
 #[derive(Debug)]
-pub struct Known(Option<Arc<Hashed>>);
+pub struct KnownCa(Option<Arc<HashedPem>>);
 
 #[derive(Debug)]
-struct Hashed {
+struct HashedPem {
     pem: String,
     sha256: Hash,
 }
 
-impl Known {
+impl KnownCa {
     /// For `known_ca_pem_sha256`; empty while none is known.
     pub fn sha256(&self) -> Vec<u8> {
         self.0.as_ref().map_or_else(Vec::new, |ca| ca.sha256.to_vec())
     }
 }
 
-impl ServerCa {
+impl ServerCaCache {
     /// What a caller may name now.
-    pub fn known(&self) -> Known {
-        Known(self.0.load_full())
+    pub fn known(&self) -> KnownCa {
+        KnownCa(self.0.load_full())
     }
 
     /// What a node sends of this CA: nothing to a caller that has named it.
@@ -49,7 +51,7 @@ impl ServerCa {
 
     /// Puts back what was left out, or remembers what was sent. Another call may have brought another CA meanwhile: only
     /// the one that this call named is what the node meant.
-    pub fn complete(&self, resolution: &mut v1::Resolution, named: &Known) {
+    pub fn complete(&self, resolution: &mut v1::Resolution, named: &KnownCa) {
         match (resolution.server_ca_pem.is_empty(), &named.0) {
             (true, Some(ca)) => resolution.server_ca_pem.clone_from(&ca.pem),
             (true, None) => {}
@@ -62,7 +64,7 @@ impl ServerCa {
             return last.sha256;
         }
         let (pem, sha256) = (pem.to_owned(), digest::of_bytes(&[pem.as_bytes()]));
-        self.0.store(Some(Arc::new(Hashed { pem, sha256 })));
+        self.0.store(Some(Arc::new(HashedPem { pem, sha256 })));
         sha256
     }
 }
@@ -72,7 +74,7 @@ mod tests {
     use super::*;
 
     /// What went over the wire, and what the caller has in the end.
-    fn answer(node: &ServerCa, pem: &str, caller: &ServerCa, named: &Known) -> [String; 2] {
+    fn answer(node: &ServerCaCache, pem: &str, caller: &ServerCaCache, named: &KnownCa) -> [String; 2] {
         let sent = node.unless_known(pem, named.sha256().try_into().ok()).to_owned();
         let mut resolution = v1::Resolution {
             server_ca_pem: sent.clone(),
@@ -84,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_ca_is_sent_once_and_another_one_again() {
-        let (node, caller) = (ServerCa::default(), ServerCa::default());
+        let (node, caller) = (ServerCaCache::default(), ServerCaCache::default());
         let ask = |pem| answer(&node, pem, &caller, &caller.known());
         assert_eq!(ask("old"), ["old", "old"]);
         assert_eq!(ask("old"), ["", "old"]);
@@ -95,7 +97,11 @@ mod tests {
 
     #[test]
     fn what_is_put_back_is_what_the_call_named_whatever_came_meanwhile() {
-        let (node, behind, caller) = (ServerCa::default(), ServerCa::default(), ServerCa::default());
+        let (node, behind, caller) = (
+            ServerCaCache::default(),
+            ServerCaCache::default(),
+            ServerCaCache::default(),
+        );
         answer(&node, "old", &caller, &caller.known());
         let slow = caller.known();
         answer(&node, "new", &caller, &caller.known());

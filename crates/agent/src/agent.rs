@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use reeve_client::grpc::Api;
-use reeve_proto::identity::record::Judge;
+use reeve_pki::signed_record::RecordVerifier;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
@@ -61,7 +61,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let credentials = files.credentials()?;
     let spiffe = credentials.spiffe();
     let name = match spiffe.kind() {
-        reeve_proto::identity::Kind::Agent(name) => name,
+        reeve_pki::Kind::Agent(name) => name,
         other => bail!("the certificate is of {other:?}, not of an agent"),
     };
     if *name != config.name {
@@ -92,7 +92,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     .context("the migration folders cannot be watched")?;
     let names = Names::of(&config);
     names.read(&files.postgres_pem()?);
-    let judge = Judge::new(spiffe.cluster(), &files.root_pem()?).context("root.crt")?;
+    let judge = RecordVerifier::new(spiffe.cluster(), &files.root_pem()?).context("root.crt")?;
     let store = Store::open(&config.data_dir, &config.name, judge).context("the records cannot be opened")?;
     let keeper = Keeper::start(store).context("the records' thread cannot be started")?;
     let performer = Arc::new(performer);

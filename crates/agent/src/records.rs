@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use reeve_domain::record::{FORMAT, Hosted, Said, Statement, Subject};
 use reeve_domain::tenant::Schema;
 use reeve_domain::{Stamp, TenantId};
-use reeve_proto::identity::record::{self, Export, Judge, Signed};
-use reeve_proto::v1::{HeldRecord, SignedRecord};
+use reeve_pki::signed_record::{self, RecordExport, RecordVerifier, SignedRecord};
+use reeve_proto::v1::{self, HeldRecord};
 use tracing::{info, warn};
 
 use crate::disk;
@@ -35,7 +35,7 @@ const CRC_BYTES: usize = 4;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the registry's record is not believed: {0}")]
-    Record(#[from] record::Error),
+    Record(#[from] signed_record::Error),
     #[error("the record is for agent {0}")]
     Other(String),
     #[error("{RECORDS_MAX} records are kept already")]
@@ -89,7 +89,7 @@ impl Held {
 pub struct Store {
     folder: PathBuf,
     agent: String,
-    judge: Judge,
+    judge: RecordVerifier,
     held: Mutex<BTreeMap<String, Held>>,
     /// One record is written at a time, so that an older one never comes after a newer one.
     writing: Mutex<()>,
@@ -99,7 +99,7 @@ pub struct Store {
 impl Store {
     /// Opens the records of an agent's folder. A damaged file is taken away, and the registry hands it out again. So it
     /// does with one that is whole and not believed; that one stays until then: it may be the root that is the wrong one.
-    pub fn open(data_dir: &Path, agent: &str, judge: Judge) -> Result<Store, Error> {
+    pub fn open(data_dir: &Path, agent: &str, judge: RecordVerifier) -> Result<Store, Error> {
         let folder = data_dir.join("records");
         let failed = |source| Error::Disk {
             path: folder.clone(),
@@ -136,7 +136,7 @@ impl Store {
 
     /// Keeps a record that the registry signed for this agent and that is newer than what is kept; it is on disk when
     /// this returns. Says whether it was newer.
-    pub fn keep(&self, signed: &Signed) -> Result<bool, Error> {
+    pub fn keep(&self, signed: &SignedRecord) -> Result<bool, Error> {
         let (told, _) = self.judge.open(signed)?;
         if told.agent.as_str() != self.agent {
             return Err(Error::Other(told.agent.to_string()));
@@ -155,8 +155,8 @@ impl Store {
         if known.is_none() {
             self.make_room()?;
         }
-        let body =
-            rmp_serde::to_vec_named(signed).map_err(|error| record::Error::Unreadable(error.to_string()))?;
+        let body = rmp_serde::to_vec_named(signed)
+            .map_err(|error| signed_record::Error::Unreadable(error.to_string()))?;
         let bytes = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
         let path = self.path(&subject);
         disk::write_durably(&path, &bytes).map_err(|source| Error::Disk { path, source })?;
@@ -216,7 +216,7 @@ impl Store {
 #[derive(Clone)]
 pub struct Keeper {
     store: Arc<Store>,
-    queue: std::sync::mpsc::SyncSender<Vec<SignedRecord>>,
+    queue: std::sync::mpsc::SyncSender<Vec<v1::SignedRecord>>,
     counts: Arc<Counts>,
 }
 
@@ -231,7 +231,7 @@ struct Counts {
 impl Keeper {
     /// Starts the thread.
     pub fn start(store: Store) -> io::Result<Keeper> {
-        let (queue, batches) = std::sync::mpsc::sync_channel::<Vec<SignedRecord>>(QUEUE_MAX);
+        let (queue, batches) = std::sync::mpsc::sync_channel::<Vec<v1::SignedRecord>>(QUEUE_MAX);
         let keeper = Keeper {
             store: Arc::new(store),
             queue,
@@ -249,7 +249,7 @@ impl Keeper {
     }
 
     /// Takes a batch; never waits.
-    pub fn take(&self, records: Vec<SignedRecord>) {
+    pub fn take(&self, records: Vec<v1::SignedRecord>) {
         if self.queue.try_send(records).is_err() {
             self.counts.stop("more records come than the disk takes");
         }
@@ -290,7 +290,7 @@ impl Keeper {
 }
 
 impl Counts {
-    fn take(&self, store: &Store, record: Signed) {
+    fn take(&self, store: &Store, record: SignedRecord) {
         if self.stopped.load(Ordering::SeqCst) {
             self.failed.fetch_add(1, Ordering::Relaxed);
             return;
@@ -320,13 +320,15 @@ pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize
         }
     }
     let count = records.len();
-    let export = Export {
+    let export = RecordExport {
         format: FORMAT,
         agent: agent.to_owned(),
         records,
     };
     let file = std::path::absolute(file)?;
-    if disk::read_if_there(&file)?.is_some_and(|old| !old.is_empty() && Export::from_bytes(&old).is_err()) {
+    if disk::read_if_there(&file)?
+        .is_some_and(|old| !old.is_empty() && RecordExport::from_bytes(&old).is_err())
+    {
         anyhow::bail!(
             "{} exists and is not an export of records; it was not changed. Name another file",
             file.display()
@@ -353,7 +355,7 @@ fn lock(folder: &Path) -> Result<File, Error> {
 }
 
 /// Each file with what is in it; none when it is damaged. One that goes away meanwhile is no loss.
-fn files(folder: &Path) -> io::Result<Vec<(PathBuf, Option<Signed>)>> {
+fn files(folder: &Path) -> io::Result<Vec<(PathBuf, Option<SignedRecord>)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
@@ -368,7 +370,7 @@ fn files(folder: &Path) -> io::Result<Vec<(PathBuf, Option<Signed>)>> {
     Ok(found)
 }
 
-fn decode(bytes: &[u8]) -> Option<Signed> {
+fn decode(bytes: &[u8]) -> Option<SignedRecord> {
     let (crc, body) = bytes.split_at_checked(CRC_BYTES)?;
     let crc = u32::from_le_bytes(crc.try_into().ok()?);
     (crc == crc32c::crc32c(body)).then(|| rmp_serde::from_slice(body).ok())?

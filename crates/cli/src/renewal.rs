@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use reeve_client::grpc::Api;
 use reeve_client::{Credentials, IdentityFiles};
-use reeve_proto::identity::Kind;
-use reeve_proto::identity::ca::CLI_RENEWS_AFTER;
+use reeve_pki::Kind;
+use reeve_pki::ca::CLI_RENEWS_AFTER;
 
 use crate::show::time;
 

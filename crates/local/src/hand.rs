@@ -12,7 +12,7 @@ use reeve_client::v1::{
     StepOrder, StepReport, member,
 };
 use reeve_client::{KeyRequest, grpc::Api, join};
-use reeve_proto::identity::record;
+use reeve_pki::signed_record;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -107,7 +107,7 @@ async fn session(api: &Api, held: &mut Held) -> Result<()> {
                 Some(Down::Order(order)) => up.send(said(Up::Report(done(order))))?,
                 Some(Down::Records(handed)) => {
                     for signed in handed.records {
-                        let statement = record::read(&signed.into())?;
+                        let statement = signed_record::read(&signed.into())?;
                         held.insert(statement.said.subject().to_string(), statement.revision.0);
                     }
                 }

@@ -14,9 +14,9 @@ use tonic::{Code, Status};
 
 use crate::archive::{Archive, Change, LIMIT_MAX};
 use crate::authority::{Authority, IssueError, IssueOrder};
-use crate::consensus::{Consensus, Forwarded, Handlers};
 use crate::pilot::{Beat, Measured, SightingsBoard, VitalsBoard};
 use crate::policy::Gate;
+use reeve_consensus::{Consensus, ForwardedProposal, PeerHandlers};
 
 /// A question to the leader.
 #[derive(Debug, Serialize, Deserialize)]
@@ -210,8 +210,8 @@ impl Answers {
 }
 
 #[tonic::async_trait]
-impl Handlers for Answers {
-    fn admit(&self, state: &State, proposal: &Forwarded) -> Result<(), Refusal> {
+impl PeerHandlers for Answers {
+    fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
         Gate.admit(state, proposal)
     }
 

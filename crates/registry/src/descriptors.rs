@@ -1,6 +1,6 @@
 //! Descriptors for connections: as many as the machine allows, and always some left for the log.
 
-use reeve_proto::identity::RESERVED_MAX;
+use reeve_pki::RESERVED_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::Rooms;
 use crate::asks::fetch_changes;
-use crate::{Rooms, consensus::NodeRole};
+use reeve_consensus::NodeRole;
 
 /// A look without being told, for what a peer could not give the last time.
 const EVERY: Duration = Duration::from_secs(5);

@@ -19,8 +19,8 @@ use tracing::info;
 use zeroize::Zeroizing;
 
 use crate::authority::{FLEET_AUDIT_KEY, ISSUING_KEY, seal_new_key};
-use crate::consensus::{Consensus, Forwarded};
 use crate::vault::KeyProvider;
+use reeve_consensus::{Consensus, ForwardedProposal};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -129,7 +129,7 @@ pub async fn found(
         },
         command: Command::Found(command),
     };
-    let proposal = Forwarded {
+    let proposal = ForwardedProposal {
         entry,
         caller: Vec::new(),
     };
@@ -166,7 +166,7 @@ fn command(root: &dyn KeyProvider, from: Bootstrap) -> anyhow::Result<Found> {
         node: NodeId(from.node_id),
         api_address: from.api_address,
         peer_address: from.peer_address,
-        version: crate::release::known().max,
+        version: reeve_consensus::release::known().max,
     })
 }
 

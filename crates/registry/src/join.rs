@@ -23,8 +23,8 @@ use tonic::{Response, Status};
 use zeroize::Zeroizing;
 
 use crate::config::Config;
-use crate::consensus::Consensus;
-use crate::release;
+use reeve_consensus::Consensus;
+use reeve_consensus::release;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

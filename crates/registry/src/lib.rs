@@ -11,8 +11,6 @@ pub mod asks;
 pub mod authority;
 pub mod backup;
 pub mod config;
-pub mod consensus;
-pub mod damage;
 pub mod descriptors;
 pub mod edge;
 pub mod fill;
@@ -23,7 +21,6 @@ mod gold;
 pub mod http;
 pub mod hub;
 pub mod join;
-pub mod mutant;
 pub mod node;
 pub mod notify;
 pub mod pilot;
@@ -31,18 +28,15 @@ pub mod policy;
 pub mod recovery;
 pub mod rejoin;
 
-pub mod release;
 pub mod rooms;
 pub mod scrub;
 pub mod sink;
 mod stop;
 pub mod telemetry;
-pub mod threads;
 pub mod vault;
 
 pub use rooms::Rooms;
 
-/// As in the program: a simulated day is mostly small things that are made and let go.
+/// Where `gold` finds its files, relative to this crate.
 #[cfg(test)]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+const GOLDEN_DIR: &str = "tests/golden";

@@ -6,9 +6,10 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
+use reeve_consensus::threads::Threads;
+use reeve_consensus::{mutant, release};
 use reeve_registry::recovery::{admin_token, node_certificate};
-use reeve_registry::threads::Threads;
-use reeve_registry::{backup, config, join, mutant, node, rejoin, release, telemetry};
+use reeve_registry::{backup, config, join, node, rejoin, telemetry};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 #[global_allocator]

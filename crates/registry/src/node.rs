@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use reeve_domain::NodeId;
 use reeve_domain::health::Terms;
-use reeve_proto::identity::{
-    Bounds, ClientAuth, Credentials, Expect, Kind, Tuning, channel, connector, incoming, server_config,
+use reeve_pki::{
+    ClientAuth, ConnectionLimits, Credentials, ExpectedNode, Kind, Tuning, channel, connector, incoming,
+    server_config,
 };
 use reeve_storage::envelope::Sealer;
 use tokio::net::TcpListener;
@@ -23,7 +24,6 @@ use crate::archive::{Archive, ArchiveError, Cipher};
 use crate::asks::{Answers, Asked};
 use crate::authority::{Authority, renew};
 use crate::config::{Config, RaftProfile};
-use crate::consensus::{Consensus, Dialer, DiskSettings, Fatal, Settings, Timing};
 use crate::hub::Hub;
 use crate::pilot::{self, SightingsBoard, VitalsBoard};
 use crate::recovery::admin_token;
@@ -33,6 +33,7 @@ use crate::stop::{self, Part, Parts};
 use crate::telemetry::{self, Metrics};
 use crate::vault::{KeyProvider, RootKey, open_or_make};
 use crate::{backup, descriptors, edge, fill, found, http, join, notify, rejoin, scrub};
+use reeve_consensus::{Consensus, Dialer, DiskSettings, Fatal, Settings, Timing};
 
 /// Runs until a signal, then hands over and drains. Consensus and the door for peers run on `home`.
 pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
@@ -271,7 +272,7 @@ async fn serve_peers(
         .await
         .with_context(|| format!("listen.peer: cannot listen at {listen}"))?;
     let tls = server_config(&credentials, ClientAuth::NodesOnly)?;
-    let connections = incoming(listener, tls, &credentials, Bounds::default());
+    let connections = incoming(listener, tls, &credentials, ConnectionLimits::default());
     let server = Server::builder()
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(8 << 20)
@@ -297,7 +298,7 @@ async fn serve_api(
         .await
         .with_context(|| format!("listen.api: cannot listen at {}", config.listen.api))?;
     let tls = server_config(credentials, ClientAuth::Optional)?;
-    let bounds = Bounds {
+    let bounds = ConnectionLimits {
         connections: descriptors::for_connections(config.limits.connections),
         ..config.limits.bounds()
     };
@@ -351,7 +352,7 @@ struct PeerDialer {
 impl Dialer for PeerDialer {
     fn channel(&self, node: u64, address: &str) -> Channel {
         let address = self.elsewhere.get(&node).map_or(address, String::as_str);
-        let dialled = connector(&self.credentials, Expect::Node(node))
+        let dialled = connector(&self.credentials, ExpectedNode::Node(node))
             .map_err(|error| error.to_string())
             .and_then(|dial| channel(address, dial, &Tuning::default()).map_err(|error| error.to_string()));
         match dialled {

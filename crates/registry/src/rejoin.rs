@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context, bail};
-use reeve_proto::identity::{Credentials, JoinToken, Kind, token};
+use reeve_pki::{Credentials, JoinToken, Kind, token};
 use reeve_storage::files;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
@@ -22,8 +22,8 @@ use zeroize::Zeroizing;
 
 use crate::authority::renew;
 use crate::config::Config;
-use crate::consensus::Consensus;
 use crate::join;
+use reeve_consensus::Consensus;
 
 /// What was begun and has not ended.
 const NOTE: &str = "rejoin.json";

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use reeve_domain::NodeId;
 use reeve_domain::health::Terms;
-use reeve_proto::identity::Credentials;
+use reeve_pki::Credentials;
 
 use crate::archive::Archive;
 use crate::authority::Authority;
-use crate::consensus::Consensus;
 use crate::hub::Hub;
 use crate::pilot::{SightingsBoard, VitalsBoard};
 use crate::telemetry::Metrics;
+use reeve_consensus::Consensus;
 
 /// The rooms of one node.
 #[derive(Clone)]

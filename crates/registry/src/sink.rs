@@ -6,9 +6,9 @@ use reeve_domain::{Applied, Revision, State};
 use tracing::error;
 
 use crate::archive::{Archive, Change};
-use crate::consensus::{AppliedSink, NotDurable, Timer};
 use crate::hub::Hub;
 use crate::telemetry::Metrics;
+use reeve_consensus::{AppliedSink, LatencyObserver, NotDurable};
 
 /// Hands each applied change to the rooms that wait for it.
 pub struct Sink {
@@ -50,7 +50,7 @@ impl AppliedSink for Sink {
         })
     }
 
-    fn timer(&self) -> Timer {
+    fn timer(&self) -> LatencyObserver {
         let metrics = self.metrics.clone();
         Arc::new(move |work, took| metrics.worked(work, took))
     }

@@ -1,4 +1,4 @@
-//! Principals and roles.
+//! Converts principals and roles.
 
 use reeve_domain::access::Principal;
 use reeve_domain::policy::{Role, Scope};

@@ -1,4 +1,4 @@
-//! What agents are told and tell.
+//! Converts the messages between the registry and agents.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

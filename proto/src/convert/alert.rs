@@ -1,4 +1,4 @@
-//! Alerts.
+//! Converts alerts.
 
 use reeve_domain::alert::{self, Alert};
 use reeve_domain::isolation::Severity;

@@ -1,4 +1,4 @@
-//! Audit records.
+//! Converts audit records.
 
 use reeve_domain::audit::Record;
 

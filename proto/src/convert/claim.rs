@@ -1,4 +1,4 @@
-//! Claims.
+//! Converts claims.
 
 use reeve_domain::words::{Claim, Domain, Slug, WordError};
 

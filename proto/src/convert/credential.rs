@@ -1,4 +1,4 @@
-//! How old credentials are, and who holds them.
+//! Converts the age and the holders of credentials.
 
 use reeve_domain::credential::{self, Holding};
 use reeve_domain::{State, Tenant};

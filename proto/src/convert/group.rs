@@ -1,4 +1,4 @@
-//! Regions, groups, members, endpoints.
+//! Converts regions, groups, members and endpoints.
 
 use reeve_domain::group::{Endpoint, Group, Member, MemberStatus, Region};
 use reeve_domain::plan::Sightings;

@@ -1,4 +1,4 @@
-//! Readiness, vitals and conditions.
+//! Converts readiness, database statistics and health conditions.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn cause_from_wire(wire: i32) -> Option<Cause> {
 
 /// What an agent says of one tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct TenantHealthReport {
     pub tenant: TenantId,
     /// What its tries came to; none: there was none.
     pub tried: Option<Tried>,
@@ -59,7 +59,7 @@ pub struct Told {
 }
 
 /// Reads an agent's word on its tenants.
-pub fn told_from_wire(wire: v1::session_request::Health) -> Result<Vec<Told>, BadField> {
+pub fn told_from_wire(wire: v1::session_request::Health) -> Result<Vec<TenantHealthReport>, BadField> {
     let got = wire.tenants.len();
     if got > TENANTS_MAX {
         let why = format!("has {got}; at most {TENANTS_MAX} are told");
@@ -81,7 +81,7 @@ pub fn told_from_wire(wire: v1::session_request::Health) -> Result<Vec<Told>, Ba
         let inside = Tried::In {
             schema_version: one.schema_version,
         };
-        Ok(Told {
+        Ok(TenantHealthReport {
             tenant,
             tried: tried_ago.map(|_| not_ready.unwrap_or(inside)),
             tried_ago,

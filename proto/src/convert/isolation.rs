@@ -1,4 +1,4 @@
-//! Findings of isolation audits.
+//! Converts the findings of isolation checks.
 
 use std::collections::BTreeSet;
 

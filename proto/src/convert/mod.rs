@@ -1,4 +1,4 @@
-//! Wire ⇄ domain: words become types at the door, and values become words on the way out.
+//! Converts between wire and domain types. Incoming strings are parsed and validated here.
 
 mod access;
 mod agent;
@@ -11,6 +11,7 @@ mod group_config;
 mod health;
 mod isolation;
 mod operation;
+mod record;
 mod resolution;
 mod schema;
 mod tenant;
@@ -25,7 +26,9 @@ pub use claim::{claim, claim_from_wire, claims_from_wire, domain};
 pub use credential::credential;
 pub use group::{endpoint, group, member_state, region};
 pub use group_config::{config_status, config_update_from_wire, group_config};
-pub use health::{TENANTS_MAX, Told, cause, condition, grade, not_ready, told_from_wire, vitals};
+pub use health::{
+    TENANTS_MAX, TenantHealthReport, cause, condition, grade, not_ready, told_from_wire, vitals,
+};
 pub use isolation::{audited, finding, found, found_from_wire, scope, scope_from_wire};
 pub use operation::{
     operation, operation_limits, operation_limits_from_wire, operation_status_from_wire, turn_from_wire,
@@ -34,8 +37,8 @@ pub use operation::{
 pub use resolution::{resolution, state as tenant_state};
 pub use schema::{chunk_hashes_from_wire, push_from_wire, schema_channel, schema_summary};
 pub use tenant::{
-    DISPLAY_NAME_BYTES_MAX, Wanted, allowlist_from_wire, class_from_wire, settings, status_from_wire, tenant,
-    wanted_from_wire,
+    DISPLAY_NAME_BYTES_MAX, NewTenantSpec, allowlist_from_wire, class_from_wire, settings, status_from_wire,
+    tenant, wanted_from_wire,
 };
 pub use text::{labels_from_wire, line, setting_from_wire, settings_from_wire};
 

@@ -1,4 +1,4 @@
-//! Operations and their steps.
+//! Converts operations and their steps.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Resolutions.
+//! Converts resolutions.
 
 use reeve_domain::Resolution;
 use reeve_domain::tenant::Status;

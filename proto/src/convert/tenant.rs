@@ -1,4 +1,4 @@
-//! Tenants, and what a caller wants of a new one.
+//! Converts tenants, and requests to create one.
 
 use std::collections::BTreeMap;
 
@@ -106,7 +106,7 @@ pub fn status_from_wire(wire: v1::tenant::State) -> Option<Status> {
 
 /// What a caller wants of a new tenant, in words that are right.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct NewTenantSpec {
     pub slug: Slug,
     pub display_name: String,
     /// Home first.
@@ -140,7 +140,7 @@ pub fn allowlist_from_wire(wire: &[String]) -> Result<Vec<Cidr>, BadField> {
 }
 
 /// Reads what a caller wants.
-pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<Wanted, BadField> {
+pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec, BadField> {
     let slug = Slug::parse(&wire.slug).map_err(|e| BadField::new("slug", e))?;
     let policy = wire
         .region_policy
@@ -169,7 +169,7 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<Wanted, BadFie
     let allowlist = allowlist_from_wire(&wire.allowlist_cidrs)?;
     line("display_name", &wire.display_name, DISPLAY_NAME_BYTES_MAX)?;
     let connections = wire.limits.as_ref().map_or(0, |l| l.connections);
-    Ok(Wanted {
+    Ok(NewTenantSpec {
         display_name: if wire.display_name.is_empty() {
             slug.to_string()
         } else {

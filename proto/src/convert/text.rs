@@ -1,4 +1,4 @@
-//! Texts that people write for people: lines, labels and settings.
+//! Validates free text: single lines, labels and settings.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,4 @@
-//! Moments and lengths of time.
+//! Converts timestamps and durations.
 
 use std::time::Duration;
 

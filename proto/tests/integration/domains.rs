@@ -1,4 +1,4 @@
-//! Domains as people write them.
+//! Parsing of domain names as people type them.
 
 use reeve_proto::convert::domain;
 

@@ -3,4 +3,4 @@
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
 mod domains;
-mod wire;
+mod wire_compatibility;

@@ -12,7 +12,7 @@ use reeve_client::v1::{
 };
 use reeve_client::{JoinToken, KeyRequest, grpc::Api, join, request_id};
 use reeve_local::{Fleet, examples_dir, tenants};
-use reeve_proto::identity::{Credentials, Expect, Tuning, channel, connector, pinned};
+use reeve_pki::{Credentials, ExpectedNode, Tuning, channel, connector, pinned};
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
@@ -130,7 +130,7 @@ impl World {
                 return Ok(channel(&self.asked, dial, &Tuning::default())?);
             }
         };
-        let dial = connector(credentials, Expect::AnyNode)?;
+        let dial = connector(credentials, ExpectedNode::AnyNode)?;
         Ok(channel(&self.asked, dial, &Tuning::default())?)
     }
 

@@ -13,8 +13,8 @@ use reeve_client::v1::{
     Claim, GetClusterRequest, ListTenantsRequest, ReadLevel, ResolveRequest, claim, read_level,
 };
 use reeve_local::Node;
+use reeve_pki::{ExpectedNode, Tuning, channel, connector};
 use reeve_proto::error::info;
-use reeve_proto::identity::{Expect, Tuning, channel, connector};
 use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
@@ -55,7 +55,7 @@ impl Flood {
             counts: Arc::default(),
         };
         for _ in 0..connections {
-            let dial = connector(who, Expect::AnyNode)?;
+            let dial = connector(who, ExpectedNode::AnyNode)?;
             let channel = channel(node.address(), dial, &Tuning::default())?;
             for number in 0..calls {
                 let (channel, goes_on, counts) =

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use reeve_domain::record::{NUMBER_MAX, Statement};
 use reeve_domain::words::Name;
 use reeve_domain::{Revision, Stamp, TenantId};
-use reeve_proto::identity::{Credentials, Issuer, KeyRequest, SpiffeId, Usage, ca};
+use reeve_pki::{Credentials, Issuer, KeyRequest, SpiffeId, Usage, ca};
 use tempfile::TempDir;
 
 use super::*;
@@ -48,13 +48,13 @@ impl World {
     }
 
     fn open(&self) -> Result<Store, Error> {
-        let judge = Judge::new("hospital", &self.root_pem).unwrap();
+        let judge = RecordVerifier::new("hospital", &self.root_pem).unwrap();
         Store::open(self.dir.path(), AGENT, judge)
     }
 
     /// What the registry says of a tenant at a revision.
-    fn said(&self, tenant: u64, revision: u64) -> Signed {
-        record::sign(&statement(AGENT, tenant, revision), &self.node).unwrap()
+    fn said(&self, tenant: u64, revision: u64) -> SignedRecord {
+        signed_record::sign(&statement(AGENT, tenant, revision), &self.node).unwrap()
     }
 
     fn file(&self, tenant: u64) -> PathBuf {
@@ -62,10 +62,12 @@ impl World {
         self.dir.path().join("records").join(name)
     }
 
-    fn exported(&self) -> Vec<Signed> {
+    fn exported(&self) -> Vec<SignedRecord> {
         let file = self.dir.path().join("all.records");
         export(self.dir.path(), AGENT, &file).unwrap();
-        Export::from_bytes(&fs::read(file).unwrap()).unwrap().records
+        RecordExport::from_bytes(&fs::read(file).unwrap())
+            .unwrap()
+            .records
     }
 }
 
@@ -118,13 +120,13 @@ fn the_version_of_a_credential_is_the_newest_that_was_kept() {
     let version = |keeper: &Keeper| Some(told(keeper)?.credential_version);
     assert_eq!(version(&keeper), None);
     for (revision, credential) in [(7, 1), (9, 2), (8, 1)] {
-        let said = record::sign(&hosts(1, revision, credential), &world.node).unwrap();
+        let said = signed_record::sign(&hosts(1, revision, credential), &world.node).unwrap();
         keeper.store.keep(&said).unwrap();
     }
     assert_eq!(version(&keeper), Some(2));
     let published = told(&keeper).unwrap().credential_published;
     assert_eq!(published, Stamp(1), "as old as its tenant unless it says more");
-    let said = record::sign(&hosts(2, 9, 5), &world.node).unwrap();
+    let said = signed_record::sign(&hosts(2, 9, 5), &world.node).unwrap();
     keeper.store.keep(&said).unwrap();
     assert_eq!(version(&keeper), Some(2), "another's is not its own");
 }
@@ -149,7 +151,7 @@ fn what_was_kept_is_there_after_a_restart_and_an_older_word_never_replaces_it() 
     let kept: Vec<u64> = world
         .exported()
         .iter()
-        .map(|signed| record::read(signed).unwrap().revision.0)
+        .map(|signed| signed_record::read(signed).unwrap().revision.0)
         .collect();
     assert_eq!(kept, [8]);
 }
@@ -217,9 +219,9 @@ fn what_no_node_of_this_cluster_signed_for_this_agent_is_not_kept() {
         "spiffe://hospital/agent/vn-1",
         &Usage::Client,
     );
-    let by_an_agent = record::sign(&statement(AGENT, 1, 7), &agent).unwrap();
-    let for_another = record::sign(&statement("vn-2", 1, 7), &world.node).unwrap();
-    let refused = |signed: &Signed| store.keep(signed).unwrap_err();
+    let by_an_agent = signed_record::sign(&statement(AGENT, 1, 7), &agent).unwrap();
+    let for_another = signed_record::sign(&statement("vn-2", 1, 7), &world.node).unwrap();
+    let refused = |signed: &SignedRecord| store.keep(signed).unwrap_err();
     for signed in [&altered, &other_words, &by_an_agent, &stranger.said(1, 7)] {
         assert!(matches!(refused(signed), Error::Record(_)), "{}", refused(signed));
     }

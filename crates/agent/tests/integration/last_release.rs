@@ -7,7 +7,7 @@ use reeve_agent::fence::Fence;
 use reeve_agent::journal::Journal;
 use reeve_agent::records::{Keeper, Store};
 use reeve_domain::TenantId;
-use reeve_proto::identity::record::Judge;
+use reeve_pki::signed_record::RecordVerifier;
 use reeve_proto::v1::StepKey;
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::step_report::Outcome;
@@ -60,7 +60,7 @@ fn the_journal_recalls_stored_outcomes_and_the_fence_its_epoch() {
 fn stored_records_are_verified_and_read() {
     let dir = unpack();
     let root = fs::read_to_string(dir.path().join("admin/root.crt")).unwrap();
-    let judge = Judge::new("dev", &root).unwrap();
+    let judge = RecordVerifier::new("dev", &root).unwrap();
     let store = Store::open(&dir.path().join("agent"), "vn-1", judge).unwrap();
     assert_eq!(store.len(), 5, "one group and four tenants");
 

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use clap::Args;
 use reeve_client::{Credentials, JoinToken, KeyRequest, join};
-use reeve_proto::identity::Kind;
+use reeve_pki::Kind;
 use serde::Serialize;
 
 use crate::context::{self, Context, Contexts};
@@ -141,7 +141,7 @@ fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Fail
         return Ok(());
     }
     let is_our_root = |pem: &[u8]| {
-        let pin = reeve_proto::identity::token::pin_of(&String::from_utf8_lossy(pem));
+        let pin = reeve_pki::token::pin_of(&String::from_utf8_lossy(pem));
         pin.is_ok_and(|pin| pin == token.pin())
     };
     files::ensure_replaceable(&ca, "this cluster's root certificate", is_our_root)
@@ -202,7 +202,7 @@ fn wrote(path: &Path, error: &std::io::Error) -> Failure {
 mod tests {
     use std::time::Duration;
 
-    use reeve_proto::identity::{Issuer, SpiffeId, Usage, ca};
+    use reeve_pki::{Issuer, SpiffeId, Usage, ca};
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use reeve_client::{Credentials, v1};
-use reeve_proto::identity::ca::PERSON_TTL;
+use reeve_pki::ca::PERSON_TTL;
 
 use super::alarms::{Alarm, Level, length};
 use super::look;

@@ -14,7 +14,7 @@ use reeve_client::{
     join,
 };
 use reeve_local::tenants;
-use reeve_proto::identity::{Tuning, pinned};
+use reeve_pki::{Tuning, pinned};
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{AssertSqlSafe, Connection};
 use tokio::process::Command;

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use reeve_client::Credentials;
-use reeve_proto::identity::ca::SKEW;
-use reeve_proto::identity::{Certificate, Kind, credentials};
+use reeve_pki::ca::SKEW;
+use reeve_pki::{Certificate, Kind, credentials};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 

@@ -4,7 +4,7 @@ use std::io::{Error, ErrorKind};
 use std::time::{Duration, SystemTime};
 
 use reeve_client::{Credentials, grpc::Api, v1};
-use reeve_proto::identity::{Expect, connector};
+use reeve_pki::{ExpectedNode, connector};
 use rustls::CertificateError as Bad;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpStream, lookup_host};
@@ -112,7 +112,7 @@ async fn door(host: &str, port: u16) -> Result<Check, Check> {
 async fn proof(host: &str, port: u16, credentials: &Credentials) -> Result<Check, Check> {
     let kind = "node_certificate";
     let failed = |(told, fix): (String, &str)| Check::failed(kind, PROOF, told, fix);
-    let connector = connector(credentials, Expect::AnyNode);
+    let connector = connector(credentials, ExpectedNode::AnyNode);
     let connector = connector.map_err(|error| failed((error.to_string(), "")))?;
     let mut stream = connector
         .dial(host, port)

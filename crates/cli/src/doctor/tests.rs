@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use futures::StreamExt;
 use reeve_client::Credentials;
-use reeve_proto::identity::{
-    Authority, Bounds, ClientAuth, Issuer, KeyRequest, SpiffeId, Usage, ca, incoming, server_config,
+use reeve_pki::{
+    Authority, ClientAuth, ConnectionLimits, Issuer, KeyRequest, SpiffeId, Usage, ca, incoming, server_config,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -88,7 +88,12 @@ impl Hospital {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let config = server_config(&credentials, ClientAuth::Required).unwrap();
-        let mut inside = Box::pin(incoming(listener, config, &credentials, Bounds::default()));
+        let mut inside = Box::pin(incoming(
+            listener,
+            config,
+            &credentials,
+            ConnectionLimits::default(),
+        ));
         tokio::spawn(async move { while inside.next().await.is_some() {} });
         address
     }
@@ -429,7 +434,7 @@ async fn a_node_that_turns_this_certificate_away_is_told() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let config = server_config(&node, ClientAuth::Required).unwrap();
-    let mut inside = Box::pin(incoming(listener, config, &node, Bounds::default()));
+    let mut inside = Box::pin(incoming(listener, config, &node, ConnectionLimits::default()));
     tokio::spawn(async move { while inside.next().await.is_some() {} });
     let both = format!("{}{}", other.root.cert_pem, hospital.root.cert_pem);
     crate::files::write_secret(&other.context().ca, both).unwrap();

@@ -238,7 +238,7 @@ fn urls_verify_the_server(home: &Home) -> Result<()> {
     );
 
     let (now, id) = (std::time::SystemTime::now(), "another-cluster");
-    fs::write(&ca, reeve_proto::identity::ca::root(id, now)?.cert_pem)?;
+    fs::write(&ca, reeve_pki::ca::root(id, now)?.cert_pem)?;
     let refusal = fails(&mut psql_with(&libpq), 2)?;
     ensure!(refusal.contains("certificate verify failed"), "{refusal}");
     ensure!(home.ok("url cho-ray")? == libpq, "the URL is stable");

@@ -10,7 +10,7 @@ use reeve_client::{Access, v1};
 use reeve_domain::record::Said;
 use reeve_domain::tenant::Status;
 use reeve_local::{Fleet, examples_dir, tenants, until};
-use reeve_proto::identity::record::{Export, read};
+use reeve_pki::signed_record::{RecordExport, read};
 use serde_json::Value;
 
 use crate::ashes::{self, Ashes, PATIENCE, reeve, reeve_owned};
@@ -212,7 +212,7 @@ async fn offboard(fleet: &Fleet, tenant: &str) -> Result<()> {
 }
 
 /// As a person does it, beside the agent that runs.
-fn export(fleet: &Fleet, folder: &Path) -> Result<Export> {
+fn export(fleet: &Fleet, folder: &Path) -> Result<RecordExport> {
     let agent = fleet.agents().first().context("an agent")?;
     let file = folder.join("vn.records");
     let ran = Command::new(reeve_local::Binaries::find()?.agent)
@@ -222,11 +222,11 @@ fn export(fleet: &Fleet, folder: &Path) -> Result<Export> {
         .arg(&file)
         .output()?;
     ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-    Ok(Export::from_bytes(&std::fs::read(&file)?)?)
+    Ok(RecordExport::from_bytes(&std::fs::read(&file)?)?)
 }
 
 /// The same statements, and nobody signed them.
-fn forge(ashes: &Ashes, told: &Export) -> Result<PathBuf> {
+fn forge(ashes: &Ashes, told: &RecordExport) -> Result<PathBuf> {
     let mut forged = told.clone();
     for record in &mut forged.records {
         record.signature.reverse();

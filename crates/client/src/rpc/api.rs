@@ -1,6 +1,7 @@
 //! Typed clients of every service, all over the failover channel.
 
-use reeve_pki::connector::{self, MESSAGE_BYTES_MAX};
+use reeve_pki::connector;
+use reeve_pki::connector::MESSAGE_BYTES_MAX;
 use reeve_pki::{Connector, Credentials, ExpectedNode, Tuning};
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::agent_service_client::AgentServiceClient;

@@ -12,7 +12,7 @@ use std::{
 
 use prost::Message;
 use reeve_client::{Credentials, Fleet, IdentityFiles, KeyRequest, v1};
-use reeve_proto::identity::Usage;
+use reeve_pki::Usage;
 use tonic::Status;
 
 use crate::support::*;

@@ -9,7 +9,7 @@ use reeve_client::{
     join::{enroll, join_agent, pin_of},
     v1,
 };
-use reeve_proto::identity::Usage;
+use reeve_pki::Usage;
 use tonic::Status;
 
 use crate::support::*;

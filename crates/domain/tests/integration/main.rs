@@ -34,3 +34,6 @@ mod stories;
 mod turn_histories;
 mod turns;
 mod upgrade;
+
+/// Where `gold` finds its files, relative to this crate.
+const GOLDEN_DIR: &str = "tests/golden";

@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::grpc::v1::cluster_service_client::ClusterServiceClient;
 use reeve_client::{grpc::Api, v1};
 use reeve_local::{Fleet, Node, until};
+use reeve_pki::{ExpectedNode, Tuning, channel, connector};
 use reeve_proto::error::{Reason, info};
-use reeve_proto::identity::{Expect, Tuning, channel, connector};
 use rustix::process::{Pid, Signal, kill_process};
 use tonic::{Request, Streaming};
 
@@ -118,7 +118,7 @@ async fn copy(fleet: &Fleet, node: &Node) -> Result<Streaming<v1::SaveSnapshotRe
         stream_window_bytes: 64,
         ..Tuning::default()
     };
-    let connector = connector(fleet.admin(), Expect::Node(node.id()))?;
+    let connector = connector(fleet.admin(), ExpectedNode::Node(node.id()))?;
     let channel = channel(node.address(), connector, &tuning)?;
     let asked = Request::new(v1::SaveSnapshotRequest {});
     let mut stream = ClusterServiceClient::new(channel)

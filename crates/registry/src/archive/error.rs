@@ -4,8 +4,8 @@ use std::io;
 
 use reeve_storage::files;
 
-use crate::damage::chain;
-use crate::release::NEXT;
+use reeve_consensus::damage::chain;
+use reeve_consensus::release::NEXT;
 
 /// What went wrong.
 #[derive(Debug, thiserror::Error)]

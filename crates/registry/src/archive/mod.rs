@@ -51,7 +51,7 @@ pub use store::Cipher;
 use store::Store;
 use worker::{Job, Jobs, Worker};
 
-use crate::damage::{Damages, chain};
+use reeve_consensus::damage::{DamageList, chain};
 
 /// Times that something was applied, and may wait to be written; a full queue slows applying down.
 const QUEUE_MAX: usize = 8_192;
@@ -117,7 +117,7 @@ struct Shared {
     missing: Notify,
     /// A hole was met that nobody knew of.
     doubted: Notify,
-    damages: Damages,
+    damages: DamageList,
 }
 
 impl Shared {
@@ -136,7 +136,7 @@ impl Shared {
             heads: RwLock::new(None),
             missing: Notify::new(),
             doubted: Notify::new(),
-            damages: Damages::default(),
+            damages: DamageList::default(),
         })
     }
 
@@ -398,7 +398,7 @@ impl Archive {
     }
 
     /// What was found damaged.
-    pub fn damages(&self) -> &Damages {
+    pub fn damages(&self) -> &DamageList {
         &self.shared.damages
     }
 

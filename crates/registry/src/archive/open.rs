@@ -14,7 +14,7 @@ use tracing::warn;
 use super::ArchiveError;
 use super::store::{Cipher, Store};
 use super::suspect::{odd_file, place};
-use crate::damage::{Damages, Part, chain};
+use reeve_consensus::damage::{DamageList, DataDirPart, chain};
 
 /// Archives that were set aside and are kept for inspection; older ones go, or they would fill the disk.
 const ASIDE_MAX: usize = 2;
@@ -23,12 +23,12 @@ const ASIDE_MAX: usize = 2;
 pub(super) fn open_or_set_aside(
     dir: &Path,
     cipher: &Arc<dyn Cipher>,
-    damages: &Damages,
+    damages: &DamageList,
 ) -> Result<Store, ArchiveError> {
     match open(dir, cipher) {
         Ok(store) => {
             if let Some(oddity) = store.oddity() {
-                damages.found(Part::Archive, oddity);
+                damages.found(DataDirPart::Archive, oddity);
             }
             Ok(store)
         }
@@ -39,7 +39,7 @@ pub(super) fn open_or_set_aside(
                 _ => place(dir, None),
             };
             damages.found(
-                Part::Archive,
+                DataDirPart::Archive,
                 format!("{place}: {}; it is set aside and fetched anew", chain(&cause)),
             );
             set_aside(dir)?;

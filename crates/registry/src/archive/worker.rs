@@ -17,8 +17,8 @@ use super::open::{guarded, open, set_aside};
 use super::store::Store;
 use super::suspect::{odd_file, place};
 use super::{ArchiveError, Change, Shared};
-use crate::damage::{Part, chain};
-use crate::mutant::Mutant;
+use reeve_consensus::damage::{DataDirPart, chain};
+use reeve_consensus::mutant::Mutant;
 
 /// Changes written at once.
 const BATCH_MAX: usize = 512;
@@ -254,7 +254,7 @@ impl Worker {
             let place = place(&self.shared.dir, offset);
             self.shared
                 .damages
-                .found(Part::Archive, format!("{place}: {what}"));
+                .found(DataDirPart::Archive, format!("{place}: {what}"));
         }
         self.on_store(|store| store.miss(&found.missing))?;
         if found.reading.is_done {
@@ -288,7 +288,7 @@ impl Worker {
         broken.check_sound()?;
         let place = odd_file(&self.shared.dir);
         self.shared.damages.found(
-            Part::Archive,
+            DataDirPart::Archive,
             format!("{place}: {cause}; it is set aside and fetched anew"),
         );
         set_aside(&self.shared.dir)?;

@@ -19,15 +19,15 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reeve_domain::State;
 use reeve_domain::secret::Sealed;
-use reeve_proto::identity::{SpiffeId, Usage};
+use reeve_pki::{SpiffeId, Usage};
 use reeve_storage::envelope;
 use zeroize::Zeroizing;
 
 pub use sign::{IssueOrder, WantedUsage};
 
 use crate::asks::{AskError, Question, Reply, ask_leader};
-use crate::consensus::Consensus;
 use crate::vault::{self, KeyProvider};
+use reeve_consensus::Consensus;
 
 /// Where the issuing CA's key is sealed to.
 pub const ISSUING_KEY: &str = "cluster/issuing_key";

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use reeve_proto::identity::{Credentials, Expect, KeyRequest, Tuning, channel, connector};
+use reeve_pki::{Credentials, ExpectedNode, KeyRequest, Tuning, channel, connector};
 use reeve_proto::v1::RenewNodeRequest;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_storage::files;
@@ -89,7 +89,7 @@ fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
 async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &str) -> anyhow::Result<()> {
     check_not_expired(credentials)?;
     let request = KeyRequest::generate()?;
-    let dial = connector(credentials, Expect::Node(node))?;
+    let dial = connector(credentials, ExpectedNode::Node(node))?;
     let mut client = ClusterServiceClient::new(channel(api, dial, &Tuning::default())?);
     let order = RenewNodeRequest {
         csr_pem: request.csr_pem.clone(),

@@ -3,14 +3,14 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use reeve_domain::State;
-use reeve_proto::identity::{Issuer, Kind, SpiffeId, Usage, ca};
+use reeve_pki::{Issuer, Kind, SpiffeId, Usage, ca};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::{Authority, ISSUING_KEY, IssueError};
-use crate::consensus::Level;
 use crate::vault::KeyProvider;
+use reeve_consensus::ReadConsistency;
 
 /// A leader that cannot confirm itself for so long is none.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ impl Authority {
     pub async fn sign(&self, order: &IssueOrder) -> Result<String, IssueError> {
         let read = self
             .consensus
-            .read(Level::Linearizable, Instant::now() + PATIENCE)
+            .read(ReadConsistency::Linearizable, Instant::now() + PATIENCE)
             .await;
         let view = read.map_err(|error| IssueError::NotLeader(error.to_string()))?;
         if !self.consensus.is_leader() {

@@ -3,7 +3,7 @@ use std::time::SystemTime;
 use reeve_domain::access;
 use reeve_domain::policy::{Role, Scope};
 use reeve_domain::{Stamp, State};
-use reeve_proto::identity::{Certificate, Credentials, KeyRequest, SpiffeId, Usage, ca};
+use reeve_pki::{Certificate, Credentials, KeyRequest, SpiffeId, Usage, ca};
 
 use super::sign::{IssueOrder, first_block, issue};
 use super::{ISSUING_KEY, IssueError, renew};

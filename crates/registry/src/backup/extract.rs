@@ -11,9 +11,9 @@ use std::time::SystemTime;
 use super::save::header;
 use super::{BackupError, Copy, Header, save};
 use crate::archive::{Archive, Change, LIMIT_MAX};
-use crate::consensus::{Missing, Survivor, read_survivor};
 use crate::node::ArchiveCipher;
 use crate::vault::{RootKey, open_or_make};
+use reeve_consensus::{MissingEntries, SurvivingNode, read_survivor};
 
 /// What was found in a survivor's folder.
 pub struct Extracted {
@@ -21,13 +21,13 @@ pub struct Extracted {
     /// How far its node once held the log, when all of the folder was rolled back since.
     pub rolled_back_from: Option<u64>,
     /// What its log ends before, by the folder's own mark.
-    pub missing: Option<Missing>,
+    pub missing: Option<MissingEntries>,
 }
 
 /// Writes a backup of everything that a survivor's folder holds, also what it does not know to be committed.
 pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<Extracted, BackupError> {
     let root = RootKey::read(root_key)?;
-    let survivor = Survivor::take(data_dir)?;
+    let survivor = SurvivingNode::take(data_dir)?;
     if !data_dir.join("node.key").exists() {
         return Err(BackupError::file(
             &data_dir.join("node.key"),
@@ -47,11 +47,11 @@ pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<Extracte
 }
 
 fn write(
-    survivor: &Survivor,
+    survivor: &SurvivingNode,
     root: &RootKey,
     folder: &Path,
     file: &Path,
-) -> Result<(Header, Option<Missing>), BackupError> {
+) -> Result<(Header, Option<MissingEntries>), BackupError> {
     let sealer = open_or_make(folder, &survivor.cluster, root)?;
     let cipher = Arc::new(ArchiveCipher::new(sealer.clone()));
     let archive = Archive::open(folder.join("archive"), cipher)?;

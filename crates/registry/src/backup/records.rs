@@ -7,13 +7,13 @@ use std::path::Path;
 use reeve_domain::record::{Said, Statement};
 use reeve_domain::secret::Sealed;
 use reeve_domain::{Revision, State, TenantId};
-use reeve_proto::identity::record::{Error, Export, Judge, Signed, read};
+use reeve_pki::signed_record::{Error, RecordExport, RecordVerifier, SignedRecord, read};
 use serde::Serialize;
 
 use super::BackupError;
 use crate::authority::seal_new_key;
-use crate::mutant::Mutant;
 use crate::vault::KeyProvider;
+use reeve_consensus::mutant::Mutant;
 
 /// Files in one folder, and the longest of them.
 const FILES_MAX: usize = 10_000;
@@ -41,7 +41,7 @@ pub struct Refused {
 
 /// Reads each file that ends in `.records`.
 pub fn testimony(folder: &Path, state: &State) -> Result<Testimony, BackupError> {
-    let judge = Judge::new(&state.cluster.name, &state.cluster.root_ca_pem)
+    let judge = RecordVerifier::new(&state.cluster.name, &state.cluster.root_ca_pem)
         .map_err(|error| BackupError::Odd(format!("its root certificate: {error}")))?;
     let mut files = Vec::new();
     for entry in fs::read_dir(folder).map_err(|error| BackupError::file(folder, error))? {
@@ -68,7 +68,12 @@ pub fn testimony(folder: &Path, state: &State) -> Result<Testimony, BackupError>
     Ok(testimony)
 }
 
-fn hear(path: &Path, state: &State, judge: &Judge, testimony: &mut Testimony) -> Result<(), BackupError> {
+fn hear(
+    path: &Path,
+    state: &State,
+    judge: &RecordVerifier,
+    testimony: &mut Testimony,
+) -> Result<(), BackupError> {
     let file = path
         .file_name()
         .unwrap_or_default()
@@ -81,7 +86,7 @@ fn hear(path: &Path, state: &State, judge: &Judge, testimony: &mut Testimony) ->
         return Err(BackupError::file(path, "it is larger than any agent's records"));
     }
     let bytes = fs::read(path).map_err(|error| BackupError::file(path, error))?;
-    let export = match Export::from_bytes(&bytes) {
+    let export = match RecordExport::from_bytes(&bytes) {
         Ok(export) => export,
         Err(error) => {
             testimony.refused.push(Refused {
@@ -103,7 +108,7 @@ fn hear(path: &Path, state: &State, judge: &Judge, testimony: &mut Testimony) ->
 }
 
 /// The statement, if a node of this cluster said it that had not been removed before.
-fn believe(judge: &Judge, state: &State, signed: &Signed) -> Result<Statement, String> {
+fn believe(judge: &RecordVerifier, state: &State, signed: &SignedRecord) -> Result<Statement, String> {
     if Mutant::RestoreTakesUnsigned.is_planted() {
         return read(signed).map_err(|error| error.to_string());
     }
@@ -119,7 +124,7 @@ fn believe(judge: &Judge, state: &State, signed: &Signed) -> Result<Statement, S
     }
 }
 
-fn refused(file: &str, signed: &Signed, why: String) -> Refused {
+fn refused(file: &str, signed: &SignedRecord, why: String) -> Refused {
     let told = read(signed).ok();
     Refused {
         file: file.to_owned(),

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use reeve_domain::restore::{self as anew, Restored, Verdict};
 use reeve_domain::{Stamp, State};
-use reeve_proto::identity::{KeyRequest, Kind, SpiffeId, Usage};
+use reeve_pki::{KeyRequest, Kind, SpiffeId, Usage};
 use reeve_storage::files;
 use serde::Serialize;
 
@@ -21,11 +21,11 @@ use super::shelf::source::is_meant;
 use super::{BackupError, Header, check, open};
 use crate::archive::{Archive, Change};
 use crate::authority::issue_alone;
-use crate::consensus::plant;
-use crate::mutant::Mutant;
 use crate::node::ArchiveCipher;
-use crate::release;
 use crate::vault::{KeyProvider, RootKey, open_or_make};
+use reeve_consensus::mutant::Mutant;
+use reeve_consensus::plant;
+use reeve_consensus::release;
 
 /// What is to be made.
 #[derive(Clone, Debug)]
@@ -270,7 +270,7 @@ fn certify(
 ) -> Result<(), BackupError> {
     let refused = |why: String| BackupError::Odd(format!("certificate of {who}: {why}"));
     let request = KeyRequest::generate().map_err(|error| refused(error.to_string()))?;
-    let ttl = reeve_proto::identity::ca::default_ttl(who.kind());
+    let ttl = reeve_pki::ca::default_ttl(who.kind());
     let chain = issue_alone(root, state, &request.csr_pem, who, usage, ttl)
         .map_err(|error| refused(error.to_string()))?;
     files::write(&dir.join(key), request.key_pem.as_bytes())?;

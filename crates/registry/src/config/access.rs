@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use reeve_proto::identity::ca;
+use reeve_pki::ca;
 use serde::{Deserialize, Serialize};
 
 use super::Error;

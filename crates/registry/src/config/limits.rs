@@ -3,8 +3,8 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use reeve_proto::identity::Bounds;
-use reeve_proto::identity::connector::MESSAGE_BYTES_MAX;
+use reeve_pki::ConnectionLimits;
+use reeve_pki::connector::MESSAGE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::Error;
@@ -118,7 +118,7 @@ impl Default for Rates {
 
 impl Default for Limits {
     fn default() -> Limits {
-        let doors = Bounds::default();
+        let doors = ConnectionLimits::default();
         Limits {
             connections: doors.connections,
             connections_per_address: doors.connections_per_address,
@@ -160,8 +160,8 @@ impl Default for Limits {
 
 impl Limits {
     /// The bounds of the API door's connections.
-    pub fn bounds(&self) -> Bounds {
-        Bounds {
+    pub fn bounds(&self) -> ConnectionLimits {
+        ConnectionLimits {
             connections: self.connections,
             connections_per_address: self.connections_per_address,
             connections_per_principal: self.connections_per_principal,

@@ -8,8 +8,8 @@ use reeve_domain::ids::TokenId;
 use reeve_domain::policy::{self as rules, Action, Role};
 use reeve_domain::words::Name;
 use reeve_domain::{Answer, Command, State, TenantId};
+use reeve_pki::{JoinToken, Kind};
 use reeve_proto::convert::{self, BadField, time};
-use reeve_proto::identity::{JoinToken, Kind};
 use reeve_proto::v1::access_service_server::AccessService;
 use reeve_proto::{error, v1};
 use tonic::{Request, Response, Status};
@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 use crate::edge::desk::Desk;
 use crate::edge::join::{self, Shown};
 use crate::edge::page::{self, Page};
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::{certificate, find, mint, parse, status};
 use crate::policy::{self, Intent, Standing};
 
@@ -119,7 +119,7 @@ impl AccessService for Access {
         request: Request<v1::ListPrincipalsRequest>,
     ) -> Result<Response<v1::ListPrincipalsResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let page = Page::parse(wire.page_size, &wire.page_token, "principals".to_owned())?;
         let reading = self.desk.read(&call, level).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;
@@ -178,7 +178,10 @@ impl AccessService for Access {
     ) -> Result<Response<v1::WhoAmIResponse>, Status> {
         let (call, _) = self.desk.admit(request)?;
         // However old it is: who looks for what is wrong asks this first.
-        let reading = self.desk.read(&call, Level::Bounded(read::BOUND_DEFAULT)).await?;
+        let reading = self
+            .desk
+            .read(&call, ReadConsistency::Bounded(read::BOUND_DEFAULT))
+            .await?;
         let principal = policy::standing(&reading.state, &call.caller, call.action())?.principal();
         let allowed = Action::ALL
             .into_iter()

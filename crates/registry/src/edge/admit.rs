@@ -13,9 +13,9 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use reeve_domain::policy::Action;
+use reeve_pki::{Peer, network};
 use reeve_proto::Rpc;
 use reeve_proto::error::{self, Reason};
-use reeve_proto::identity::{Peer, network};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -25,8 +25,8 @@ use crate::edge::leaving;
 use crate::edge::pace::Class;
 use crate::edge::room::{self, Kind, Place};
 use crate::edge::status;
-use crate::mutant::Mutant;
 use crate::policy::{self, Caller, Denied};
+use reeve_consensus::mutant::Mutant;
 
 /// A call without a deadline of its own ends after this.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use crate::edge::admit::Call;
 use crate::edge::desk::Desk;
 use crate::edge::page::{self, Page};
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::{parse, status};
 use crate::policy::{self, Intent};
 
@@ -27,7 +27,7 @@ impl AlertService for Alerts {
         request: Request<v1::ListAlertsRequest>,
     ) -> Result<Response<v1::ListAlertsResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let query = format!("alerts resolved={}", wire.include_resolved);
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
         let after = page::key(page.after.as_deref(), AlertId::parse)?;

@@ -16,8 +16,8 @@ use axum::body::Body;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
-use reeve_proto::identity::{Line, Peer, Watch};
-use reeve_proto::seats::{Full, Seat, Seats};
+use reeve_pki::keyed_semaphore::{KeyedPermit, KeyedSemaphore, LimitReached};
+use reeve_pki::{ConnectionHandle, Peer, StallMonitor};
 use tonic::Status;
 
 use crate::edge::room::{CALL_PAUSE, refuse};
@@ -28,19 +28,19 @@ pub(super) const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// The room that an answer takes if it is large, and by which connection it leaves.
 pub(super) struct Answer {
-    room: Seat<Arc<str>>,
+    room: KeyedPermit<Arc<str>>,
     patience: Duration,
-    line: Option<Line>,
+    line: Option<ConnectionHandle>,
 }
 
 impl Answer {
     /// Takes so much room for now: who has left too many untaken is refused before anything was done.
     pub(super) fn begin(
-        room: &Seats<Arc<str>>,
+        room: &KeyedSemaphore<Arc<str>>,
         who: &Arc<str>,
         bytes: usize,
         patience: Duration,
-    ) -> Result<Answer, Full> {
+    ) -> Result<Answer, LimitReached> {
         let mut room = room.none(who.clone());
         room.resize(bytes)?;
         Ok(Answer {
@@ -56,7 +56,7 @@ impl Answer {
     }
 
     /// Has what an answer consists of keep its call's place, and counts it as soon as it is known.
-    pub(super) fn count(self, body: Body, place: Seat<Arc<str>>) -> Body {
+    pub(super) fn count(self, body: Body, place: KeyedPermit<Arc<str>>) -> Body {
         Body::new(Counted {
             body,
             answer: Some((self, place)),
@@ -64,7 +64,7 @@ impl Answer {
     }
 
     /// The same bytes; when the last of them is gone, so is what they took.
-    fn carry(mut self, bytes: Bytes, place: Seat<Arc<str>>) -> Result<Bytes, Status> {
+    fn carry(mut self, bytes: Bytes, place: KeyedPermit<Arc<str>>) -> Result<Bytes, Status> {
         let size = match bytes.len() {
             small if small <= SMALL_BYTES_MAX => 0,
             large => large,
@@ -83,7 +83,7 @@ impl Answer {
 
 /// Closes a connection that takes an answer too slowly or not at all, and ends with it. One task for each connection: one
 /// for each answer would cost more than many an answer does.
-async fn look_after(watch: Watch, patience: Duration, who: Arc<str>) {
+async fn look_after(watch: StallMonitor, patience: Duration, who: Arc<str>) {
     loop {
         tokio::time::sleep(patience).await;
         let Some(line) = watch.line() else { return };
@@ -115,7 +115,7 @@ impl<T> AsRef<[u8]> for Tied<T> {
 /// The body of an answer: one message, which comes as one piece.
 struct Counted {
     body: Body,
-    answer: Option<(Answer, Seat<Arc<str>>)>,
+    answer: Option<(Answer, KeyedPermit<Arc<str>>)>,
 }
 
 impl http_body::Body for Counted {

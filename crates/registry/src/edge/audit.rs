@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use crate::edge::admit::Call;
 use crate::edge::desk::Desk;
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::status;
 use crate::policy;
 
@@ -57,7 +57,7 @@ impl AuditService for Audit {
         let (call, wire) = self.desk.admit(request)?;
         let mut tail = Tail::parse(&wire)?;
         // What was acknowledged before the call is in the answer.
-        let reading = self.desk.read(&call, Level::Linearizable).await?;
+        let reading = self.desk.read(&call, ReadConsistency::Linearizable).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;
         if tail.shard != FLEET && Slug::parse(&tail.shard).is_ok() {
             tail.shard = self
@@ -84,7 +84,7 @@ impl AuditService for Audit {
         request: Request<v1::ListShardsRequest>,
     ) -> Result<Response<v1::ListShardsResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let reading = self.desk.read(&call, level).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;
         let shard = |(name, head): (&Arc<str>, &Head)| v1::list_shards_response::Shard {

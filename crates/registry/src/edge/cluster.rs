@@ -10,13 +10,13 @@ use reeve_proto::{Rpc, v1};
 use tonic::{Request, Response, Status};
 use tracing::warn;
 
-use crate::consensus::{NodeRole, NodeStatus, Stays, may_leave};
 use crate::edge::admit::Call;
 use crate::edge::desk::Desk;
 use crate::edge::join::{self, Shown};
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::{carry, certificate, parse, snapshot, status, vitals};
 use crate::policy::{self, Intent, LEADER_TRANSFER};
+use reeve_consensus::{NodeRole, NodeStatus, RemovalBlocker, may_leave};
 
 pub(super) struct Cluster {
     pub desk: Desk,
@@ -30,7 +30,7 @@ impl ClusterService for Cluster {
         request: Request<v1::GetClusterRequest>,
     ) -> Result<Response<v1::GetClusterResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Stale)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Stale)?;
         let reading = self.desk.read(&call, level).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;
         let (told, state_hash) = match wire.with_state_hash {
@@ -121,7 +121,7 @@ impl ClusterService for Cluster {
             let removed = self.desk.at_leader(&call, &wire, |_| false).await?;
             // Who asks this node next finds it gone; unless that is this node, which is told nothing any more.
             if node.0 != consensus.node_id() {
-                self.desk.read(&call, Level::Linearizable).await?;
+                self.desk.read(&call, ReadConsistency::Linearizable).await?;
             }
             return Ok(Response::new(removed));
         }
@@ -152,7 +152,7 @@ impl ClusterService for Cluster {
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         if !consensus.is_leader() {
             // From now on it is known who leads: another leader afterwards is what was asked for.
-            self.desk.read(&call, Level::Linearizable).await?;
+            self.desk.read(&call, ReadConsistency::Linearizable).await?;
             let is_heir = |leader: u64| !wire.validate_only && [0, leader].contains(&wire.to_node_id);
             let handed = self.desk.at_leader(&call, &wire, is_heir).await?;
             return Ok(Response::new(handed));
@@ -282,10 +282,10 @@ fn voter(nodes: &[NodeStatus], id: u64) -> Result<u64, Status> {
     }
 }
 
-fn stays(why: Stays) -> Status {
+fn stays(why: RemovalBlocker) -> Status {
     let reason = match why {
-        Stays::LastVoter(_) => Reason::WrongState,
-        Stays::NoQuorum { .. } | Stays::AnotherLeaves { .. } => Reason::QuorumAtRisk,
+        RemovalBlocker::LastVoter(_) => Reason::WrongState,
+        RemovalBlocker::NoQuorum { .. } | RemovalBlocker::AnotherLeaves { .. } => Reason::QuorumAtRisk,
     };
     error::status(reason, why.to_string(), &[])
 }

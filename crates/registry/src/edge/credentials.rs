@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::edge::admit::Call;
 use crate::edge::desk::Desk;
 use crate::edge::page::{self, Page};
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::{find, parse, status};
 use crate::policy::{self, Intent};
 
@@ -71,7 +71,7 @@ pub(super) async fn list(
     call: &Call,
     wire: v1::ListCredentialsRequest,
 ) -> Result<v1::ListCredentialsResponse, Status> {
-    let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+    let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
     let query = format!(
         "credentials tenant={} clients={}",
         wire.tenant, wire.include_clients

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use crate::edge::admit::Call;
 use crate::edge::desk::Desk;
 use crate::edge::page::{self, Page};
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::{credentials, find, parse, status};
 use crate::policy::{self, Intent, Standing};
 
@@ -38,7 +38,7 @@ impl DatabaseService for Databases {
         request: Request<v1::ListFindingsRequest>,
     ) -> Result<Response<v1::ListFindingsResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let group = parse::name_or_none("group", &wire.group)?;
         let query = format!(
             "findings tenant={} group={} closed={}",
@@ -123,7 +123,7 @@ impl DatabaseService for Databases {
 
 impl Databases {
     async fn health(&self, call: &Call, wire: v1::GetHealthRequest) -> Result<v1::GetHealthResponse, Status> {
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let reading = self.desk.read(call, level).await?;
         let standing = policy::standing(&reading.state, &call.caller, call.action())?;
         let tenant = find::tenant(&reading.state, &standing, "tenant", &wire.tenant)?;

@@ -19,7 +19,6 @@ use tonic::{Request, Status};
 
 use crate::archive::ArchiveError;
 use crate::config::Limits;
-use crate::consensus::{Level, Published, Turn, Unavailable, View};
 use crate::edge::admit::Call;
 use crate::edge::hash::Hashes;
 use crate::edge::newest::Newest;
@@ -33,6 +32,7 @@ use crate::edge::turns::Turns;
 use crate::pilot::{self, Beat};
 use crate::policy::{self, Denied, Intent, Permit};
 use crate::rooms::Rooms;
+use reeve_consensus::{PublishedState, ReadConsistency, ReadView, RemovalPermit, Unavailable};
 
 /// A node without word from a quorum for so long says so unasked.
 const FRESH_MAX: Duration = Duration::from_secs(10);
@@ -55,14 +55,14 @@ pub(super) struct Desk {
     pub content_hashes: Hashes,
     pub newest: Newest,
     relay: Relay,
-    linearizing: Together<View>,
+    linearizing: Together<ReadView>,
     /// This node is about to stop.
     pub leaving: CancellationToken,
 }
 
 /// The State of one moment.
 #[derive(Clone, Debug)]
-pub(super) struct Snapshot(Arc<Published>);
+pub(super) struct Snapshot(Arc<PublishedState>);
 
 impl Deref for Snapshot {
     type Target = State;
@@ -74,7 +74,7 @@ impl Deref for Snapshot {
 
 impl Snapshot {
     /// With the log entry that it goes up to.
-    pub(super) fn published(&self) -> Arc<Published> {
+    pub(super) fn published(&self) -> Arc<PublishedState> {
         self.0.clone()
     }
 }
@@ -151,7 +151,11 @@ impl Desk {
             Ok(_) => Ok(()),
             Err(Denied::Unknown(_)) => {
                 let deadline = call.deadline.min(Instant::now() + RECOGNISE_PATIENCE);
-                let view = self.rooms.consensus.read(Level::Linearizable, deadline).await;
+                let view = self
+                    .rooms
+                    .consensus
+                    .read(ReadConsistency::Linearizable, deadline)
+                    .await;
                 let view = view.map_err(unavailable)?;
                 policy::standing(view.state(), &call.caller, call.action())?;
                 Ok(())
@@ -175,16 +179,16 @@ impl Desk {
         if holds(&state) {
             return Ok(state);
         }
-        Ok(self.read(call, Level::Linearizable).await?.state)
+        Ok(self.read(call, ReadConsistency::Linearizable).await?.state)
     }
 
     /// A State as fresh as asked, or flagged when a bound does not hold.
-    pub(super) async fn read(&self, call: &Call, level: Level) -> Result<Reading, Status> {
+    pub(super) async fn read(&self, call: &Call, level: ReadConsistency) -> Result<Reading, Status> {
         let read = pin!(self.rooms.consensus.read(level, call.deadline));
         let view = match level {
-            Level::Bounded(_) | Level::Stale => read.await,
-            Level::AtLeast(_) => self.wait(call, read).await,
-            Level::Linearizable => {
+            ReadConsistency::Bounded(_) | ReadConsistency::Stale => read.await,
+            ReadConsistency::AtLeast(_) => self.wait(call, read).await,
+            ReadConsistency::Linearizable => {
                 let ask = self.wait(call, read);
                 self.linearizing.answer(call.deadline, ask).await
             }
@@ -275,7 +279,7 @@ impl Desk {
         call: &Call,
         permit: Permit,
         intent: Intent,
-        turn: &Turn,
+        turn: &RemovalPermit,
     ) -> Result<(), Status> {
         let patience = call.deadline.saturating_duration_since(Instant::now());
         let intent = intent.traced(call.trace_id.clone());
@@ -287,7 +291,7 @@ impl Desk {
     }
 
     /// The turn to let a node leave.
-    pub(super) async fn turn_to_leave(&self, call: &Call) -> Result<Turn, Status> {
+    pub(super) async fn turn_to_leave(&self, call: &Call) -> Result<RemovalPermit, Status> {
         let turn = self.rooms.consensus.turn_to_leave(call.deadline).await;
         turn.map_err(unavailable)
     }
@@ -303,12 +307,12 @@ impl Desk {
         if !validate_only {
             return self.propose(call, permit, intent).await;
         }
-        let reading = self.read(call, Level::Linearizable).await?;
+        let reading = self.read(call, ReadConsistency::Linearizable).await?;
         let (state, applied) = policy::rehearse(permit, intent, &reading.state);
         let answer = applied
             .outcome
             .map_err(|refusal| refused(call.rpc, &refusal, &state))?;
-        let published = Published {
+        let published = PublishedState {
             state,
             applied_index: 0,
         };
@@ -368,7 +372,7 @@ impl Desk {
         &self,
         state: &Snapshot,
         content_only: bool,
-    ) -> Result<(Arc<Published>, [u8; 32]), Status> {
+    ) -> Result<(Arc<PublishedState>, [u8; 32]), Status> {
         let hashes = match content_only {
             true => &self.content_hashes,
             false => &self.hashes,

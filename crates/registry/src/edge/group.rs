@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use crate::edge::desk::{Answered, Desk};
 use crate::edge::page::{self, Page};
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::{parse, status};
 use crate::policy::{self, Intent};
 
@@ -25,7 +25,7 @@ impl GroupService for Groups {
         request: Request<v1::ListRegionsRequest>,
     ) -> Result<Response<v1::ListRegionsResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let reading = self.desk.read(&call, level).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;
         Ok(Response::new(v1::ListRegionsResponse {
@@ -60,7 +60,7 @@ impl GroupService for Groups {
         request: Request<v1::ListGroupsRequest>,
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let region = parse::name_or_none("region", &wire.region)?;
         let query = format!("groups region={}", wire.region);
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
@@ -86,7 +86,7 @@ impl GroupService for Groups {
         request: Request<v1::GetGroupRequest>,
     ) -> Result<Response<v1::GetGroupResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let name = parse::name("group", &wire.group)?;
         let reading = self.desk.read(&call, level).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;
@@ -145,7 +145,7 @@ impl GroupService for Groups {
         request: Request<v1::GetGroupConfigRequest>,
     ) -> Result<Response<v1::GetGroupConfigResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let name = parse::name("group", &wire.group)?;
         let reading = self.desk.read(&call, level).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;

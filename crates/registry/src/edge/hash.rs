@@ -11,7 +11,7 @@ use reeve_domain::State;
 use tokio::sync::Mutex;
 use tokio::task::JoinError;
 
-use crate::consensus::Published;
+use reeve_consensus::PublishedState;
 
 type Reckon = dyn Fn(&State) -> [u8; 32] + Send + Sync;
 
@@ -25,7 +25,7 @@ pub(super) struct Hashes {
 /// A State and its hash.
 #[derive(Clone)]
 pub(super) struct Known {
-    pub of: Arc<Published>,
+    pub of: Arc<PublishedState>,
     pub hash: [u8; 32],
 }
 
@@ -40,8 +40,8 @@ impl Hashes {
     /// The hash of a State that is no older than this one, and that State. `now` is looked at when the turn has come.
     pub(super) async fn of(
         &self,
-        state: &Arc<Published>,
-        now: impl FnOnce() -> Arc<Published>,
+        state: &Arc<PublishedState>,
+        now: impl FnOnce() -> Arc<PublishedState>,
     ) -> Result<Known, JoinError> {
         let mut turn = self.known.clone().lock_owned().await;
         if let Some(known) = turn.as_ref().filter(|known| is_as_new(known, state)) {
@@ -58,11 +58,11 @@ impl Hashes {
     }
 }
 
-fn is_as_new(known: &Known, state: &Published) -> bool {
+fn is_as_new(known: &Known, state: &PublishedState) -> bool {
     known.of.applied_index >= state.applied_index
 }
 
-fn newer(one: Arc<Published>, other: Arc<Published>) -> Arc<Published> {
+fn newer(one: Arc<PublishedState>, other: Arc<PublishedState>) -> Arc<PublishedState> {
     match one.applied_index >= other.applied_index {
         true => one,
         false => other,
@@ -80,12 +80,12 @@ mod tests {
     use super::*;
 
     /// A State after so many changes.
-    fn after(changes: u64) -> Arc<Published> {
+    fn after(changes: u64) -> Arc<PublishedState> {
         let state = State {
             revision: reeve_domain::Revision(changes),
             ..State::default()
         };
-        Arc::new(Published {
+        Arc::new(PublishedState {
             state,
             applied_index: changes,
         })

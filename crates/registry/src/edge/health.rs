@@ -8,9 +8,9 @@ use tonic::server::NamedService;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::consensus::Consensus;
 use crate::edge::resolver::Resolver;
 use crate::edge::tenant::Tenants;
+use reeve_consensus::Consensus;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Without word from a quorum for so long, changes are not served.

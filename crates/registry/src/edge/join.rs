@@ -13,8 +13,8 @@ use reeve_domain::ids::TokenId;
 use reeve_domain::policy::{Action, Role};
 use reeve_domain::words::Name;
 use reeve_domain::{Answer, Command, NodeId, Refusal, State, digest};
+use reeve_pki::token;
 use reeve_proto::error;
-use reeve_proto::identity::token;
 use tonic::Status;
 
 use crate::edge::admit::Call;

@@ -4,8 +4,8 @@ use reeve_domain::credential::Slot;
 use reeve_domain::secret::Sealed;
 use reeve_domain::tenant::Create;
 use reeve_domain::{OperationId, State, TenantId};
-use reeve_proto::convert::Wanted;
-use reeve_proto::identity::{JoinToken, token};
+use reeve_pki::{JoinToken, token};
+use reeve_proto::convert::NewTenantSpec;
 use tonic::Status;
 
 use crate::authority::Authority;
@@ -15,7 +15,7 @@ use crate::edge::status;
 const VERSION_FIRST: u64 = 1;
 
 /// An order with everything in it that must not be decided twice.
-pub(super) fn tenant(authority: &Authority, wanted: Wanted) -> Result<Create, Status> {
+pub(super) fn tenant(authority: &Authority, wanted: NewTenantSpec) -> Result<Create, Status> {
     let id = TenantId::from_random(rand::random());
     let audit_key = authority.new_key_sealed(&format!("audit_key/{id}"));
     Ok(Create {

@@ -51,7 +51,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use reeve_proto::identity::connector::MESSAGE_BYTES_MAX;
+use reeve_pki::connector::MESSAGE_BYTES_MAX;
 use reeve_proto::v1::access_service_server::AccessServiceServer;
 use reeve_proto::v1::agent_service_server::AgentServiceServer;
 use reeve_proto::v1::alert_service_server::AlertServiceServer;

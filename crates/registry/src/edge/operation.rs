@@ -19,7 +19,7 @@ use crate::edge::admit::Call;
 use crate::edge::desk::{Desk, Reading};
 use crate::edge::newest::{self, Key};
 use crate::edge::page::{self, Page};
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::{find, parse};
 use crate::hub::HubItem;
 use crate::policy::{self, Intent};
@@ -43,7 +43,7 @@ impl OperationService for Operations {
         request: Request<v1::GetOperationRequest>,
     ) -> Result<Response<v1::GetOperationResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let id = find::operation_id(&wire.operation)?;
         let reading = self.desk.read(&call, level).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;
@@ -59,7 +59,7 @@ impl OperationService for Operations {
         request: Request<v1::ListOperationsRequest>,
     ) -> Result<Response<v1::ListOperationsResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let wanted = convert::operation_status_from_wire(wire.state());
         if wanted.is_none() && wire.state != v1::operation::State::Unspecified as i32 {
             return Err(BadField::new("state", "is not a state of an operation").into());
@@ -98,7 +98,7 @@ impl OperationService for Operations {
         let id = find::operation_id(&wire.operation)?;
         let patience = parse::length("timeout", wire.timeout.as_ref(), WAIT_MAX, WAIT_MAX)?;
         let until = (Instant::now() + patience).min(call.deadline);
-        let reading = self.desk.read(&call, Level::Linearizable).await?;
+        let reading = self.desk.read(&call, ReadConsistency::Linearizable).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;
         let (operation, reading) = self.ended(&call, &id, reading, until).await?;
         Ok(Response::new(v1::WaitOperationResponse {
@@ -115,7 +115,7 @@ impl OperationService for Operations {
     ) -> Result<Response<Self::WatchOperationStream>, Status> {
         let (call, wire) = self.desk.admit(request)?;
         let id = find::operation_id(&wire.operation)?;
-        let reading = self.desk.read(&call, Level::Linearizable).await?;
+        let reading = self.desk.read(&call, ReadConsistency::Linearizable).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;
         self.found(&reading.state, &id).await?;
         let (send, receive) = mpsc::channel(WATCH_QUEUE);
@@ -184,7 +184,7 @@ impl OperationService for Operations {
         request: Request<v1::GetOperationLimitsRequest>,
     ) -> Result<Response<v1::GetOperationLimitsResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let reading = self.desk.read(&call, level).await?;
         policy::standing(&reading.state, &call.caller, call.action())?;
         let limits = reading.state.cluster.operation_limits();
@@ -272,7 +272,7 @@ impl Operations {
                 return Ok((self.found(&reading.state, id).await?, reading));
             };
             reading = match item {
-                Some(revision) => self.desk.read(call, Level::AtLeast(revision)).await?,
+                Some(revision) => self.desk.read(call, ReadConsistency::AtLeast(revision)).await?,
                 None => self.desk.stale(),
             };
         }

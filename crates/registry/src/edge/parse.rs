@@ -7,9 +7,9 @@ use reeve_domain::alert::NOTE_BYTES_MAX;
 use reeve_domain::credential::{INSTANCE_BYTES_MAX, Slot};
 use reeve_domain::digest::Hash;
 use reeve_domain::words::Name;
+use reeve_pki::{SpiffeId, ca};
 use reeve_proto::convert::{self, BadField, DISPLAY_NAME_BYTES_MAX, time};
 use reeve_proto::error::{self, Reason};
-use reeve_proto::identity::{SpiffeId, ca};
 use tonic::Status;
 
 /// The longest reason a caller may give.

@@ -16,10 +16,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
+use reeve_pki::Peer;
+use reeve_pki::keyed_semaphore::{KeyedPermit, KeyedSemaphore, LimitReached, PermitLimit};
 use reeve_proto::Rpc;
 use reeve_proto::error::{self, Reason};
-use reeve_proto::identity::Peer;
-use reeve_proto::seats::{Bound, Full, Seat, Seats};
 use tonic::Status;
 
 use crate::config::Limits;
@@ -31,9 +31,9 @@ pub(super) const CALL_PAUSE: Duration = Duration::from_millis(100);
 /// Streams and connections stay.
 const STREAM_PAUSE: Duration = Duration::from_secs(2);
 /// The largest schema push.
-const PUSH_BYTES: Bound = Bound {
+const PUSH_BYTES: PermitLimit = PermitLimit {
     setting: "the limit of a schema push",
-    most: reeve_proto::identity::connector::MESSAGE_BYTES_MAX,
+    most: reeve_pki::connector::MESSAGE_BYTES_MAX,
 };
 
 /// What a call takes while it is under way.
@@ -98,22 +98,22 @@ impl Kind {
 
 /// All seats of one node.
 pub(super) struct Room {
-    calls: Seats<Arc<str>>,
-    joins: Seats<Arc<str>>,
-    probes: Seats<Arc<str>>,
-    renewals: Seats<Arc<str>>,
-    streams: Seats<Arc<str>>,
-    sessions: Seats<Arc<str>>,
+    calls: KeyedSemaphore<Arc<str>>,
+    joins: KeyedSemaphore<Arc<str>>,
+    probes: KeyedSemaphore<Arc<str>>,
+    renewals: KeyedSemaphore<Arc<str>>,
+    streams: KeyedSemaphore<Arc<str>>,
+    sessions: KeyedSemaphore<Arc<str>>,
     /// Of requests on their way in.
-    bytes: Seats<Arc<str>>,
+    bytes: KeyedSemaphore<Arc<str>>,
     /// The same of agents and nodes: no flood of other callers' requests takes them.
-    bytes_of_agents: Seats<Arc<str>>,
+    bytes_of_agents: KeyedSemaphore<Arc<str>>,
     /// Of large answers on their way out.
-    answers: Seats<Arc<str>>,
+    answers: KeyedSemaphore<Arc<str>>,
     answer_patience: Duration,
-    bytes_each: Bound,
-    bytes_joiner: Bound,
-    patience: Bound,
+    bytes_each: PermitLimit,
+    bytes_joiner: PermitLimit,
+    patience: PermitLimit,
 }
 
 /// A place in the room, until it is dropped.
@@ -122,13 +122,15 @@ pub(super) struct Place {
     terms: Terms,
     /// Of a call that has one answer.
     answer: Option<Answer>,
-    seat: Seat<Arc<str>>,
+    seat: KeyedPermit<Arc<str>>,
 }
 
 impl Room {
     pub(super) fn new(limits: &Limits) -> Room {
-        let bound = |setting, most| Bound { setting, most };
-        let seats = |all, all_most, each, each_most| Seats::new(bound(all, all_most), bound(each, each_most));
+        let bound = |setting, most| PermitLimit { setting, most };
+        let seats = |all, all_most, each, each_most| {
+            KeyedSemaphore::new(bound(all, all_most), bound(each, each_most))
+        };
         Room {
             calls: seats(
                 "limits.calls",
@@ -215,7 +217,7 @@ impl Room {
         })
     }
 
-    fn answer(&self, kind: Kind, who: &Arc<str>) -> Result<Option<Answer>, Full> {
+    fn answer(&self, kind: Kind, who: &Arc<str>) -> Result<Option<Answer>, LimitReached> {
         let bytes = match kind {
             Kind::Page | Kind::Push => SMALL_BYTES_MAX,
             Kind::Call | Kind::Join | Kind::Renewal => 0,
@@ -225,7 +227,8 @@ impl Room {
     }
 
     fn terms(&self, kind: Kind, who: &Arc<str>) -> Terms {
-        let counted = |bytes: &Seats<Arc<str>>| Some(Weight::new(Mutex::new(bytes.none(who.clone()))));
+        let counted =
+            |bytes: &KeyedSemaphore<Arc<str>>| Some(Weight::new(Mutex::new(bytes.none(who.clone()))));
         let (message, weight) = match kind {
             // So few are let in, and none may be long.
             Kind::Join | Kind::Health | Kind::Reflection => (self.bytes_joiner, None),
@@ -253,7 +256,7 @@ impl Room {
 }
 
 /// Too many at once; what stands against it, and when to come back. Not all come back at the same moment.
-pub(super) fn refuse(full: Full, pause: Duration) -> Status {
+pub(super) fn refuse(full: LimitReached, pause: Duration) -> Status {
     let after = pause.mul_f64(0.5 + rand::random::<f64>());
     let message = format!(
         "{} is {}, and all are taken; end some, or come back later",
@@ -265,7 +268,7 @@ pub(super) fn refuse(full: Full, pause: Duration) -> Status {
 }
 
 /// The same for a connection that found the door full.
-pub(super) fn refuse_connection(full: Full) -> Status {
+pub(super) fn refuse_connection(full: LimitReached) -> Status {
     refuse(full, STREAM_PAUSE)
 }
 
@@ -306,7 +309,7 @@ impl Place {
 /// What goes on for as long as its caller likes. HTTP/2 may hold its last words when it is over.
 struct Held {
     body: axum::body::Body,
-    seat: Arc<Seat<Arc<str>>>,
+    seat: Arc<KeyedPermit<Arc<str>>>,
 }
 
 impl Body for Held {

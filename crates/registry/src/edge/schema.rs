@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use crate::edge::admit::Call;
 use crate::edge::desk::Desk;
 use crate::edge::page::{self, Page};
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::status;
 use crate::policy::{self, Intent};
 
@@ -59,7 +59,7 @@ impl SchemaService for Schemas {
             let response = push_response(&answered.state, &call, &channel, &answered.answer)?;
             return Ok(Response::new(response));
         }
-        let reading = self.desk.read(&call, Level::Linearizable).await?;
+        let reading = self.desk.read(&call, ReadConsistency::Linearizable).await?;
         let (assumed, missing) = assume_uploaded(&reading.state, &push);
         let intent = Intent::new(Command::PushSchema(push)).once(key);
         let (after, applied) = policy::rehearse(permit, intent, &assumed);
@@ -75,7 +75,7 @@ impl SchemaService for Schemas {
         request: Request<v1::ListSchemasRequest>,
     ) -> Result<Response<v1::ListSchemasResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let page = Page::parse(wire.page_size, &wire.page_token, "schemas".to_owned())?;
         let after = page::key(page.after.as_deref(), Name::parse)?;
 
@@ -98,7 +98,7 @@ impl SchemaService for Schemas {
         request: Request<v1::GetSchemaRequest>,
     ) -> Result<Response<v1::GetSchemaResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let name = Name::parse(&wire.channel).map_err(|error| BadField::new("channel", error))?;
         let reading = self.desk.read(&call, level).await?;
         let state = &reading.state;

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use crate::edge::desk::{Answered, Desk};
 use crate::edge::page::{self, Page};
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::{find, mint, parse, status};
 use crate::policy::{self, Intent};
 
@@ -49,7 +49,7 @@ impl TenantService for Tenants {
         request: Request<v1::GetTenantRequest>,
     ) -> Result<Response<v1::GetTenantResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let reading = self.desk.read(&call, level).await?;
         let standing = policy::standing(&reading.state, &call.caller, call.action())?;
         let tenant = find::tenant(&reading.state, &standing, "tenant", &wire.tenant)?;
@@ -64,7 +64,7 @@ impl TenantService for Tenants {
         request: Request<v1::ListTenantsRequest>,
     ) -> Result<Response<v1::ListTenantsResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Linearizable)?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let region = parse::name_or_none("region", &wire.region)?;
         let wanted = filter(&wire)?;
         let query = format!("tenants region={} state={}", wire.region, wire.state);

@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 use reeve_proto::v1;
 
 use crate::Rooms;
-use crate::consensus::Status;
 use crate::http::STALENESS_MAX;
+use reeve_consensus::RaftStatus;
 
-pub(super) fn of(rooms: &Rooms, group: &Status) -> v1::Vitals {
+pub(super) fn of(rooms: &Rooms, group: &RaftStatus) -> v1::Vitals {
     let metrics = &rooms.metrics;
     let health = rooms.consensus.disk_health();
     let part = |name: &str| {

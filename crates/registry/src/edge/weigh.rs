@@ -14,8 +14,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
+use reeve_pki::keyed_semaphore::{KeyedPermit, PermitLimit};
 use reeve_proto::error::{self, Reason};
-use reeve_proto::seats::{Bound, Seat};
 use tokio::time::{Instant, Sleep};
 use tonic::Status;
 
@@ -25,15 +25,15 @@ use crate::edge::room::{CALL_PAUSE, refuse};
 const HEAD_BYTES: usize = 5;
 
 /// The room that a request's bytes take, until all who hold it are done.
-pub(super) type Weight = Arc<Mutex<Seat<Arc<str>>>>;
+pub(super) type Weight = Arc<Mutex<KeyedPermit<Arc<str>>>>;
 
 /// What a body may be.
 #[derive(Clone)]
 pub(super) struct Terms {
     /// The longest message.
-    pub message: Bound,
+    pub message: PermitLimit,
     /// How long the whole body may take; none when it goes on for as long as its caller likes.
-    pub patience: Option<Bound>,
+    pub patience: Option<PermitLimit>,
     /// Where its bytes are counted; none where so few calls are let in that they need not be.
     pub weight: Option<Weight>,
 }
@@ -60,7 +60,7 @@ impl Terms {
     }
 
     fn too_long(&self) -> Status {
-        let Bound { setting, most } = self.message;
+        let PermitLimit { setting, most } = self.message;
         error::field(
             "request",
             format!("is larger than {most} bytes ({setting}); send less at once"),

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 pub use stream::{HubItem, HubStream, QUEUE_MAX};
 pub use window::{Batch, Compacted, WINDOW_MAX};
 
-use crate::mutant::Mutant;
+use reeve_consensus::mutant::Mutant;
 use window::Window;
 
 /// A cloneable handle on the window.

@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::config::Rotation;
-use crate::{Rooms, pilot, policy, threads};
+use crate::{Rooms, pilot, policy};
+use reeve_consensus::threads;
 
 const EVERY: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(5);

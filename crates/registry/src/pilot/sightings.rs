@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Shared, wall};
 use crate::asks::{Question, Reply, SightingsOf, ask_leader};
-use crate::consensus::Consensus;
+use reeve_consensus::Consensus;
 
 /// What a heartbeat says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

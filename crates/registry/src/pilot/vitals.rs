@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Shared, wall};
 use crate::asks::{Question, Reply, ask_leader};
-use crate::consensus::Consensus;
+use reeve_consensus::Consensus;
 
 /// A leader that takes longer to answer has other worries.
 const PATIENCE: Duration = Duration::from_secs(1);

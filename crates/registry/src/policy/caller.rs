@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use reeve_domain::Stamp;
 use reeve_domain::digest::Hash;
 use reeve_domain::words::Name;
-use reeve_proto::identity::{Kind, Peer, SpiffeId};
+use reeve_pki::{Kind, Peer, SpiffeId};
 
 /// One caller. Without an identity it may only show a join token.
 #[derive(Clone, Debug, PartialEq, Eq)]

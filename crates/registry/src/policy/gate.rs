@@ -10,11 +10,11 @@ use reeve_domain::command::Witness;
 use reeve_domain::policy::{Action, Role};
 use reeve_domain::words::Name;
 use reeve_domain::{Actor, Command, NodeId, Refusal, State, TenantId};
-use reeve_proto::identity::SpiffeId;
+use reeve_pki::SpiffeId;
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::{Forwarded, Unavailable};
 use crate::policy::{Caller, Denied, Permit, decide};
+use reeve_consensus::{ForwardedProposal, Unavailable};
 
 /// Decides again, as the leader.
 #[derive(Clone, Copy, Debug, Default)]
@@ -115,7 +115,7 @@ enum Needs<'a> {
 
 impl Gate {
     /// Lets a proposal pass, or says what the state machine would say.
-    pub fn admit(&self, state: &State, proposal: &Forwarded) -> Result<(), Refusal> {
+    pub fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
         let entry = &proposal.entry;
         let needs = needs(&entry.command);
         match (&entry.actor, needs) {
@@ -236,7 +236,7 @@ fn decided(id: &str, decision: Result<Permit, Denied>) -> Result<(), Refusal> {
     })
 }
 
-fn unpack(id: &str, proposal: &Forwarded) -> Result<Seen, Refusal> {
+fn unpack(id: &str, proposal: &ForwardedProposal) -> Result<Seen, Refusal> {
     let seen: Option<Seen> = rmp_serde::from_slice(&proposal.caller).ok();
     // The actor that will be written down is the one whose certificate was seen.
     let own = seen.filter(|seen| {

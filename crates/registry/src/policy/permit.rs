@@ -7,8 +7,8 @@ use reeve_domain::{Actor, NodeId, State, Tenant, TenantId};
 
 use tokio::time::{Duration, Instant};
 
-use crate::consensus::{Consensus, Level, Unavailable};
 use crate::policy::Caller;
+use reeve_consensus::{Consensus, ReadConsistency, Unavailable};
 
 /// A leader that no quorum confirms within this does not lead.
 const CONFIRM_PATIENCE: Duration = Duration::from_secs(2);
@@ -192,7 +192,7 @@ pub fn for_joiner(state: &State, caller: &Caller) -> Permit {
 /// under an older one is turned away by the log.
 pub async fn for_pilot(consensus: &Consensus) -> Result<Permit, Unavailable> {
     let view = consensus
-        .read(Level::Linearizable, Instant::now() + CONFIRM_PATIENCE)
+        .read(ReadConsistency::Linearizable, Instant::now() + CONFIRM_PATIENCE)
         .await?;
     if !consensus.is_leader() {
         return Err(Unavailable::NoLeader);

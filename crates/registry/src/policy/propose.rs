@@ -8,9 +8,9 @@ use reeve_domain::request::Key;
 use reeve_domain::{Applied, Command, Entry, Stamp, State, apply};
 use tokio::time::Instant;
 
-use crate::consensus::{Committed, Forwarded, Turn, Unavailable};
 use crate::policy::{Permit, gate};
 use crate::rooms::Rooms;
+use reeve_consensus::{Committed, ForwardedProposal, RemovalPermit, Unavailable};
 
 /// What is to be proposed, beside who may.
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ pub async fn propose_in_turn(
     permit: Permit,
     intent: Intent,
     patience: Duration,
-    turn: &Turn,
+    turn: &RemovalPermit,
 ) -> Result<Committed, Unavailable> {
     say(rooms, permit, intent, patience, Some(turn)).await
 }
@@ -83,12 +83,12 @@ async fn say(
     permit: Permit,
     intent: Intent,
     patience: Duration,
-    turn: Option<&Turn>,
+    turn: Option<&RemovalPermit>,
 ) -> Result<Committed, Unavailable> {
     let deadline = Instant::now() + patience;
     #[cfg(feature = "mutants")]
     let intent = Intent {
-        command: crate::release::rehearsed(intent.command),
+        command: reeve_consensus::release::rehearsed(intent.command),
         ..intent
     };
     if !gate::covers(&permit, &intent.command) {
@@ -108,7 +108,7 @@ async fn say(
     entry.seed.salt = rand::random();
     entry.seed.personal = personal;
     let begun = Instant::now();
-    let (consensus, proposal) = (&rooms.consensus, Forwarded { entry, caller });
+    let (consensus, proposal) = (&rooms.consensus, ForwardedProposal { entry, caller });
     let answer = match turn {
         Some(turn) => consensus.propose_in_turn(turn, proposal, deadline).await,
         None => consensus.propose(proposal, deadline).await,

@@ -17,7 +17,7 @@ use reeve_pki::{ConnectionHandle, Peer, SpiffeId};
 use reeve_proto::Rpc;
 
 use super::*;
-use crate::consensus::Forwarded;
+use reeve_consensus::ForwardedProposal;
 
 /// Who may call what. `n`ode, a`g`ent, `s`ervice, `o`perator, a`u`ditor, `a`dmin; `-` may not.
 const MATRIX: &str = "\
@@ -198,7 +198,7 @@ fn nobody_is_known_without_a_certificate_and_nobody_is_once_revoked() {
     assert!(matches!(gone, Err(Denied::Revoked(_))));
 }
 
-fn proposal(permit: &Permit, command: Command) -> Forwarded {
+fn proposal(permit: &Permit, command: Command) -> ForwardedProposal {
     let entry = Entry {
         format: FORMAT,
         stamp: Stamp(0),
@@ -212,7 +212,7 @@ fn proposal(permit: &Permit, command: Command) -> Forwarded {
         },
         command,
     };
-    Forwarded {
+    ForwardedProposal {
         caller: gate::pack(permit).unwrap(),
         entry,
     }

@@ -19,7 +19,7 @@ use reeve_domain::policy::Role;
 use reeve_domain::secret::Sealed;
 use reeve_domain::words::Name;
 use reeve_domain::{Command, Stamp};
-use reeve_proto::identity::{JoinToken, token};
+use reeve_pki::{JoinToken, token};
 use reeve_storage::files;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -28,10 +28,10 @@ use tracing::warn;
 use zeroize::Zeroizing;
 
 use crate::config::Config;
-use crate::consensus::Level;
 use crate::policy::{self, ADMIN_RECOVER, Caller};
 use crate::vault::KeyProvider;
 use crate::{Rooms, pilot};
+use reeve_consensus::ReadConsistency;
 
 const REQUEST: &str = "admin-token.request";
 const RESULT: &str = "admin-token.result";
@@ -186,7 +186,10 @@ fn take_request(data_dir: &Path, root: &dyn KeyProvider, now: Stamp) -> anyhow::
 
 async fn mint(rooms: &Rooms, request: &Request) -> anyhow::Result<()> {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
-    let view = rooms.consensus.read(Level::Linearizable, deadline).await;
+    let view = rooms
+        .consensus
+        .read(ReadConsistency::Linearizable, deadline)
+        .await;
     let view = view.context("no quorum; start a majority of the nodes and try again")?;
     let principal = format!("spiffe://{}/person/{}", rooms.cluster, request.name);
     if let Some(known) = view.state().principals.get(&principal) {
@@ -285,7 +288,7 @@ mod tests {
         };
         (config.keys.path, config.identity.ca) = (at("root.key"), at("root.crt"));
         files::write(&config.keys.path, "01".repeat(32).as_bytes()).unwrap();
-        let root = reeve_proto::identity::ca::root("hospital", std::time::SystemTime::now()).unwrap();
+        let root = reeve_pki::ca::root("hospital", std::time::SystemTime::now()).unwrap();
         fs::write(&config.identity.ca, root.cert_pem).unwrap();
         let failure = async || {
             let created = create(&config, "ann", &at("ann.token"), Duration::ZERO).await;

@@ -7,18 +7,18 @@ use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
 use reeve_domain::NodeId;
-use reeve_proto::identity::{Credentials, KeyRequest, Kind, SpiffeId, Usage};
+use reeve_pki::{Credentials, KeyRequest, Kind, SpiffeId, Usage};
 
 use crate::authority::{issue_alone, renew};
 use crate::config::Config;
-use crate::consensus::{Survivor, read_survivor};
+use reeve_consensus::{SurvivingNode, read_survivor};
 
 const REJOIN: &str = "once the other nodes run, bring this one back with `rejoin --token-file`";
 
 /// Writes a new certificate and key, and returns the node's id.
 pub fn renew(config: &Config) -> anyhow::Result<u64> {
     let (root, sealer) = super::unlock(config)?;
-    let node = Survivor::take(&config.data_dir).context("data_dir")?;
+    let node = SurvivingNode::take(&config.data_dir).context("data_dir")?;
     let (state, _) = read_survivor(&config.data_dir, &node.cluster, sealer, |_| Ok(()))
         .with_context(|| format!("data_dir: the node's data cannot be read; {REJOIN}"))?;
     let id = node.node_id;
@@ -28,7 +28,7 @@ pub fn renew(config: &Config) -> anyhow::Result<u64> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
     let behind_s = (state.clock.0 / 1_000).saturating_sub(now.as_secs());
     ensure!(
-        behind_s <= reeve_proto::identity::ca::SKEW.as_secs(),
+        behind_s <= reeve_pki::ca::SKEW.as_secs(),
         "this machine's clock is {} hours behind the node's last log entry; set the clock first",
         behind_s / 3_600
     );

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use reeve_domain::Revision;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use crate::consensus::Published;
-use crate::{Rooms, threads};
+use crate::Rooms;
+use reeve_consensus::PublishedState;
+use reeve_consensus::threads;
 
 /// The hash reads every tenant: a busy state is not hashed for each change.
 const EVERY: Duration = Duration::from_secs(15);
@@ -44,7 +45,7 @@ pub(super) async fn run(rooms: Rooms) {
 }
 
 /// 48 bits of the hash: Prometheus keeps a number in 53.
-fn of(published: &Arc<Published>) -> i64 {
+fn of(published: &Arc<PublishedState>) -> i64 {
     let hash = published.state.hash_in_pieces(threads::give_way);
     hash[..6].iter().fold(0, |sum, byte| sum << 8 | i64::from(*byte))
 }

@@ -11,17 +11,18 @@ use reeve_domain::operation::Operation;
 use reeve_domain::plan::Sightings;
 use reeve_domain::words::Name;
 use reeve_domain::{Revision, Stamp, State, alert, operation};
-use reeve_proto::identity::{Certificate, Credentials};
+use reeve_pki::{Certificate, Credentials};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::table::Labels;
 use super::{Metrics, seconds};
-use crate::consensus::{NodeRole, Status};
-use crate::damage::Part;
 use crate::http::STALENESS_MAX;
-use crate::{Rooms, pilot, threads};
+use crate::{Rooms, pilot};
+use reeve_consensus::damage::DataDirPart;
+use reeve_consensus::threads;
+use reeve_consensus::{NodeRole, RaftStatus};
 
 const EVERY: Duration = Duration::from_secs(1);
 const TENANT_STATES: [&str; 5] = ["provisioning", "active", "suspended", "deleting", "failed"];
@@ -71,7 +72,7 @@ struct Seen {
 }
 
 impl Seen {
-    fn group(&mut self, rooms: &Rooms, status: &Status, now: Stamp) {
+    fn group(&mut self, rooms: &Rooms, status: &RaftStatus, now: Stamp) {
         let (metrics, me) = (&rooms.metrics, rooms.node_id.0);
         // A node keeps the name of a leader that is gone until it hears of another: only a quorum's word counts.
         let heard = rooms
@@ -133,7 +134,7 @@ impl Seen {
 /// When damage was last found in each part.
 fn damage(rooms: &Rooms) -> Rows<1> {
     let lists = [rooms.archive.damages(), rooms.consensus.damages()];
-    let parts = Part::ALL.map(|part| {
+    let parts = DataDirPart::ALL.map(|part| {
         let last = lists.iter().filter_map(|list| list.last(part)).max();
         ([("part", part.word().to_owned())], last.map_or(0, seconds))
     });
@@ -141,7 +142,7 @@ fn damage(rooms: &Rooms) -> Rows<1> {
 }
 
 /// How far each other node is behind; nothing on a node that does not lead.
-fn lags(status: &Status, me: u64) -> Rows<1> {
+fn lags(status: &RaftStatus, me: u64) -> Rows<1> {
     if status.leader != Some(me) {
         return Rows::new();
     }
@@ -158,7 +159,7 @@ fn lags(status: &Status, me: u64) -> Rows<1> {
 }
 
 /// For how long each other voter has not answered this leader. Whoever never did is silent since this one leads.
-fn silences(status: &Status, me: u64, leads_for: Duration) -> Rows<1> {
+fn silences(status: &RaftStatus, me: u64, leads_for: Duration) -> Rows<1> {
     let voters = status
         .nodes
         .iter()
@@ -366,9 +367,9 @@ fn end_of(pem: &str) -> Option<SystemTime> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::NodeStatus;
+    use reeve_consensus::NodeStatus;
 
-    fn status(leader: u64, matched: &[(u64, NodeRole, Option<u64>)]) -> Status {
+    fn status(leader: u64, matched: &[(u64, NodeRole, Option<u64>)]) -> RaftStatus {
         let node = |(id, role, matched_index): &(u64, NodeRole, Option<u64>)| NodeStatus {
             id: *id,
             api: String::new(),
@@ -377,7 +378,7 @@ mod tests {
             matched_index: *matched_index,
             heard: None,
         };
-        Status {
+        RaftStatus {
             leader: Some(leader),
             term: 7,
             commit_index: 90,

@@ -11,9 +11,9 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
-use crate::consensus::{Committed, Unavailable, Work};
 use crate::telemetry::recent::Recent;
 use crate::telemetry::table::{Labels, Table};
+use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
 /// From 0.1 ms to 10 s; an alert's limit is an edge, so that a quantile beyond it is told from one before it.
 const CALL_SECONDS: [f64; 13] = [
@@ -411,18 +411,18 @@ impl Metrics {
     }
 
     /// Measures what consensus waited for.
-    pub fn worked(&self, work: Work, took: Duration) {
-        if work == Work::LogFlush {
+    pub fn worked(&self, work: TimedEvent, took: Duration) {
+        if work == TimedEvent::LogFlush {
             self.flushes.took(took);
         }
         let labels = |peer: u64| [("peer", peer.to_string())];
         let snapshot = |op| self.raft_snapshot_seconds.get_or_create_owned(&[("op", op)]);
         let histogram = match work {
-            Work::LogFlush => self.raft_log_fsync_seconds.clone(),
-            Work::SnapshotWrite => snapshot("write"),
-            Work::SnapshotInstall => snapshot("install"),
-            Work::PeerAnswer(peer) => self.raft_peer_rtt_seconds.get_or_create_owned(&labels(peer)),
-            Work::PeerSilence(peer) => {
+            TimedEvent::LogFlush => self.raft_log_fsync_seconds.clone(),
+            TimedEvent::SnapshotWrite => snapshot("write"),
+            TimedEvent::SnapshotInstall => snapshot("install"),
+            TimedEvent::PeerAnswer(peer) => self.raft_peer_rtt_seconds.get_or_create_owned(&labels(peer)),
+            TimedEvent::PeerSilence(peer) => {
                 self.raft_peer_send_failures.get_or_create(&labels(peer)).inc();
                 return;
             }

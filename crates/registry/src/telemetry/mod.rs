@@ -21,7 +21,7 @@ mod tests;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use reeve_proto::identity::Credentials;
+use reeve_pki::Credentials;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

@@ -10,7 +10,7 @@ use reeve_domain::alert::Kind;
 use reeve_local::docs;
 
 use super::{BackupTrouble, Metrics, disk};
-use crate::consensus::{Committed, Unavailable, Work};
+use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
 #[test]
 fn every_metric_is_listed_as_it_is() {
@@ -152,8 +152,12 @@ fn page() -> String {
     };
     metrics.proposed(&Ok(decided), Duration::from_millis(9));
     metrics.proposed(&Err(Unavailable::NoLeader), Duration::from_secs(10));
-    let disk = [Work::LogFlush, Work::SnapshotWrite, Work::SnapshotInstall];
-    let peer = [Work::PeerAnswer(2), Work::PeerSilence(2)];
+    let disk = [
+        TimedEvent::LogFlush,
+        TimedEvent::SnapshotWrite,
+        TimedEvent::SnapshotInstall,
+    ];
+    let peer = [TimedEvent::PeerAnswer(2), TimedEvent::PeerSilence(2)];
     for work in disk.into_iter().chain(peer) {
         metrics.worked(work, Duration::from_millis(3));
     }

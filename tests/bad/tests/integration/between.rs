@@ -12,7 +12,7 @@ use http::header::CONTENT_LENGTH;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use reeve_bad::world::{Who, World};
-use reeve_proto::identity::{Bounds, ClientAuth, incoming, server_config};
+use reeve_pki::{ClientAuth, ConnectionLimits, incoming, server_config};
 use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
 use tonic::Status;
@@ -52,7 +52,7 @@ impl Between {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
         let tls = server_config(&world.node, ClientAuth::Optional)?;
-        let callers = incoming(listener, tls, &world.node, Bounds::default());
+        let callers = incoming(listener, tls, &world.node, ConnectionLimits::default());
         let serving = tokio::spawn(Server::builder().serve_with_incoming(door, callers));
         Ok(Between {
             address,

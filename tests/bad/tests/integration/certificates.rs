@@ -9,10 +9,10 @@ use reeve_bad::world::{CLUSTER, Who, World};
 use reeve_client::KeyRequest;
 use reeve_client::grpc::v1::access_service_client::AccessServiceClient;
 use reeve_client::v1::WhoAmIRequest;
-use reeve_proto::error::{self, Reason};
-use reeve_proto::identity::{
-    Authority, Credentials, Expect, Issuer, SpiffeId, Tuning, Usage, ca, channel, connector,
+use reeve_pki::{
+    Authority, Credentials, ExpectedNode, Issuer, SpiffeId, Tuning, Usage, ca, channel, connector,
 };
+use reeve_proto::error::{self, Reason};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::AsyncReadExt;
@@ -113,7 +113,7 @@ fn unauthenticated(reason: &str) -> Vec<String> {
 
 async fn who_am_i(world: &World, forge: &Forge, leaf: &Leaf) -> Result<String> {
     let credentials = Credentials::from_pem(&leaf.chain, &leaf.key, &forge.root.cert_pem)?;
-    let dial = connector(&credentials, Expect::AnyNode)?;
+    let dial = connector(&credentials, ExpectedNode::AnyNode)?;
     let channel = channel(&world.asked, dial, &Tuning::default())?;
     let answer = AccessServiceClient::new(channel).who_am_i(WhoAmIRequest {}).await;
     let reason = answer

@@ -9,8 +9,8 @@ use reeve_bad::world::{Who, World};
 use reeve_client::grpc::v1::resolver_service_client::ResolverServiceClient;
 use reeve_client::v1::claim::Kind;
 use reeve_client::v1::{Claim, ResolveRequest};
+use reeve_pki::{ExpectedNode, connector};
 use reeve_proto::error;
-use reeve_proto::identity::{Expect, connector};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::codegen::Bytes;
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
@@ -308,7 +308,7 @@ async fn speak(world: &World, call: &Spoken) -> Result<String> {
 
 /// Sends one call as bytes, and waits until it is answered, reset or hung up on.
 async fn raw(world: &World, headers: &[Header<'_>]) -> Result<&'static str> {
-    let dial = connector(&world.service, Expect::AnyNode)?;
+    let dial = connector(&world.service, ExpectedNode::AnyNode)?;
     let (host, port) = world.asked.rsplit_once(':').context("an address")?;
     let mut tls = dial.dial(host, port.parse()?).await?;
     let block: Vec<u8> = headers.iter().flat_map(|header| literal(*header)).collect();

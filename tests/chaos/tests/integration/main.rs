@@ -1,8 +1,7 @@
-//! Fault injection against real processes, and checks of the workspace's architecture.
+//! Fault injection against real processes.
 
 // Fixtures.
 mod held;
-mod house;
 
 // Tests.
 mod bucket;
@@ -12,8 +11,6 @@ mod disk;
 mod disk_full;
 mod first_tenants;
 mod flood;
-mod house_arrows;
-mod house_walls;
 mod kill_matrix;
 mod linear;
 mod many_watchers;

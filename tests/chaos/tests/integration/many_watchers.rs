@@ -12,7 +12,7 @@ use reeve_client::v1::{
 };
 use reeve_client::{Error, grpc::Api, request_id};
 use reeve_local::{Fleet, hand, tenants, until};
-use reeve_proto::identity::{Expect, Tuning, channel, connector};
+use reeve_pki::{ExpectedNode, Tuning, channel, connector};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
@@ -101,7 +101,7 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
     let before = resident_bytes(node)?;
     let mut opening = Vec::new();
     for _ in 0..CONNECTIONS {
-        let dial = connector(fleet.admin(), Expect::AnyNode)?;
+        let dial = connector(fleet.admin(), ExpectedNode::AnyNode)?;
         let channel = channel(node.address(), dial, &Tuning::default())?;
         opening.extend((0..STREAMS_EACH).map(|_| open(channel.clone(), after)));
     }

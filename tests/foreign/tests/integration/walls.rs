@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 use reeve_foreign::{Language, Program, Tools, World};
-use reeve_proto::identity::ca;
+use reeve_pki::ca;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{DOMAIN, places, service_config};

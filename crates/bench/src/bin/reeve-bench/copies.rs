@@ -10,13 +10,14 @@ use std::fs;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use reeve_consensus::plant;
+use reeve_consensus::read_survivor;
 use reeve_domain::credential::Slot;
 use reeve_domain::request::{Key, Remembered};
 use reeve_domain::words::{Claim, Domain, Name, Slug};
 use reeve_domain::{Answer, NodeId, OperationId, RequestId, State, Tenant, TenantId, digest};
 use reeve_local::Fleet;
 use reeve_registry::authority::credential;
-use reeve_registry::consensus::{plant, read_survivor};
 use reeve_registry::vault::{KeyProvider, RootKey, open_or_make};
 
 use crate::scale::{PER_PRINCIPAL, domain, slug};

@@ -26,8 +26,8 @@ use futures::{Stream, StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use prost::Message;
 use reeve_client::{Credentials, KeyRequest};
-use reeve_proto::identity::{
-    Authority, Bounds, ClientAuth, Issuer, SpiffeId, Usage, ca, incoming, server_config,
+use reeve_pki::{
+    Authority, ClientAuth, ConnectionLimits, Issuer, SpiffeId, Usage, ca, incoming, server_config,
 };
 use tokio::{net::TcpListener, task::JoinHandle};
 use tonic::{
@@ -89,7 +89,7 @@ impl Cluster {
             handler,
             calls: calls.clone(),
         };
-        let connections = incoming(listener, config, &credentials, Bounds::default());
+        let connections = incoming(listener, config, &credentials, ConnectionLimits::default());
         let task = tokio::spawn(async move {
             Server::builder()
                 .serve_with_incoming(service, connections)

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::{KeyRequest, v1};
-use reeve_proto::identity::Usage;
+use reeve_pki::Usage;
 use sqlx::{
     Connection, Executor, PgConnection,
     postgres::{PgConnectOptions, PgSslMode},

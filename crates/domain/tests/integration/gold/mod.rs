@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize, forward_to_deserialize_any};
 const BYTES_PER_LINE: usize = 40;
 
 pub fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(crate::GOLDEN_DIR)
 }
 
 pub fn updates() -> bool {

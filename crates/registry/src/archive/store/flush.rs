@@ -9,7 +9,7 @@ use reeve_storage::files;
 
 use super::{Store, UNSYNCED_MAX};
 use crate::archive::{ArchiveError, mark};
-use crate::mutant::Mutant;
+use reeve_consensus::mutant::Mutant;
 
 impl Store {
     /// Returns when all that was written is on the disk.

@@ -11,7 +11,7 @@ use crate::archive::block::{self, Block};
 use crate::archive::block_file::Extent;
 use crate::archive::known::{Known, PAGES};
 use crate::archive::{ArchiveError, Change, mark};
-use crate::mutant::Mutant;
+use reeve_consensus::mutant::Mutant;
 
 /// About what the store writes for an entry of an index.
 const INDEXED_BYTES: usize = 128;

@@ -10,8 +10,8 @@ use reeve_domain::{Operation, Revision};
 use super::{Fleet, PATIENCE, after_a_kill, follow, open, operation, write};
 use crate::archive::worker::{Job, Jobs};
 use crate::archive::{Archive, ArchiveError, mark};
-use crate::mutant::Mutant;
-use crate::mutant::simulated::PLANTED;
+use reeve_consensus::mutant::Mutant;
+use reeve_consensus::mutant::simulated::PLANTED;
 
 /// A new node gets a snapshot, fetches all before it, and says that it is whole. How far it has synced then, and what it
 /// lacks when it is started again at that moment.

@@ -21,6 +21,7 @@ mod failing;
 mod fetched;
 mod flips;
 mod pages;
+mod snapshot_order;
 
 /// Binds to the place and finds every flip, without keeping anything secret.
 struct Checked;

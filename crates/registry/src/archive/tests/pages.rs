@@ -11,8 +11,8 @@ use crate::archive::backlog::GATHERING;
 use crate::archive::known::{Known, Meta};
 use crate::archive::store::Store;
 use crate::archive::{Archive, Change};
-use crate::mutant::Mutant;
-use crate::mutant::simulated::PLANTED;
+use reeve_consensus::mutant::Mutant;
+use reeve_consensus::mutant::simulated::PLANTED;
 
 /// All records are found, and a check has nothing to mend.
 fn is_sound(archive: &Archive, changes: &[Change]) -> bool {

@@ -27,8 +27,8 @@ use self::names::Names;
 use self::pipe::{QUEUE_MAX, Received, give};
 pub use self::stock::Seen;
 use super::{BackupError, Copy, Header, Pieces, Report, check, save};
-use crate::mutant::Mutant;
 use crate::vault::KeyProvider;
+use reeve_consensus::mutant::Mutant;
 
 const MARK_FORMAT: u32 = 1;
 const MARK_BYTES_MAX: u64 = 64 << 10;

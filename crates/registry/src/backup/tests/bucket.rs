@@ -13,7 +13,7 @@ use super::world::{World, key};
 use crate::backup::shelf::diagnosis::Cause;
 use crate::backup::shelf::source::Source;
 use crate::backup::shelf::{Kept, Shelf, ShelfError, Slot};
-use crate::mutant::{Mutant, simulated};
+use reeve_consensus::mutant::{Mutant, simulated};
 
 const URL: &str = "s3://backups/reeve";
 const FIRST: u64 = 1_000_000_000_000;

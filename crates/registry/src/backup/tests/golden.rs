@@ -10,9 +10,9 @@ use reeve_domain::audit::Verifier;
 use super::world::{KEY, World, key};
 use crate::archive::Archive;
 use crate::backup::{FORMAT, Order, check, open, restore};
-use crate::consensus::{Survivor, read_survivor};
 use crate::node::ArchiveCipher;
 use crate::vault::open_or_make;
+use reeve_consensus::{SurvivingNode, read_survivor};
 
 fn golden() -> PathBuf {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/backup/tests/golden");
@@ -70,7 +70,7 @@ async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores
         assert!(node.join(file).exists(), "{file}");
     }
     let data = node.join("data");
-    let folder = Survivor::take(&data).unwrap();
+    let folder = SurvivingNode::take(&data).unwrap();
     assert_eq!(
         (folder.cluster.as_str(), folder.node_id),
         ("hospital", made.node_id)

@@ -11,7 +11,7 @@ use reeve_domain::ids::TokenId;
 use reeve_domain::policy::Role;
 use reeve_domain::words::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Revision, Stamp, State, apply};
-use reeve_proto::identity::ca;
+use reeve_pki::ca;
 
 use crate::archive::Change;
 use crate::authority::{FLEET_AUDIT_KEY, ISSUING_KEY};

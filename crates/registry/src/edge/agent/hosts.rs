@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use reeve_domain::State;
+use reeve_pki::ca;
 use reeve_proto::convert::BadField;
-use reeve_proto::identity::ca;
 
 /// Names and addresses of one PostgreSQL.
 const HOSTS_MAX: usize = 32;

@@ -12,10 +12,10 @@ use reeve_domain::group::Group;
 use reeve_domain::record::{self, Said};
 use reeve_domain::words::Name;
 use reeve_domain::{Revision, Stamp, State, Tenant, TenantId};
+use reeve_pki::Credentials;
+use reeve_pki::signed_record as signed;
 use reeve_proto::convert::BadField;
 use reeve_proto::error::{self, Reason};
-use reeve_proto::identity::Credentials;
-use reeve_proto::identity::record as signed;
 use reeve_proto::v1::{HeldRecord, Records};
 use tonic::Status;
 

@@ -15,7 +15,7 @@ use tonic::Status;
 use crate::authority::credential;
 use crate::edge::admit::Call;
 use crate::edge::desk::Desk;
-use crate::edge::read::Level;
+use crate::edge::read::ReadConsistency;
 use crate::edge::{find, parse, status};
 use crate::policy::{self, CREDENTIAL_READ, Denied, Intent, Standing};
 
@@ -55,7 +55,7 @@ pub(super) async fn give(
     let id = parse::tenant_id(&wire.tenant_id)?;
     let wanted = parse::slot(&wire.slot)?;
     let instance = parse::instance(wire.instance)?;
-    let reading = desk.read(call, Level::Linearizable).await?;
+    let reading = desk.read(call, ReadConsistency::Linearizable).await?;
     let standing = policy::standing(&reading.state, &call.caller, call.action())?;
     let tenant = find::tenant_by_id(&reading.state, &standing, &id)?;
     let given = which(&reading.state, &standing, tenant, wanted, wire.version)?;

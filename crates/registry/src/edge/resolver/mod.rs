@@ -12,13 +12,13 @@ use reeve_domain::words::Claim;
 use reeve_domain::{Resolution, resolve, tenant};
 use reeve_proto::convert::{self, BadField};
 use reeve_proto::error::Reason;
-use reeve_proto::server_ca::ServerCa;
+use reeve_proto::server_ca::ServerCaCache;
 use reeve_proto::v1;
 use reeve_proto::v1::resolver_service_server::ResolverService;
 use tonic::{Request, Response, Status};
 
 use crate::edge::desk::Desk;
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::{find, parse};
 use crate::policy;
 use encoded::Encoded;
@@ -31,7 +31,7 @@ pub(super) use wire::route;
 
 pub(super) struct Resolver {
     desk: Desk,
-    server_ca: ServerCa,
+    server_ca: ServerCaCache,
     encoded: Encoded,
 }
 
@@ -39,7 +39,7 @@ impl Resolver {
     pub(super) fn new(desk: Desk) -> Resolver {
         Resolver {
             desk,
-            server_ca: ServerCa::default(),
+            server_ca: ServerCaCache::default(),
             encoded: Encoded::default(),
         }
     }
@@ -60,7 +60,7 @@ impl ResolverService for Resolver {
         request: Request<v1::BatchResolveRequest>,
     ) -> Result<Response<v1::BatchResolveResponse>, Status> {
         let (call, wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Bounded(read::BOUND_DEFAULT))?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Bounded(read::BOUND_DEFAULT))?;
         if wire.claims.len() > BATCH_MAX {
             let why = format!("has {}; at most {BATCH_MAX} are allowed", wire.claims.len());
             return Err(BadField::new("claims", why).into());

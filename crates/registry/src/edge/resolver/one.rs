@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::encoded::Question;
 use super::{KNOWN_CA, Resolver, shown};
 use crate::edge::desk::Reading;
-use crate::edge::read::{self, Level};
+use crate::edge::read::{self, ReadConsistency};
 use crate::edge::unary::Unary;
 use crate::edge::{find, parse, status};
 use crate::policy::{self, Standing};
@@ -40,7 +40,7 @@ impl Unary for Resolver {
         request: Request<v1::ResolveRequest>,
     ) -> Result<Response<Answer>, Status> {
         let (call, mut wire) = self.desk.admit(request)?;
-        let level = read::level(wire.read.as_ref(), Level::Bounded(read::BOUND_DEFAULT))?;
+        let level = read::level(wire.read.as_ref(), ReadConsistency::Bounded(read::BOUND_DEFAULT))?;
         let claim = convert::claim_from_wire("claim", wire.claim.as_ref())?;
         let question = (claim, parse::network(std::mem::take(&mut wire.network))?);
         let known_ca = parse::sha256(KNOWN_CA, &wire.known_ca_pem_sha256)?;

@@ -26,12 +26,12 @@ use super::shown;
 use super::wire::Frame;
 use crate::edge::admit::Call;
 use crate::edge::desk::Desk;
-use crate::edge::read::Level;
+use crate::edge::read::ReadConsistency;
 use crate::edge::turns::Turn;
 use crate::edge::{parse, status};
 use crate::hub::{Batch, HubItem, HubStream};
-use crate::mutant::Mutant;
 use crate::policy::{self, Standing};
+use reeve_consensus::mutant::Mutant;
 
 const BOOKMARK_DEFAULT: Duration = Duration::from_secs(1);
 const BOOKMARK_MIN: Duration = Duration::from_millis(100);
@@ -203,7 +203,7 @@ impl Watcher {
             deadline,
             ..self.call.clone()
         };
-        self.desk.read(&call, Level::Linearizable).await?;
+        self.desk.read(&call, ReadConsistency::Linearizable).await?;
         let reached = tokio::time::timeout_at(deadline, self.desk.reach(self.after)).await;
         reached.map_err(|_| {
             let message = format!(

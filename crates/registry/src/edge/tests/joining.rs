@@ -10,8 +10,8 @@ use tonic_health::pb::health_client::HealthClient;
 
 use super::*;
 use crate::config::{Config, Identity, Seeds};
-use crate::consensus::Consensus;
 use crate::{join, rejoin};
+use reeve_consensus::Consensus;
 
 #[tokio::test]
 async fn without_a_certificate_only_joining_and_health_are_open() {
@@ -169,7 +169,7 @@ async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll
 
 /// What a node asks with a token that it drew itself.
 fn comeback() -> v1::JoinNodeRequest {
-    let token = reeve_proto::identity::JoinToken::mint([0; 32]).unwrap();
+    let token = reeve_pki::JoinToken::mint([0; 32]).unwrap();
     v1::JoinNodeRequest {
         token_id: token.id().to_owned(),
         token_secret: token.secret_text().to_string(),

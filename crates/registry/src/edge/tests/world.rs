@@ -12,9 +12,9 @@ use reeve_domain::group::Region;
 use reeve_domain::health::Terms;
 use reeve_domain::words::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Refusal, Stamp, State};
-use reeve_proto::identity::{
-    ClientAuth, Connector, Credentials, Expect, Issuer, KeyRequest, SpiffeId, Tuning, Usage, ca, channel,
-    connector, incoming, pinned, server_config, token,
+use reeve_pki::{
+    ClientAuth, Connector, Credentials, ExpectedNode, Issuer, KeyRequest, SpiffeId, Tuning, Usage, ca,
+    channel, connector, incoming, pinned, server_config, token,
 };
 use reeve_storage::envelope::Sealer;
 use tempfile::TempDir;
@@ -26,7 +26,6 @@ use tonic::transport::{Channel, Endpoint, Server};
 use crate::archive::{Archive, Cipher};
 use crate::authority::{Authority, FLEET_AUDIT_KEY, ISSUING_KEY, seal_new_key};
 use crate::config::{Limits, Rates};
-use crate::consensus::{Consensus, Dialer, DiskSettings, Fatal, Forwarded, Handlers, Settings, Timing};
 use crate::edge::{Options, routes};
 use crate::hub::Hub;
 use crate::pilot::{SightingsBoard, VitalsBoard};
@@ -35,6 +34,9 @@ use crate::rooms::Rooms;
 use crate::sink::Sink;
 use crate::telemetry::{self, Metrics};
 use crate::vault::{KeyProvider, RootKey};
+use reeve_consensus::{
+    Consensus, Dialer, DiskSettings, Fatal, ForwardedProposal, PeerHandlers, Settings, Timing,
+};
 
 pub(super) const ADMIN: &str = "spiffe://hospital/person/ann";
 
@@ -133,7 +135,7 @@ impl World {
 
     /// The same, with windows so small that whoever does not read is felt at once.
     pub(super) fn narrow_channel_as(&self, id: &str) -> Channel {
-        let connector = connector(&self.credentials(id, Usage::Client), Expect::Node(1)).unwrap();
+        let connector = connector(&self.credentials(id, Usage::Client), ExpectedNode::Node(1)).unwrap();
         let tuning = Tuning {
             stream_window_bytes: 64,
             ..Tuning::default()
@@ -147,7 +149,7 @@ impl World {
 
     /// A channel with a certificate of this name; whether the cluster knows it is another matter.
     pub(super) fn channel_as(&self, id: &str) -> Channel {
-        self.dial(connector(&self.credentials(id, Usage::Client), Expect::Node(1)).unwrap())
+        self.dial(connector(&self.credentials(id, Usage::Client), ExpectedNode::Node(1)).unwrap())
     }
 
     /// A channel without a certificate, as a joiner has it.
@@ -248,7 +250,7 @@ async fn propose(rooms: &Rooms, actor: Actor, command: Command) {
         seed: Seed::default(),
         command,
     };
-    let proposal = Forwarded {
+    let proposal = ForwardedProposal {
         entry,
         caller: Vec::new(),
     };
@@ -260,8 +262,8 @@ async fn propose(rooms: &Rooms, actor: Actor, command: Command) {
 struct Gated;
 
 #[tonic::async_trait]
-impl Handlers for Gated {
-    fn admit(&self, state: &State, proposal: &Forwarded) -> Result<(), Refusal> {
+impl PeerHandlers for Gated {
+    fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
         Gate.admit(state, proposal)
     }
 

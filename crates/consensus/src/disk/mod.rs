@@ -1,0 +1,315 @@
+//! Monitors the nodes' disks: a full disk accepts no appends, and a full or slow one does not lead.
+//!
+//! ```text
+//! look (space, flushes) ─► Health of this node ─► told to the leader with each answer ─► decide ─► hand over
+//!                                   │                                                       └────► refuse writes
+//!                                   └─► full: appends of the leader are turned away, reads go on
+//! ```
+//! It heals by itself when there is room again. Until then the log writes on in room that it holds.
+
+mod ballast;
+mod free_space;
+mod old_segments;
+mod policy;
+mod slow_flush;
+
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::join;
+use parking_lot::Mutex;
+use reeve_domain::Refusal;
+use reeve_storage::files;
+use tokio::time::MissedTickBehavior;
+
+use super::Consensus;
+use super::runtime::{self, time};
+use crate::log::tail_check;
+use free_space::FullDiskDetector;
+use old_segments::OldSegments;
+use policy::{Decision, decide};
+use slow_flush::SlowFlushDetector;
+
+/// How often space is looked at, and leadership thought about.
+const EVERY: Duration = Duration::from_millis(250);
+/// Two disks that are slow in turns must not pass leadership to and fro.
+const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
+
+/// When a disk counts as full or slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSettings {
+    /// Room that is kept for votes, snapshots and whoever repairs: with less, the disk counts as full.
+    pub reserve_bytes: u64,
+    /// A file that is given up when a node could not start otherwise. 0 for none.
+    pub ballast_bytes: u64,
+    /// A flush of the log that takes longer is slow; three in a row are too many for a leader.
+    pub slow_flush: Duration,
+}
+
+/// How a node's disk is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskHealth {
+    pub full: bool,
+    pub slow: bool,
+}
+
+/// What this node knows of its own disk and of the others'.
+#[derive(Clone)]
+pub(crate) struct DiskMonitor {
+    settings: DiskSettings,
+    data_dir: Arc<PathBuf>,
+    inner: Arc<Mutex<Inner>>,
+    /// Apart: whoever looks at it may wait for the disk.
+    old_log: Arc<Mutex<OldSegments>>,
+}
+
+struct Inner {
+    space: FullDiskDetector,
+    slowness: SlowFlushDetector,
+    /// As the others last told it.
+    others: BTreeMap<u64, DiskHealth>,
+    handed_over: Option<Instant>,
+    refuses: Option<Vec<u64>>,
+}
+
+impl DiskMonitor {
+    pub(crate) fn open(data_dir: PathBuf, settings: DiskSettings) -> io::Result<DiskMonitor> {
+        let disk = DiskMonitor {
+            settings,
+            data_dir: Arc::new(data_dir),
+            inner: Arc::new(Mutex::new(Inner {
+                space: FullDiskDetector::new(settings.reserve_bytes),
+                slowness: SlowFlushDetector::new(settings.slow_flush),
+                others: BTreeMap::new(),
+                handed_over: None,
+                refuses: None,
+            })),
+            old_log: Arc::default(),
+        };
+        disk.look()?;
+        Ok(disk)
+    }
+
+    /// This node's own.
+    pub(crate) fn health(&self) -> DiskHealth {
+        let inner = self.inner.lock();
+        DiskHealth {
+            full: inner.space.is_full(),
+            slow: inner.slowness.is_slow(),
+        }
+    }
+
+    /// Another node told of its own.
+    pub(crate) fn heard(&self, node: u64, health: DiskHealth) {
+        self.inner.lock().others.insert(node, health);
+    }
+
+    /// Another node's, as it last told it.
+    pub(crate) fn health_of(&self, node: u64) -> DiskHealth {
+        self.inner.lock().others.get(&node).copied().unwrap_or_default()
+    }
+
+    /// A flush of the log has ended.
+    pub(crate) fn flushed(&self, took: Duration) {
+        self.inner.lock().slowness.flushed(took);
+    }
+
+    /// Why the leader takes no change now.
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        let inner = self.inner.lock();
+        let nodes = inner.refuses.as_ref()?.iter().map(u64::to_string);
+        Some(Refusal::DiskFull(nodes.collect::<Vec<_>>().join(", ")))
+    }
+
+    /// Looks at the space, and holds some. What comes back is of files that the log threw away, and is to be freed.
+    fn look(&self) -> io::Result<Vec<File>> {
+        let disk = rustix::fs::statvfs(self.data_dir.as_path())?;
+        let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+        let before = self.health().full;
+        self.inner.lock().space.looked(free, total);
+        match (before, self.health().full) {
+            (false, true) => tracing::error!(free, "the disk is full: nothing more is taken, reads go on"),
+            (true, false) => tracing::warn!(free, "the disk has room again"),
+            _ => {}
+        }
+        let thrown_away = self.look_at_log();
+        ballast::take_when_possible(&self.data_dir, self.settings, free)?;
+        Ok(thrown_away)
+    }
+
+    fn look_at_log(&self) -> Vec<File> {
+        // Before its first start a node has none.
+        let files = tail_check::chunks(&self.data_dir.join("wal")).unwrap_or_default();
+        let Some((newest, older)) = files.split_last() else {
+            return Vec::new();
+        };
+        if let Err(error) = hold_for_log(newest) {
+            tracing::debug!(%error, "the log holds no more room than it has");
+        }
+        self.old_log.lock().look(older)
+    }
+
+    fn flushing_for(&self, under_way: Option<Duration>) {
+        let before = self.health().slow;
+        self.inner.lock().slowness.flushing(under_way.unwrap_or_default());
+        if !before && self.health().slow {
+            tracing::warn!("the disk is slow: it should not be the leader's");
+        }
+    }
+
+    fn decide(&self, me: u64, voters: &[u64], matched: &BTreeMap<u64, u64>) -> Decision {
+        let health = self.health();
+        let mut inner = self.inner.lock();
+        let decision = decide((me, health), &inner.others, voters, matched);
+        inner.refuses = match &decision {
+            Decision::Refuse(full) => Some(full.clone()),
+            Decision::Go | Decision::HandOver(_) => None,
+        };
+        decision
+    }
+
+    /// What a leader refused is no answer when it leads again.
+    fn follows(&self) {
+        self.inner.lock().refuses = None;
+    }
+
+    fn may_hand_over(&self) -> bool {
+        let mut inner = self.inner.lock();
+        let may = inner.handed_over.is_none_or(|at| at.elapsed() >= HAND_OVER_EVERY);
+        if may {
+            inner.handed_over = Some(Instant::now());
+        }
+        may
+    }
+}
+
+/// Votes are written on a full disk, too, and so is what was under way when it got full: the file that the log grows in
+/// holds room for that.
+fn hold_for_log(newest: &Path) -> io::Result<()> {
+    files::hold_ahead(&OpenOptions::new().write(true).open(newest)?)
+}
+
+impl Consensus {
+    /// Before anything is written to the data folder: without room to start, the ballast goes.
+    pub fn make_room(data_dir: &Path, settings: DiskSettings) -> io::Result<()> {
+        ballast::give_up_when_needed(data_dir, settings)
+    }
+
+    /// How this node's disk is.
+    pub fn disk_health(&self) -> DiskHealth {
+        self.0.disk.health()
+    }
+
+    /// Whether a snapshot is due that could not be written yet.
+    pub fn owes_snapshot(&self) -> bool {
+        self.snapshots().is_owed()
+    }
+
+    /// Watches the disk, and leads only while it can be written to.
+    pub(crate) async fn keep_disk(self) {
+        // Whoever looks at a disk that stands still waits for it. Leadership must not.
+        join(self.keep_room(), self.keep_fit()).await;
+    }
+
+    /// Looks at the space, and holds room while there is some.
+    async fn keep_room(&self) {
+        let mut beat = time::interval(EVERY);
+        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            beat.tick().await;
+            let disk = self.0.disk.clone();
+            match runtime::spawn_blocking(move || disk.look()).await {
+                Ok(Ok(thrown_away)) if !thrown_away.is_empty() => {
+                    runtime::spawn(runtime::in_background(move || old_segments::free(thrown_away)));
+                }
+                Ok(Err(error)) => tracing::warn!(%error, "the disk cannot be looked at"),
+                _ => {}
+            }
+        }
+    }
+
+    /// Hands leadership over when another disk is better.
+    async fn keep_fit(&self) {
+        let mut beat = time::interval(EVERY);
+        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            beat.tick().await;
+            self.0.disk.flushing_for((self.0.flushing_for)());
+            if !self.is_leader() {
+                self.0.disk.follows();
+                continue;
+            }
+            let voters: Vec<u64> = self.voters().into_iter().collect();
+            let decision = self.0.disk.decide(self.node_id(), &voters, &self.heirs());
+            if let Decision::HandOver(heir) = decision
+                && !self.is_leaving()
+                && self.0.disk.may_hand_over()
+            {
+                tracing::warn!(heir, health = ?self.disk_health(), "handing leadership over: this disk cannot lead");
+                if let Err(error) = self.transfer_leader(heir).await {
+                    tracing::warn!(%error, "leadership was not handed over");
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(folder: &Path) -> DiskMonitor {
+        let settings = DiskSettings {
+            reserve_bytes: 0,
+            ballast_bytes: 0,
+            slow_flush: Duration::from_secs(1),
+        };
+        DiskMonitor::open(folder.to_owned(), settings).unwrap()
+    }
+
+    #[test]
+    fn a_file_that_the_log_throws_away_is_freed_from_here() {
+        let folder = tempfile::tempdir().unwrap();
+        let wal = folder.path().join("wal");
+        std::fs::create_dir(&wal).unwrap();
+        for name in ["1.wal", "2.wal", "3.wal"] {
+            std::fs::write(wal.join(name), name).unwrap();
+        }
+        let disk = open(folder.path());
+        std::fs::remove_file(wal.join("1.wal")).unwrap();
+        let thrown_away = disk.look().unwrap();
+        let read: Vec<u64> = thrown_away
+            .iter()
+            .map(|file| file.metadata().unwrap().len())
+            .collect();
+        assert_eq!(read, [5], "it was freed with its name, while others waited");
+        assert!(disk.look().unwrap().is_empty(), "it is freed once");
+    }
+
+    #[test]
+    fn what_a_leader_refused_is_forgotten_when_it_follows() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = open(folder.path());
+        for other in [2, 3] {
+            disk.heard(
+                other,
+                DiskHealth {
+                    full: true,
+                    slow: false,
+                },
+            );
+        }
+        let decision = disk.decide(1, &[1, 2, 3], &BTreeMap::new());
+        assert_eq!(decision, Decision::Refuse(vec![2, 3]));
+        assert!(disk.refusal().is_some());
+        disk.follows();
+        assert!(
+            disk.refusal().is_none(),
+            "the first writes of its next time would hear it"
+        );
+    }
+}

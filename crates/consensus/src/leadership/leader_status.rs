@@ -1,0 +1,128 @@
+//! The status that the leader sends to all peers ten times a second, and their responses.
+//!
+//! It carries the leader's freshness, and each node's disk health, clock and archive status.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
+use reeve_proto::internal::v1 as wire;
+use reeve_storage::files;
+
+use super::Leadership;
+use crate::membership::archive_status::StatusPoll;
+use crate::network::channels::ChannelKind;
+use crate::runtime;
+use crate::runtime::time;
+use crate::state_machine::divergence::StateHash;
+use crate::{Consensus, DiskHealth, TimedEvent};
+
+/// How often the leader tells the others how fresh it is, and the durable mark is written.
+const LEAD_PERIOD: Duration = Duration::from_millis(100);
+
+impl Consensus {
+    /// Tells the others how fresh the leader is, and writes the durable mark.
+    pub(crate) async fn tell(self) {
+        // Beside it: the leader's word must not wait for more than the mark.
+        self.spawn(self.clone().keep_others());
+        let mut beat = time::interval(LEAD_PERIOD);
+        beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut is_marked = true;
+        loop {
+            beat.tick().await;
+            let save_mark = self.0.save_mark.clone();
+            let marked = runtime::spawn_blocking(move || save_mark()).await;
+            is_marked = self.is_written("the durable mark", marked.unwrap_or(Ok(())), is_marked);
+            if self.is_leader() {
+                self.tell_once();
+            }
+        }
+    }
+
+    /// A note that stands still is only less of a promise, and said once; a disk that failed may have lost more than it.
+    pub(crate) fn is_written(&self, what: &str, written: io::Result<()>, was_written: bool) -> bool {
+        let Err(error) = written else { return true };
+        if files::has_failed(&error) {
+            self.0
+                .fatal
+                .raise_for(&format!("{what} cannot be written"), &error);
+        }
+        if was_written {
+            tracing::warn!(%error, "{what} is not written, until it can be");
+        }
+        false
+    }
+
+    pub(crate) fn tell_once(&self) {
+        // The clocks first: who is stopped for a while before it has said its word says an older one, not a younger.
+        let (began, clocks) = (time::now(), self.0.freshness.clocks());
+        let metrics = self.0.raft.metrics().borrow_watched().clone();
+        let Some(word) = Leadership::of(&metrics).word() else {
+            return;
+        };
+        let quorum_age_ms = word.quorum_age.as_millis() as u64 + 1;
+        self.0
+            .freshness
+            .heard_at(metrics.current_term, word.committed_index, quorum_age_ms, began);
+        let (known, held) = (self.known_to_tell(), self.held_to_tell(word.committed_index));
+        let differed_age_ms = self.differed().map(|age| age.as_millis() as u64);
+        self.0
+            .log_time
+            .group(metrics.membership_config.voter_ids().collect());
+        for (id, node) in metrics
+            .membership_config
+            .nodes()
+            .filter(|(id, _)| **id != self.node_id())
+        {
+            let mut client = self.0.links.client(*id, &node.addr, ChannelKind::Beat);
+            let told = wire::LeadRequest {
+                envelope: Some(self.0.links.envelope_of(*id, Bytes::new())),
+                term: metrics.current_term,
+                committed_index: word.committed_index,
+                quorum_age_ms,
+                clock_ms: clocks.get(id).copied().unwrap_or_default(),
+                compare_index: self.0.compare.wanted(),
+                odd_index: self.0.compare.odd_at(*id),
+                held: held.clone(),
+                differed_age_ms,
+                known: known.clone(),
+            };
+            let (freshness, compare, id) = (self.0.freshness.clone(), self.0.compare.clone(), *id);
+            let (disk, programs) = (self.0.disk.clone(), self.0.programs.clone());
+            let (wholes, log_time) = (self.0.wholes.clone(), self.0.log_time.clone());
+            let (others, timer) = (self.others().clone(), self.0.timer.clone());
+            let question = StatusPoll {
+                term: metrics.current_term,
+                at: time::now(),
+                last_index: metrics.last_log_index.unwrap_or_default(),
+            };
+            self.spawn(async move {
+                let answered = time::timeout(Duration::from_secs(1), client.lead(told)).await;
+                let work = match answered {
+                    Ok(Ok(_)) => TimedEvent::PeerAnswer(id),
+                    _ => TimedEvent::PeerSilence(id),
+                };
+                timer(work, time::now() - question.at);
+                // Silence is what staleness is made of; nobody needs to be told twice.
+                if let Ok(Ok(heard)) = answered {
+                    let heard = heard.into_inner();
+                    freshness.keep_clock(id, heard.clock_ms);
+                    log_time.heard(id, heard.wall_ms, time::now());
+                    programs.heard(id, &heard, question.at);
+                    others.heard(id, heard.held_index, word.committed_index);
+                    wholes.heard(id, question, &heard);
+                    let (full, slow) = (heard.disk_full, heard.disk_slow);
+                    disk.heard(id, DiskHealth { full, slow });
+                    if differed_age_ms.is_some() {
+                        compare.told();
+                    }
+                    if let Ok(hash) = heard.compared_hash.as_ref().try_into() {
+                        let index = heard.compared_index;
+                        compare.heard(id, StateHash { index, hash });
+                    }
+                }
+            });
+        }
+    }
+}

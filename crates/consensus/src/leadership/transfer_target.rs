@@ -1,0 +1,68 @@
+//! Chooses the target of a leadership transfer.
+//!
+//! A transferring leader stops writing and sending, so a target that cannot lead at once costs an election.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use reeve_domain::NodeId;
+
+use crate::{Consensus, DiskHealth};
+
+/// Whoever was silent for so many elections is not counted on.
+const SILENT_ELECTIONS_MAX: u64 = 2;
+
+/// Of nodes that could lead, with how much of the log each has.
+fn choose(heirs: &BTreeMap<u64, u64>, health: impl Fn(u64) -> DiskHealth) -> Option<u64> {
+    let able = heirs.iter().filter(|(id, _)| !health(**id).full);
+    let best = able.max_by_key(|(id, at)| (!health(**id).slow, **at));
+    best.map(|(id, _)| *id)
+}
+
+impl Consensus {
+    /// The voter to hand over to: a quick disk first, then most of the log. None when nobody could lead.
+    pub fn heir(&self) -> Option<u64> {
+        choose(&self.heirs(), |id| self.disk().health_of(id))
+    }
+
+    /// Whether another node, as it last told this leader, could take the end of the log. One that cannot is not elected,
+    /// and the leader that waits for it answers no read meanwhile.
+    pub fn has_room(&self, node: u64) -> bool {
+        !self.disk().health_of(node).full
+    }
+
+    /// Voters besides this node that stay on the roll and answered a moment ago, and how much of the log each has.
+    pub(crate) fn heirs(&self) -> BTreeMap<u64, u64> {
+        let patience_ms = SILENT_ELECTIONS_MAX * self.0.settings.timing.election_max_ms;
+        let (voters, published) = (self.voters(), self.published());
+        let roll = &published.state.nodes;
+        let mut heirs = self.group().matched;
+        heirs.retain(|id, _| {
+            let stays = roll.is_empty() || roll.contains_key(&NodeId(*id));
+            let heard = self.heard(*id);
+            stays && voters.contains(id) && heard.is_some_and(|ago| ago <= Duration::from_millis(patience_ms))
+        });
+        heirs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_heir_has_room_and_if_possible_a_quick_disk_and_most_of_the_log() {
+        let heirs = BTreeMap::from([(2, 90), (3, 100), (4, 80)]);
+        let chosen = |full: &[u64], slow: &[u64]| {
+            choose(&heirs, |id| DiskHealth {
+                full: full.contains(&id),
+                slow: slow.contains(&id),
+            })
+        };
+        assert_eq!(chosen(&[], &[]), Some(3));
+        assert_eq!(chosen(&[3], &[]), Some(2));
+        assert_eq!(chosen(&[3], &[2]), Some(4));
+        assert_eq!(chosen(&[], &[2, 3, 4]), Some(3), "a slow one leads, too");
+        assert_eq!(chosen(&[2, 3, 4], &[]), None);
+    }
+}

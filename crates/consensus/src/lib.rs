@@ -1,0 +1,542 @@
+//! Raft for one registry node: log, snapshots, membership and reads. No other crate names an openraft type.
+//!
+//! ```text
+//! propose ─► (leader) log ─► fdatasync on a majority ─► apply ─► State ─► published ─► sink, answers
+//! read ────► freshness, or one ReadIndex round for all who wait ─────────────► a view of State
+//! ```
+//! The log is `raft-log`, the state is in memory, snapshots are files of our own.
+
+mod codec;
+pub mod damage;
+mod data_dir;
+mod disk;
+mod fatal;
+mod leadership;
+mod log;
+mod membership;
+pub mod mutant;
+mod network;
+mod propose;
+mod read;
+pub mod release;
+mod runtime;
+mod settings;
+mod snapshot;
+mod state_machine;
+pub mod threads;
+mod traits;
+mod types;
+
+#[cfg(test)]
+#[path = "../../domain/tests/integration/gold/mod.rs"]
+mod gold;
+#[cfg(feature = "test-support")]
+pub mod test_support;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use openraft::async_runtime::WatchReceiver;
+use openraft::storage::RaftLogStorage;
+use reeve_domain::{NodeId, Revision};
+use reeve_proto::internal::v1::peer_service_server::PeerServiceServer;
+use reeve_storage::envelope::Sealer;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use data_dir::DataDirLock;
+pub use data_dir::bootstrap::plant;
+pub use data_dir::recovery::{MissingEntries, SurvivingNode, read as read_survivor};
+pub use disk::{DiskHealth, DiskSettings};
+pub use fatal::Fatal;
+pub use leadership::Leadership;
+pub use membership::removal::{RemovalBlocker, RemovalPermit, Voters, may_leave};
+pub use membership::versions::NodeVersion;
+pub use membership::{NodeRole, NodeStatus, RaftStatus};
+pub use network::server::PeerServer;
+pub use propose::ForwardedProposal;
+pub use read::{ReadConsistency, ReadView};
+pub use settings::{Settings, Timing};
+pub use state_machine::PublishedState;
+pub use traits::{AppliedSink, Dialer, LatencyObserver, NotDurable, PeerHandlers, TimedEvent};
+pub use types::Committed;
+
+use data_dir::rollback_guard::RollbackGuard;
+use disk::DiskMonitor;
+use leadership::log_time::LogTime;
+use membership::archive_status::ArchiveStatuses;
+use membership::versions::PeerVersions;
+use network::channels::{MESSAGE_BYTES_MAX, PeerChannels};
+use propose::Forwarder;
+use propose::in_flight::InFlightRequests;
+use read::ReadQueue;
+use read::freshness::Freshness;
+use runtime::time;
+use snapshot::receive::SnapshotReceiver;
+use snapshot::{LoadedSnapshot, SnapshotStore};
+use state_machine::divergence::DivergenceCheck;
+use state_machine::{SharedState, StateMachine};
+use types::Raft;
+
+/// Why there is no answer. Nothing is known to have changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unavailable {
+    /// Send it again with the same request id.
+    #[error("no leader answered within the deadline; send it again with the same request_id")]
+    NoLeader,
+    /// This node is behind.
+    #[error("this node has not caught up to revision {asked}")]
+    NotCaughtUp {
+        /// The revision that was asked for.
+        asked: Revision,
+    },
+    /// This node cannot go on.
+    #[error("{0}")]
+    Broken(String),
+}
+
+/// One node's place in the group. Cheap to clone.
+#[derive(Clone)]
+pub struct Consensus(Arc<Inner>);
+
+struct Inner {
+    settings: Settings,
+    raft: Raft,
+    board: SharedState,
+    links: PeerChannels,
+    snapshots: SnapshotStore,
+    incoming: SnapshotReceiver,
+    save_mark: SaveWatermarkFn,
+    flushing_for: FlushAgeFn,
+    flushed: FlushedIndexFn,
+    freshness: Freshness,
+    programs: PeerVersions,
+    wholes: ArchiveStatuses,
+    exit: membership::removal::RemovalLock,
+    leadership: watch::Receiver<Leadership>,
+    forwarder: Forwarder,
+    reads: ReadQueue,
+    handlers: Arc<dyn PeerHandlers>,
+    log_time: LogTime,
+    compare: DivergenceCheck,
+    disk: DiskMonitor,
+    timer: LatencyObserver,
+    under_way: InFlightRequests,
+    fatal: Fatal,
+    tasks: TaskTracker,
+    /// This node is about to stop: it begins no change of the group.
+    leaving: CancellationToken,
+    stop: CancellationToken,
+    _folder: data_dir::DataDirLock,
+}
+
+/// Writes down how far the log is known to be durable.
+type SaveWatermarkFn = Arc<dyn Fn() -> std::io::Result<()> + Send + Sync>;
+/// For how long a flush of the log has been under way.
+type FlushAgeFn = Arc<dyn Fn() -> Option<Duration> + Send + Sync>;
+/// The last entry that is known to be flushed.
+type FlushedIndexFn = Arc<dyn Fn() -> u64 + Send + Sync>;
+
+/// What a node has on its disk besides snapshots.
+struct OpenedStorage<L> {
+    folder: data_dir::DataDirLock,
+    log: L,
+    save_mark: SaveWatermarkFn,
+    flushing_for: FlushAgeFn,
+    flushed: FlushedIndexFn,
+    disk: DiskMonitor,
+    snapshots: SnapshotStore,
+    /// The State to begin with.
+    best: io::Result<LoadedSnapshot>,
+}
+
+/// A data folder that was taken and read, and that no node runs on yet.
+pub struct LoadedDataDir(OpenedStorage<log::LogStore>);
+
+/// A log that is older is worth a snapshot however short it is: the next start replays it.
+const SNAPSHOT_PERIOD: Duration = Duration::from_secs(6 * 3600);
+/// How often one is tried again that could not be written.
+const SNAPSHOT_AGAIN: Duration = Duration::from_secs(5);
+
+impl Consensus {
+    /// Gives a node its data folder, before its first start. A folder that is not there later was lost, and a node
+    /// that lost it must not vote: it may have voted before.
+    pub fn make_folder(data_dir: &std::path::Path, cluster: &str, node_id: u64) -> std::io::Result<()> {
+        data_dir::make(data_dir, cluster, node_id)
+    }
+
+    /// The file that says that a process uses the folder.
+    pub const LOCK: &str = data_dir::LOCK;
+
+    /// Refuses a folder that is not this node's, or that another process uses, before anything in it is opened.
+    pub fn check_folder(data_dir: &std::path::Path, cluster: &str, node_id: u64) -> std::io::Result<()> {
+        state_machine::divergence::check(data_dir)?;
+        DataDirLock::take(data_dir, cluster, node_id).map(drop)
+    }
+
+    /// Takes a folder that no node runs on, whoever it is of, for as long as what comes back lives.
+    pub fn lock_folder(data_dir: &std::path::Path) -> std::io::Result<DataDirLock> {
+        DataDirLock::lock(data_dir)
+    }
+
+    /// Whose folder it is.
+    pub fn owner_of(data_dir: &std::path::Path) -> std::io::Result<u64> {
+        data_dir::owner(data_dir).map(|(_, id)| id)
+    }
+
+    /// Takes the data folder and reads what is in it, log and snapshot side by side. It waits for the disk.
+    pub fn recall(settings: &Settings, sealer: &Sealer, fatal: &Fatal) -> io::Result<LoadedDataDir> {
+        let dir = &settings.data_dir;
+        state_machine::divergence::check(dir)?;
+        let folder = data_dir::DataDirLock::take(dir, &settings.cluster, settings.node_id)?;
+        let disk = DiskMonitor::open(dir.clone(), settings.disk)?;
+        let snapshots = SnapshotStore::open(dir.join("snapshots"), &settings.cluster, sealer.clone())?;
+        let (whole, log) = std::thread::scope(|side| {
+            let whole = side.spawn(|| snapshots.newest_whole());
+            let log = log::LogStore::open(dir, sealer.clone(), fatal.clone());
+            (whole.join(), log)
+        });
+        let (log, whole) = (log?, whole.unwrap_or_else(|panic| resume_unwind(panic)));
+        let purged = log.purged()?;
+        let best = whole.and_then(|whole| snapshots.must_reach(whole, purged));
+        let (mark, flushing, flushed) = (log.clone(), log.clone(), log.clone());
+        Ok(LoadedDataDir(OpenedStorage {
+            folder,
+            log,
+            save_mark: Arc::new(move || mark.save_mark()),
+            flushing_for: Arc::new(move || flushing.flushing_for()),
+            flushed: Arc::new(move || flushed.flushed()),
+            disk,
+            snapshots,
+            best,
+        }))
+    }
+
+    /// Takes part with what was read. A new node waits until somebody makes it a member.
+    pub async fn open(
+        settings: Settings,
+        LoadedDataDir(opened): LoadedDataDir,
+        dialer: Arc<dyn Dialer>,
+        sink: Arc<dyn AppliedSink>,
+        handlers: Arc<dyn PeerHandlers>,
+        fatal: Fatal,
+    ) -> io::Result<Consensus> {
+        opened.log.tell(timer(opened.disk.clone(), sink.timer()));
+        Consensus::begin(settings, opened, dialer, sink, handlers, fatal).await
+    }
+
+    /// Takes part with what is on a disk.
+    async fn begin<L: RaftLogStorage<types::C>>(
+        settings: Settings,
+        opened: OpenedStorage<L>,
+        dialer: Arc<dyn Dialer>,
+        sink: Arc<dyn AppliedSink>,
+        handlers: Arc<dyn PeerHandlers>,
+        fatal: Fatal,
+    ) -> std::io::Result<Consensus> {
+        let OpenedStorage {
+            folder,
+            mut log,
+            save_mark,
+            flushing_for,
+            flushed,
+            disk,
+            snapshots,
+            best,
+        } = opened;
+        let board = SharedState::new();
+        let compare = DivergenceCheck::start(&settings.data_dir, fatal.clone())?;
+        let timer = sink.timer();
+        let mut machine = StateMachine::begin(best, snapshots.clone(), board.clone(), sink, fatal.clone())?;
+        machine.compare_with(compare.clone());
+        machine.stop_snapshots_on(disk.clone());
+        let under_way = InFlightRequests::default();
+        machine.settle(under_way.clone());
+        let links = PeerChannels::new(settings.node_id, &settings.cluster, dialer);
+        let last = log.get_log_state().await?.last_log_id.map_or(0, |id| id.index);
+        let own = last.max(board.published.load().applied_index);
+        links.others.begin(&settings.data_dir, fatal.clone(), own);
+        let factory = network::client::NetworkFactory {
+            links: links.clone(),
+            store: snapshots.clone(),
+        };
+
+        let config = Arc::new(settings::config(&settings).map_err(std::io::Error::other)?);
+        let raft = Raft::new(settings.node_id, config, factory, log, machine)
+            .await
+            .map_err(|error| std::io::Error::other(error.to_string()))?;
+        let (forwarder, batches) = Forwarder::new();
+        let (reads, rounds) = ReadQueue::new();
+        let (lead, leadership) = watch::channel(Leadership::default());
+
+        let consensus = Consensus(Arc::new(Inner {
+            settings,
+            raft,
+            board,
+            links,
+            snapshots,
+            incoming: SnapshotReceiver::default(),
+            save_mark,
+            flushing_for,
+            flushed,
+            freshness: Freshness::new(),
+            programs: PeerVersions::default(),
+            wholes: ArchiveStatuses::default(),
+            exit: membership::removal::RemovalLock::default(),
+            leadership,
+            forwarder,
+            reads,
+            handlers,
+            log_time: LogTime::default(),
+            compare,
+            disk,
+            timer,
+            under_way,
+            fatal,
+            tasks: TaskTracker::new(),
+            leaving: CancellationToken::new(),
+            stop: CancellationToken::new(),
+            _folder: folder,
+        }));
+        consensus.spawn(batches.run(consensus.clone()));
+        consensus.spawn(rounds.run(consensus.clone()));
+        consensus.spawn(consensus.clone().reconcile());
+        consensus.spawn(consensus.clone().follow(lead));
+        consensus.spawn(consensus.clone().tell());
+        consensus.spawn(consensus.clone().keep_comparing());
+        consensus.spawn(consensus.clone().keep_log_short());
+        consensus.spawn(consensus.clone().keep_disk());
+        Ok(consensus)
+    }
+
+    /// Waits for something no longer than this node takes part.
+    async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        self.0.stop.run_until_cancelled(work).await
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // Tasks hold a handle themselves: without a word to stop they would keep the folder for ever.
+        let (stop, fatal) = (self.0.stop.clone(), self.0.fatal.clone());
+        runtime::spawn(self.0.tasks.track_future(async move {
+            let done = AssertUnwindSafe(stop.run_until_cancelled(task))
+                .catch_unwind()
+                .await;
+            // Without it the node would lead on, and do less than a leader must.
+            if done.is_err() && !stop.is_cancelled() {
+                fatal.raise("a task of consensus panicked");
+            }
+        }));
+    }
+
+    /// The door for other nodes.
+    pub fn peer_service(&self, check_identity: bool) -> PeerServiceServer<PeerServer> {
+        PeerServiceServer::new(PeerServer {
+            consensus: self.clone(),
+            check_identity,
+        })
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// The state as it is published now.
+    pub fn published(&self) -> Arc<PublishedState> {
+        self.0.board.published.load_full()
+    }
+
+    /// Tells who leads. Whoever waits for a change hears of another leader, not of each entry.
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.0.leadership.clone()
+    }
+
+    /// Whether this node believes that it leads. A write or a read round confirms it.
+    pub fn is_leader(&self) -> bool {
+        self.0.leadership.borrow().leader == Some(self.0.settings.node_id)
+    }
+
+    /// The term this node is in.
+    pub fn term(&self) -> u64 {
+        self.0.leadership.borrow().term
+    }
+
+    /// This node.
+    pub fn node_id(&self) -> u64 {
+        self.0.settings.node_id
+    }
+
+    /// The cluster's name.
+    pub fn cluster(&self) -> &str {
+        &self.0.settings.cluster
+    }
+
+    /// Makes a snapshot now.
+    pub async fn snapshot_now(&self) -> Result<(), Unavailable> {
+        self.0
+            .raft
+            .trigger()
+            .snapshot()
+            .await
+            .map_err(|error| Unavailable::Broken(error.to_string()))
+    }
+
+    /// Follows openraft's own metrics, and ends the process when it has stopped.
+    async fn follow(self, lead: watch::Sender<Leadership>) {
+        let mut metrics = self.0.raft.metrics();
+        loop {
+            let now = metrics.borrow_watched().clone();
+            if let Err(error) = &now.running_state {
+                if !matches!(error, openraft::errors::Fatal::Stopped) {
+                    self.0.fatal.raise(&format!("consensus has stopped: {error}"));
+                }
+                return;
+            }
+            if now.state != openraft::ServerState::Leader {
+                self.0.wholes.forget();
+            }
+            let heard = Leadership::of(&now);
+            lead.send_if_modified(|known| known.renew(heard));
+            if metrics.changed().await.is_err() {
+                // Whoever stops in order says so before.
+                if !self.0.stop.is_cancelled() {
+                    self.0
+                        .fatal
+                        .raise("consensus has ended without a word: it panicked");
+                }
+                return;
+            }
+        }
+    }
+
+    /// Makes snapshots by age, and those that could not be written before; by size openraft does.
+    async fn keep_log_short(self) {
+        let mut beat = time::interval(SNAPSHOT_AGAIN);
+        let mut due = time::now() + SNAPSHOT_PERIOD;
+        loop {
+            beat.tick().await;
+            let is_owed = self.snapshots().is_owed() && !self.disk_health().full;
+            if !is_owed && time::now() < due {
+                continue;
+            }
+            due = time::now() + SNAPSHOT_PERIOD;
+            if let Err(error) = self.snapshot_now().await {
+                tracing::warn!(%error, "no snapshot was made");
+            }
+        }
+    }
+
+    fn under_way(&self) -> &InFlightRequests {
+        &self.0.under_way
+    }
+
+    fn disk(&self) -> &DiskMonitor {
+        &self.0.disk
+    }
+
+    fn wholes(&self) -> &ArchiveStatuses {
+        &self.0.wholes
+    }
+
+    fn exit(&self) -> &membership::removal::RemovalLock {
+        &self.0.exit
+    }
+
+    fn programs(&self) -> &PeerVersions {
+        &self.0.programs
+    }
+
+    fn compare(&self) -> &DivergenceCheck {
+        &self.0.compare
+    }
+
+    fn compare_period(&self) -> Duration {
+        self.0.settings.compare_every
+    }
+
+    pub(crate) fn address_of(&self, node: u64) -> Option<String> {
+        let metrics = self.0.raft.metrics().borrow_watched().clone();
+        let member = metrics
+            .membership_config
+            .get_node(&node)
+            .map(|node| node.addr.clone());
+        member.or_else(|| {
+            self.published()
+                .state
+                .nodes
+                .get(&NodeId(node))
+                .map(|node| node.peer.clone())
+        })
+    }
+
+    fn raft(&self) -> &Raft {
+        &self.0.raft
+    }
+
+    fn board(&self) -> &SharedState {
+        &self.0.board
+    }
+
+    fn links(&self) -> &PeerChannels {
+        &self.0.links
+    }
+
+    fn others(&self) -> &RollbackGuard {
+        &self.0.links.others
+    }
+
+    fn incoming(&self) -> &SnapshotReceiver {
+        &self.0.incoming
+    }
+
+    fn snapshots(&self) -> &SnapshotStore {
+        &self.0.snapshots
+    }
+
+    fn freshness(&self) -> &Freshness {
+        &self.0.freshness
+    }
+
+    fn forwarder(&self) -> &Forwarder {
+        &self.0.forwarder
+    }
+
+    fn read_queue(&self) -> &ReadQueue {
+        &self.0.reads
+    }
+
+    fn handlers(&self) -> Arc<dyn PeerHandlers> {
+        self.0.handlers.clone()
+    }
+
+    fn log_time(&self) -> &LogTime {
+        &self.0.log_time
+    }
+
+    /// Whether this node leads, and no other votes.
+    fn is_alone(&self) -> bool {
+        self.0.leadership.borrow().alone
+    }
+}
+
+/// Tells the disk's keeper of each flush, and whoever else wants to know.
+fn timer(disk: DiskMonitor, then: LatencyObserver) -> LatencyObserver {
+    Arc::new(move |work, took| {
+        if work == TimedEvent::LogFlush {
+            disk.flushed(took);
+        }
+        then(work, took);
+    })
+}
+
+/// The same allocator as in the program: a simulation is mostly small allocations.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The golden files of everything that a node stores or sends are kept together.
+#[cfg(test)]
+const GOLDEN_DIR: &str = "../registry/tests/golden";

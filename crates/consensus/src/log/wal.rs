@@ -1,0 +1,105 @@
+//! The record types of the write-ahead log: ids in plain text, payloads encrypted.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use raft_log::Types;
+
+use super::Shared;
+use super::watermark::LogEnd;
+use crate::types::{C, LogId, Vote, log_id};
+use crate::{LatencyObserver, TimedEvent};
+
+/// ((term, node), index): ordered as the ids themselves.
+pub(crate) type WalLogId = ((u64, u64), u64);
+/// ((term, node), committed).
+pub(crate) type WalVote = ((u64, u64), u64);
+
+/// Type choices for the write-ahead log.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub(crate) struct Wal;
+
+impl Types for Wal {
+    type LogId = WalLogId;
+    type LogPayload = Vec<u8>;
+    type Vote = WalVote;
+    type Callback = FlushCallback;
+    type UserData = String;
+
+    fn log_index(log_id: &WalLogId) -> u64 {
+        log_id.1
+    }
+
+    fn payload_size(payload: &Vec<u8>) -> u64 {
+        payload.len() as u64
+    }
+}
+
+/// What happens when a flush has reached the disk, or failed to.
+pub(crate) enum FlushCallback {
+    /// Everything that waited for this flush; afterwards what gathered meanwhile is flushed.
+    Group(FlushGuard, Vec<openraft::storage::IOFlushed<C>>, LogEnd),
+    /// One waiter.
+    One(tokio::sync::oneshot::Sender<std::io::Result<()>>),
+    /// Either of them, since when it is under way, and who hears how long it took.
+    Timed(Instant, LatencyObserver, Box<FlushCallback>),
+}
+
+impl raft_log::Callback for FlushCallback {
+    fn send(self, result: std::io::Result<()>) {
+        match self {
+            FlushCallback::Group(mut untold, waiters, end) => {
+                if let Some(log) = untold.0.take() {
+                    log.flushed(result, waiters, end);
+                }
+            }
+            // A waiter that gave up has nothing to be told.
+            FlushCallback::One(waiter) => drop(waiter.send(result)),
+            FlushCallback::Timed(began, timer, then) => {
+                timer(TimedEvent::LogFlush, began.elapsed());
+                then.send(result);
+            }
+        }
+    }
+}
+
+/// The log whose flush it is, until that is told how the flush ended. The writer drops one untold only when it has
+/// ended itself, as it does where it cannot remove an old file: nothing would be flushed any more.
+pub(crate) struct FlushGuard(Option<Arc<Shared>>);
+
+impl FlushGuard {
+    pub(crate) fn of(log: Arc<Shared>) -> FlushGuard {
+        FlushGuard(Some(log))
+    }
+}
+
+impl Drop for FlushGuard {
+    fn drop(&mut self) {
+        if let Some(log) = self.0.take() {
+            log.lost_writer();
+        }
+    }
+}
+
+pub(crate) fn to_wal(id: &LogId) -> WalLogId {
+    let leader = id.committed_leader_id();
+    ((leader.term, leader.node_id), id.index)
+}
+
+pub(crate) fn from_wal(((term, node), index): WalLogId) -> LogId {
+    log_id(term, node, index)
+}
+
+pub(crate) fn vote_to_wal(vote: &Vote) -> WalVote {
+    (
+        (vote.leader_id.term, vote.leader_id.node_id),
+        u64::from(vote.committed),
+    )
+}
+
+pub(crate) fn vote_from_wal(((term, node_id), committed): WalVote) -> Vote {
+    Vote {
+        leader_id: openraft::impls::leader_id_adv::LeaderId { term, node_id },
+        committed: committed != 0,
+    }
+}

@@ -1,0 +1,364 @@
+//! Implements openraft's network: the RPCs that a leader or candidate sends to one peer.
+
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::Stream;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::network::{Backoff, RPCOption, RPCTypes, stream_append_sequential};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
+};
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use reeve_proto::internal::v1 as wire;
+use sha2::{Digest, Sha256};
+use tonic::Code;
+
+use super::channels::{ChannelKind, Client, PeerChannels, unpack};
+use super::pipeline;
+use crate::runtime;
+use crate::runtime::time;
+use crate::snapshot::{Reader, SnapshotFile, SnapshotStore};
+use crate::types::{C, Vote};
+
+pub(crate) type RpcResult<T> = Result<T, RPCError<C>>;
+type TransferLeaderResponse = openraft::raft::TransferLeaderResponse<C>;
+
+/// A stream that has sent more than it was answered for, and hears nothing for so long, is cut.
+pub(crate) const IDLE_MAX: Duration = Duration::from_millis(500);
+/// A call for a vote goes on for so long, whoever has given up: time enough to dial.
+const BALLOT_MAX: Duration = Duration::from_secs(2);
+const SNAPSHOT_QUEUE: usize = 4;
+/// How long another node may take to say how much of a snapshot it has.
+const OFFSET_MAX: Duration = Duration::from_secs(5);
+/// A snapshot of which nothing was taken for so long, and that nobody answered, is given up and sent anew. Without a
+/// limit one lost answer would keep a follower behind for as long as its leader leads.
+const SNAPSHOT_STILL_MAX: Duration = Duration::from_secs(60);
+/// A node that could not be sent a snapshot is left alone for so long at first, and for twice as long each time after
+/// that. One that is back does not wait for longer than the second of these.
+const SNAPSHOT_AGAIN_MIN: Duration = Duration::from_millis(200);
+const SNAPSHOT_AGAIN_MAX: Duration = Duration::from_secs(2);
+
+/// Makes clients; channels are shared between them.
+pub(crate) struct NetworkFactory {
+    pub(crate) links: PeerChannels,
+    pub(crate) store: SnapshotStore,
+}
+
+impl NetworkFactory {
+    fn peer(&self, target: u64, node: &BasicNode, line: ChannelKind) -> PeerClient {
+        PeerClient {
+            links: self.links.clone(),
+            store: self.store.clone(),
+            target,
+            address: node.addr.clone(),
+            line,
+        }
+    }
+}
+
+impl RaftNetworkFactory<C> for NetworkFactory {
+    type Network = PeerClient;
+
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
+        self.peer(target, node, ChannelKind::Append)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
+        self.peer(target, node, ChannelKind::Beat)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
+        self.peer(target, node, ChannelKind::Snapshot)
+    }
+}
+
+/// One other node, over one line.
+pub(crate) struct PeerClient {
+    links: PeerChannels,
+    store: SnapshotStore,
+    target: u64,
+    address: String,
+    line: ChannelKind,
+}
+
+impl PeerClient {
+    fn client(&self) -> Client {
+        self.links.client(self.target, &self.address, self.line)
+    }
+
+    /// Calls with a limit, and tells openraft whether to back off.
+    async fn call<T, F>(&self, action: RPCTypes, limit: Duration, future: F) -> RpcResult<T>
+    where
+        F: Future<Output = Result<T, tonic::Status>>,
+    {
+        match time::timeout(limit, future).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(status)) => Err(failed(&status)),
+            Err(_) => Err(RPCError::Timeout(Timeout {
+                action,
+                id: self.links.node,
+                target: self.target,
+                timeout: limit,
+            })),
+        }
+    }
+}
+
+pub(crate) fn failed(status: &tonic::Status) -> RPCError<C> {
+    match status.code() {
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => {
+            RPCError::Unreachable(Unreachable::from_string(status.message()))
+        }
+        _ => RPCError::Network(NetworkError::from_string(status.message())),
+    }
+}
+
+impl RaftNetworkV2<C> for PeerClient {
+    type SnapshotData = SnapshotFile;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<C>,
+        option: RPCOption,
+    ) -> RpcResult<AppendEntriesResponse<C>> {
+        let limit = option.hard_ttl().max(IDLE_MAX);
+        self.call(RPCTypes::AppendEntries, limit, async {
+            let request = wire::AppendRequest {
+                envelope: self.links.envelope(self.target, &rpc)?,
+            };
+            unpack(&self.client().append(request).await?.into_inner().body)
+        })
+        .await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<C>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<C>> + openraft::OptionalSend + Unpin + 'static,
+    {
+        if self.line == ChannelKind::Beat {
+            return stream_append_sequential(self, input, option);
+        }
+        let client = self.client();
+        Box::pin(pipeline::open(self.links.clone(), self.target, client, input))
+    }
+
+    async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> RpcResult<VoteResponse<C>> {
+        self.ballot(
+            option,
+            move |envelope, mut client| async move {
+                let request = wire::VoteRequest { envelope };
+                let answer = client.vote(request).await?.into_inner();
+                Ok((answer.body, answer.caller_held))
+            },
+            &rpc,
+        )
+        .await
+    }
+
+    async fn pre_vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> RpcResult<VoteResponse<C>> {
+        self.ballot(
+            option,
+            move |envelope, mut client| async move {
+                let request = wire::PreVoteRequest { envelope };
+                let answer = client.pre_vote(request).await?.into_inner();
+                Ok((answer.body, answer.caller_held))
+            },
+            &rpc,
+        )
+        .await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: openraft::alias::SnapshotOf<C, SnapshotFile>,
+        cancel: impl Future<Output = ReplicationClosed> + openraft::OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
+        let unreachable = |why: String| StreamingError::Unreachable(Unreachable::from_string(why));
+        let first = self
+            .links
+            .envelope(self.target, &(&vote, &snapshot.meta))
+            .map_err(|e| unreachable(e.to_string()))?;
+        tokio::pin!(cancel);
+        let file = snapshot.snapshot;
+        let id = self.look_at(&file, SnapshotStore::id_of).await;
+        let id = id.map_err(|error| unreachable(error.to_string()))?;
+        // First of all, so that a snapshot is not read for a node that is away.
+        let from = tokio::select! {
+            biased;
+            closed = &mut cancel => return Err(StreamingError::Closed(closed)),
+            asked = self.offset_of(&id, first.clone()) => asked.map_err(unreachable)?,
+        };
+        let reader = self.look_at(&file, SnapshotStore::blocks).await;
+        let reader = reader.map_err(|error| unreachable(error.to_string()))?;
+        if reader.id() != id {
+            return Err(unreachable("another snapshot has taken its place".to_owned()));
+        }
+        let (sender, receiver) = tokio::sync::mpsc::channel(SNAPSHOT_QUEUE);
+        let taken = Arc::new(AtomicU64::new(0));
+        let feed = runtime::spawn(feed(reader, first, from, sender, taken.clone()));
+        let mut client = self.client();
+        let send = client.install_snapshot(tokio_stream::wrappers::ReceiverStream::new(receiver));
+        let answer = tokio::select! {
+            biased;
+            closed = &mut cancel => return Err(StreamingError::Closed(closed)),
+            answer = send => answer.map_err(|status| unreachable(status.message().to_owned()))?,
+            () = stands_still(&taken) => return Err(unreachable("nobody takes the snapshot".to_owned())),
+        };
+        match feed.await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => return Err(unreachable(error.to_string())),
+            Err(error) => return Err(unreachable(error.to_string())),
+        }
+        unpack(&answer.into_inner().body).map_err(|status| unreachable(status.message().to_owned()))
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        let longer = |last: &Duration| Some((*last * 2).min(SNAPSHOT_AGAIN_MAX));
+        let pauses = std::iter::successors(Some(SNAPSHOT_AGAIN_MIN), longer);
+        (self.line == ChannelKind::Snapshot).then(|| Backoff::new(pauses))
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<C>,
+        option: RPCOption,
+    ) -> RpcResult<TransferLeaderResponse> {
+        self.call(RPCTypes::TransferLeader, option.hard_ttl(), async {
+            let request = wire::TransferLeaderRequest {
+                envelope: self.links.envelope(self.target, &rpc)?,
+            };
+            unpack(&self.client().transfer_leader(request).await?.into_inner().body)
+        })
+        .await
+    }
+}
+
+impl PeerClient {
+    /// Asks for a vote, behind no data. Whoever gives up waits no longer, and the call goes on for a while: its dialling
+    /// would stand still with it, and the next call find it where it stood, and too old. The answer also says how far
+    /// this node was: one that was rolled back must not be elected.
+    async fn ballot<F>(
+        &self,
+        option: RPCOption,
+        ask: impl FnOnce(Option<wire::Envelope>, Client) -> F,
+        rpc: &VoteRequest<C>,
+    ) -> RpcResult<VoteResponse<C>>
+    where
+        F: Future<Output = Result<(Bytes, u64), tonic::Status>> + Send + 'static,
+    {
+        let envelope = self
+            .links
+            .envelope(self.target, rpc)
+            .map_err(|status| failed(&status))?;
+        let client = self.links.client(self.target, &self.address, ChannelKind::Beat);
+        let asked = runtime::spawn(time::timeout(BALLOT_MAX, ask(envelope, client)));
+        self.call(RPCTypes::Vote, option.hard_ttl(), async {
+            let gone = |_| tonic::Status::deadline_exceeded("no answer to a call for a vote");
+            let answered = asked
+                .await
+                .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+            let (body, held) = answered.map_err(gone)??;
+            self.links.others.remind(held)?;
+            unpack(&body)
+        })
+        .await
+    }
+
+    /// Reads of a snapshot behind all other work: votes and appends are sent from here, too.
+    async fn look_at<T: Send + 'static>(
+        &self,
+        file: &SnapshotFile,
+        look: impl FnOnce(&SnapshotStore, &SnapshotFile) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (store, file) = (self.store.clone(), file.clone());
+        runtime::in_background(move || look(&store, &file)).await?
+    }
+
+    /// How much of this file the other node has already.
+    async fn offset_of(&self, id: &[u8], envelope: Option<wire::Envelope>) -> Result<u64, String> {
+        let request = wire::SnapshotOffsetRequest {
+            envelope,
+            snapshot_id: id.to_vec().into(),
+        };
+        let mut client = self.client();
+        match time::timeout(OFFSET_MAX, client.snapshot_offset(request)).await {
+            Ok(Ok(answer)) => Ok(answer.into_inner().offset),
+            // A node of an older version begins anew each time.
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(0),
+            Ok(Err(status)) => Err(status.message().to_owned()),
+            Err(_) => Err("it does not say how much of the snapshot it has".to_owned()),
+        }
+    }
+}
+
+/// Sends a snapshot block by block, from an offset on. The sum is over all of it, so all of it is read.
+async fn feed(
+    mut reader: Reader,
+    envelope: Option<wire::Envelope>,
+    from: u64,
+    sender: tokio::sync::mpsc::Sender<wire::InstallSnapshotRequest>,
+    taken: Arc<AtomicU64>,
+) -> io::Result<()> {
+    let gone = |_| io::Error::other("the receiver is gone");
+    let request = wire::InstallSnapshotRequest {
+        envelope,
+        offset: from,
+        snapshot_id: reader.id().to_vec().into(),
+        ..Default::default()
+    };
+    sender.send(request).await.map_err(gone)?;
+    let (mut sum, mut offset) = (Sha256::new(), 0);
+    loop {
+        let read = runtime::spawn_blocking(move || {
+            let block = reader.next_block();
+            let hashed = block.as_ref().ok().and_then(Option::as_ref);
+            hashed.inspect(|block| sum.update(block));
+            (reader, sum, block)
+        });
+        let block;
+        (reader, sum, block) = read.await.map_err(io::Error::other)?;
+        let Some(block) = block? else { break };
+        let len = block.len() as u64;
+        if offset >= from {
+            let request = wire::InstallSnapshotRequest {
+                offset,
+                block: block.into(),
+                ..Default::default()
+            };
+            sender.send(request).await.map_err(gone)?;
+        }
+        taken.fetch_add(1, Ordering::Relaxed);
+        offset += len;
+    }
+    let request = wire::InstallSnapshotRequest {
+        offset,
+        sha256: sum.finalize().to_vec().into(),
+        ..Default::default()
+    };
+    sender.send(request).await.map_err(gone)
+}
+
+/// Waits until a count has not grown for a while.
+async fn stands_still(count: &AtomicU64) {
+    loop {
+        let before = count.load(Ordering::Relaxed);
+        time::sleep(SNAPSHOT_STILL_MAX).await;
+        if count.load(Ordering::Relaxed) == before {
+            return;
+        }
+    }
+}

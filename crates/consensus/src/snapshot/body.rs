@@ -1,0 +1,150 @@
+//! Encodes and decodes a snapshot's payload: the State.
+//!
+//! ```text
+//! before the cluster is founded:  State
+//! after:                          head | (length | piece)*          see docs/decisions/0022
+//! ```
+//! The head reads as a State of a later release, so a program of before says what to install, and takes it for no damage.
+
+use std::io::{self, Read, Write};
+
+use reeve_domain::pieces::{self, Gathering, Unfit};
+use reeve_domain::{State, version};
+use rmp_serde::decode::Error;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::decode::{PartialCluster, PartialState, unknown_state};
+use crate::release;
+
+/// How a head begins, and no State does: a map of two, and the first one's name.
+const BEGINS: &[u8] = b"\x82\xa6pieces";
+/// How pieces are laid out.
+const LAYOUT: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct Head {
+    pieces: u32,
+    cluster: PartialCluster,
+}
+
+/// Why there is no State.
+#[derive(Debug)]
+pub(super) enum BodyError {
+    /// The file does not give its bytes.
+    File(io::Error),
+    /// Nobody wrote this.
+    Damaged(String),
+    /// Another release wrote it.
+    Unknown(String),
+}
+
+impl From<io::Error> for BodyError {
+    fn from(error: io::Error) -> BodyError {
+        BodyError::File(error)
+    }
+}
+
+/// Writes a State so that every node of its cluster can read it.
+pub(super) fn write(state: &State, to: &mut impl Write) -> io::Result<()> {
+    let version = state.cluster.version;
+    if version < version::PIECES {
+        return rmp_serde::encode::write_named(to, state).map_err(io::Error::other);
+    }
+    let head = Head {
+        pieces: LAYOUT,
+        cluster: PartialCluster { version },
+    };
+    rmp_serde::encode::write_named(to, &head).map_err(io::Error::other)?;
+    let mut bytes = Vec::new();
+    for piece in pieces::of(state) {
+        bytes.clear();
+        rmp_serde::encode::write_named(&mut bytes, &piece).map_err(io::Error::other)?;
+        to.write_all(&(bytes.len() as u64).to_be_bytes())?;
+        to.write_all(&bytes)?;
+    }
+    Ok(())
+}
+
+/// Reads a State of any release, to the last byte.
+pub(super) fn read(mut from: impl Read) -> Result<State, BodyError> {
+    let mut first = Vec::new();
+    from.by_ref().take(BEGINS.len() as u64).read_to_end(&mut first)?;
+    if first == BEGINS {
+        return in_pieces(BEGINS.chain(from));
+    }
+    from.read_to_end(&mut first)?;
+    whole(&first)
+}
+
+fn whole(plain: &[u8]) -> Result<State, BodyError> {
+    one(plain).map_err(|error| match rmp_serde::from_slice::<PartialState>(plain) {
+        Ok(seen) => unread(&seen.cluster, &error),
+        Err(_) => BodyError::Damaged(error.to_string()),
+    })
+}
+
+fn in_pieces(mut from: impl Read) -> Result<State, BodyError> {
+    let head: Head = rmp_serde::from_read(&mut from).map_err(|error| match error {
+        Error::InvalidMarkerRead(error) | Error::InvalidDataRead(error) => BodyError::File(error),
+        other => BodyError::Damaged(other.to_string()),
+    })?;
+    if head.pieces != LAYOUT {
+        let why = format!("its pieces have layout {}", head.pieces);
+        return Err(BodyError::Unknown(unknown_state(&head.cluster, &why)));
+    }
+    let (mut gathering, mut bytes) = (Gathering::default(), Vec::new());
+    let state = loop {
+        next_piece(&mut from, &mut bytes)?;
+        let piece = one(&bytes).map_err(|error| unread(&head.cluster, &error))?;
+        if let Some(state) = gathering.take(piece).map_err(|why| unfit(&head.cluster, why))? {
+            break state;
+        }
+    };
+    match from.read(&mut [0])? {
+        0 => Ok(state),
+        _ => Err(BodyError::Damaged(LEFT_OVER.to_owned())),
+    }
+}
+
+/// No more room is taken than there are bytes, whatever its length says.
+fn next_piece(from: &mut impl Read, bytes: &mut Vec<u8>) -> Result<(), BodyError> {
+    let mut exactly = |len: u64, bytes: &mut Vec<u8>| {
+        bytes.clear();
+        match from.by_ref().take(len).read_to_end(bytes)? as u64 == len {
+            true => Ok(()),
+            false => Err(BodyError::Damaged("it ends before its last piece".to_owned())),
+        }
+    };
+    exactly(size_of::<u64>() as u64, bytes)?;
+    let len = bytes.iter().fold(0, |len, byte| len << 8 | u64::from(*byte));
+    exactly(len, bytes)
+}
+
+const LEFT_OVER: &str = "bytes are left over";
+
+/// One value that takes all of these bytes.
+fn one<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
+    let mut from = rmp_serde::Deserializer::from_read_ref(bytes);
+    let value = T::deserialize(&mut from)?;
+    match IgnoredAny::deserialize(&mut from) {
+        Err(Error::InvalidMarkerRead(_)) => Ok(value),
+        _ => Err(Error::InvalidDataRead(io::Error::other(LEFT_OVER))),
+    }
+}
+
+/// Its blocks have opened: what is all there, and cannot be read, is of another release.
+fn unread(cluster: &PartialCluster, error: &Error) -> BodyError {
+    match error {
+        Error::InvalidMarkerRead(_) | Error::InvalidDataRead(_) => BodyError::Damaged(error.to_string()),
+        _ => BodyError::Unknown(unknown_state(cluster, &error.to_string())),
+    }
+}
+
+/// A later release may put its pieces together in another way.
+fn unfit(cluster: &PartialCluster, why: Unfit) -> BodyError {
+    match release::check(cluster.version) {
+        Ok(()) => BodyError::Damaged(why.to_string()),
+        Err(_) => BodyError::Unknown(unknown_state(cluster, &why.to_string())),
+    }
+}

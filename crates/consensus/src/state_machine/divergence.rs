@@ -1,0 +1,420 @@
+//! Detects divergence: all nodes periodically hash their State at the same log index and compare.
+//!
+//! ```text
+//! leader: an index soon to come ─(with its word)─► every node: clones its State there, hashes it aside
+//!   ▲                                                 │
+//!   └───────────────(with the answer)─────────────────┘   a majority agrees ─► the odd one is told, and ends
+//! ```
+//! That there was an odd one, all others remember: somebody must say so when it is gone.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_domain::State;
+use reeve_domain::digest::{Hash, hex};
+use reeve_storage::files;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::data_dir::REJOIN;
+use crate::runtime::time;
+use crate::threads;
+use crate::{Consensus, Fatal};
+
+/// How far ahead the index lies: nobody shall have passed it when it hears of it.
+const AHEAD: u64 = 64;
+/// When the log has not moved for so long, all nodes stand still at one place.
+const QUIET: Duration = Duration::from_secs(2);
+const ANSWERS_MAX: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// A leader that is the odd one itself ends after so long at the latest, whether anybody heard why or not.
+const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const CONDEMNED: &str = "diverged.json";
+
+/// What this node knows of the comparison that is under way.
+#[derive(Clone)]
+pub(crate) struct DivergenceCheck(Arc<Inner>);
+
+struct Inner {
+    /// Where the State is to be hashed; 0 for nowhere.
+    wanted: AtomicU64,
+    states: mpsc::Sender<(u64, State)>,
+    own: Mutex<Option<StateHash>>,
+    /// Of the leader: what the others answered.
+    others: Mutex<BTreeMap<u64, StateHash>>,
+    /// Of the leader: nodes whose State is another one, and where.
+    odd: Mutex<BTreeMap<u64, u64>>,
+    /// When nodes were last found to differ, as far as this one knows.
+    differed: Mutex<Option<Instant>>,
+    /// Of the leader: another node knows that, too.
+    is_told: AtomicBool,
+    folder: PathBuf,
+    fatal: Fatal,
+}
+
+/// A State's hash at an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StateHash {
+    pub(crate) index: u64,
+    pub(crate) hash: Hash,
+}
+
+/// What is wrong with a folder that is not used again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DataDirFault {
+    /// Its State is not the others' at this entry.
+    Strayed(u64),
+    /// Its node once held the log up to this entry. It is right as far as it goes.
+    RolledBack(u64),
+}
+
+/// What is read again of a folder's flaw. Programs of before named none: what they condemned had strayed.
+#[derive(Deserialize)]
+struct FaultMarker {
+    flaw: DataDirFault,
+    crc32c: u32,
+}
+
+/// What came of a comparison.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum DivergenceOutcome {
+    Same,
+    /// These differ from a majority.
+    Odd(Vec<u64>),
+    /// They differ, and nobody has a majority.
+    Torn,
+}
+
+/// Compares what the nodes answered; so many vote.
+pub(crate) fn judge(answers: &BTreeMap<u64, Hash>, voters: usize) -> DivergenceOutcome {
+    let mut counts: BTreeMap<Hash, usize> = BTreeMap::new();
+    for hash in answers.values() {
+        *counts.entry(*hash).or_default() += 1;
+    }
+    if counts.len() <= 1 {
+        return DivergenceOutcome::Same;
+    }
+    let Some((right, _)) = counts.iter().find(|(_, count)| **count > voters / 2) else {
+        return DivergenceOutcome::Torn;
+    };
+    let odd = answers.iter().filter(|(_, hash)| *hash != right);
+    DivergenceOutcome::Odd(odd.map(|(node, _)| *node).collect())
+}
+
+impl DivergenceCheck {
+    /// Starts the hashing beside everything else.
+    pub(crate) fn start(folder: &Path, fatal: Fatal) -> io::Result<DivergenceCheck> {
+        let (states, waiting) = mpsc::channel::<(u64, State)>();
+        let compare = DivergenceCheck(Arc::new(Inner {
+            wanted: AtomicU64::new(0),
+            states,
+            own: Mutex::default(),
+            others: Mutex::default(),
+            odd: Mutex::default(),
+            differed: Mutex::default(),
+            is_told: AtomicBool::new(false),
+            folder: folder.to_owned(),
+            fatal,
+        }));
+        let inner = Arc::downgrade(&compare.0);
+        // It ends with the last handle.
+        let work = move || {
+            threads::step_back();
+            for (index, state) in waiting {
+                let hash = state.hash_in_pieces(threads::give_way);
+                let Some(inner) = inner.upgrade() else { return };
+                *inner.own.lock() = Some(StateHash { index, hash });
+            }
+        };
+        std::thread::Builder::new()
+            .name("compare".to_owned())
+            .spawn(work)?;
+        Ok(compare)
+    }
+
+    /// Whether the State is to be hashed once this entry is applied.
+    pub(crate) fn is_wanted(&self, index: u64) -> bool {
+        index > 0 && self.wanted() == index
+    }
+
+    /// Takes a State, which costs nothing, to hash it aside.
+    pub(crate) fn take(&self, index: u64, state: &State) {
+        // Whoever hashes ends with the node only.
+        let _ = self.0.states.send((index, state.clone()));
+    }
+
+    pub(crate) fn wanted(&self) -> u64 {
+        self.0.wanted.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn own(&self) -> Option<StateHash> {
+        *self.0.own.lock()
+    }
+
+    pub(crate) fn heard(&self, node: u64, mark: StateHash) {
+        self.0.others.lock().insert(node, mark);
+    }
+
+    /// Where a node was found to differ; 0 when it was not.
+    pub(crate) fn odd_at(&self, node: u64) -> u64 {
+        self.0.odd.lock().get(&node).copied().unwrap_or_default()
+    }
+
+    /// Nodes were found to differ at this time.
+    pub(crate) fn note_differed(&self, at: Instant) {
+        let mut last = self.0.differed.lock();
+        *last = (*last).max(Some(at));
+    }
+
+    /// How long ago nodes were last found to differ; none when they never were.
+    pub(crate) fn differed(&self) -> Option<Duration> {
+        let last = *self.0.differed.lock();
+        last.map(|at| time::now().saturating_duration_since(at))
+    }
+
+    /// Another node knows that nodes differed.
+    pub(crate) fn told(&self) {
+        self.0.is_told.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends this node for good: what it holds is not what the others hold.
+    pub(crate) fn condemn(&self, index: u64) {
+        let own = self.own().map(|mark| hex(&mark.hash)).unwrap_or_default();
+        let why = format!(
+            "this node's State differs from the others' at log entry {index} (its hash here is {own}); {REJOIN}"
+        );
+        condemn(&self.0.folder, &self.0.fatal, DataDirFault::Strayed(index), &why);
+    }
+}
+
+impl DataDirFault {
+    fn sum(self) -> u32 {
+        crc32c::crc32c(format!("{self:?}").as_bytes())
+    }
+}
+
+/// Ends this node for good: what it holds cannot be believed, and its folder is not used again.
+pub(crate) fn condemn(folder: &Path, fatal: &Fatal, flaw: DataDirFault, why: &str) {
+    let text = serde_json::json!({ "flaw": flaw, "why": why, "crc32c": flaw.sum() }).to_string();
+    if let Err(error) = files::write(&folder.join(CONDEMNED), text.as_bytes()) {
+        tracing::error!(%error, "why this node must not start again could not be noted");
+    }
+    fatal.raise(why);
+}
+
+/// Refuses the folder of a node that differed from the others, or had forgotten what it acknowledged.
+pub(crate) fn check(folder: &Path) -> io::Result<()> {
+    let file = folder.join(CONDEMNED);
+    match std::fs::read(&file) {
+        Ok(text) => {
+            let text = String::from_utf8_lossy(&text);
+            let why = format!("{} stands in the way: {text}; {REJOIN}", file.display());
+            Err(io::Error::new(io::ErrorKind::InvalidData, why))
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// How far the node of a folder that was rolled back once held the log; none when nothing is wrong with it. One whose
+/// State strayed is refused.
+pub(crate) fn rolled_back_from(folder: &Path) -> io::Result<Option<u64>> {
+    let Err(refused) = check(folder) else {
+        return Ok(None);
+    };
+    let text = std::fs::read(folder.join(CONDEMNED))?;
+    let note: Option<FaultMarker> = serde_json::from_slice(&text).ok();
+    let note = note.filter(|note| note.crc32c == note.flaw.sum());
+    match note.map(|note| note.flaw) {
+        Some(DataDirFault::RolledBack(held)) => Ok(Some(held)),
+        _ => Err(refused),
+    }
+}
+
+impl Consensus {
+    /// How long ago nodes were last found to differ, as far as this one knows.
+    pub fn differed(&self) -> Option<Duration> {
+        self.compare().differed()
+    }
+
+    /// A word of the leader's: where to hash, and whether this node was found to differ.
+    pub(crate) fn hear_compare(&self, wanted: u64, odd_at: u64) {
+        if odd_at > 0 {
+            return self.compare().condemn(odd_at);
+        }
+        if wanted != self.compare().wanted() {
+            self.want(wanted);
+        }
+    }
+
+    /// The leader said at this time how long ago nodes were last found to differ.
+    pub(crate) fn hear_differed(&self, age_ms: Option<u64>, said: Instant) {
+        let at = age_ms.and_then(|ms| said.checked_sub(Duration::from_millis(ms)));
+        if let Some(at) = at {
+            self.compare().note_differed(at);
+        }
+    }
+
+    fn want(&self, index: u64) {
+        self.compare().0.wanted.store(index, Ordering::Relaxed);
+        let published = self.published();
+        if published.applied_index == index {
+            self.compare().take(index, &published.state);
+        }
+    }
+
+    /// The leader's loop.
+    pub(crate) async fn keep_comparing(self) {
+        let mut beat = time::interval(self.compare_period());
+        beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        beat.tick().await;
+        loop {
+            beat.tick().await;
+            if self.is_leader() {
+                self.compare_once().await;
+            }
+        }
+    }
+
+    async fn compare_once(&self) {
+        let mut index = self.published().applied_index + AHEAD;
+        self.want(index);
+        if !self.comes_to(index).await {
+            index = self.published().applied_index;
+            self.want(index);
+        }
+        let voters = self.voters();
+        let complete = || self.answers(index).len() == voters.len();
+        self.until(ANSWERS_MAX, complete).await;
+        let answers = self.answers(index);
+        let found = judge(&answers, voters.len());
+        if found != DivergenceOutcome::Same {
+            // Nobody else knows yet.
+            self.compare().0.is_told.store(false, Ordering::Relaxed);
+            self.compare().note_differed(time::now());
+        }
+        match found {
+            DivergenceOutcome::Same => tracing::debug!(index, nodes = answers.len(), "the nodes agree"),
+            DivergenceOutcome::Torn => tracing::error!(
+                index,
+                ?answers,
+                "the nodes differ, and no majority says who is right"
+            ),
+            DivergenceOutcome::Odd(nodes) => {
+                tracing::error!(
+                    index,
+                    ?nodes,
+                    "these nodes differ from the others and are stopped"
+                );
+                if nodes.contains(&self.node_id()) {
+                    // The others shall know why they lost their leader.
+                    self.tell_once();
+                    let is_told = || self.compare().0.is_told.load(Ordering::Relaxed);
+                    self.until(FAREWELL_MAX, is_told).await;
+                    return self.compare().condemn(index);
+                }
+                let odd = nodes.into_iter().map(|node| (node, index)).collect();
+                *self.compare().0.odd.lock() = odd;
+            }
+        }
+    }
+
+    fn own_hash(&self, index: u64) -> Option<Hash> {
+        self.compare()
+            .own()
+            .filter(|mark| mark.index == index)
+            .map(|mark| mark.hash)
+    }
+
+    /// What is known of the voters at an index.
+    fn answers(&self, index: u64) -> BTreeMap<u64, Hash> {
+        let others = self.compare().0.others.lock().clone();
+        let at = others.into_iter().filter(|(_, mark)| mark.index == index);
+        let own = self.own_hash(index).map(|hash| (self.node_id(), hash));
+        let voters = self.voters();
+        at.map(|(node, mark)| (node, mark.hash))
+            .chain(own)
+            .filter(|(node, _)| voters.contains(node))
+            .collect()
+    }
+
+    /// Waits for the log to come to an index; gives up when it stands still.
+    async fn comes_to(&self, index: u64) -> bool {
+        let (mut at, mut since) = (0, time::now());
+        while self.own_hash(index).is_none() {
+            let applied = self.published().applied_index;
+            if applied != at {
+                (at, since) = (applied, time::now());
+            } else if since.elapsed() > QUIET {
+                return false;
+            }
+            time::sleep(LOOK_EVERY).await;
+        }
+        true
+    }
+
+    pub(crate) async fn until(&self, patience: Duration, holds: impl Fn() -> bool) -> bool {
+        let end = time::now() + patience;
+        while time::now() < end {
+            if holds() {
+                return true;
+            }
+            time::sleep(LOOK_EVERY).await;
+        }
+        holds()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answers(of: &[(u64, u8)]) -> BTreeMap<u64, Hash> {
+        of.iter().map(|(node, byte)| (*node, [*byte; 32])).collect()
+    }
+
+    #[test]
+    fn the_odd_one_is_who_differs_from_a_majority() {
+        assert_eq!(
+            judge(&answers(&[(1, 7), (2, 7), (3, 7)]), 3),
+            DivergenceOutcome::Same
+        );
+        assert_eq!(judge(&answers(&[(1, 7)]), 3), DivergenceOutcome::Same);
+        assert_eq!(
+            judge(&answers(&[(1, 7), (2, 8), (3, 7)]), 3),
+            DivergenceOutcome::Odd(vec![2])
+        );
+        assert_eq!(
+            judge(&answers(&[(1, 7), (2, 8)]), 3),
+            DivergenceOutcome::Torn,
+            "one is silent"
+        );
+        assert_eq!(
+            judge(&answers(&[(1, 7), (2, 8), (3, 9)]), 3),
+            DivergenceOutcome::Torn
+        );
+        let five = answers(&[(1, 7), (2, 8), (3, 7), (4, 7), (5, 9)]);
+        assert_eq!(judge(&five, 5), DivergenceOutcome::Odd(vec![2, 5]));
+        assert_eq!(
+            judge(&answers(&[(1, 7), (2, 8), (3, 7)]), 5),
+            DivergenceOutcome::Torn,
+            "two of five are no majority"
+        );
+    }
+
+    #[test]
+    fn a_condemned_folder_is_not_used_again() {
+        let folder = tempfile::tempdir().unwrap();
+        check(folder.path()).unwrap();
+        std::fs::write(folder.path().join(CONDEMNED), "it differed").unwrap();
+        let refused = check(folder.path()).unwrap_err().to_string();
+        assert!(refused.contains("it differed"), "{refused}");
+    }
+}

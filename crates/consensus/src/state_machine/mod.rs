@@ -1,0 +1,412 @@
+//! The state machine: applies entries to one State and publishes it without a lock.
+
+pub(crate) mod divergence;
+pub(crate) mod progress;
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use futures::{Stream, StreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
+use reeve_domain::{Applied, State, apply};
+use reeve_storage::files;
+
+use self::divergence::DivergenceCheck;
+use self::progress::Progress;
+use super::disk::DiskMonitor;
+use super::runtime::{self, time};
+use super::snapshot::{LoadedSnapshot, SnapshotFile, SnapshotStore};
+use super::types::{C, Committed, LogId, SnapshotMeta, StoredMembership};
+use super::{AppliedSink, Fatal, NotDurable, TimedEvent};
+use crate::codec::decode::decode;
+use crate::mutant::Mutant;
+use crate::propose::in_flight::InFlightRequests;
+use crate::release;
+
+/// After so long a snapshot is taken in again for which there was no room, or no file handle.
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// The state as readers see it.
+#[derive(Clone, Debug, Default)]
+pub struct PublishedState {
+    pub state: State,
+    /// Index of the last log entry in it.
+    pub applied_index: u64,
+}
+
+/// What readers and waiters share with the state machine.
+#[derive(Clone)]
+pub(crate) struct SharedState {
+    pub(crate) published: Arc<ArcSwap<PublishedState>>,
+    /// Who waits for one index or one revision is told after the state is published.
+    pub(crate) reached: Arc<AppliedProgress>,
+}
+
+#[derive(Default)]
+pub(crate) struct AppliedProgress {
+    pub(crate) index: Progress,
+    pub(crate) revision: Progress,
+    /// The last revision that may mean work for an agent.
+    pub(crate) work: Progress,
+}
+
+impl SharedState {
+    pub(crate) fn new() -> SharedState {
+        SharedState {
+            published: Arc::default(),
+            reached: Arc::default(),
+        }
+    }
+
+    fn publish(&self, state: &State, applied_index: u64) {
+        let before = self.published.swap(Arc::new(PublishedState {
+            state: state.clone(),
+            applied_index,
+        }));
+        self.reached.index.reach(applied_index);
+        self.reached.revision.reach(state.revision.0);
+        if !is_same_work(&before.state, state) {
+            self.reached.work.reach(state.revision.0);
+        }
+    }
+}
+
+/// Whether all is untouched that orders follow from, and the right to hear them.
+fn is_same_work(before: &State, after: &State) -> bool {
+    before.operations.ptr_eq(&after.operations)
+        && before.groups.ptr_eq(&after.groups)
+        && before.principals.ptr_eq(&after.principals)
+}
+
+/// openraft's state machine over the domain's State.
+pub struct StateMachine {
+    state: State,
+    last: Option<LogId>,
+    membership: StoredMembership,
+    board: SharedState,
+    store: SnapshotStore,
+    sink: Arc<dyn AppliedSink>,
+    fatal: Fatal,
+    compare: Option<DivergenceCheck>,
+    disk: Option<DiskMonitor>,
+    under_way: InFlightRequests,
+    /// What was under way and is applied, until everyone can read it.
+    settled: Vec<u64>,
+}
+
+impl StateMachine {
+    /// Begins at the newest snapshot, or empty.
+    pub(crate) fn begin(
+        best: io::Result<LoadedSnapshot>,
+        store: SnapshotStore,
+        board: SharedState,
+        sink: Arc<dyn AppliedSink>,
+        fatal: Fatal,
+    ) -> io::Result<StateMachine> {
+        let mut machine = StateMachine {
+            state: State::default(),
+            last: None,
+            membership: StoredMembership::default(),
+            board,
+            store,
+            sink,
+            fatal,
+            compare: None,
+            disk: None,
+            under_way: InFlightRequests::default(),
+            settled: Vec::new(),
+        };
+        if let Some((meta, state)) = best.map_err(|error| machine.stop_if_unknown(error))? {
+            release::check(state.cluster.version).map_err(|why| machine.stop(why))?;
+            machine.take_over(meta, state);
+        }
+        Ok(machine)
+    }
+
+    /// Hands its State on where it is to be compared.
+    pub(crate) fn compare_with(&mut self, compare: DivergenceCheck) {
+        self.compare = Some(compare);
+    }
+
+    /// Makes no snapshot while that disk is full: half of one helps nobody.
+    pub(crate) fn stop_snapshots_on(&mut self, disk: DiskMonitor) {
+        self.disk = Some(disk);
+    }
+
+    /// Says of each request that it was applied.
+    pub(crate) fn settle(&mut self, under_way: InFlightRequests) {
+        self.under_way = under_way;
+    }
+
+    fn take_over(&mut self, meta: SnapshotMeta, state: State) {
+        self.last = meta.last_log_id;
+        self.membership = meta.last_membership;
+        self.state = state;
+        self.sink.installed(&self.state);
+        self.board
+            .publish(&self.state, self.last.as_ref().map_or(0, |id| id.index));
+    }
+
+    /// Applies one command. What cannot be read must stop the node: to skip it would be to diverge.
+    fn run(&mut self, index: u64, bytes: &[u8]) -> io::Result<Applied> {
+        let mut entry = decode(index, bytes).map_err(|why| self.stop(why))?;
+        if Mutant::ForgetRequest.is_planted() {
+            entry.request = None;
+        }
+        // openraft does not notice when its worker panics: the node would lead on and answer nobody.
+        let applied = catch_unwind(AssertUnwindSafe(|| apply(&mut self.state, &entry)));
+        if Mutant::StrayState.is_planted() && index == 30 {
+            self.state.cluster.id.push('?');
+        }
+        self.settled.extend(self.under_way.hash_if_any(&entry));
+        let applied = applied.map_err(|_| {
+            self.stop(format!(
+                "log entry {index} could not be applied: the program panicked"
+            ))
+        })?;
+        // A raise ends here who cannot follow, before anybody sees a State that this program might not understand.
+        release::check(self.state.cluster.version)
+            .map_err(|why| self.stop(format!("log entry {index}: {why}")))?;
+        Ok(applied)
+    }
+
+    /// A State of another release is no damage: the process ends as it does for an unknown entry.
+    fn stop_if_unknown(&self, error: io::Error) -> io::Error {
+        if error.kind() == io::ErrorKind::Unsupported {
+            self.fatal.raise(&error.to_string());
+        }
+        error
+    }
+
+    /// Tells the others in this process what was applied.
+    fn tell(&self, applied: &[Arc<Applied>]) -> io::Result<()> {
+        let told = catch_unwind(AssertUnwindSafe(|| self.sink.applied(applied)));
+        told.map_err(|_| {
+            self.stop("what was applied could not be handed on: the program panicked".to_owned())
+        })
+    }
+
+    fn stop(&self, why: String) -> io::Error {
+        self.fatal.raise(&why);
+        io::Error::new(io::ErrorKind::InvalidData, why)
+    }
+}
+
+impl RaftStateMachine<C> for StateMachine {
+    type SnapshotData = SnapshotFile;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        Ok((self.last, self.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
+    where
+        Strm: Stream<Item = io::Result<EntryResponder<C>>> + Unpin + openraft::OptionalSend,
+    {
+        let mut applied = Vec::new();
+        let mut responders = Vec::new();
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            let index = entry.log_id.index;
+            let committed = match entry.payload {
+                EntryPayload::Blank => {
+                    if Mutant::ReuseRevision.is_planted() {
+                        self.state.revision.0 = self.state.revision.0.saturating_sub(1);
+                    }
+                    self.nothing()
+                }
+                EntryPayload::Membership(membership) => {
+                    self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                    self.nothing()
+                }
+                EntryPayload::Normal(payload) => {
+                    let done = self.run(index, &payload.0)?;
+                    let committed = Committed {
+                        revision: done.revision,
+                        outcome: done.outcome.clone(),
+                    };
+                    applied.push(Arc::new(done));
+                    committed
+                }
+            };
+            self.last = Some(entry.log_id);
+            if let Some(compare) = self.compare.as_ref().filter(|compare| compare.is_wanted(index)) {
+                compare.take(index, &self.state);
+            }
+            responders.extend(responder.map(|responder| (responder, committed)));
+        }
+        // First everyone can read it, then those who asked are told: read your own writes.
+        if !applied.is_empty() {
+            self.tell(&applied)?;
+        }
+        self.board
+            .publish(&self.state, self.last.as_ref().map_or(0, |id| id.index));
+        self.under_way.settled(self.settled.drain(..));
+        for (responder, committed) in responders {
+            responder.send(committed);
+        }
+        Ok(())
+    }
+
+    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder> {
+        if self.disk.as_ref().is_some_and(|disk| disk.health().full) {
+            self.store.owe();
+            return None;
+        }
+        Some(self.get_snapshot_builder().await)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        let mut state = self.state.clone();
+        if Mutant::ShortSnapshot.is_planted() {
+            let end = state.regions.get_max().map(|(name, _)| name.clone());
+            end.and_then(|name| state.regions.remove(&name));
+        }
+        SnapshotBuilder {
+            meta: SnapshotMeta {
+                last_log_id: self.last,
+                last_membership: self.membership.clone(),
+            },
+            state: Some(state),
+            store: self.store.clone(),
+            sink: self.sink.clone(),
+            fatal: self.fatal.clone(),
+        }
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> io::Result<()> {
+        let began = Instant::now();
+        let loaded = loop {
+            let (store, snapshot, announced) = (self.store.clone(), snapshot.clone(), meta.last_log_id);
+            let taken = runtime::spawn_blocking(move || take_in(&store, &snapshot, announced.as_ref()));
+            match taken.await.map_err(io::Error::other)? {
+                // openraft ends a node that cannot take a snapshot in, and this passes.
+                Err(error) if files::is_wanting(&error) => {
+                    tracing::warn!(%error, "a snapshot cannot be taken in; it is tried again");
+                    time::sleep(AGAIN).await;
+                }
+                taken => break taken,
+            }
+        };
+        let (read, state) = loaded.map_err(|error| self.stop_if_unknown(error))?;
+        let former = self.board.published.load_full();
+        self.take_over(read, state);
+        // To free a whole State takes a while, and votes and appends wait for this thread.
+        runtime::spawn_blocking(move || drop(former));
+        self.sink.timer()(TimedEvent::SnapshotInstall, began.elapsed());
+        Ok(())
+    }
+
+    /// openraft applies nothing until this returns, and asks anew each time it tries to send a snapshot. So all of it is
+    /// read later, by whoever sends it.
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> io::Result<Option<openraft::alias::SnapshotOf<C, SnapshotFile>>> {
+        let store = self.store.clone();
+        let newest = runtime::spawn_blocking(move || store.newest()).await;
+        match newest.map_err(io::Error::other)? {
+            Ok(newest) => Ok(newest.map(|(meta, snapshot)| openraft::Snapshot { meta, snapshot })),
+            // A node whose State is in memory is well: another one is made of that.
+            Err(error) => {
+                tracing::warn!(%error, "the newest snapshot cannot be sent; another one is due");
+                self.store.owe();
+                let (meta, snapshot) = self.store.none();
+                Ok(Some(openraft::Snapshot { meta, snapshot }))
+            }
+        }
+    }
+}
+
+impl StateMachine {
+    fn nothing(&self) -> Committed {
+        Committed {
+            revision: self.state.revision,
+            outcome: Ok(reeve_domain::Answer::Done),
+        }
+    }
+}
+
+/// Only what was read whole may take the place of what is there.
+fn take_in(
+    store: &SnapshotStore,
+    snapshot: &SnapshotFile,
+    announced: Option<&LogId>,
+) -> io::Result<(SnapshotMeta, State)> {
+    let (read, state) = store.load(snapshot)?;
+    if read.last_log_id.as_ref() != announced {
+        let why = "the snapshot is not the one that was announced";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    release::check(state.cluster.version).map_err(|why| io::Error::new(io::ErrorKind::Unsupported, why))?;
+    store.take_in(snapshot, &read)?;
+    Ok((read, state))
+}
+
+/// Writes a snapshot of a cloned State, beside the running state machine.
+pub struct SnapshotBuilder {
+    meta: SnapshotMeta,
+    /// Until it is written.
+    state: Option<State>,
+    store: SnapshotStore,
+    sink: Arc<dyn AppliedSink>,
+    fatal: Fatal,
+}
+
+type Snapshot = openraft::alias::SnapshotOf<C, SnapshotFile>;
+
+impl RaftSnapshotBuilder<C> for SnapshotBuilder {
+    type SnapshotData = SnapshotFile;
+
+    /// openraft ends a node whose snapshot fails. Without room, or a file handle, it is owed instead: the log keeps what
+    /// would have been in it, and openraft passes over one that holds nothing.
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        match self.write().await {
+            Err(error) if !files::has_failed(&error) => {
+                tracing::warn!(%error, "no snapshot could be made; it is tried again");
+                self.store.owe();
+                let (meta, snapshot) = self.store.none();
+                Ok(openraft::Snapshot { meta, snapshot })
+            }
+            written => written,
+        }
+    }
+}
+
+impl SnapshotBuilder {
+    /// Writes it, and ends the node when the disk itself fails: what was written before may be lost, too.
+    pub(crate) async fn write(&mut self) -> io::Result<Snapshot> {
+        let began = Instant::now();
+        // It must end in the background, too: with it goes all that was changed since it was cloned.
+        let state = self.state.take();
+        let state = state.ok_or_else(|| io::Error::other("this snapshot was written before"))?;
+        let (meta, store, sink) = (self.meta.clone(), self.store.clone(), self.sink.clone());
+        let (is_behind, fatal) = (Mutant::ArchiveBehind.is_planted(), self.fatal.clone());
+        let written = runtime::in_background(move || {
+            let revision = state.revision;
+            let make_durable = || match sink.make_durable(revision) {
+                Err(NotDurable::Yet(error)) => Err(error),
+                Err(NotDurable::Ever(error)) => {
+                    fatal.raise_for("the archive cannot be flushed", &error);
+                    Err(error)
+                }
+                Ok(()) => Ok(()),
+            };
+            store
+                .write(&meta, &state, || if is_behind { Ok(()) } else { make_durable() })
+                .map(|snapshot| (meta, snapshot))
+        });
+        let written = written.await.map_err(io::Error::other)?;
+        let (meta, snapshot) = written.inspect_err(|error| {
+            if files::has_failed(error) {
+                self.fatal.raise_for("a snapshot cannot be written", error);
+            }
+        })?;
+        self.sink.timer()(TimedEvent::SnapshotWrite, began.elapsed());
+        Ok(openraft::Snapshot { meta, snapshot })
+    }
+}

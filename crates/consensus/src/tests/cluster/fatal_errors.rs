@@ -1,0 +1,280 @@
+//! Which failures stop a node, and which must not.
+
+use std::io;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+use openraft::RaftSnapshotBuilder;
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use parking_lot::Mutex;
+use reeve_domain::{Applied, Revision, State};
+use reeve_storage::files;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use super::Cluster;
+use crate::log::LogStore;
+use crate::log::tail_check;
+use crate::log::wal::vote_from_wal;
+use crate::snapshot::SnapshotStore;
+use crate::state_machine::{SharedState, StateMachine};
+use crate::tests::storage::log_store::{append_all, begin_to_append, copy, entry};
+use crate::tests::storage::snapshots::snapshot_at;
+use crate::types::{SnapshotMeta, log_id};
+use crate::{AppliedSink, Fatal, NotDurable};
+use reeve_storage::envelope::Sealer;
+
+/// Small enough that a few records need another file of the log.
+const CHUNK_BYTES: usize = 700;
+/// Set for a test that has a process of its own.
+const ALONE: &str = "REEVE_TEST_ALONE";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_ends_when_a_part_of_it_panicked() {
+    let cluster = Cluster::founded(1_000).await;
+    let node = cluster.nodes[&1].consensus.clone();
+    node.spawn(async { panic!("on purpose") });
+    let why = cluster.end_of(1).await;
+    assert!(why.contains("a task of consensus panicked"), "{why}");
+
+    cluster.ended.lock().clear();
+    let gone = node.raft().with_raft_state(|_| panic!("on purpose")).await;
+    assert!(gone.is_err());
+    let why = cluster.end_of(1).await;
+    assert!(why.contains("panicked"), "{why}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_stops_in_order_does_not_say_that_it_panicked() {
+    let mut cluster = Cluster::founded(1_000).await;
+    cluster.stop(1).await;
+    assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
+}
+
+/// An archive on a disk that does not take it.
+struct FailingSink(Mutex<Option<NotDurable>>);
+
+impl AppliedSink for FailingSink {
+    fn applied(&self, _: &[Arc<Applied>]) {}
+
+    fn installed(&self, _: &State) {}
+
+    fn make_durable(&self, _: Revision) -> Result<(), NotDurable> {
+        self.0.lock().take().map_or(Ok(()), Err)
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_waits_for_room_and_ends_the_node_when_its_disk_failed() {
+    let full = || io::Error::from(io::ErrorKind::StorageFull);
+    let failed = || io::Error::from_raw_os_error(5);
+    let cases = [
+        (NotDurable::Yet(full()), false, false),
+        (NotDurable::Ever(full()), false, true),
+        (NotDurable::Ever(failed()), true, true),
+    ];
+    for (refusal, is_error, is_end) in cases {
+        let (folder, ended) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())));
+        let heard = ended.clone();
+        let fatal = Fatal::new(move |why| heard.lock().push(why.to_owned()));
+        let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+        snapshot_at(&store, 10);
+        let told = format!("{refusal:?}");
+        let sink = Arc::new(FailingSink(Mutex::new(Some(refusal))));
+        let best = store.best(None);
+        let mut machine = StateMachine::begin(best, store.clone(), SharedState::new(), sink, fatal).unwrap();
+        let built = machine.get_snapshot_builder().await.build_snapshot().await;
+        assert_eq!(built.is_err(), is_error, "{told}");
+        assert_eq!(!ended.lock().is_empty(), is_end, "{told}");
+        assert_eq!(store.is_owed(), !is_error, "{told}");
+        if let Ok(nothing) = built {
+            assert_eq!(nothing.meta.last_log_id, None, "openraft passes over it");
+            machine
+                .get_snapshot_builder()
+                .await
+                .build_snapshot()
+                .await
+                .unwrap();
+            assert!(!store.is_owed(), "it is made when it is tried again");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_cannot_write_snapshots_goes_on_and_makes_up_for_it() {
+    let cluster = Cluster::founded(10).await;
+    let folder = cluster.folder(1).join("snapshots");
+    let aside = folder.with_extension("aside");
+    std::fs::rename(&folder, &aside).unwrap();
+    std::fs::write(&folder, b"no folder").unwrap();
+    for number in 0..40 {
+        cluster.region(1, &format!("r{number}"), None).await;
+    }
+    let node = &cluster.nodes[&1].consensus;
+    cluster.wait_until(1, |node| node.owes_snapshot()).await;
+    std::fs::remove_file(&folder).unwrap();
+    std::fs::rename(&aside, &folder).unwrap();
+    // Nobody writes any more: it comes by itself.
+    cluster.wait_until(1, |node| !node.owes_snapshot()).await;
+    let (meta, _) = node.snapshots().newest().unwrap().unwrap();
+    assert!(meta.last_log_id.unwrap().index >= 40);
+    assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
+}
+
+/// openraft would say only that the log failed, and that ends a node for good.
+#[tokio::test]
+async fn a_log_that_finds_no_place_for_another_file_says_so_itself() {
+    for what in ["a vote", "a cut", "a commit", "a purge"] {
+        let (folder, ended) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(String::new())));
+        let heard = ended.clone();
+        let fatal = Fatal::new(move |why| *heard.lock() = why.to_owned());
+        let sealer = Sealer::new(&[1; 32]);
+        let mut log = LogStore::open_in_chunks(folder.path(), sealer, fatal, CHUNK_BYTES).unwrap();
+        append_all(&mut log, (1..60).map(entry).collect()).await;
+        std::fs::remove_dir_all(folder.path().join("wal")).unwrap();
+        for step in 1..59 {
+            let written = match what {
+                "a vote" => log.save_vote(&vote_from_wal(((step, 1), 0))).await,
+                "a cut" => log.truncate_after(Some(log_id(1, 1, 59 - step))).await,
+                "a commit" => log.save_committed(Some(log_id(1, 1, step))).await,
+                _ => log.purge(log_id(1, 1, step)).await,
+            };
+            if written.is_err() {
+                break;
+            }
+        }
+        let why = ended.lock().clone();
+        assert!(why.contains("the log cannot grow"), "{what}: {why:?}");
+    }
+}
+
+/// The log's writer ends where it cannot remove an old file, and drops the flushes that wait behind that.
+#[tokio::test]
+async fn a_log_whose_writer_has_ended_ends_the_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let (told, heard) = channel();
+    let fatal = Fatal::new(move |why| drop(told.send(why.to_owned())));
+    let sealer = Sealer::new(&[1; 32]);
+    let mut log = LogStore::open_in_chunks(folder.path(), sealer, fatal, CHUNK_BYTES).unwrap();
+    append_all(&mut log, (1..60).map(entry).collect()).await;
+    let oldest = tail_check::chunks(&folder.path().join("wal")).unwrap().remove(0);
+    std::fs::remove_file(oldest).unwrap();
+    while log.flushing_for().is_some() {
+        std::thread::yield_now();
+    }
+
+    // The flush that takes the purge along is held until another one waits behind it.
+    let (go, gate) = channel::<()>();
+    let gate = Mutex::new(gate);
+    log.tell(Arc::new(move |_, _| {
+        gate.lock().recv().ok();
+    }));
+    log.purge(log_id(1, 1, 50)).await.unwrap();
+    let first = begin_to_append(&mut log, vec![entry(60)]).await;
+    let _behind = begin_to_append(&mut log, vec![entry(61)]).await;
+    drop(go);
+    first.await;
+    let why = heard.recv_timeout(Duration::from_secs(20));
+    let why = why.expect("the node lives on, and flushes nothing any more");
+    assert!(
+        why.contains("the log's writer has ended") && why.contains("No such file"),
+        "{why}"
+    );
+    let later = log.save_vote(&vote_from_wal(((2, 1), 0))).await;
+    assert!(later.is_err(), "whoever comes later is not kept waiting");
+}
+
+/// File handles are counted for a whole process: the test begins one in which nobody else needs any.
+#[test]
+fn a_snapshot_that_found_no_file_handle_is_taken_in_later() {
+    if std::env::var_os(ALONE).is_none() {
+        let run = Command::new(std::env::current_exe().unwrap())
+            .arg("a_snapshot_that_found_no_file_handle_is_taken_in_later")
+            .env(ALONE, "1")
+            .output()
+            .unwrap();
+        assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stdout));
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1, 1, 9)),
+        ..Default::default()
+    };
+    let draft = store.writer(&meta).unwrap().finish().unwrap();
+    let before = getrlimit(Resource::Nofile);
+    let none = Rlimit {
+        current: Some(0),
+        ..before
+    };
+    setrlimit(Resource::Nofile, none).unwrap();
+    let refused = store.take_in(&draft, &meta);
+    setrlimit(Resource::Nofile, before).unwrap();
+    assert!(files::is_wanting(&refused.unwrap_err()));
+    store.take_in(&draft, &meta).unwrap();
+}
+
+#[test]
+fn an_old_snapshot_that_stays_keeps_no_new_one_out() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    // No file, so nobody removes it as one.
+    std::fs::create_dir(folder.path().join("snapshot-0")).unwrap();
+    for index in [10, 20, 30] {
+        snapshot_at(&store, index);
+    }
+    let (newest, _) = store.newest().unwrap().unwrap();
+    assert_eq!(newest.last_log_id, Some(log_id(1, 1, 30)));
+}
+
+/// What a backup or the snapshot of a machine does: all of the folder is as it was.
+fn put_back(from: &Path, to: &Path) {
+    for entry in std::fs::read_dir(to).unwrap() {
+        let path = entry.unwrap().path();
+        match path.is_dir() {
+            true => std::fs::remove_dir_all(path).unwrap(),
+            false => std::fs::remove_file(path).unwrap(),
+        }
+    }
+    for file in crate::tests::storage::log_store::walk(from) {
+        let place = to.join(file.strip_prefix(from).unwrap());
+        std::fs::create_dir_all(place.parent().unwrap()).unwrap();
+        std::fs::copy(&file, place).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_folder_that_was_put_back_as_a_whole_is_told_from_one_that_is_behind() {
+    let mut cluster = Cluster::of_three(1_000).await;
+    let leader = cluster.leader().await;
+    let away = if leader == 3 { 2 } else { 3 };
+    cluster.stop(away).await;
+    let older = copy(cluster.folder(away));
+    for number in 0..5 {
+        cluster.region(leader, &format!("r{number}"), None).await;
+    }
+    // It was away, and has all that it ever acknowledged.
+    cluster.start(away).await;
+    let last = cluster.nodes[&leader].consensus.published().applied_index;
+    cluster
+        .wait_until(away, |node| node.published().applied_index >= last)
+        .await;
+    for other in cluster.nodes.keys().filter(|id| **id != away) {
+        cluster
+            .wait_until(*other, |node| node.others().held_by(away) >= last)
+            .await;
+    }
+    assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
+
+    cluster.stop(away).await;
+    put_back(older.path(), cluster.folder(away));
+    cluster.start(away).await;
+    let why = cluster.end_of(away).await;
+    assert!(why.contains("was rolled back") && why.contains("rejoin"), "{why}");
+    // The others go on without it.
+    cluster.region(leader, "after", None).await;
+    assert!(cluster.ended.lock().iter().all(|(id, _)| *id == away));
+}

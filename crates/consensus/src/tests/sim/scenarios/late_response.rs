@@ -1,0 +1,132 @@
+//! Scenario: delayed append responses reach a leader that has since been partitioned.
+//!
+//! ```text
+//! leader ── entry ──► both ── answers ──┤ held back
+//! leader ──┤ nobody hears it from here on; a read begins
+//!              first answer ─► committed ─► "committed", with no entry, is sent and never arrives
+//!              second answer ─► names the same entry as an answer to that would
+//! ```
+//! Who takes the second for an answer to what was sent last believes that a quorum follows it now. A leader that was
+//! frozen finds just such answers when it wakes, and another may have acknowledged much meanwhile.
+
+use std::time::Duration;
+
+use reeve_domain::Actor;
+use tokio::sync::oneshot;
+
+use crate::mutant::Mutant;
+use crate::tests::cluster::entry;
+use crate::tests::sim::client::{region, say};
+use crate::tests::sim::cluster::{ClusterSize, SimCluster, aside};
+use crate::tests::sim::environment::runtime::time::{now, sleep};
+use crate::tests::sim::membership;
+use crate::tests::sim::run::scene;
+use crate::{Consensus, ReadConsistency};
+
+const THREE: ClusterSize = ClusterSize {
+    nodes: 3,
+    clients: 0,
+    snapshot_entries: 1_000,
+    trailing_entries: 100,
+};
+/// A message on an open way has arrived after so long, and what it causes has happened.
+const STEP: Duration = Duration::from_millis(90);
+const NOT_HEARD: &str = "an answer that came in time was not heard";
+
+async fn answers_come_late(world: SimCluster, idle: Duration) {
+    let (net, oracle) = (world.net(), world.oracle());
+    assert!(membership::found(&world).await, "the cluster is founded");
+    say(&world, region("first"), "first").await.expect("an answer");
+    sleep(idle).await;
+    let id = world.leader().expect("a leader");
+    let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != id).collect();
+
+    others.iter().for_each(|other| net.cut(*other, id));
+    let write = at(&world, id, |leader| async move {
+        let entry = entry(Actor::Pilot, Some("last"), region("last"));
+        leader.propose(entry, now() + 5 * STEP).await.is_ok()
+    });
+    sleep(STEP).await;
+    others.iter().for_each(|other| net.cut(id, *other));
+    let unheard_since = now();
+
+    let read = at(&world, id, |leader| async move {
+        leader
+            .read(ReadConsistency::Linearizable, now() + 4 * STEP)
+            .await
+            .is_ok()
+    });
+    for other in others {
+        sleep(STEP).await;
+        net.mend(other, id);
+    }
+    if write.await != Ok(true) {
+        return oracle.fail(NOT_HEARD.to_owned());
+    }
+    sleep(STEP).await;
+
+    let age = world.consensus(id).expect("it runs").staleness();
+    let unheard = now() - unheard_since;
+    let mut wrong = Vec::new();
+    if read.await == Ok(true) {
+        wrong.push("answers a linearizable read".to_owned());
+    }
+    if let Some(age) = age.filter(|age| *age < unheard) {
+        wrong.push(format!("calls its view {age:?} old"));
+    }
+    if !wrong.is_empty() {
+        let wrong = wrong.join(" and ");
+        oracle.fail(format!("a leader that nobody has heard for {unheard:?} {wrong}"));
+    }
+}
+
+/// Begins something at a node.
+fn at<F>(
+    world: &SimCluster,
+    id: u64,
+    work: impl FnOnce(Consensus) -> F + Send + 'static,
+) -> oneshot::Receiver<bool>
+where
+    F: Future<Output = bool> + Send + 'static,
+{
+    let (world, (done, told)) = (world.clone(), oneshot::channel());
+    aside(async move {
+        // The scene may be over.
+        let _ = done.send(world.at(id, work).await == Some(true));
+    });
+    told
+}
+
+/// What went wrong, after each time in which nobody wrote.
+fn wrong(planted: Option<Mutant>) -> Vec<String> {
+    let planted = planted.map(|mutant| (mutant, None));
+    let play = |seed| {
+        let idle = STEP * seed;
+        scene(
+            seed.into(),
+            planted,
+            || THREE,
+            move |world| answers_come_late(world, idle),
+        )
+        .wrong
+    };
+    (1..=6).filter_map(play).collect()
+}
+
+#[test]
+fn a_late_answer_does_not_show_that_a_quorum_follows_now() {
+    assert_eq!(wrong(None), [""; 0]);
+}
+
+#[test]
+fn a_leader_that_takes_a_late_answer_for_a_new_one_is_found() {
+    let wrong = wrong(Some(Mutant::EveryAnswer));
+    let is_both = |wrong: &String| wrong.contains("answers a linearizable read and calls its view");
+    assert!(wrong.iter().any(is_both), "{wrong:?}");
+}
+
+#[test]
+fn a_stream_that_is_cut_for_a_silence_in_which_it_owed_nothing_is_found() {
+    let wrong = wrong(Some(Mutant::SilenceFromAnswer));
+    assert!(wrong.iter().any(|wrong| wrong == NOT_HEARD), "{wrong:?}");
+}

@@ -1,0 +1,83 @@
+//! Scenario: under its old vote, a leader sends a follower an index committed under a later vote.
+
+use std::time::Duration;
+
+use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
+use reeve_proto::internal::v1 as wire;
+
+use crate::mutant::Mutant;
+use crate::network::channels::ChannelKind;
+use crate::tests::sim::cluster::{ClusterSize, SimCluster};
+use crate::tests::sim::environment::runtime::time::sleep;
+use crate::tests::sim::membership;
+use crate::tests::sim::run::scene;
+use crate::types::{C, Entry, LogId, Vote, log_id};
+
+const THREE: ClusterSize = ClusterSize {
+    nodes: 3,
+    clients: 0,
+    snapshot_entries: 1_000,
+    trailing_entries: 100,
+};
+
+async fn committed(world: &SimCluster, id: u64) -> LogId {
+    let asked = world.at(id, |node| async move {
+        let asked = node
+            .raft()
+            .with_raft_state(|state| state.local_committed().copied());
+        asked.await.expect("it runs")
+    });
+    asked.await.flatten().expect("an entry")
+}
+
+/// One follower plays a leader by hand, and sends the other an entry.
+async fn a_leader_speaks_of_a_later_one(world: SimCluster) {
+    assert!(membership::found(&world).await, "the cluster is founded");
+    sleep(Duration::from_millis(200)).await;
+    let leader = world.leader().expect("a leader");
+    let others: Vec<u64> = world.nodes().into_iter().filter(|id| *id != leader).collect();
+    let (from, to) = (others[0], others[1]);
+    let before = committed(&world, to).await;
+    let term = before.leader_id.term + 1;
+    let own = log_id(term, from, before.index + 1);
+    for (said, believed) in [(log_id(term + 2, from, own.index), before), (own, own)] {
+        let request = AppendEntriesRequest::<C> {
+            vote: Vote::new_committed(term, from),
+            prev_log_id: Some(before),
+            entries: vec![Entry {
+                log_id: own,
+                payload: EntryPayload::Blank,
+            }],
+            leader_commit: Some(said),
+        };
+        let sent = world.at(from, move |node| async move {
+            let address = node.address_of(to).expect("an address");
+            let mut client = node.links().client(to, &address, ChannelKind::Append);
+            let envelope = node.links().envelope(to, &request).expect("it is packed");
+            client.append(wire::AppendRequest { envelope }).await.is_ok()
+        });
+        assert_eq!(sent.await, Some(true));
+        assert_eq!(
+            committed(&world, to).await,
+            believed,
+            "what it takes for committed"
+        );
+    }
+}
+
+#[test]
+fn a_follower_takes_the_entry_and_not_the_commit() {
+    assert_eq!(
+        scene(1, None, || THREE, a_leader_speaks_of_a_later_one).wrong,
+        None
+    );
+}
+
+#[test]
+fn a_follower_that_takes_the_commit_of_a_later_leader_is_found() {
+    let planted = Some((Mutant::BelieveLaterCommit, None));
+    let wrong = scene(1, planted, || THREE, a_leader_speaks_of_a_later_one).wrong;
+    let wrong = wrong.unwrap_or_default();
+    assert!(wrong.contains("what it takes for committed"), "{wrong:?}");
+}

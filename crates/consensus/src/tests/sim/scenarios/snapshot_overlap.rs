@@ -1,0 +1,257 @@
+//! Scenarios in which a snapshot overlaps a follower's own log.
+//!
+//! The follower's entries are unflushed, or not known to be committed, or from a later leader than the snapshot's last
+//! entry.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use openraft::EntryPayload;
+use openraft::alias::SnapshotOf;
+use openraft::raft::AppendEntriesRequest;
+use reeve_domain::Actor;
+
+use crate::Consensus;
+use crate::mutant::Mutant;
+use crate::network::workarounds;
+use crate::snapshot::SnapshotFile;
+use crate::tests::cluster::entry;
+use crate::tests::sim::cluster::{ClusterSize, SimCluster, aside};
+use crate::tests::sim::environment::runtime::time::{now, sleep};
+use crate::tests::sim::run::scene;
+use crate::tests::sim::{client, membership};
+use crate::types::{C, Entry, LogId, Vote, log_id};
+
+const THREE: ClusterSize = ClusterSize {
+    nodes: 3,
+    clients: 0,
+    snapshot_entries: 1_000,
+    trailing_entries: 0,
+};
+/// The leader keeps its log, and sends no snapshot by itself.
+const WITH_LOG: ClusterSize = ClusterSize {
+    trailing_entries: 100,
+    ..THREE
+};
+const STALL: Duration = Duration::from_secs(5);
+const STEP: Duration = Duration::from_millis(90);
+
+/// The leader's vote, and a snapshot of what it has applied.
+async fn snapshot_of(leader: Consensus) -> (Vote, SnapshotOf<C, SnapshotFile>) {
+    leader.snapshot_now().await.expect("it is begun");
+    sleep(STEP).await;
+    let snapshot = leader.raft().get_snapshot().await.expect("it runs");
+    (
+        leader.vote().await.expect("a vote"),
+        snapshot.expect("it is made"),
+    )
+}
+
+async fn write_three(leader: &Consensus) {
+    for name in ["one", "two", "three"] {
+        let entry = entry(Actor::Pilot, None, client::region(name));
+        let written = leader.propose(entry, now() + STALL).await;
+        written.expect("two are enough");
+    }
+}
+
+/// A follower that has heard nothing of three entries, and a snapshot of them.
+async fn left_behind(world: &SimCluster) -> (u64, Vote, SnapshotOf<C, SnapshotFile>) {
+    assert!(membership::found(world).await, "the cluster is founded");
+    sleep(STEP).await;
+    let id = world.leader().expect("a leader");
+    let behind = world.nodes().into_iter().find(|other| *other != id);
+    let behind = behind.expect("a follower");
+    world.net().cut(id, behind);
+    let made = world.at(id, |leader| async move {
+        write_three(&leader).await;
+        snapshot_of(leader).await
+    });
+    let (vote, mut sent) = made.await.expect("it runs");
+    // Each node has a key of its own.
+    let store = |node| world.consensus(node).expect("it runs").snapshots().clone();
+    let (meta, state) = store(id).load(&sent.snapshot).expect("it is whole");
+    let mut writer = store(behind).writer(&meta).expect("a draft");
+    writer.write_state(&state).expect("it is written");
+    sent.snapshot = writer.finish().expect("it is written");
+    (behind, vote, sent)
+}
+
+async fn entries_overtake_a_snapshot(world: SimCluster) {
+    let (id, vote, snapshot) = left_behind(&world).await;
+    let last = snapshot.meta.last_log_id.expect("an entry").index;
+    let (inside, disk) = (world.clone(), world.disk(id).expect("a disk"));
+    let durable = world.at(id, move |follower| async move {
+        // It begins, finds that the entries are lacking, and stands still.
+        let mut install = pin!(workarounds::install(follower.raft(), vote, snapshot));
+        assert!(futures::poll!(&mut install).is_pending());
+        sleep(STEP).await;
+        disk.stall(STALL);
+        inside.net().heal();
+        let has_all = || follower.published().applied_index >= last;
+        assert!(inside.until(STALL / 2, has_all).await, "the entries come");
+        assert!(disk.durable_end() < last, "they wait for their flush");
+        install.await.expect("it runs");
+        disk.durable_end()
+    });
+    let durable = durable.await.expect("it runs");
+    if durable < last {
+        let why = format!("node {id} is said to hold entry {last}, and has flushed {durable}");
+        world.oracle().fail(why);
+    }
+}
+
+/// Has a node append an empty entry for a leader of this term; whether it did.
+async fn append(follower: &Consensus, vote: Vote, previous: LogId) -> bool {
+    let leader = vote.leader_id;
+    let request = AppendEntriesRequest {
+        vote,
+        prev_log_id: Some(previous),
+        entries: vec![Entry {
+            log_id: log_id(leader.term, leader.node_id, previous.index + 1),
+            payload: EntryPayload::Blank,
+        }],
+        leader_commit: None,
+    };
+    let answer = follower.raft().append_entries(request).await;
+    answer.is_ok_and(|answer| answer.is_success())
+}
+
+/// The two leaders that follow are played by hand: one writes an entry to this node alone, the next sends the snapshot.
+async fn a_log_ends_with_a_later_leader(world: SimCluster) {
+    let (id, vote, snapshot) = left_behind(&world).await;
+    let last = snapshot.meta.last_log_id.expect("an entry");
+    let later = move |terms| Vote::new_committed(vote.leader_id.term + terms, vote.leader_id.node_id);
+    world.net().cut(id, vote.leader_id.node_id);
+    let goes_on = world.at(id, move |follower| async move {
+        let own = follower
+            .raft()
+            .with_raft_state(|state| state.log_ids.last().copied());
+        let own = own.await.expect("it runs").expect("an entry");
+        assert!(append(&follower, later(1), own).await);
+        let installed = workarounds::install(follower.raft(), later(2), snapshot).await;
+        installed.is_ok() && append(&follower, later(2), last).await
+    });
+    if goes_on.await != Some(true) {
+        world
+            .oracle()
+            .fail(format!("node {id} takes nothing behind its snapshot"));
+    }
+}
+
+async fn a_snapshot_brings_nothing_new(world: SimCluster) {
+    assert!(membership::found(&world).await, "the cluster is founded");
+    let id = world.leader().expect("a leader");
+    let slow = world.nodes().into_iter().find(|other| *other != id);
+    let slow = slow.expect("a follower");
+    let (leader, disk) = (
+        world.consensus(id).expect("it runs"),
+        world.disk(slow).expect("a disk"),
+    );
+
+    disk.stall(STALL);
+    let written = world.at(id, |leader| async move {
+        write_three(&leader).await;
+        // The follower hears what is committed.
+        sleep(Duration::from_millis(100)).await;
+        leader.snapshot_now().await.expect("a snapshot");
+        leader.status().last_index
+    });
+    let last = written.await.expect("it runs");
+
+    let matched = || leader.group().matched[&slow];
+    assert!(
+        world.until(3 * STALL, || matched() >= last).await,
+        "it catches up"
+    );
+    let durable = disk.durable_end();
+    if durable < last {
+        let why = format!("node {slow} is said to hold entry {last}, and has flushed {durable}");
+        world.oracle().fail(why);
+    }
+}
+
+async fn a_snapshot_ends_inside_the_log(world: SimCluster) {
+    assert!(membership::found(&world).await, "the cluster is founded");
+    sleep(STEP).await;
+    let (net, id) = (world.net(), world.leader().expect("a leader"));
+    let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != id).collect();
+    let (unheard, other) = (others[0], others[1]);
+
+    // Both take the first entry, and one the second, too. That one does not hear that the first is committed.
+    others.iter().for_each(|from| net.cut(*from, id));
+    for (name, last_to_take_it) in [("one", other), ("two", unheard)] {
+        let world = world.clone();
+        aside(async move {
+            let entry = entry(Actor::Pilot, None, client::region(name));
+            let write = |leader: Consensus| async move { leader.propose(entry, now() + STALL).await };
+            world.at(id, write).await;
+        });
+        sleep(STEP).await;
+        net.cut(id, last_to_take_it);
+    }
+    net.mend(other, id);
+    sleep(STEP).await;
+    let (vote, snapshot) = world.at(id, snapshot_of).await.expect("it runs");
+    // It overtakes every heartbeat.
+    let taken = world.at(unheard, |follower| async move {
+        workarounds::install(follower.raft(), vote, snapshot)
+            .await
+            .is_ok()
+    });
+    assert_eq!(taken.await, Some(true));
+    net.heal();
+
+    let last = world.consensus(id).expect("it runs").status().last_index;
+    let follower = world.consensus(unheard).expect("it runs");
+    let has_all = || follower.published().applied_index >= last;
+    assert!(world.until(STALL, has_all).await, "it catches up");
+}
+
+fn wrong<F>(planted: Option<Mutant>, size: fn() -> ClusterSize, what: fn(SimCluster) -> F) -> Option<String>
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    scene(1, planted.map(|mutant| (mutant, None)), size, what).wrong
+}
+
+#[test]
+fn a_snapshot_of_what_a_node_has_is_answered_when_that_is_flushed() {
+    assert_eq!(wrong(None, || THREE, a_snapshot_brings_nothing_new), None);
+    assert_eq!(wrong(None, || WITH_LOG, entries_overtake_a_snapshot), None);
+}
+
+#[test]
+fn an_answer_to_a_snapshot_before_the_flush_is_found() {
+    let planted = Some(Mutant::SnapshotBeforeFlush);
+    let wrong = wrong(planted, || WITH_LOG, entries_overtake_a_snapshot).unwrap_or_default();
+    assert!(wrong.contains("is said to hold"), "{wrong:?}");
+}
+
+#[test]
+fn a_follower_goes_on_behind_a_snapshot_whoever_wrote_the_end_of_its_log() {
+    assert_eq!(wrong(None, || WITH_LOG, a_log_ends_with_a_later_leader), None);
+}
+
+#[test]
+fn a_later_tail_that_outlives_a_snapshot_is_found() {
+    let planted = Some(Mutant::KeepLaterTail);
+    let wrong = wrong(planted, || WITH_LOG, a_log_ends_with_a_later_leader).unwrap_or_default();
+    assert!(wrong.contains("Some(upto) > self.last()"), "{wrong:?}");
+}
+
+#[test]
+fn a_follower_that_has_more_than_a_snapshot_goes_on_with_its_log() {
+    assert_eq!(wrong(None, || THREE, a_snapshot_ends_inside_the_log), None);
+}
+
+#[test]
+fn a_snapshot_that_is_installed_inside_a_log_is_found() {
+    let wrong = wrong(
+        Some(Mutant::SnapshotInsideLog),
+        || THREE,
+        a_snapshot_ends_inside_the_log,
+    )
+    .unwrap_or_default();
+    assert!(wrong.contains("expect submitted"), "{wrong:?}");
+}

@@ -1,0 +1,142 @@
+//! Snapshots that store State in pieces: their golden bytes, and the errors for malformed ones.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::sync::Arc;
+
+use reeve_domain::restore::{Clash, Dispute};
+use reeve_domain::tenant::Setting;
+use reeve_domain::{Revision, State, Tenant, version};
+use reeve_storage::envelope::Sealer;
+use serde_bytes::ByteBuf;
+
+use crate::codec::decode::PartialState;
+use crate::gold;
+use crate::snapshot::SnapshotStore;
+use crate::tests::cluster::name;
+use crate::types::SnapshotMeta;
+
+/// The last piece, behind its length.
+const END: &[u8] = b"\0\0\0\0\0\0\0\x04\xa3End";
+
+/// A State with every noun in it, and a tenant of which no two columns are alike and none is empty.
+fn busy() -> State {
+    let golden = include_str!("../../../../domain/tests/golden/state.v4/busy.hex");
+    let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
+    let mut state: State = rmp_serde::from_slice(&bytes).unwrap();
+    state.cluster.version = version::PIECES;
+    let mut tenant = Tenant::clone(state.find_tenant("cho-ray").unwrap());
+    assert!(tenant.unready.is_some() && tenant.operation.is_some() && tenant.credential.rotated.is_some());
+    (tenant.schema.target, tenant.schema.applied, tenant.legal_hold) = (12, 11, true);
+    tenant.settings.insert("beds".into(), Setting::Int(1_800));
+    tenant.labels.insert("tier".into(), "gold".into());
+    tenant.dispute = Some(Box::new(Dispute {
+        clashes: vec![Clash::Gone {
+            agent: name("vn-1"),
+            revision: Revision(5),
+        }],
+        claims: tenant.claims.to_vec(),
+    }));
+    state.tenants.insert(tenant.id.clone(), Arc::new(tenant));
+    state
+}
+
+fn with_store<T>(work: impl FnOnce(SnapshotStore) -> T) -> T {
+    let folder = tempfile::tempdir().unwrap();
+    work(SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap())
+}
+
+/// What lies under the blocks of its snapshot.
+fn written(state: &State) -> Vec<u8> {
+    with_store(|store| {
+        let file = store.write(&SnapshotMeta::default(), state, || Ok(())).unwrap();
+        let mut bytes = Vec::new();
+        store.blocks(&file).unwrap().read_to_end(&mut bytes).unwrap();
+        bytes
+    })
+}
+
+/// Loads a whole file with these bytes under its blocks.
+fn load(bytes: &[u8]) -> io::Result<State> {
+    with_store(|store| {
+        let mut writer = store.writer(&SnapshotMeta::default()).unwrap();
+        writer.write_all(bytes).unwrap();
+        store.load(&writer.finish().unwrap()).map(|(_, state)| state)
+    })
+}
+
+fn replaced(bytes: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
+    let at = bytes.windows(old.len()).position(|there| there == old).unwrap();
+    [&bytes[..at], new, &bytes[at + old.len()..]].concat()
+}
+
+#[test]
+fn golden_pieces_are_read_as_they_were_written() {
+    let golden = gold::kept("pieces.v1/busy", &ByteBuf::from(written(&busy())));
+    assert_eq!(load(&golden).unwrap(), busy());
+    assert!(written(&busy()) == *golden, "they are written in another way now");
+}
+
+#[test]
+fn a_state_without_a_cluster_version_is_written_whole() {
+    let mut state = busy();
+    state.cluster.version = 0;
+    assert!(written(&state) == rmp_serde::to_vec_named(&state).unwrap());
+    assert_eq!(load(&written(&state)).unwrap(), state);
+}
+
+/// That is how a program of before tells a later release from damage.
+#[test]
+fn who_knows_no_pieces_reads_no_state_and_sees_the_version() {
+    let bytes = written(&busy());
+    let error = rmp_serde::from_slice::<State>(&bytes).unwrap_err();
+    assert!(error.to_string().contains("unknown field `pieces`"), "{error}");
+    let seen: PartialState = rmp_serde::from_slice(&bytes).unwrap();
+    assert_eq!(seen.cluster.version, version::PIECES);
+}
+
+#[test]
+fn pieces_of_a_later_release_are_no_damage() {
+    let bytes = written(&busy());
+    // Its last piece, right behind its head.
+    let head = |version: u8| {
+        [
+            b"\x82\xa6pieces\x01\xa7cluster\x81\xa7version",
+            &[version][..],
+            END,
+        ]
+        .concat()
+    };
+    assert_eq!(load(&head(8)).unwrap_err().kind(), ErrorKind::InvalidData);
+    let cases = [
+        (head(99), "no beginning"),
+        (replaced(&bytes, b"pieces\x01", b"pieces\x02"), "have layout 2"),
+        (replaced(&bytes, b"Heads", b"Hands"), "unknown variant `Hands`"),
+        (
+            replaced(&bytes, b"policy_rev", b"policy_law"),
+            "unknown field `policy_law`",
+        ),
+    ];
+    for (later, what) in cases {
+        let error = load(&later).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
+        let said = error.to_string();
+        assert!(
+            said.contains(what) && said.contains("a State of cluster version"),
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn pieces_that_end_early_or_late_are_damage() {
+    let mut empty = State::default();
+    empty.cluster.version = version::PIECES;
+    let bytes = written(&empty);
+    let early = (0..bytes.len()).map(|len| bytes[..len].to_vec());
+    let endless = replaced(&bytes, END, &[&[0xff], &END[1..]].concat());
+    for odd in early.chain([endless, [&bytes[..], &[0]].concat()]) {
+        let error = load(&odd).unwrap_err();
+        let is_damage = matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof);
+        assert!(is_damage, "{} bytes: {error}", odd.len());
+    }
+}

@@ -1,0 +1,361 @@
+//! Tests of the snapshot store alone.
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use openraft::RaftSnapshotBuilder;
+use openraft::storage::RaftStateMachine;
+use reeve_domain::{Revision, State, version};
+use reeve_storage::files::open_to_others;
+
+use super::log_store::{NoopSink, open, panicking, walk};
+use crate::snapshot::{SnapshotFile, SnapshotStore};
+use crate::state_machine::{SharedState, StateMachine};
+use crate::types::{SnapshotMeta, log_id};
+use reeve_storage::envelope::Sealer;
+
+#[test]
+fn a_snapshot_holds_a_state_and_not_a_byte_more_or_less() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let state = rmp_serde::to_vec_named(&State::default()).unwrap();
+    // Another whole value, a byte that begins none, one that begins a text which is not there.
+    for more in [&[0xc0][..], &[0xc1], &[0xd9], &[0xd9, 9, b'x']] {
+        let mut writer = store.writer(&SnapshotMeta::default()).unwrap();
+        writer.write_all(&[&state, more].concat()).unwrap();
+        let error = store.load(&writer.finish().unwrap()).unwrap_err().to_string();
+        assert!(error.contains("bytes are left over"), "{more:?}: {error}");
+    }
+    let mut writer = store.writer(&SnapshotMeta::default()).unwrap();
+    writer.write_all(&state[..state.len() - 1]).unwrap();
+    let error = store.load(&writer.finish().unwrap()).unwrap_err().to_string();
+    assert!(error.contains("is damaged"), "{error}");
+    let mut writer = store.writer(&SnapshotMeta::default()).unwrap();
+    writer.write_all(&state).unwrap();
+    assert_eq!(store.load(&writer.finish().unwrap()).unwrap().1, State::default());
+}
+
+#[test]
+fn a_state_with_every_noun_in_it_comes_back_as_it_was() {
+    let golden = include_str!("../../../../domain/tests/golden/state.v4/busy.hex");
+    let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
+    let state: State = rmp_serde::from_slice(&bytes).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let file = store.write(&SnapshotMeta::default(), &state, || Ok(())).unwrap();
+    assert_eq!(store.load(&file).unwrap().1, state);
+}
+
+#[test]
+fn any_flipped_byte_of_a_snapshot_is_found() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let mut state = State::default();
+    (state.cluster.name, state.cluster.version) = ("hospital".into(), version::PIECES);
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1, 1, 9)),
+        ..Default::default()
+    };
+    let file = store.write(&meta, &state, || Ok(())).unwrap();
+    let (read, loaded) = store.load(&file).unwrap();
+    assert_eq!(
+        (read.last_log_id, loaded.hash()),
+        (meta.last_log_id, state.hash())
+    );
+    let whole = std::fs::read(&file.path).unwrap();
+    for at in 0..whole.len() {
+        let mut odd = whole.clone();
+        odd[at] ^= 4;
+        std::fs::write(&file.path, &odd).unwrap();
+        let error = store.load(&file).expect_err("a damaged snapshot was loaded");
+        assert!(error.to_string().contains("snapshot"), "byte {at}: {error}");
+    }
+    std::fs::write(&file.path, &whole[..whole.len() - 1]).unwrap();
+    assert!(store.load(&file).is_err());
+}
+
+/// What a leader is asked for when it has to send a snapshot.
+#[tokio::test]
+async fn a_damaged_snapshot_is_no_reason_for_a_node_to_end() {
+    let folder = tempfile::tempdir().unwrap();
+    let snapshots = folder.path().join("snapshots");
+    let store = SnapshotStore::open(snapshots.clone(), "test", Sealer::new(&[1; 32])).unwrap();
+    snapshot_at(&store, 10);
+    let newest = snapshot_at(&store, 20);
+    let (best, board) = (store.best(None), SharedState::new());
+    let mut machine =
+        StateMachine::begin(best, store.clone(), board, Arc::new(NoopSink), panicking()).unwrap();
+    let size = std::fs::metadata(&newest).unwrap().len() as usize;
+    // Where it says what it holds, and in its last block.
+    for (damage, is_seen_at_once) in [(1, true), (40, true), (size - 40, false)] {
+        let mut bytes = std::fs::read(&newest).unwrap();
+        bytes[damage] ^= 4;
+        std::fs::write(&newest, &bytes).unwrap();
+        let odd = machine.get_current_snapshot().await.unwrap().unwrap();
+        assert_eq!(odd.meta.last_log_id.is_none(), is_seen_at_once, "byte {damage}");
+        assert!(store.blocks(&odd.snapshot).is_err(), "it would be sent");
+        let nothing = machine.get_current_snapshot().await.unwrap().unwrap();
+        assert_eq!(nothing.meta.last_log_id, None, "it is known to be damaged");
+        let aside = newest.with_extension("damaged");
+        assert_eq!(std::fs::read(&aside).unwrap(), bytes, "the evidence is kept");
+
+        assert!(store.is_owed());
+        let mut builder = machine.get_snapshot_builder().await;
+        builder.build_snapshot().await.unwrap();
+        assert!(!store.is_owed());
+        let sent = machine.get_current_snapshot().await.unwrap().unwrap();
+        assert_eq!(sent.meta.last_log_id, Some(log_id(1, 1, 20)), "it is in memory");
+        let (_, state) = store.load(&sent.snapshot).unwrap();
+        assert_eq!(state.revision, Revision(20));
+        assert_eq!(std::fs::read(&aside).unwrap(), bytes, "the evidence is kept");
+    }
+    assert_eq!(store.damages().places().len(), 3, "each is told once");
+
+    // Where nothing can be read nothing is sent, and the node lives.
+    let elsewhere = folder.path().join("elsewhere");
+    std::fs::rename(&snapshots, &elsewhere).unwrap();
+    std::fs::write(&snapshots, b"no folder").unwrap();
+    let sent = machine.get_current_snapshot().await.unwrap().unwrap();
+    assert_eq!(sent.meta.last_log_id, None);
+    assert!(store.blocks(&sent.snapshot).is_err());
+    std::fs::remove_file(&snapshots).unwrap();
+    std::fs::rename(&elsewhere, &snapshots).unwrap();
+    let sent = machine.get_current_snapshot().await.unwrap().unwrap();
+    assert_eq!(sent.meta.last_log_id, Some(log_id(1, 1, 20)));
+}
+
+/// It keeps its place until then, and takes none from a whole one.
+#[test]
+fn a_damaged_snapshot_loses_its_place_to_the_next_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let [older, damaged] = [10, 20].map(|index| snapshot_at(&store, index));
+    std::fs::write(&damaged, b"damaged").unwrap();
+    assert!(store.newest().is_err());
+    assert!(damaged.exists());
+    let newest = snapshot_at(&store, 30);
+    assert!(older.exists() && newest.exists() && !damaged.exists());
+    assert!(damaged.with_extension("damaged").exists());
+}
+
+#[test]
+fn of_damaged_snapshots_the_newest_are_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    for index in 1..6 {
+        let path = snapshot_at(&store, index);
+        std::fs::write(&path, b"damaged").unwrap();
+        for _ in 0..2 {
+            assert_eq!(store.check(|_| Ok(())).unwrap(), std::slice::from_ref(&path));
+        }
+        store.let_go(&path).unwrap();
+    }
+    let mut kept: Vec<_> = walk(folder.path())
+        .into_iter()
+        .map(|path| path.file_name().unwrap().to_string_lossy().into_owned())
+        .collect();
+    kept.sort();
+    let name = |index| format!("snapshot-{index:020}.damaged");
+    assert_eq!(kept, [name(4), name(5)]);
+    // What took the place of a damaged one stays.
+    let path = snapshot_at(&store, 5);
+    store.let_go(&path).unwrap();
+    assert!(path.exists());
+}
+
+#[test]
+fn two_snapshots_are_kept_and_a_draft_is_not_believed() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = || SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    for index in 1..5 {
+        let meta = SnapshotMeta {
+            last_log_id: Some(log_id(1, 1, index)),
+            ..Default::default()
+        };
+        store().write(&meta, &State::default(), || Ok(())).unwrap();
+    }
+    std::fs::write(folder.path().join("snapshot-99999999999999999999.tmp"), b"half").unwrap();
+    let newest = store().newest().unwrap().unwrap().0;
+    assert_eq!(newest.last_log_id, Some(log_id(1, 1, 4)));
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1, 1, 9)),
+        ..Default::default()
+    };
+    let refused = store().write(&meta, &State::default(), || {
+        Err(std::io::Error::other("the archive is behind"))
+    });
+    assert!(refused.is_err());
+    assert_eq!(
+        store().newest().unwrap().unwrap().0.last_log_id,
+        Some(log_id(1, 1, 4))
+    );
+}
+
+/// The log's flushes wait while a file system frees what a file held: it is given little at a time to free.
+#[test]
+fn a_large_snapshot_goes_piece_by_piece_unless_somebody_needs_all_of_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let make_two = |index| [index, index + 1].map(|index| snapshot_at(&store, index));
+
+    let sent = large_at(&store, 1);
+    let left = File::open(&sent.path).unwrap();
+    let mut reader = store.blocks(&sent).unwrap();
+    make_two(2);
+    assert!(!sent.path.exists());
+    let mut plain = Vec::new();
+    reader.read_to_end(&mut plain).unwrap();
+    assert!(plain.len() > LARGE, "whoever is sent it gets all of it");
+    drop(reader);
+    assert!(goes_piece_by_piece(&left), "it went with its last reader");
+
+    // One of which only a part came, too.
+    let mut half = store.writer(&SnapshotMeta::default()).unwrap();
+    half.write_all("x".repeat(LARGE).as_bytes()).unwrap();
+    let is_draft = |path: &PathBuf| path.extension().is_some_and(|end| end == "tmp");
+    let draft = walk(folder.path()).into_iter().find(is_draft).unwrap();
+    let left = File::open(&draft).unwrap();
+    drop(half);
+    assert!(!draft.exists());
+    assert!(goes_piece_by_piece(&left));
+
+    let damaged = large_at(&store, 7).path;
+    let mut bytes = std::fs::read(&damaged).unwrap();
+    bytes[LARGE / 2] ^= 4;
+    std::fs::write(&damaged, &bytes).unwrap();
+    assert_eq!(store.check(|_| Ok(())).unwrap(), std::slice::from_ref(&damaged));
+    make_two(8);
+    assert!(!damaged.exists());
+    let evidence = std::fs::read(damaged.with_extension("damaged")).unwrap();
+    assert!(evidence == bytes, "the evidence is kept");
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 3);
+}
+
+/// What a file system has to note of a file that grows keeps the log's flushes waiting.
+#[test]
+fn the_next_snapshot_is_written_over_an_old_one_that_nobody_needs() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let inode = |path: &Path| std::fs::metadata(path).unwrap().ino();
+    let [old, copied] = [1, 2].map(|index| large_at(&store, index).path);
+    let (old, copy) = (inode(&old), folder.path().join("copy"));
+    std::fs::hard_link(&copied, &copy).unwrap();
+    let bytes = std::fs::read(&copy).unwrap();
+
+    snapshot_at(&store, 3);
+    let next = snapshot_at(&store, 4);
+    assert_eq!(inode(&next), old);
+    let (_, newest) = store.newest().unwrap().unwrap();
+    let (_, state) = store.load(&newest).unwrap();
+    assert_eq!(state.revision, Revision(4), "the rest of the old one is cut off");
+    snapshot_at(&store, 5);
+    assert!(!copied.exists());
+    assert!(
+        std::fs::read(&copy).unwrap() == bytes,
+        "somebody's copy was written over"
+    );
+}
+
+/// Too much to be freed at once.
+const LARGE: usize = 3 << 20;
+
+fn large_at(store: &SnapshotStore, index: u64) -> SnapshotFile {
+    let mut state = State::default();
+    state.cluster.name = "x".repeat(LARGE);
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1, 1, index)),
+        ..SnapshotMeta::default()
+    };
+    store.write(&meta, &state, || Ok(())).unwrap()
+}
+
+/// Whether a file without a name gets shorter. One that goes as a whole is as long as it was, for whoever has it open.
+fn goes_piece_by_piece(file: &File) -> bool {
+    let end = Instant::now() + Duration::from_secs(20);
+    while file.metadata().unwrap().len() > 1 << 20 && Instant::now() < end {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    file.metadata().unwrap().len() <= 1 << 20
+}
+
+#[test]
+fn a_draft_that_is_given_up_leaves_nothing_and_two_do_not_meet() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1, 1, 9)),
+        ..Default::default()
+    };
+    let mut half = store.writer(&meta).unwrap();
+    half.write_all(b"half of a state").unwrap();
+    let file = store.write(&meta, &State::default(), || Ok(())).unwrap();
+    let unread = half.finish().unwrap();
+    assert!(store.load(&unread).is_err(), "it is no state");
+    drop(unread);
+    assert!(store.load(&file).is_ok());
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+}
+
+#[tokio::test]
+async fn a_snapshot_that_is_no_state_takes_no_place() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, mut machine) = open(&folder);
+    let store = SnapshotStore::open(folder.path().join("snapshots"), "test", Sealer::new(&[1; 32])).unwrap();
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1, 1, 9)),
+        ..Default::default()
+    };
+    let mut writer = store.writer(&meta).unwrap();
+    writer.write_all(b"no state").unwrap();
+    let received = writer.finish().unwrap();
+    assert!(machine.install_snapshot(&meta, received).await.is_err());
+    assert!(store.newest().unwrap().is_none());
+    assert_eq!(machine.applied_state().await.unwrap().0, None);
+}
+
+pub(crate) fn snapshot_at(snapshots: &SnapshotStore, index: u64) -> PathBuf {
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1, 1, index)),
+        ..SnapshotMeta::default()
+    };
+    let state = State {
+        revision: Revision(index),
+        ..State::default()
+    };
+    snapshots.write(&meta, &state, || Ok(())).unwrap().path
+}
+
+#[test]
+fn a_damaged_snapshot_is_set_aside_for_an_older_one_that_the_log_reaches() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let snapshots = open();
+    snapshot_at(&snapshots, 10);
+    let newest = snapshot_at(&snapshots, 20);
+    let whole = std::fs::read(&newest).unwrap();
+    let aside = newest.with_extension("damaged");
+    for at in 0..whole.len() {
+        let mut bytes = whole.clone();
+        bytes[at] ^= 1 << (at % 8);
+        std::fs::write(&newest, bytes).unwrap();
+        let (meta, state) = open().best(Some(10)).unwrap().unwrap();
+        assert_eq!(open_to_others(&aside).unwrap(), Vec::<String>::new());
+        assert_eq!(
+            (meta.last_log_id, state.revision),
+            (Some(log_id(1, 1, 10)), Revision(10)),
+            "byte {at}"
+        );
+        assert!(aside.exists(), "byte {at}");
+    }
+    std::fs::write(&newest, &whole[..whole.len() / 2]).unwrap();
+    let refused = open().best(Some(11)).unwrap_err().to_string();
+    assert!(refused.contains("begins behind entry 11"), "{refused}");
+    std::fs::rename(&aside, &newest).unwrap();
+    std::fs::write(&newest, whole).unwrap();
+    assert_eq!(open().best(Some(11)).unwrap().unwrap().1.revision, Revision(20));
+}

@@ -1,0 +1,148 @@
+//! The archive is durable before a snapshot replaces the log, so a power loss then loses nothing.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use reeve_domain::audit::Seed;
+use reeve_domain::command::Found;
+use reeve_domain::entry::FORMAT;
+use reeve_domain::group::Region;
+use reeve_domain::secret::{Parts, Sealed};
+use reeve_domain::words::Name;
+use reeve_domain::{Actor, Command, Entry, NodeId, Revision, Stamp, Versions};
+use reeve_storage::envelope::Sealer;
+use tempfile::TempDir;
+
+use super::copy_folder;
+use crate::archive::Archive;
+use crate::hub::Hub;
+use crate::node::ArchiveCipher;
+use crate::sink::Sink;
+use crate::telemetry::Metrics;
+use reeve_consensus::mutant::Mutant;
+use reeve_consensus::mutant::simulated::PLANTED;
+use reeve_consensus::test_support::StandaloneStateMachine;
+
+/// A node's archive and state machine, opened from a folder.
+fn open(folder: &Path) -> (Archive, StandaloneStateMachine) {
+    let key = || Sealer::new(&[1; 32]);
+    let archive = Archive::open(folder.join("archive"), Arc::new(ArchiveCipher::new(key()))).unwrap();
+    let sink = Sink {
+        archive: archive.clone(),
+        hub: Hub::default(),
+        metrics: Arc::new(Metrics::new(1, "test")),
+    };
+    let machine = StandaloneStateMachine::open(folder.join("snapshots"), key(), Arc::new(sink)).unwrap();
+    archive.follow(machine.state_reader()).unwrap();
+    (archive, machine)
+}
+
+fn bootstrap_command() -> Command {
+    let parts = Parts {
+        kid: "k",
+        version: 1,
+        nonce: &[],
+        aad: "",
+        ciphertext: &[],
+    };
+    let key = Sealed::new(parts).unwrap();
+    Command::Found(Found {
+        cluster: Name::parse("test").unwrap(),
+        cluster_id: "c".into(),
+        root_ca_pem: String::new(),
+        issuing_chain_pem: String::new(),
+        issuing_key: key.clone(),
+        audit_key: key,
+        regions: vec![],
+        admin: "spiffe://test/person/ann".into(),
+        node: NodeId(1),
+        api_address: String::new(),
+        peer_address: "n1".into(),
+        version: Versions::KNOWN.max,
+    })
+}
+
+async fn apply(machine: &mut StandaloneStateMachine, indexes: std::ops::Range<u64>) {
+    for index in indexes {
+        let (actor, command) = match index {
+            1 => (Actor::Founder, bootstrap_command()),
+            _ => {
+                let region = Region {
+                    name: Name::parse(&format!("r{index}")).unwrap(),
+                    display_name: String::new(),
+                };
+                (Actor::Pilot, Command::CreateRegion(region))
+            }
+        };
+        let entry = Entry {
+            format: FORMAT,
+            stamp: Stamp(index),
+            actor,
+            principal_rev: 0,
+            policy_rev: u64::from(index > 1),
+            request: None,
+            seed: Seed::default(),
+            command,
+        };
+        machine.apply(index, &entry).await.unwrap();
+    }
+}
+
+fn copy(from: &Path) -> TempDir {
+    let to = tempfile::tempdir().unwrap();
+    copy_folder(from, to.path());
+    to
+}
+
+/// What the archive says of itself, and says only once it has synced its file.
+fn synced_upto(folder: &Path) -> Revision {
+    let text = std::fs::read_to_string(folder.join("archive/durable/revision")).unwrap();
+    Revision(text.split_once(' ').unwrap().0.parse().unwrap())
+}
+
+/// Makes a snapshot, cuts the power, and says what of the archive is missing then: the log was purged up to there.
+async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
+    let folder = tempfile::tempdir().unwrap();
+    let (archive, mut machine) = open(folder.path());
+    apply(&mut machine, 1..10).await;
+    archive.flush_durable().unwrap();
+    let synced = copy(folder.path());
+
+    apply(&mut machine, 10..30).await;
+    // In the store, and in the machine's memory alone.
+    assert!(archive.is_whole());
+    machine.snapshot().await.unwrap();
+    let revision = machine.state_reader()().revision;
+    let after = match synced_upto(folder.path()) == revision {
+        true => copy(folder.path()),
+        // What was not synced is gone, as sled would have lost it; the snapshot was.
+        false => {
+            let cut = copy(folder.path());
+            std::fs::remove_dir_all(cut.path().join("archive")).unwrap();
+            let kept = copy(&synced.path().join("archive"));
+            std::fs::rename(kept.path(), cut.path().join("archive")).unwrap();
+            cut
+        }
+    };
+    let (archive, machine) = open(after.path());
+    assert_eq!(
+        machine.state_reader()().revision,
+        revision,
+        "the snapshot is there"
+    );
+    archive.gap().unwrap()
+}
+
+#[tokio::test]
+async fn a_snapshot_never_stands_before_its_archive_does() {
+    assert_eq!(missing_after_a_cut().await, None);
+}
+
+#[tokio::test]
+async fn an_archive_that_is_behind_its_snapshot_is_found() {
+    PLANTED.set(Some(Mutant::ArchiveBehind));
+    let missing = missing_after_a_cut().await;
+    PLANTED.set(None);
+    let (_, to) = missing.expect("the mutant was not noticed");
+    assert!(to > Revision(10), "{to:?}");
+}

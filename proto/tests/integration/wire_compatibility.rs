@@ -1,0 +1,105 @@
+//! Compares the API with `tests/wire.txt`, so that nothing is removed or changed unnoticed.
+
+use std::{collections::BTreeSet, env, fs, path::Path};
+
+use prost::Message;
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet, ServiceDescriptorProto,
+    field_descriptor_proto::Label,
+};
+
+/// In the file's head, before a line that was taken away on purpose.
+const GONE: &str = "# gone: ";
+
+#[test]
+fn what_was_on_the_wire_is_there_still() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/wire.txt");
+    let text = fs::read_to_string(&file).unwrap();
+    let (head, kept): (Vec<&str>, Vec<&str>) = text.lines().partition(|line| line.starts_with('#'));
+    let said = head.iter().filter_map(|line| line.strip_prefix(GONE));
+    let (kept, said) = (BTreeSet::from_iter(kept), BTreeSet::from_iter(said));
+    let wire = wire();
+    let now: BTreeSet<&str> = wire.iter().map(String::as_str).collect();
+
+    let gone = &(&kept - &now) - &said;
+    assert!(
+        gone.is_empty(),
+        "gone, or another one now: {gone:#?}\nThat breaks programs in every language. The head of {} says what to do.",
+        file.display()
+    );
+    if env::var_os("UPDATE").is_some() {
+        let lines: Vec<&str> = head.into_iter().chain(now).collect();
+        return fs::write(&file, lines.join("\n") + "\n").unwrap();
+    }
+    let new = &now - &kept;
+    assert!(
+        new.is_empty(),
+        "new: {new:#?}\nTo keep it: UPDATE=1 cargo test -p reeve-proto --test integration wire"
+    );
+}
+
+/// A line for each field, value and call of the public API.
+fn wire() -> BTreeSet<String> {
+    let set = FileDescriptorSet::decode(reeve_proto::DESCRIPTORS).unwrap();
+    let mut lines = BTreeSet::new();
+    for file in set.file.iter().filter(|file| file.package() == "reeve.v1") {
+        data(file.package(), &file.message_type, &file.enum_type, &mut lines);
+        for service in &file.service {
+            calls(file.package(), service, &mut lines);
+        }
+    }
+    lines
+}
+
+/// What is declared in one place, and all that is declared inside of it.
+fn data(
+    scope: &str,
+    messages: &[DescriptorProto],
+    enums: &[EnumDescriptorProto],
+    lines: &mut BTreeSet<String>,
+) {
+    for one in enums {
+        let scope = format!("{scope}.{}", one.name());
+        let values = one.value.iter();
+        lines.extend(values.map(|value| format!("{scope}.{} = {}", value.name(), value.number())));
+    }
+    for message in messages {
+        let scope = format!("{scope}.{}", message.name());
+        let fields = message.field.iter();
+        lines.extend(fields.map(|one| format!("{scope}.{}", field(message, one))));
+        data(&scope, &message.nested_type, &message.enum_type, lines);
+    }
+}
+
+/// `slug = 2 string`.
+fn field(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
+    let scalar = field.r#type().as_str_name().to_lowercase();
+    let kind = match field.type_name() {
+        "" => scalar.trim_start_matches("type_"),
+        declared => declared.trim_start_matches('.'),
+    };
+    let how = match field.label() {
+        Label::Repeated => "repeated ",
+        _ if field.proto3_optional() => "optional ",
+        _ => "",
+    };
+    // Whoever is optional stands alone in a choice that nobody wrote.
+    let choice = field.oneof_index.filter(|_| !field.proto3_optional());
+    let choice = choice.map(|at| format!(" of {}", message.oneof_decl[at as usize].name()));
+    let choice = choice.unwrap_or_default();
+    format!("{} = {} {how}{kind}{choice}", field.name(), field.number())
+}
+
+/// `reeve.v1.ResolverService.Watch(reeve.v1.WatchRequest) returns (stream reeve.v1.WatchResponse)`.
+fn calls(scope: &str, service: &ServiceDescriptorProto, lines: &mut BTreeSet<String>) {
+    let side = |message: &str, is_stream| {
+        let how = if is_stream { "stream " } else { "" };
+        format!("({how}{})", message.trim_start_matches('.'))
+    };
+    for call in &service.method {
+        let name = format!("{scope}.{}.{}", service.name(), call.name());
+        let asked = side(call.input_type(), call.client_streaming());
+        let told = side(call.output_type(), call.server_streaming());
+        lines.insert(format!("{name}{asked} returns {told}"));
+    }
+}

@@ -1,0 +1,5 @@
+//! Checks that crates and modules depend on each other only as docs/architecture.md says.
+
+mod dependencies;
+mod imports;
+mod workspace;

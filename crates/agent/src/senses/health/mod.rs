@@ -277,11 +277,13 @@ impl Checker {
             .cloned()
             .collect();
         let mut board = self.board.lock();
-        let count = u32::try_from(with_door.len()).unwrap_or(u32::MAX);
+        // Routine probes go to verified tenants only: one that already fails cannot reveal a fault that affects all.
+        let is_verified = |id: &TenantId| board.get(id).is_some_and(Fares::is_verified);
+        let (verified, mut due): (BTreeSet<_>, BTreeSet<_>) =
+            with_door.iter().cloned().partition(is_verified);
+        let count = u32::try_from(verified.len()).unwrap_or(u32::MAX);
         let period = self.plan.login_every.min(ANY_LOGIN_EVERY * count);
-        let mut due = with_door.clone();
-        due.retain(|id| !board.get(id).is_some_and(Fares::is_verified));
-        due.extend(turn.logins.next(&with_door, self.plan.every, period));
+        due.extend(turn.logins.next(&verified, self.plan.every, period));
         let least = self.plan.least_tries(with_door.len());
         let chosen = turn.tries(&board, &due, self.plan.tries, least);
         let now = Instant::now();

@@ -376,6 +376,11 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     let signal = |which| rustix::process::kill_process(process, which).unwrap();
     // One that says nothing may be busy, and is not yet one that is gone.
     signal(rustix::process::Signal::STOP);
+    // The signal takes effect only when the process is next scheduled.
+    let stat = || std::fs::read_to_string(format!("/proc/{raw}/stat")).unwrap();
+    while !stat().contains(") T ") {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
     assert_eq!(second.health().await.look, Look::Silent);
     signal(rustix::process::Signal::CONT);
     assert_eq!(second.health().await.look, Look::Answered);

@@ -80,6 +80,14 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     assert_refused(&settings, "an initdb that was interrupted").await;
     fs::rename(data.join("aside"), data.join("base/5")).unwrap();
     Host::start(settings.clone()).await.unwrap().stop().await.unwrap();
+    // PostgreSQL logs its last line after it has removed postmaster.pid.
+    let is_complete = |log: std::io::Result<fs::DirEntry>| {
+        let text = fs::read_to_string(log.unwrap().path()).unwrap();
+        text.contains("database system is shut down")
+    };
+    while !fs::read_dir(data.join("log")).unwrap().any(is_complete) {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
 
     fs::write(data.join("standby.signal"), "").unwrap();
     assert_refused(&settings, "holds a standby").await;

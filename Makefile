@@ -61,7 +61,7 @@ chaos: ## faults at random for MINUTES (10) from SEED; a round that fails says h
 
 sim: ## days in a simulation: SEEDS (1000) of them from SEED (1); one that goes wrong says how to play it again
 	@SIM_SEEDS="$(or $(SEEDS),1000)" SIM_SEED="$(or $(SEED),1)" \
-		cargo test --locked --quiet --profile sim -p reeve-registry --features mutants --lib sim::seeds::whatever_happens -- --nocapture
+		cargo test --locked --quiet --profile sim -p reeve-consensus --features mutants --lib sim::seeds::whatever_happens -- --nocapture
 
 deny: ## licences, sources and bans of what is linked
 	@scripts/deny.sh

@@ -45,9 +45,9 @@ reports=$CARGO_TARGET_DIR/junit
 failed=()
 # Stories that this machine could not play write a line here; their tests pass.
 export REEVE_NOT_PLAYED=$profiles/not-played.txt
-# Each fleet and each PostgreSQL of the agent's tests says here what its files hold in clear (crates/local/src/leak.rs).
+# Each fleet and each PostgreSQL of the agent's tests says here what its files hold in clear (crates/local/src/leak_scan.rs).
 export REEVE_LEAK_REPORT=$profiles/leaks.txt
-# Tests take the instrumented programs as they are, instead of building their own (crates/local/src/binaries.rs).
+# Tests take the instrumented programs as they are, instead of building their own (crates/local/src/system/binaries.rs).
 export REEVE_BIN_DIR=$CARGO_TARGET_DIR/debug
 instrument() {
     # %4m: four files per binary, shared by its processes; %c: mapped while they run, so that kill -9 loses nothing.
@@ -124,7 +124,7 @@ mkdir -p "$profiles" "$reports"
 phase format cargo fmt --all --check
 phase "build and lints" build
 if is_full_run; then phase "client without default features" check_minimal_client; fi
-if is_full_run; then phase "libraries of foreign clients" scripts/foreign.sh; fi
+if is_full_run; then phase "libraries of the Python and Node clients" scripts/interop.sh; fi
 take_oldest
 phase tests run_tests
 if is_full_run; then phase "doc tests" run_doc_tests; fi

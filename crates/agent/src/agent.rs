@@ -1,4 +1,4 @@
-//! The agent as a whole: joins when it must, starts PostgreSQL, keeps the link, stops in order.
+//! Startup and shutdown: joins the cluster if needed, starts PostgreSQL and connects to the registry.
 
 use std::io;
 use std::path::Path;
@@ -11,21 +11,21 @@ use reeve_pki::signed_record::RecordVerifier;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
+use crate::checks::health::HealthChecker;
+use crate::checks::isolation::IsolationChecker;
 use crate::config::Config;
 use crate::disk;
-use crate::fence::Fence;
-use crate::host::{self, Host};
+use crate::executor::StepExecutor;
+use crate::executor::fence::Fence;
+use crate::executor::journal::Journal;
 use crate::http;
 use crate::identity::IdentityFiles;
-use crate::journal::Journal;
+use crate::identity::hostnames::CertificateHostnames;
+use crate::isolation_loop::{self, HostedTenants};
 use crate::link::Link;
-use crate::names::Names;
-use crate::perform::Performer;
-use crate::records::{Keeper, Store};
-use crate::rounds::{self, Hosted};
-use crate::senses::health::Checker;
-use crate::senses::isolation::Auditor;
-use crate::tuner::Tuner;
+use crate::postgres::config::tuning::task::Tuner;
+use crate::postgres::{self, Instance};
+use crate::records::{RecordStore, RecordWriter};
 
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 const PRUNE_PERIOD: Duration = Duration::from_secs(10);
@@ -43,7 +43,11 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
         );
     }
     let joined = files
-        .join(&config.registry.nodes, &token, &Names::of(config).wanted())
+        .join(
+            &config.registry.nodes,
+            &token,
+            &CertificateHostnames::of(config).wanted(),
+        )
         .await?;
     info!(identity = %joined, "joined the cluster");
     println!("joined as {joined}");
@@ -75,12 +79,12 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         version = env!("CARGO_PKG_VERSION"),
         "starting the agent"
     );
-    let host = Host::start(settings(&config, &files))
+    let host = Instance::start(settings(&config, &files))
         .await
         .context("PostgreSQL did not start")?;
 
     let api = Api::connect(&config.registry.nodes, &credentials)?;
-    let performer = Performer::new(
+    let performer = StepExecutor::new(
         host.clone(),
         Journal::open(&config.data_dir).context("the journal cannot be opened")?,
         Fence::open(&config.data_dir).context("the fence cannot be opened")?,
@@ -90,19 +94,20 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     )
     .with_channels(api.clone())
     .context("the migration folders cannot be watched")?;
-    let names = Names::of(&config);
+    let names = CertificateHostnames::of(&config);
     names.read(&files.postgres_pem()?);
     let judge = RecordVerifier::new(spiffe.cluster(), &files.root_pem()?).context("root.crt")?;
-    let store = Store::open(&config.data_dir, &config.name, judge).context("the records cannot be opened")?;
-    let keeper = Keeper::start(store).context("the records' thread cannot be started")?;
+    let store =
+        RecordStore::open(&config.data_dir, &config.name, judge).context("the records cannot be opened")?;
+    let keeper = RecordWriter::start(store).context("the records' thread cannot be started")?;
     let performer = Arc::new(performer);
-    let hosted = Hosted {
+    let hosted = HostedTenants {
         records: keeper.clone(),
         performer: performer.clone(),
     };
     let hosted = Arc::new(hosted);
-    let auditor = Auditor::new(host.clone(), config.audit_plan(), hosted.clone());
-    let checker = Checker::new(
+    let auditor = IsolationChecker::new(host.clone(), config.audit_plan(), hosted.clone());
+    let checker = HealthChecker::new(
         host.clone(),
         config.health_plan(),
         hosted.clone(),
@@ -134,7 +139,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     tokio::spawn(files.keep_fresh(api, credentials, host.clone(), names));
     tokio::spawn(watch(host.clone()));
     tokio::spawn(prune_logs(host.clone()));
-    tokio::spawn(rounds::run(auditor, performer, hosted));
+    tokio::spawn(isolation_loop::run(auditor, performer, hosted));
     tokio::spawn(checker.run());
     tokio::spawn(link.run());
 
@@ -156,7 +161,7 @@ fn sweep(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Starts PostgreSQL again when it has died.
-async fn watch(host: Host) {
+async fn watch(host: Instance) {
     let mut beat = tokio::time::interval(WATCH_PERIOD);
     beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -171,7 +176,7 @@ async fn watch(host: Host) {
     }
 }
 
-async fn prune_logs(host: Host) {
+async fn prune_logs(host: Instance) {
     loop {
         tokio::time::sleep(PRUNE_PERIOD).await;
         let host = host.clone();
@@ -190,9 +195,9 @@ async fn wait_for_stop() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn settings(config: &Config, files: &IdentityFiles) -> host::Settings {
+fn settings(config: &Config, files: &IdentityFiles) -> postgres::InstanceSettings {
     let postgres = config.postgres.clone();
-    host::Settings {
+    postgres::InstanceSettings {
         bin_dir: postgres.bin_dir,
         data_dir: postgres.data_dir,
         socket_dir: postgres.socket_dir,

@@ -5,7 +5,7 @@ use reeve_domain::TenantId;
 use reeve_proto::v1::{ErrorReason, GetCredentialRequest};
 use zeroize::Zeroizing;
 
-use crate::host::ident::Ending;
+use crate::postgres::identifiers::RoleSuffix;
 
 /// Which of the two logins is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,10 +24,10 @@ impl Slot {
     }
 
     /// How the role's name ends.
-    pub fn ending(self) -> Ending {
+    pub fn ending(self) -> RoleSuffix {
         match self {
-            Slot::A => Ending::A,
-            Slot::B => Ending::B,
+            Slot::A => RoleSuffix::A,
+            Slot::B => RoleSuffix::B,
         }
     }
 }
@@ -40,7 +40,7 @@ pub struct Login {
 
 /// Which of a tenant's logins is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum CredentialSelector {
     /// The one in use.
     InForce,
     /// The one that is to come.
@@ -51,7 +51,7 @@ pub enum Wanted {
 #[tonic::async_trait]
 pub trait CredentialSource: Send + Sync {
     /// A login of a tenant that is placed here.
-    async fn fetch(&self, tenant: &TenantId, wanted: Wanted) -> Result<Login, String>;
+    async fn fetch(&self, tenant: &TenantId, wanted: CredentialSelector) -> Result<Login, String>;
 
     /// Whether the registry knows of no such tenant here, now; an error when it does not say.
     async fn is_gone(&self, tenant: &TenantId) -> Result<bool, String>;
@@ -60,7 +60,7 @@ pub trait CredentialSource: Send + Sync {
 // Bodies of async traits only delegate: llvm-cov (22.1) crashes on a branch inside one.
 #[tonic::async_trait]
 impl CredentialSource for Api {
-    async fn fetch(&self, tenant: &TenantId, wanted: Wanted) -> Result<Login, String> {
+    async fn fetch(&self, tenant: &TenantId, wanted: CredentialSelector) -> Result<Login, String> {
         fetch(self, tenant, wanted).await
     }
 
@@ -69,14 +69,14 @@ impl CredentialSource for Api {
     }
 }
 
-async fn fetch(api: &Api, tenant: &TenantId, wanted: Wanted) -> Result<Login, String> {
+async fn fetch(api: &Api, tenant: &TenantId, wanted: CredentialSelector) -> Result<Login, String> {
     let (slot, version) = match wanted {
-        Wanted::InForce => ("", 0),
-        Wanted::Next {
+        CredentialSelector::InForce => ("", 0),
+        CredentialSelector::Next {
             slot: Slot::A,
             version,
         } => ("a", version),
-        Wanted::Next {
+        CredentialSelector::Next {
             slot: Slot::B,
             version,
         } => ("b", version),

@@ -1,32 +1,26 @@
-//! The agent beside one PostgreSQL instance: the only hand that touches it.
+//! The agent, which runs on a database host and manages one PostgreSQL instance.
 //!
 //! ```text
-//! link ── order ─► fence ─► journal? ─► perform ─► steps ─► host (SQL, files, processes)
-//!   ▲                                      │
-//!   └──────────── report ◄── journal ◄─────┘           senses look, and never act
+//! link ── order ─► executor (fence ─► journal?) ─► steps ─► postgres (SQL, files, processes)
+//!   ▲                                                │
+//!   └──────────── report ◄── journal ◄───────────────┘
 //! ```
+//! `checks` observe health and isolation, and `repair` corrects what the isolation checks find.
 
 pub mod agent;
 mod backoff;
+pub mod checks;
 pub mod config;
 pub mod credentials;
 pub mod disk;
-pub mod fence;
-mod hold;
-pub mod host;
+pub mod executor;
+mod failpoint;
 pub mod http;
 pub mod identity;
-pub mod journal;
-mod latest;
+pub mod isolation_loop;
 pub mod link;
-pub mod mend;
-pub mod names;
-pub mod perform;
-pub mod reap;
+pub mod postgres;
 pub mod records;
-pub mod rounds;
+pub mod repair;
 pub mod schema;
-pub mod senses;
-mod stays;
 pub mod steps;
-mod tuner;

@@ -1,4 +1,4 @@
-//! The link to the registry: one stream to any node, orders down, reports and heartbeats up.
+//! The gRPC stream to a registry node: receives step orders, sends reports and heartbeats.
 //!
 //! A node that falls silent, or has lost its leader for long, is left for another. Orders and reports survive
 //! that: an order is sent again by the next node, and answered from the journal.
@@ -24,14 +24,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tracing::{debug, info, warn};
 
 use crate::backoff::Backoff;
-use crate::config::Place;
-use crate::host::Pulse;
-use crate::names::Names;
-use crate::perform::Performer;
-use crate::records::Keeper;
-use crate::senses::health::{Checker, Fares};
-use crate::senses::isolation::Auditor;
-use crate::tuner::Tuner;
+use crate::checks::health::{DatabaseHealth, HealthChecker};
+use crate::checks::isolation::IsolationChecker;
+use crate::config::AdvertisedEndpoint;
+use crate::executor::StepExecutor;
+use crate::identity::hostnames::CertificateHostnames;
+use crate::postgres::Liveness;
+use crate::postgres::config::tuning::task::Tuner;
+use crate::records::RecordWriter;
 
 const BEAT: Duration = Duration::from_secs(1);
 /// Without an acknowledged heartbeat for so long, the node is left.
@@ -46,27 +46,27 @@ const QUEUE: usize = 256;
 #[derive(Clone)]
 pub struct Link {
     api: Api,
-    performer: Arc<Performer>,
-    names: Names,
-    records: Keeper,
-    auditor: Auditor,
-    checker: Checker,
+    performer: Arc<StepExecutor>,
+    names: CertificateHostnames,
+    records: RecordWriter,
+    auditor: IsolationChecker,
+    checker: HealthChecker,
     boot_id: String,
     tuner: Tuner,
     /// Reports that no node has acknowledged.
-    unsaid: Arc<Mutex<BTreeMap<Key, StepReport>>>,
+    unsaid: Arc<Mutex<BTreeMap<StepId, StepReport>>>,
     /// Orders that are being carried out.
-    at_work: Arc<Mutex<HashSet<(Key, u64)>>>,
+    at_work: Arc<Mutex<HashSet<(StepId, u64)>>>,
     finished: Arc<tokio::sync::Notify>,
     connected: Arc<std::sync::atomic::AtomicBool>,
-    pulse: Arc<Mutex<Pulse>>,
+    pulse: Arc<Mutex<Liveness>>,
     /// The node of this session is new enough to be told how databases fare.
     takes_health: Arc<std::sync::atomic::AtomicBool>,
 }
 
-type Key = (String, u32, u32, i32);
+type StepId = (String, u32, u32, i32);
 
-fn key_of(key: &StepKey) -> Key {
+fn key_of(key: &StepKey) -> StepId {
     (key.operation_id.clone(), key.step, key.attempt, key.direction)
 }
 
@@ -74,11 +74,11 @@ impl Link {
     /// Nothing is dialled yet.
     pub fn new(
         api: Api,
-        performer: Arc<Performer>,
-        names: Names,
-        records: Keeper,
-        auditor: Auditor,
-        checker: Checker,
+        performer: Arc<StepExecutor>,
+        names: CertificateHostnames,
+        records: RecordWriter,
+        auditor: IsolationChecker,
+        checker: HealthChecker,
         tuner: Tuner,
     ) -> Link {
         Link {
@@ -144,7 +144,7 @@ impl Link {
         };
         let node = response.extensions().get::<AnsweredBy>().copied();
         let ended = self.converse(response.into_inner(), up, backoff).await;
-        if let (Some(node), Ended::Silent | Ended::Stale) = (node, &ended) {
+        if let (Some(node), DisconnectReason::Silent | DisconnectReason::Stale) = (node, &ended) {
             self.api.channel().blame(node);
         }
         ended.to_string()
@@ -155,7 +155,7 @@ impl Link {
         mut inbound: tonic::Streaming<SessionResponse>,
         up: mpsc::Sender<SessionRequest>,
         backoff: &mut Backoff,
-    ) -> Ended {
+    ) -> DisconnectReason {
         let mut beat = tokio::time::interval(BEAT);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut sequence = 0;
@@ -175,28 +175,28 @@ impl Link {
                         }
                     }
                     Ok(Some(_)) => debug!("a message that this version does not know"),
-                    Ok(None) => return Ended::Closed("the node closed it".to_owned()),
-                    Err(status) => return Ended::Closed(status.message().to_owned()),
+                    Ok(None) => return DisconnectReason::Closed("the node closed it".to_owned()),
+                    Err(status) => return DisconnectReason::Closed(status.message().to_owned()),
                 },
                 _ = beat.tick() => {
                     if heard.elapsed() > SILENCE_MAX {
-                        return Ended::Silent;
+                        return DisconnectReason::Silent;
                     }
                     sequence += 1;
                     let message = Some(Up::Beat(self.beat(sequence).await));
                     let said = up.try_send(SessionRequest { message }).is_ok();
                     if !said || !self.say_reports(&up) || !self.say_findings(&up) {
-                        return Ended::Silent;
+                        return DisconnectReason::Silent;
                     }
                 },
                 () = self.auditor.news() => if !self.say_findings(&up) {
-                    return Ended::Silent;
+                    return DisconnectReason::Silent;
                 },
                 () = self.checker.news() => if !self.say_health(&up) {
-                    return Ended::Silent;
+                    return DisconnectReason::Silent;
                 },
                 () = self.finished.notified() => if !self.say_reports(&up) {
-                    return Ended::Silent;
+                    return DisconnectReason::Silent;
                 },
             }
         }
@@ -250,7 +250,7 @@ impl Link {
         })
     }
 
-    fn take(&self, message: Down) -> Option<Ended> {
+    fn take(&self, message: Down) -> Option<DisconnectReason> {
         match message {
             Down::Welcome(welcome) => {
                 info!(
@@ -267,7 +267,7 @@ impl Link {
             Down::BeatAck(ack) => {
                 let staleness = ack.freshness.and_then(|f| f.staleness).as_ref().and_then(length);
                 if staleness.is_some_and(|age| age > STALENESS_MAX) {
-                    return Some(Ended::Stale);
+                    return Some(DisconnectReason::Stale);
                 }
                 if let Some(config) = ack.config {
                     self.tuner.offer(config);
@@ -328,7 +328,12 @@ impl Link {
             }
         }
         let facts = MemberFacts {
-            endpoints: self.names.verifiable().iter().map(Place::endpoint).collect(),
+            endpoints: self
+                .names
+                .verifiable()
+                .iter()
+                .map(AdvertisedEndpoint::endpoint)
+                .collect(),
             postgres_version: health.version,
             postgres_up: self.pulse.lock().feel(health.look),
             system_identifier: health.system_identifier,
@@ -368,7 +373,7 @@ impl Link {
 }
 
 /// How a database fares, and when the audit last looked into it, as the wire writes it.
-fn told(id: &TenantId, fares: &Fares, looked: Option<&Instant>) -> TenantHealth {
+fn told(id: &TenantId, fares: &DatabaseHealth, looked: Option<&Instant>) -> TenantHealth {
     let (schema_version, not_ready) = match &fares.verdict {
         Some(Ok(version)) => (*version, None),
         Some(Err((cause, detail))) => {
@@ -393,18 +398,18 @@ fn told(id: &TenantId, fares: &Fares, looked: Option<&Instant>) -> TenantHealth 
 }
 
 /// Why a session ended.
-enum Ended {
+enum DisconnectReason {
     Silent,
     Stale,
     Closed(String),
 }
 
-impl std::fmt::Display for Ended {
+impl std::fmt::Display for DisconnectReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Ended::Silent => f.write_str("the node stopped answering"),
-            Ended::Stale => f.write_str("the node has lost its leader"),
-            Ended::Closed(why) => f.write_str(why),
+            DisconnectReason::Silent => f.write_str("the node stopped answering"),
+            DisconnectReason::Stale => f.write_str("the node has lost its leader"),
+            DisconnectReason::Closed(why) => f.write_str(why),
         }
     }
 }

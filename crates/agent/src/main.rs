@@ -1,4 +1,4 @@
-//! `reeve-agent`: runs beside one PostgreSQL instance.
+//! The `reeve-agent` command line.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -28,11 +28,11 @@ struct Cli {
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<AgentCommand>,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum AgentCommand {
     /// Run until told to stop (the default).
     Run,
     /// Get the first certificates with a join token.
@@ -44,17 +44,17 @@ enum Verb {
     /// The registry's records of what is hosted here.
     Records {
         #[command(subcommand)]
-        verb: RecordsVerb,
+        verb: RecordsCommand,
     },
     /// Look at the settings.
     Config {
         #[command(subcommand)]
-        verb: ConfigVerb,
+        verb: ConfigCommand,
     },
 }
 
 #[derive(Subcommand)]
-enum RecordsVerb {
+enum RecordsCommand {
     /// Write all of them to one file, for `reeve cluster snapshot restore --records`; no registry is asked.
     Export {
         /// Its name ends in .records
@@ -63,7 +63,7 @@ enum RecordsVerb {
 }
 
 #[derive(Subcommand)]
-enum ConfigVerb {
+enum ConfigCommand {
     /// Validate the settings and exit; nothing is started or changed.
     Check,
     /// Print all settings.
@@ -95,16 +95,16 @@ fn start() -> anyhow::Result<()> {
     let cli = Cli::parse();
     leave_no_core().context("limiting core files")?;
     let layered = config::load(&cli.config, &cli.set)?;
-    if let Some(Verb::Config { verb }) = cli.verb {
+    if let Some(AgentCommand::Config { verb }) = cli.verb {
         match verb {
-            ConfigVerb::Check => println!("{} is valid", cli.config.display()),
-            ConfigVerb::Print { provenance } => print!("{}", layered.print(provenance)),
+            ConfigCommand::Check => println!("{} is valid", cli.config.display()),
+            ConfigCommand::Print { provenance } => print!("{}", layered.print(provenance)),
         }
         return Ok(());
     }
     start_logs(&layered.config.logs)?;
-    if let Some(Verb::Records {
-        verb: RecordsVerb::Export { file },
+    if let Some(AgentCommand::Records {
+        verb: RecordsCommand::Export { file },
     }) = &cli.verb
     {
         let count = records::export(&layered.config.data_dir, &layered.config.name, file)?;
@@ -118,7 +118,9 @@ fn start() -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     match cli.verb {
-        Some(Verb::Join { token_file }) => runtime.block_on(agent::join(&layered.config, &token_file)),
+        Some(AgentCommand::Join { token_file }) => {
+            runtime.block_on(agent::join(&layered.config, &token_file))
+        }
         _ => runtime.block_on(agent::run(layered.config)),
     }
 }

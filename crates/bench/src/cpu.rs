@@ -1,4 +1,4 @@
-//! Processor time of processes: what a call costs the nodes, whoever else is busy on the machine.
+//! Reads the CPU time of processes, to measure what a call costs the nodes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How long nothing was acknowledged.
+//! Finds the longest gap between acknowledged calls, and quantiles of such gaps.
 
 use std::time::Duration;
 

@@ -5,8 +5,8 @@
 
 pub mod cpu;
 pub mod gap;
-pub mod memory;
 pub mod pairing;
 pub mod plot;
+pub mod process_stats;
 pub mod profile;
 pub mod summary;

@@ -1,4 +1,4 @@
-//! Measurements side by side: a machine is never twice the same, so only neighbours are compared.
+//! Compares Reeve with its peer round by round, because the machine's speed varies over time.
 
 use std::collections::BTreeMap;
 
@@ -23,14 +23,14 @@ impl Samples {
     }
 
     /// Two things, round by round.
-    pub fn pair(&self, ours: &str, peer: &str) -> Result<Pairing> {
-        Pairing::of(self.of(ours), self.of(peer))
+    pub fn pair(&self, ours: &str, peer: &str) -> Result<Comparison> {
+        Comparison::of(self.of(ours), self.of(peer))
     }
 }
 
 /// Ours beside a peer's.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Pairing {
+pub struct Comparison {
     /// Medians over the rounds.
     pub ours: f64,
     pub peer: f64,
@@ -57,9 +57,9 @@ impl Rounds {
     }
 }
 
-impl Pairing {
+impl Comparison {
     /// Pairs the rounds in their order.
-    pub fn of(ours: &[f64], peer: &[f64]) -> Result<Pairing> {
+    pub fn of(ours: &[f64], peer: &[f64]) -> Result<Comparison> {
         ensure!(
             !ours.is_empty() && ours.len() == peer.len(),
             "{} rounds of ours beside {} of the peer",
@@ -77,7 +77,7 @@ impl Pairing {
         let ratios = rounds.ratios();
         let least = ratios.iter().copied().fold(f64::INFINITY, f64::min);
         let greatest = ratios.iter().copied().fold(f64::NEG_INFINITY, f64::max);
-        Ok(Pairing {
+        Ok(Comparison {
             ours: median(ours),
             peer: median(peer),
             ratio: median(&ratios),
@@ -127,15 +127,15 @@ mod tests {
     #[test]
     fn what_cannot_be_told_apart_makes_no_ratio() {
         let told = |values: [f64; 2]| values.map(|value| no_finer_than(1.0, value));
-        let pairing = Pairing::of(&told([0.4, 9.0]), &told([0.0, 3.0])).unwrap();
+        let pairing = Comparison::of(&told([0.4, 9.0]), &told([0.0, 3.0])).unwrap();
         assert_eq!(pairing.range, [1.0, 3.0]);
     }
 
     #[test]
     fn rounds_that_have_no_neighbour_are_refused() {
-        assert!(Pairing::of(&[1.0, 2.0], &[1.0]).is_err());
-        assert!(Pairing::of(&[], &[]).is_err());
-        let nothing = Pairing::of(&[1.0], &[0.0]).unwrap_err();
+        assert!(Comparison::of(&[1.0, 2.0], &[1.0]).is_err());
+        assert!(Comparison::of(&[], &[]).is_err());
+        let nothing = Comparison::of(&[1.0], &[0.0]).unwrap_err();
         assert!(nothing.to_string().contains("nothing"), "{nothing}");
     }
 

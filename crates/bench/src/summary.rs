@@ -1,4 +1,4 @@
-//! The rows that are printed, and kept under stable keys.
+//! The rows of a run's results, printed as a table and stored as JSON under stable keys.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use comfy_table::{Table, presets};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
-use crate::pairing::{Pairing, Rounds};
+use crate::pairing::{Comparison, Rounds};
 
 /// Every row, in the order of the table. docs/performance.md says what each means.
 pub const KEYS: [&str; 45] = [
@@ -173,7 +173,7 @@ pub struct Row {
 
 impl Row {
     /// Rounds of both, side by side.
-    pub fn paired(pairing: Pairing, unit: Unit, settings: Settings) -> Row {
+    pub fn paired(pairing: Comparison, unit: Unit, settings: Settings) -> Row {
         Row {
             ours: pairing.ours,
             peer: Some(pairing.peer),
@@ -201,7 +201,7 @@ impl Row {
     }
 
     /// The same, with what a call of ours and of the peer's cost the nodes.
-    pub fn costing(mut self, cpu: Pairing) -> Row {
+    pub fn costing(mut self, cpu: Comparison) -> Row {
         self.cpu_us = Some([cpu.ours, cpu.peer]);
         self
     }
@@ -292,7 +292,7 @@ mod tests {
             failed: [0, 7],
             ..Settings::default()
         };
-        let pairing = Pairing::of(&[300.0, 200.0], &[100.0, 100.0]).unwrap();
+        let pairing = Comparison::of(&[300.0, 200.0], &[100.0, 100.0]).unwrap();
         Row::paired(pairing.clone(), Unit::PerSecond, settings).costing(pairing)
     }
 

@@ -1,16 +1,16 @@
-//! `reeve alert`: what somebody should know of, and who looks after it.
+//! `reeve alert`: lists, acknowledges and tests alerts.
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 
-use crate::fail::Failure;
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::output::views::alert::{Alert, Alerts};
 use crate::session::Session;
-use crate::show::Freshness;
-use crate::show::alert::{Alert, Alerts};
-use crate::trial::Trial;
 
 #[derive(Debug, Args)]
-pub struct Alerting {
+pub struct AlertArgs {
     #[command(subcommand)]
     verb: Verb,
 }
@@ -48,7 +48,7 @@ struct AckArgs {
     #[arg(long, conflicts_with = "note")]
     undo: bool,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 /// Try whether alerts arrive: raise one that means nothing, and resolves by itself after a minute
@@ -59,10 +59,10 @@ struct TestArgs {
     #[arg(long, default_value = "")]
     note: String,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
-pub async fn run(alert: Alerting, session: &Session) -> Result<(), Failure> {
+pub async fn run(alert: AlertArgs, session: &Session) -> Result<(), Failure> {
     match alert.verb {
         Verb::Ls(args) => ls(args, session).await,
         Verb::Ack(args) => ack(args, session).await,
@@ -128,7 +128,12 @@ async fn test(args: TestArgs, session: &Session) -> Result<(), Failure> {
     show(answer.into_inner().alert, would, args.trial, session)
 }
 
-fn show(alert: Option<v1::Alert>, would: String, trial: Trial, session: &Session) -> Result<(), Failure> {
+fn show(
+    alert: Option<v1::Alert>,
+    would: String,
+    trial: DryRunArgs,
+    session: &Session,
+) -> Result<(), Failure> {
     let alerts = Alerts {
         alerts: alert.into_iter().map(Alert::from).collect(),
         freshness: None,

@@ -1,4 +1,4 @@
-//! The words on the command line, and where each of them leads.
+//! Defines the top-level command and dispatches to the module of each noun.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -6,11 +6,12 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args as _, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::fail::{Exit, Failure};
-use crate::session::{Colour, Globals, Link, Session};
+use crate::failure::{Exit, Failure};
+use crate::output::format;
+use crate::session::{Colour, GlobalArgs, NodesArgs, Session};
 use crate::{
-    alert, audit, bench, cluster, completion, connect, contexts, debug, demo, dev, doctor, explain, form,
-    group, isolation, mirror, op, principal, region, resolve, schema, secret, tenant, version,
+    alert, audit, bench, cluster, completion, config_export, connect, context, debug, demo, dev, doctor,
+    explain, group, isolation, op, principal, region, resolve, schema, secret, tenant, version,
 };
 
 const AFTER_HELP: &str = "Examples:
@@ -31,15 +32,15 @@ Exit codes:
 #[command(name = "reeve", version, after_help = AFTER_HELP, max_term_width = 110)]
 struct Cli {
     #[command(flatten)]
-    globals: Globals,
+    globals: GlobalArgs,
     #[command(flatten)]
-    link: Link,
+    link: NodesArgs,
     #[command(subcommand)]
-    noun: Noun,
+    noun: TopCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Noun {
+enum TopCommand {
     /// Customers, each with a database of its own
     Tenant(tenant::Tenant),
     /// Migrations that new tenants get
@@ -47,8 +48,8 @@ enum Noun {
     Resolve(resolve::Resolve),
     Psql(connect::Psql),
     Url(connect::Url),
-    ServiceFile(mirror::ServiceFile),
-    PgbouncerIni(mirror::PgbouncerIni),
+    ServiceFile(config_export::ServiceFile),
+    PgbouncerIni(config_export::PgbouncerIni),
     /// Durable jobs, step by step
     Op(op::Op),
     /// Groups of PostgreSQL instances
@@ -58,7 +59,7 @@ enum Noun {
     /// Whether each tenant's walls stand
     Isolation(isolation::Isolation),
     /// What is wrong, and who looks after it
-    Alert(alert::Alerting),
+    Alert(alert::AlertArgs),
     /// Tenants' credentials: how old they are, and changing them
     Secret(secret::Secret),
     /// Who has an identity of the cluster
@@ -75,7 +76,7 @@ enum Noun {
     /// Measure what the registry bears
     Bench(bench::Bench),
     /// Which fleet is meant when none is named
-    Context(contexts::Context),
+    Context(context::ContextArgs),
     /// Run a whole fleet on this machine until Ctrl-C
     #[command(
         after_help = "Examples:\n  reeve dev\n  reeve dev --schema shop=prisma/migrations\n  reeve dev --nodes 5 --regions vn,eu --tenants 8\n  reeve dev --persist ~/reeve-dev"
@@ -126,13 +127,13 @@ pub fn command() -> Command {
         true => with_nodes(noun),
         false => noun,
     });
-    crate::flags::forgiving(command)
+    crate::args::flags::forgiving(command)
 }
 
 /// The arguments bring their own words about themselves; the noun keeps its.
 fn with_nodes(noun: Command) -> Command {
     let about = noun.get_about().cloned().unwrap_or_default();
-    Link::augment_args(noun).about(about).long_about(None)
+    NodesArgs::augment_args(noun).about(about).long_about(None)
 }
 
 /// Does what the arguments say.
@@ -160,8 +161,8 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     match result {
         Ok(()) => Exit::Ok.into(),
         Err(failure) => {
-            let mut failure = crate::quorum::explain(failure, &session).await;
-            crate::flags::name_in(&mut failure, &command(), &matches);
+            let mut failure = crate::session::quorum::explain(failure, &session).await;
+            crate::args::flags::name_in(&mut failure, &command(), &matches);
             if let (Exit::Unavailable, Some(id)) = (failure.exit, session.tried()) {
                 failure.fix = format!(
                     "say it again with --request-id {id}: it then happens once, whatever became of this"
@@ -176,7 +177,7 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn read(matches: &ArgMatches) -> Result<Cli, clap::Error> {
     let cli = Cli::from_arg_matches(matches)?;
     let verb = verb(matches);
-    match form::refuse(&verb, cli.globals.output, &cli.globals.columns) {
+    match format::refuse(&verb, cli.globals.output, &cli.globals.columns) {
         Some(why) => Err(command().error(ErrorKind::InvalidValue, why)),
         None => Ok(cli),
     }
@@ -202,35 +203,35 @@ pub fn walk(command: &Command, path: &str, visit: &mut impl FnMut(&str, &Command
     }
 }
 
-async fn lead(noun: Noun, session: &Session) -> Result<(), Failure> {
+async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
     match noun {
-        Noun::Tenant(tenant) => tenant::run(tenant, session).await,
-        Noun::Schema(schema) => schema::run(schema, session).await,
-        Noun::Resolve(resolve) => resolve::run(resolve, session).await,
-        Noun::Psql(args) => connect::psql(args, session).await,
-        Noun::Url(args) => connect::url(args, session).await,
-        Noun::ServiceFile(file) => mirror::service_file(file, session).await,
-        Noun::PgbouncerIni(file) => mirror::pgbouncer_ini(file, session).await,
-        Noun::Op(op) => op::run(op, session).await,
-        Noun::Group(group) => group::run(group, session).await,
-        Noun::Region(region) => region::run(region, session).await,
-        Noun::Principal(principal) => principal::run(principal, session).await,
-        Noun::WhoAmI(_) => principal::whoami(session).await,
-        Noun::Isolation(isolation) => isolation::run(isolation, session).await,
-        Noun::Alert(alert) => alert::run(alert, session).await,
-        Noun::Secret(secret) => secret::run(secret, session).await,
-        Noun::Cluster(cluster) => cluster::run(cluster, session).await,
-        Noun::Audit(audit) => audit::run(audit, session).await,
-        Noun::Debug(verb) => debug::run(verb, session).await,
-        Noun::Bench(bench) => bench::run(bench, session).await,
-        Noun::Context(context) => contexts::run(context, session).await,
-        Noun::Dev(args) => dev::run(args).await,
-        Noun::Demo(args) => demo::run(args).await,
-        Noun::Doctor(args) => doctor::run(args, session).await,
-        Noun::Explain(args) => explain::run(&args, session),
-        Noun::Completion(args) => completion::completion(&args, session),
-        Noun::Man(args) => completion::man(&args, session),
-        Noun::Version => version::run(session),
+        TopCommand::Tenant(tenant) => tenant::run(tenant, session).await,
+        TopCommand::Schema(schema) => schema::run(schema, session).await,
+        TopCommand::Resolve(resolve) => resolve::run(resolve, session).await,
+        TopCommand::Psql(args) => connect::psql(args, session).await,
+        TopCommand::Url(args) => connect::url(args, session).await,
+        TopCommand::ServiceFile(file) => config_export::service_file(file, session).await,
+        TopCommand::PgbouncerIni(file) => config_export::pgbouncer_ini(file, session).await,
+        TopCommand::Op(op) => op::run(op, session).await,
+        TopCommand::Group(group) => group::run(group, session).await,
+        TopCommand::Region(region) => region::run(region, session).await,
+        TopCommand::Principal(principal) => principal::run(principal, session).await,
+        TopCommand::WhoAmI(_) => principal::whoami(session).await,
+        TopCommand::Isolation(isolation) => isolation::run(isolation, session).await,
+        TopCommand::Alert(alert) => alert::run(alert, session).await,
+        TopCommand::Secret(secret) => secret::run(secret, session).await,
+        TopCommand::Cluster(cluster) => cluster::run(cluster, session).await,
+        TopCommand::Audit(audit) => audit::run(audit, session).await,
+        TopCommand::Debug(verb) => debug::run(verb, session).await,
+        TopCommand::Bench(bench) => bench::run(bench, session).await,
+        TopCommand::Context(context) => context::run(context, session).await,
+        TopCommand::Dev(args) => dev::run(args).await,
+        TopCommand::Demo(args) => demo::run(args).await,
+        TopCommand::Doctor(args) => doctor::run(args, session).await,
+        TopCommand::Explain(args) => explain::run(&args, session),
+        TopCommand::Completion(args) => completion::completion(&args, session),
+        TopCommand::Man(args) => completion::man(&args, session),
+        TopCommand::Version => version::run(session),
     }
 }
 
@@ -486,7 +487,7 @@ mod tests {
             assert_eq!(parse(words).unwrap().link.nodes, ["a:1", "b:2"], "{words}");
         }
         let cli = parse("reeve dev --nodes 5").unwrap();
-        assert!(matches!(cli.noun, Noun::Dev(dev::Args { nodes: 5, .. })));
+        assert!(matches!(cli.noun, TopCommand::Dev(dev::Args { nodes: 5, .. })));
         assert!(cli.link.nodes.is_empty());
     }
 

@@ -1,4 +1,4 @@
-//! `reeve completion` and `reeve man`: what a shell and `man` know of the command line, made from the command line itself.
+//! `reeve completion` and `reeve man`: generate shell completions and manual pages.
 
 use std::fs;
 use std::io;
@@ -10,7 +10,7 @@ use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 
 use crate::app;
-use crate::fail::Failure;
+use crate::failure::Failure;
 use crate::session::Session;
 
 /// Print what a shell completes `reeve` with
@@ -21,12 +21,12 @@ use crate::session::Session;
 pub struct Completion {
     /// Which shell
     #[arg(value_enum)]
-    shell: Known,
+    shell: SupportedShell,
 }
 
 /// The shells that are tried.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Known {
+enum SupportedShell {
     Bash,
     Zsh,
     Fish,
@@ -45,9 +45,9 @@ pub struct Manual {
 
 pub fn completion(args: &Completion, session: &Session) -> Result<(), Failure> {
     let shell = match args.shell {
-        Known::Bash => Shell::Bash,
-        Known::Zsh => Shell::Zsh,
-        Known::Fish => Shell::Fish,
+        SupportedShell::Bash => Shell::Bash,
+        SupportedShell::Zsh => Shell::Zsh,
+        SupportedShell::Fish => Shell::Fish,
     };
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut app::command(), "reeve", &mut script);

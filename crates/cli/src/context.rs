@@ -1,171 +1,190 @@
-//! Contexts: which fleet, as whom. One file, many fleets.
-//!
-//! ```toml
-//! current = "dev"
-//! [contexts.dev]
-//! nodes = ["127.0.0.1:7400"]
-//! ca = "…/root.crt"
-//! cert = "…/admin.crt"
-//! key = "…/admin.key"
-//! ```
+//! `reeve context`: lists, shows, selects and refreshes contexts.
 
-use std::collections::BTreeMap;
-use std::env;
-use std::fs;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::{Context as _, Result};
-use serde::{Deserialize, Serialize};
+use clap::{Args, Subcommand};
+use serde::Serialize;
 
-use crate::files;
+use crate::cluster::node_status;
+use crate::context_file::{self, Contexts};
+use crate::failure::{Exit, Failure};
+use crate::output::{self, Page, Show, col, cut, pairs, wide};
+use crate::session::Session;
 
-/// The whole file.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Contexts {
-    /// The one that is meant when none is named.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub current: Option<String>,
-    #[serde(default)]
-    pub contexts: BTreeMap<String, Context>,
+#[derive(Debug, Args)]
+pub struct ContextArgs {
+    #[command(subcommand)]
+    verb: Verb,
 }
 
-/// One fleet and one identity.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Context {
-    pub nodes: Vec<String>,
-    pub ca: PathBuf,
-    pub cert: PathBuf,
-    pub key: PathBuf,
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// List the contexts
+    #[command(after_help = "Examples:\n  reeve context ls\n  reeve context ls -o json")]
+    Ls,
+    /// Show one context: its nodes and its files
+    #[command(
+        after_help = "Examples:\n  reeve context get\n  reeve context get hospital -o json\n  eval \"$(reeve context get -o env)\" && curl --cacert \"$CA\" --cert \"$CERT\" --key \"$KEY\" https://console.example"
+    )]
+    Get {
+        /// One that `reeve context ls` shows; the one that is meant unless told
+        name: Option<String>,
+    },
+    /// Choose the context that is meant when none is named
+    #[command(after_help = "Examples:\n  reeve context use dev")]
+    Use {
+        /// One that `reeve context ls` shows
+        name: String,
+    },
+    /// Ask the cluster for its nodes, and write them into the current context
+    #[command(after_help = "Examples:\n  reeve context refresh\n  reeve context refresh --context hospital")]
+    Refresh,
 }
 
-impl Contexts {
-    /// Reads the file; a missing one has no contexts.
-    pub fn load(path: &Path) -> Result<Contexts> {
-        let text = match fs::read_to_string(path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Contexts::default()),
-            Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
-        };
-        let contexts = toml::from_str(&text).with_context(|| format!("{} cannot be read", path.display()))?;
-        Ok(contexts)
-    }
-
-    /// Writes the file, for its owner alone.
-    pub fn save(&self, path: &Path) -> Result<()> {
-        let text = toml::to_string_pretty(self)?;
-        files::write_secret(path, &text).with_context(|| format!("writing {}", path.display()))
-    }
-}
-
-/// Where the file is: `$REEVE_CONFIG`, or below the home folder.
-pub fn path() -> Result<PathBuf> {
-    let set = |name| {
-        env::var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
-    if let Some(path) = set("REEVE_CONFIG") {
-        return Ok(path);
-    }
-    let home = set("HOME");
-    let home =
-        home.context("neither REEVE_CONFIG nor HOME is set; name the nodes and the certificate by flags")?;
-    Ok(home.join(".config/reeve/config.toml"))
-}
-
-impl Context {
-    /// With absolute paths, so that it works from any folder.
-    pub fn new(nodes: &[String], ca: &Path, cert: &Path, key: &Path) -> Result<Context> {
-        Ok(Context {
-            nodes: nodes.to_vec(),
-            ca: std::path::absolute(ca)?,
-            cert: std::path::absolute(cert)?,
-            key: std::path::absolute(key)?,
-        })
-    }
-}
-
-/// Adds a context, or replaces the one of that name, and makes it the current one.
-pub fn write(name: &str, nodes: &[String], ca: &Path, cert: &Path, key: &Path) -> Result<()> {
-    add(&path()?, name, Context::new(nodes, ca, cert, key)?)
-}
-
-fn add(path: &Path, name: &str, context: Context) -> Result<()> {
-    let mut contexts = Contexts::load(path)?;
-    contexts.contexts.insert(name.to_owned(), context);
-    contexts.current = Some(name.to_owned());
-    contexts.save(path)
-}
-
-/// Forgets a context whose cluster is gone, and puts back what it took the place of.
-pub fn forget(name: &str, before: Contexts) -> Result<()> {
-    forget_in(&path()?, name, before)
-}
-
-fn forget_in(path: &Path, name: &str, mut before: Contexts) -> Result<()> {
-    let mut contexts = Contexts::load(path)?;
-    contexts.contexts.remove(name);
-    contexts.contexts.extend(before.contexts.remove_entry(name));
-    if contexts.current.as_deref() == Some(name) {
-        contexts.current = before.current;
-    }
-    contexts.save(path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::os::unix::fs::PermissionsExt;
-
-    fn context(node: &str) -> Context {
-        Context {
-            nodes: vec![node.to_owned()],
-            ca: "/x/root.crt".into(),
-            cert: "/x/admin.crt".into(),
-            key: "/x/admin.key".into(),
+pub async fn run(command: ContextArgs, session: &Session) -> Result<(), Failure> {
+    let path = context_file::path()?;
+    let mut contexts = Contexts::load(&path)?;
+    match command.verb {
+        Verb::Ls => session.print(&ContextList::of(&contexts)),
+        Verb::Get { name } => {
+            let (name, context) = match name {
+                None => session.context()?,
+                Some(name) => match contexts.contexts.remove(&name) {
+                    Some(context) => (name, context),
+                    None => return Err(unknown(&name, &path)),
+                },
+            };
+            session.print(&ContextDetails::of(name, context, &contexts))
+        }
+        Verb::Use { name } => {
+            if !contexts.contexts.contains_key(&name) {
+                return Err(unknown(&name, &path));
+            }
+            contexts.current = Some(name.clone());
+            contexts.save(&path)?;
+            session.say(&format!("{name} is the current context"));
+            Ok(())
+        }
+        Verb::Refresh => {
+            let (name, mut context) = session.context()?;
+            let asked = session.ask(node_status::stale());
+            let cluster = session.api()?.cluster().get_cluster(asked).await?.into_inner();
+            // Who was struck off the roll is shown for a moment longer, without an address.
+            let addresses = cluster.nodes.into_iter().map(|node| node.api_address);
+            context.nodes = addresses.filter(|address| !address.is_empty()).collect();
+            session.say(&format!("{name} names {}", context.nodes.join(", ")));
+            contexts.contexts.insert(name, context);
+            Ok(contexts.save(&path)?)
         }
     }
+}
 
-    #[test]
-    fn what_is_written_is_read_and_others_stay() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("reeve/config.toml");
-        assert_eq!(Contexts::load(&path).unwrap(), Contexts::default());
-        add(&path, "hospital", context("n1:7400")).unwrap();
-        add(&path, "dev", context("127.0.0.1:7400")).unwrap();
-        let read = Contexts::load(&path).unwrap();
-        assert_eq!(read.current.as_deref(), Some("dev"));
-        assert_eq!(read.contexts["hospital"], context("n1:7400"));
-        assert_eq!(read.contexts["dev"], context("127.0.0.1:7400"));
-        let mode = fs::metadata(&path).unwrap().permissions().mode();
-        assert_eq!(mode & 0o777, 0o600);
+fn unknown(name: &str, path: &Path) -> Failure {
+    let why = format!("{} does not name it", path.display());
+    let failure = Failure::new(Exit::NotFound, format!("there is no context {name}"), why);
+    failure.fix("`reeve context ls` shows them")
+}
+
+#[derive(Serialize)]
+struct ContextDetails {
+    name: String,
+    current: bool,
+    nodes: Vec<String>,
+    ca: String,
+    cert: String,
+    key: String,
+}
+
+impl ContextDetails {
+    fn of(name: String, context: context_file::Context, contexts: &Contexts) -> ContextDetails {
+        ContextDetails {
+            current: contexts.current.as_ref() == Some(&name),
+            name,
+            nodes: context.nodes,
+            ca: context.ca.display().to_string(),
+            cert: context.cert.display().to_string(),
+            key: context.key.display().to_string(),
+        }
+    }
+}
+
+impl Show for ContextDetails {
+    fn page(&self) -> Page {
+        pairs([
+            ("context", self.name.clone()),
+            ("current", if self.current { "yes" } else { "no" }.to_owned()),
+            ("nodes", self.nodes.join(", ")),
+            ("root", self.ca.clone()),
+            ("certificate", self.cert.clone()),
+            ("key", self.key.clone()),
+        ])
+    }
+}
+
+#[derive(Serialize)]
+struct ContextList {
+    contexts: Vec<Row>,
+}
+
+#[derive(Serialize)]
+struct Row {
+    name: String,
+    current: bool,
+    nodes: Vec<String>,
+    cert: String,
+    #[serde(skip)]
+    ca: String,
+    #[serde(skip)]
+    key: String,
+}
+
+impl ContextList {
+    fn of(contexts: &Contexts) -> ContextList {
+        let row = |(name, context): (&String, &context_file::Context)| Row {
+            name: name.clone(),
+            current: contexts.current.as_ref() == Some(name),
+            nodes: context.nodes.clone(),
+            cert: context.cert.display().to_string(),
+            ca: context.ca.display().to_string(),
+            key: context.key.display().to_string(),
+        };
+        ContextList {
+            contexts: contexts.contexts.iter().map(row).collect(),
+        }
+    }
+}
+
+impl Show for ContextList {
+    fn lines(&self) -> Vec<String> {
+        output::lines(&self.contexts)
     }
 
-    #[test]
-    fn a_misspelt_field_is_said() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("config.toml");
-        fs::write(&path, "curent = \"dev\"\n").unwrap();
-        let error = format!("{:#}", Contexts::load(&path).unwrap_err());
-        assert!(error.contains("curent"), "{error}");
+    fn names(&self) -> Vec<String> {
+        self.contexts.iter().map(|one| one.name.clone()).collect()
     }
 
-    #[test]
-    fn a_context_that_is_forgotten_leaves_what_was_there_before_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("config.toml");
-        add(&path, "dev", context("n1:7400")).unwrap();
-        add(&path, "hospital", context("n2:7400")).unwrap();
-        let before = Contexts::load(&path).unwrap();
-        add(&path, "dev", context("127.0.0.1:7400")).unwrap();
-        forget_in(&path, "dev", before.clone()).unwrap();
-        assert_eq!(Contexts::load(&path).unwrap(), before);
-        add(&path, "new", context("127.0.0.1:7400")).unwrap();
-        forget_in(&path, "new", Contexts::default()).unwrap();
-        let left = Contexts::load(&path).unwrap();
-        assert_eq!((left.current, left.contexts), (None, before.contexts));
+    fn page(&self) -> Page {
+        let row = |row: &Row| {
+            let mark = if row.current { "*" } else { "" };
+            vec![
+                mark.to_owned(),
+                row.name.clone(),
+                row.nodes.join(","),
+                row.cert.clone(),
+                row.ca.clone(),
+                row.key.clone(),
+            ]
+        };
+        output::table(
+            [
+                col(""),
+                col("NAME"),
+                cut("NODES"),
+                cut("CERTIFICATE"),
+                wide("ROOT"),
+                wide("KEY"),
+            ],
+            self.contexts.iter().map(row),
+        )
     }
 }

@@ -1,4 +1,4 @@
-//! Writes files: secrets atomically and for their owner alone, and nothing over a file that Reeve did not write.
+//! Writes files: secrets atomically and owner-only, and never over a file that Reeve did not write.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -1,8 +1,11 @@
-//! The command line: one file for each noun, thin over the client.
+//! The `reeve` command line: one module per noun, each a thin layer over the client.
 //!
 //! ```text
-//! main ─► app ─► tenant · op · group · cluster · resolve · audit · bench · context · dev · demo
-//!                   └─► session (which fleet, as whom) ─► show (tables, JSON, …) · wait (steps, exit codes)
+//! main ─► app ─► tenant · schema · op · group · cluster · audit · context · dev · …
+//!                   ├─► args      options and parsers that several commands share
+//!                   ├─► session   the selected context, its identity and its connection
+//!                   ├─► wait      follows an operation until it ends
+//!                   └─► output    tables, JSON, YAML and shell variables
 //! ```
 //! Results go to standard output; messages, progress and errors to standard error.
 
@@ -15,40 +18,32 @@ macro_rules! say {
 
 mod alert;
 pub mod app;
+mod args;
 pub mod audit;
 mod bench;
-mod claim;
 mod cluster;
 mod completion;
-mod confirm;
+mod config_export;
 mod connect;
-pub mod context;
-mod contexts;
+mod context;
+pub mod context_file;
 mod debug;
 pub mod demo;
 pub mod dev;
 mod doctor;
 mod explain;
-pub mod fail;
+pub mod failure;
 mod files;
-mod flags;
-mod form;
 mod group;
 mod isolation;
-mod junit;
-mod mirror;
 mod op;
+pub mod output;
 mod principal;
-mod quorum;
 mod region;
-mod renewal;
 mod resolve;
 mod schema;
 mod secret;
 mod session;
-pub mod show;
 mod tenant;
-mod trial;
-mod turn;
 mod version;
 mod wait;

@@ -1,15 +1,15 @@
-//! `reeve op`: durable jobs, step by step.
+//! `reeve op`: lists, follows, cancels and retries operations, and sets their concurrency limits.
 
 use clap::{Args, Subcommand, ValueEnum};
 use reeve_client::v1::{self, operation};
 
-use crate::fail::Failure;
-use crate::form::Form;
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::output::format::OutputFormat;
+use crate::output::views::operation::{FinishedOperation, Limits, Operation, Operations};
 use crate::session::Session;
-use crate::show::Freshness;
-use crate::show::operation::{Ended, Limits, Operation, Operations};
-use crate::trial::Trial;
-use crate::wait::{self, Goal, Wait};
+use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
 #[derive(Debug, Args)]
 pub struct Op {
@@ -26,17 +26,17 @@ enum Verb {
     #[command(
         after_help = "Examples:\n  reeve op get op_0123456789abcdef\n  reeve op get op_0123456789abcdef -o json"
     )]
-    Get(Named),
+    Get(OperationArg),
     /// Show each change of an operation until it ends
     #[command(
         after_help = "Examples:\n  reeve op watch op_0123456789abcdef\n  reeve op watch op_0123456789abcdef -q -o jsonl"
     )]
-    Watch(Named),
+    Watch(OperationArg),
     /// Wait until an operation ends; the exit code says how
     #[command(
         after_help = "Examples:\n  reeve op wait op_0123456789abcdef --timeout 2m\n\nExit codes: 0 done, 7 still at work, 8 failed and undone, 9 stuck."
     )]
-    Wait(Named),
+    Wait(OperationArg),
     /// Undo what an operation has done so far
     #[command(after_help = "Examples:\n  reeve op cancel op_0123456789abcdef --reason 'wrong region'")]
     Cancel(ChangeArgs),
@@ -61,11 +61,11 @@ struct LimitsArgs {
     #[arg(long, value_name = "N")]
     per_region: Option<u32>,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 #[derive(Debug, Args)]
-struct Named {
+struct OperationArg {
     /// The operation's id
     operation: String,
 }
@@ -91,9 +91,9 @@ struct ChangeArgs {
     #[arg(long, default_value = "", value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -126,14 +126,14 @@ pub async fn run(op: Op, session: &Session) -> Result<(), Failure> {
             let operation = get(session, &named.operation).await?;
             session.print(&Operation::from(operation))
         }
-        Verb::Watch(named) if session.form() == Form::Jsonl => {
+        Verb::Watch(named) if session.form() == OutputFormat::Jsonl => {
             let ended = wait::lines_until_ended(session, &named.operation).await?;
-            wait::verdict(&ended, Goal::Done)
+            wait::verdict(&ended, ExpectedOutcome::Done)
         }
         Verb::Watch(named) | Verb::Wait(named) => {
             let ended = wait::until_ended(session, &named.operation).await?;
-            session.print(&Ended(ended.clone().into()))?;
-            wait::verdict(&ended, Goal::Done)
+            session.print(&FinishedOperation(ended.clone().into()))?;
+            wait::verdict(&ended, ExpectedOutcome::Done)
         }
         Verb::Cancel(args) => cancel(args, session).await,
         Verb::Retry(args) => retry(args, session).await,
@@ -214,7 +214,15 @@ async fn cancel(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
         .cancel_operation(session.ask(asked))
         .await?;
     let operation = answer.into_inner().operation;
-    change(session, would, operation, &args.trial, &args.wait, Goal::Undone).await
+    change(
+        session,
+        would,
+        operation,
+        &args.trial,
+        &args.wait,
+        ExpectedOutcome::Undone,
+    )
+    .await
 }
 
 async fn retry(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
@@ -236,7 +244,11 @@ async fn retry(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
         .operation
         .as_ref()
         .is_some_and(|o| o.state() == operation::State::Undoing);
-    let goal = if turned_back { Goal::Undone } else { Goal::Done };
+    let goal = if turned_back {
+        ExpectedOutcome::Undone
+    } else {
+        ExpectedOutcome::Done
+    };
     change(session, would, answer.operation, &args.trial, &args.wait, goal).await
 }
 
@@ -245,9 +257,9 @@ async fn change(
     session: &Session,
     would: String,
     operation: Option<v1::Operation>,
-    trial: &Trial,
-    wait: &Wait,
-    goal: Goal,
+    trial: &DryRunArgs,
+    wait: &WaitArgs,
+    goal: ExpectedOutcome,
 ) -> Result<(), Failure> {
     match operation {
         Some(operation) if trial.dry_run => trial.print(session, would, Operation::from(operation)),

@@ -1,14 +1,14 @@
-//! `reeve principal` and `reeve whoami`: who may do what.
+//! `reeve principal` and `reeve whoami`: list and revoke principals, and show the caller's permissions.
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 
-use crate::confirm::{Stake, confirmed};
-use crate::fail::Failure;
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::output::views::principal::{CurrentPrincipal, Principal as Shown, Principals};
 use crate::session::Session;
-use crate::show::Freshness;
-use crate::show::principal::{Principal as Shown, Principals, Yourself};
-use crate::trial::Trial;
 
 #[derive(Debug, Args)]
 pub struct Principal {
@@ -39,7 +39,7 @@ struct Revoke {
     #[arg(long, value_name = "PRINCIPAL")]
     confirm: Option<String>,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 /// Say who you are to the registry, and what you may do
@@ -60,7 +60,7 @@ pub async fn whoami(session: &Session) -> Result<(), Failure> {
     if answer.freshness.is_some_and(|freshness| freshness.stale) {
         session.complain("the node that answered has heard no quorum; your rights may have changed since");
     }
-    session.print(&Yourself {
+    session.print(&CurrentPrincipal {
         principal: Shown::from(answer.principal.unwrap_or_default()),
         actions: answer.actions,
     })
@@ -115,7 +115,7 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
     let name = args.principal;
     let id = id_of(&name, session).await;
     let id = id.map_err(|failure| failure.doing(format!("{name} was not revoked")))?;
-    let stake = Stake {
+    let stake = Confirmation {
         word: &name,
         stays: format!("{id} was not revoked"),
         warning: format!("{id} would be turned away at once"),

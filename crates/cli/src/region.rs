@@ -1,13 +1,13 @@
-//! `reeve region`: jurisdictions, in which data lives.
+//! `reeve region`: lists and creates regions.
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 
-use crate::fail::Failure;
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::output::views::region::{Region as Shown, Regions};
 use crate::session::Session;
-use crate::show::Freshness;
-use crate::show::region::{Region as Shown, Regions};
-use crate::trial::Trial;
 
 #[derive(Debug, Args)]
 pub struct Region {
@@ -33,7 +33,7 @@ struct Create {
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 pub async fn run(region: Region, session: &Session) -> Result<(), Failure> {

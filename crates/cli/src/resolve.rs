@@ -1,11 +1,11 @@
-//! `reeve resolve`: why does this request go to that database?
+//! `reeve resolve`: shows which database a request is routed to, and why.
 
 use clap::Args;
 use reeve_client::v1;
 
-use crate::fail::Failure;
+use crate::failure::Failure;
+use crate::output::views::resolution::ResolveResult;
 use crate::session::{Colour, Session};
-use crate::show::resolution::Resolved;
 
 /// Find the database that a request goes to
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ pub async fn run(resolve: Resolve, session: &Session) -> Result<(), Failure> {
         (Some(header), _) => format!("header:{header}"),
         (None, target) => target.unwrap_or_default(),
     };
-    let selector = crate::claim::selector(&text)?;
+    let selector = crate::args::claim::selector(&text)?;
     let asked = v1::ResolveRequest {
         claim: Some(reeve_proto::convert::claim(selector.claim())),
         network: resolve.network,
@@ -52,7 +52,7 @@ pub async fn run(resolve: Resolve, session: &Session) -> Result<(), Failure> {
         }
         Failure::from(status)
     })?;
-    let resolved = Resolved::of(answer.into_inner());
+    let resolved = ResolveResult::of(answer.into_inner());
     if resolved.freshness.stale {
         warn_stale(session, resolved.freshness.staleness_ms);
     }

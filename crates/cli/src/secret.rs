@@ -1,18 +1,18 @@
-//! `reeve secret`: tenants' credentials, how old they are, and changing them. No secret is ever shown.
+//! `reeve secret`: rotates tenants' credentials and shows their age. Never prints a password.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 
-use crate::fail::Failure;
+use crate::args::dry_run::DryRunArgs;
+use crate::args::scheduling::SchedulingArgs;
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::output::views::secret::Secrets;
 use crate::session::{self, Session};
-use crate::show::Freshness;
-use crate::show::secret::Secrets;
 use crate::tenant as tenants;
-use crate::trial::Trial;
-use crate::turn::Turn;
-use crate::wait::{Goal, Wait};
+use crate::wait::{ExpectedOutcome, WaitArgs};
 
 #[derive(Debug, Args)]
 pub struct Secret {
@@ -41,11 +41,11 @@ struct RotateArgs {
     #[arg(long, value_parser = session::duration, value_name = "TIME")]
     grace: Option<Duration>,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
     #[command(flatten)]
-    turn: Turn,
+    turn: SchedulingArgs,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
 /// Show how old credentials are, and who holds them
@@ -91,7 +91,7 @@ async fn rotate(args: RotateArgs, session: &Session) -> Result<(), Failure> {
     let would = format!("the credential of {} would be changed", tenant.slug);
     let operation = answer.into_inner().operation;
     args.trial
-        .answer(session, would, operation, &args.wait, Goal::Done)
+        .answer(session, would, operation, &args.wait, ExpectedOutcome::Done)
         .await
 }
 

@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use crate::fail::Failure;
+use crate::failure::Failure;
+use crate::output::{Page, Show};
 use crate::session::Session;
-use crate::show::{Page, Show};
 
 #[derive(Serialize)]
 struct Version {

@@ -1,7 +1,7 @@
-//! Waiting for an operation: its steps as they happen, and an exit code for how it ended.
+//! Waits for an operation, prints its steps as they happen, and maps its outcome to an exit code.
 //!
 //! ```text
-//! watch ─► lines of steps ─► done 0 · undone 8 · stuck 9 · patience over 7 · Ctrl-C 130 (the work goes on)
+//! watch ─► step lines ─► done 0 · undone 8 · stuck 9 · timeout 7 · Ctrl-C 130 (the operation continues)
 //! ```
 
 use std::collections::BTreeMap;
@@ -12,12 +12,12 @@ use reeve_client::grpc::Api;
 use reeve_client::v1::operation::State;
 use reeve_client::v1::{self, WatchOperationRequest, step};
 
-use crate::fail::{Exit, Failure};
-use crate::form::Form;
+use crate::failure::{Exit, Failure};
+use crate::output::format::OutputFormat;
+use crate::output::page::folded;
+use crate::output::views::operation::{FinishedOperation, Operation};
+use crate::output::{Show, plain, took};
 use crate::session::{Colour, Session};
-use crate::show::operation::{Ended, Operation};
-use crate::show::page::folded;
-use crate::show::{Show, plain, took};
 
 const FAILED: &str = "✗";
 /// The mark before each change, and the blanks around it.
@@ -30,7 +30,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Whether a changing verb waits.
 #[derive(Clone, Debug, Args)]
-pub struct Wait {
+pub struct WaitArgs {
     /// Wait for the operation's end, and show each step: as it is unless told
     #[arg(long, overrides_with = "no_wait")]
     wait: bool,
@@ -41,7 +41,7 @@ pub struct Wait {
 
 /// The end that was wished for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goal {
+pub enum ExpectedOutcome {
     Done,
     /// It was cancelled: undone is what was wanted.
     Undone,
@@ -51,8 +51,8 @@ pub enum Goal {
 pub async fn answer(
     session: &Session,
     operation: Option<v1::Operation>,
-    wait: &Wait,
-    goal: Goal,
+    wait: &WaitArgs,
+    goal: ExpectedOutcome,
 ) -> Result<(), Failure> {
     let operation = operation.ok_or_else(|| {
         Failure::error("the registry named no operation", "its answer is incomplete")
@@ -60,14 +60,16 @@ pub async fn answer(
     })?;
     if wait.no_wait {
         return match session.form() {
-            Form::Table | Form::Wide | Form::Name => session.out(&operation.id),
-            Form::Json | Form::Jsonl | Form::Yaml | Form::Env => session.print(&Operation::from(operation)),
+            OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name => session.out(&operation.id),
+            OutputFormat::Json | OutputFormat::Jsonl | OutputFormat::Yaml | OutputFormat::Env => {
+                session.print(&Operation::from(operation))
+            }
         };
     }
     let id = operation.id.clone();
     session.say(&format!("{id}  (reeve op watch {id})"));
     let ended = until_ended(session, &id).await?;
-    session.print(&Ended(ended.clone().into()))?;
+    session.print(&FinishedOperation(ended.clone().into()))?;
     verdict(&ended, goal)
 }
 
@@ -154,7 +156,7 @@ pub fn has_ended(operation: &v1::Operation) -> bool {
 }
 
 /// What the end means for the exit code.
-pub fn verdict(operation: &v1::Operation, goal: Goal) -> Result<(), Failure> {
+pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), Failure> {
     let told = [operation.reason.as_str(), operation.detail.as_str()];
     let why = told
         .into_iter()
@@ -164,11 +166,11 @@ pub fn verdict(operation: &v1::Operation, goal: Goal) -> Result<(), Failure> {
     let id = &operation.id;
     let fix = format!("`reeve op get {id}` shows each step");
     match (operation.state(), goal) {
-        (State::Done, Goal::Done) | (State::Undone, Goal::Undone) => Ok(()),
-        (State::Undone, Goal::Done) => {
+        (State::Done, ExpectedOutcome::Done) | (State::Undone, ExpectedOutcome::Undone) => Ok(()),
+        (State::Undone, ExpectedOutcome::Done) => {
             Err(Failure::new(Exit::RolledBack, format!("{id} was undone"), why).fix(fix))
         }
-        (State::Done, Goal::Undone) => {
+        (State::Done, ExpectedOutcome::Undone) => {
             let what = format!("{id} was done before it could be cancelled");
             Err(Failure::new(Exit::Conflict, what, why).fix(fix))
         }
@@ -194,18 +196,18 @@ struct Progress {
     tells_all: bool,
 }
 
-struct Change {
+struct ProgressLine {
     mark: &'static str,
     colour: Colour,
     text: String,
 }
 
 impl Progress {
-    fn changes(&mut self, operation: &v1::Operation) -> Vec<Change> {
+    fn changes(&mut self, operation: &v1::Operation) -> Vec<ProgressLine> {
         let mut changes = Vec::new();
         if operation.state() == State::Queued && self.turn != operation.waits_for {
             self.turn.clone_from(&operation.waits_for);
-            changes.push(Change {
+            changes.push(ProgressLine {
                 mark: "▸",
                 colour: Colour::Yellow,
                 text: format!("{:<18} waits for {}", "queued", operation.waits_for),
@@ -233,7 +235,7 @@ fn fitted(text: &str, width: Option<usize>) -> String {
     }
 }
 
-fn change(step: &v1::Step) -> Change {
+fn change(step: &v1::Step) -> ProgressLine {
     let state = step.state();
     let (mark, colour) = match state {
         step::State::Done => ("✓", Colour::Green),
@@ -256,7 +258,7 @@ fn change(step: &v1::Step) -> Change {
         told = format!("{told:<6}  {proof}");
     }
     let text = format!("{:<18} {:<16} {told}", step.name, step.addressee);
-    Change {
+    ProgressLine {
         mark,
         colour,
         text: text.trim_end().to_owned(),
@@ -286,11 +288,11 @@ mod tests {
     #[test]
     fn each_end_has_its_own_exit_code() {
         let code = |state, goal| verdict(&operation(state, &[]), goal).err().map(|f| f.exit as u8);
-        assert_eq!(code(State::Done, Goal::Done), None);
-        assert_eq!(code(State::Undone, Goal::Done), Some(8));
-        assert_eq!(code(State::Stuck, Goal::Done), Some(9));
-        assert_eq!(code(State::Undone, Goal::Undone), None);
-        assert_eq!(code(State::Done, Goal::Undone), Some(4));
+        assert_eq!(code(State::Done, ExpectedOutcome::Done), None);
+        assert_eq!(code(State::Undone, ExpectedOutcome::Done), Some(8));
+        assert_eq!(code(State::Stuck, ExpectedOutcome::Done), Some(9));
+        assert_eq!(code(State::Undone, ExpectedOutcome::Undone), None);
+        assert_eq!(code(State::Done, ExpectedOutcome::Undone), Some(4));
     }
 
     #[test]

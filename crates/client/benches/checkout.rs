@@ -23,14 +23,12 @@ use sqlx::{
     Executor, PgPool,
     postgres::{PgConnectOptions, PgPoolOptions, PgSslMode},
 };
-use support::{
-    Cluster,
-    crowd::{Crowd, Size},
-    postgres::{PASSWORD, Server, database, role, slug},
-};
+use support::Cluster;
+use support::load::{LoadGenerator, LoadSize};
+use support::postgres::{PASSWORD, Server, database, role, slug};
 use tokio::runtime::Runtime;
 
-const SIZE: Size = Size {
+const SIZE: LoadSize = LoadSize {
     tenants: 1,
     databases: 1,
     callers: 1,
@@ -179,7 +177,7 @@ fn main() {
             connections_per_pool_max: SESSIONS,
             ..Limits::default()
         };
-        let crowd = Crowd::new(&server, SIZE, limits);
+        let crowd = LoadGenerator::new(&server, SIZE, limits);
         let sources = [
             Source::Fleet(crowd.fleet.clone(), Selector::slug(&slug(0)).unwrap()),
             Source::Bare(bare(&server, false)),

@@ -145,24 +145,27 @@ fn subjects(tenants: u64) -> Vec<Arc<dyn Subject>> {
 
 /// Who is asked for.
 #[derive(Clone, Copy)]
-enum Whom {
+enum Distribution {
     /// As hospitals are: the n-th busiest 1/n as often as the busiest (Zipf, 1.0).
     Busiest,
     /// Each as often as any other: nobody is in the processor's cache.
     Anybody,
 }
 
-const ALL: [(Whom, &str); 2] = [(Whom::Busiest, "zipf"), (Whom::Anybody, "uniform")];
+const ALL: [(Distribution, &str); 2] = [
+    (Distribution::Busiest, "zipf"),
+    (Distribution::Anybody, "uniform"),
+];
 
 /// Draws who is asked for, and names them as a request does: anew each time.
 struct Requests {
     tenants: u64,
-    whom: Whom,
+    whom: Distribution,
     chance: u64,
 }
 
 impl Requests {
-    fn of(worker: u64, tenants: u64, whom: Whom) -> Requests {
+    fn of(worker: u64, tenants: u64, whom: Distribution) -> Requests {
         let chance = 0x9e37_79b9_7f4a_7c15 ^ (worker + 1);
         Requests {
             tenants,
@@ -178,8 +181,8 @@ impl Requests {
         let share = (self.chance >> 11) as f64 / (1_u64 << 53) as f64;
         let tenants = self.tenants as f64;
         let rank = match self.whom {
-            Whom::Busiest => tenants.powf(share) - 1.0,
-            Whom::Anybody => tenants * share,
+            Distribution::Busiest => tenants.powf(share) - 1.0,
+            Distribution::Anybody => tenants * share,
         };
         // Those who are busy lie anywhere.
         named(rank as u64 * 7919 % self.tenants)
@@ -225,7 +228,13 @@ impl Changes {
 }
 
 /// Times `calls` single calls in each of `threads`.
-fn times(subject: &Arc<dyn Subject>, tenants: u64, whom: Whom, threads: usize, calls: u64) -> Histogram<u64> {
+fn times(
+    subject: &Arc<dyn Subject>,
+    tenants: u64,
+    whom: Distribution,
+    threads: usize,
+    calls: u64,
+) -> Histogram<u64> {
     let start = Arc::new(Barrier::new(threads));
     let workers: Vec<_> = (0..threads as u64)
         .map(|worker| {
@@ -285,7 +294,7 @@ fn means(criterion: &mut Criterion, subjects: &[Arc<dyn Subject>], tenants: u64)
             let changes = Changes::of(subject, tenants);
             group.bench_function(id, |bencher| {
                 bencher.iter_custom(|calls| {
-                    let of_all: u64 = together(subject, tenants, Whom::Busiest, threads, calls);
+                    let of_all: u64 = together(subject, tenants, Distribution::Busiest, threads, calls);
                     Duration::from_nanos(of_all)
                 });
             });
@@ -296,7 +305,7 @@ fn means(criterion: &mut Criterion, subjects: &[Arc<dyn Subject>], tenants: u64)
 }
 
 /// Nanoseconds that `calls` calls in each of `threads` took a thread, on average; making the requests is in them.
-fn together(subject: &Arc<dyn Subject>, tenants: u64, whom: Whom, threads: usize, calls: u64) -> u64 {
+fn together(subject: &Arc<dyn Subject>, tenants: u64, whom: Distribution, threads: usize, calls: u64) -> u64 {
     let start = Arc::new(Barrier::new(threads));
     let workers: Vec<_> = (0..threads as u64)
         .map(|worker| {

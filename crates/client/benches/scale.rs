@@ -16,11 +16,9 @@ mod support;
 use std::fs;
 
 use reeve_client::Limits;
-use support::{
-    Cluster,
-    crowd::{Crowd, Size},
-    postgres::Server,
-};
+use support::Cluster;
+use support::load::{LoadGenerator, LoadSize};
+use support::postgres::Server;
 
 /// For how many pools the connections are enough, and how many callers there are.
 const VARIANTS: [(u32, usize); 4] = [(1, 64), (1, 400), (4, 64), (4, 400)];
@@ -63,7 +61,7 @@ async fn main() {
     );
     println!("|---|---|---|---|---|---|---|---|---|---|---|");
     for (of_a_pool, callers) in VARIANTS {
-        let size = Size {
+        let size = LoadSize {
             tenants,
             databases,
             callers,
@@ -74,7 +72,7 @@ async fn main() {
             connections_per_pool_max: of_a_pool,
             ..Limits::default()
         };
-        let crowd = Crowd::new(&server, size, limits);
+        let crowd = LoadGenerator::new(&server, size, limits);
         let seen = crowd.work(&server, (calls / callers).max(1)).await.unwrap();
         assert!(seen.sessions_max <= connections, "{}", seen.sessions_max);
         let ms = |q| seen.served.value_at_quantile(q) as f64 / 1_000.0;

@@ -1,4 +1,4 @@
-//! Getting the first certificate: shows a join token, checks what comes back, trusts nothing unpinned.
+//! Obtains the first certificate with a join token, and verifies it against the pinned root.
 //!
 //! A lost answer is fetched by asking again with the same request; the registry gives the same certificate.
 

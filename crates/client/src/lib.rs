@@ -81,55 +81,51 @@
     allow(unused_variables, reason = "some things are there to be logged")
 )]
 
-mod acknowledge;
-mod answer;
-mod away;
 mod cache;
-mod counts;
 mod error;
 mod fleet;
-mod flight;
 pub mod grpc;
 mod identity;
 pub mod join;
-mod lane;
 pub mod layer;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod per_core;
 mod pools;
-mod request;
+mod request_id;
 mod resolution;
 mod rpc;
 pub mod select;
 mod selector;
+mod single_flight;
 #[cfg(feature = "stand")]
 #[doc(hidden)]
 pub mod stand;
+mod stats;
 mod tenant_db;
-mod times;
 #[cfg(feature = "token")]
 pub mod token;
 mod trace;
 pub mod v1;
-mod warm;
 mod watch;
 
 pub use cache::{GRACE, LEASE};
 pub use error::Error;
 #[cfg(feature = "mock")]
 pub use fleet::mock::{Failure, FleetMock};
+pub use fleet::warm_up::WarmUp;
 pub use fleet::{Builder, Fleet};
 pub use identity::IdentityFiles;
 pub use layer::{TenantLayer, TenantService};
 pub use pools::{Access, Limits};
 /// The value of a tenant's setting.
 pub use reeve_domain::tenant::Setting;
+pub use reeve_domain::values::Claim;
 /// What signatures of this crate name of the fleet's own words.
-pub use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId, words::Claim};
+pub use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId};
 pub use reeve_pki::{Credentials, JoinToken, KeyRequest};
-pub use request::request_id;
+pub use request_id::request_id;
 pub use resolution::{Host, NotReady, Resolution};
 pub use select::refused::Refused;
 pub use selector::Selector;
 pub use tenant_db::TenantDb;
-pub use warm::WarmUp;

@@ -1,4 +1,4 @@
-//! A fleet's metrics, read when somebody scrapes.
+//! Exports a fleet's metrics to Prometheus; values are read at scrape time.
 
 use std::{
     fmt,
@@ -13,13 +13,11 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::{
-    Fleet,
-    counts::{Outcome, Source},
-    fleet::Rooms,
-    pools::Tally,
-    times::Times,
-};
+use crate::Fleet;
+use crate::fleet::FleetInner;
+use crate::pools::PoolCounters;
+use crate::stats::counters::{Outcome, Source};
+use crate::stats::latency::LatencyHistogram;
 
 const SOURCES: [(Source, &str); 3] = [
     (Source::Memory, "memory"),
@@ -57,20 +55,20 @@ impl Fleet {
     /// docs/metrics.md has their types. How long PostgreSQL took to open a session is deliberately absent: sqlx does not
     /// say when it dials.
     pub fn register_metrics(&self, registry: &mut Registry) {
-        registry.register_collector(Box::new(Shown(Arc::downgrade(self.rooms()))));
+        registry.register_collector(Box::new(FleetCollector(Arc::downgrade(self.rooms()))));
     }
 }
 
 /// The rooms as a scrape sees them; it does not keep a fleet alive.
-struct Shown(Weak<Rooms>);
+struct FleetCollector(Weak<FleetInner>);
 
-impl fmt::Debug for Shown {
+impl fmt::Debug for FleetCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Shown")
     }
 }
 
-impl Collector for Shown {
+impl Collector for FleetCollector {
     fn encode(&self, mut to: DescriptorEncoder) -> Result<(), fmt::Error> {
         let Some(rooms) = self.0.upgrade() else {
             return Ok(());
@@ -124,7 +122,7 @@ impl Collector for Shown {
 }
 
 /// Calls that went to nodes.
-fn calls(to: &mut DescriptorEncoder, rooms: &Rooms) -> Result<(), fmt::Error> {
+fn calls(to: &mut DescriptorEncoder, rooms: &FleetInner) -> Result<(), fmt::Error> {
     let help = "how long resolves took that went to a node";
     histogram(to, "resolve_duration_seconds", help, &rooms.counts().asked)?;
     let [asked, won] = rooms.hedges();
@@ -139,7 +137,7 @@ fn calls(to: &mut DescriptorEncoder, rooms: &Rooms) -> Result<(), fmt::Error> {
 }
 
 /// What pools do.
-fn sessions(to: &mut DescriptorEncoder, tally: &Tally) -> Result<(), fmt::Error> {
+fn sessions(to: &mut DescriptorEncoder, tally: &PoolCounters) -> Result<(), fmt::Error> {
     let help = "how long opening a pool took: its credential, and room in the budget";
     histogram(to, "pool_open_duration_seconds", help, &tally.openings)?;
     let help =
@@ -164,7 +162,12 @@ fn sessions(to: &mut DescriptorEncoder, tally: &Tally) -> Result<(), fmt::Error>
     histogram(to, "session_reset_duration_seconds", help, &tally.resets)
 }
 
-fn histogram(to: &mut DescriptorEncoder, name: &str, help: &str, times: &Times) -> Result<(), fmt::Error> {
+fn histogram(
+    to: &mut DescriptorEncoder,
+    name: &str,
+    help: &str,
+    times: &LatencyHistogram,
+) -> Result<(), fmt::Error> {
     let name = format!("reeve_client_{name}");
     let family = to.encode_descriptor(&name, help, None, MetricType::Histogram)?;
     times.shown().encode(family)

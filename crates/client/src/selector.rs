@@ -1,6 +1,6 @@
-//! How a request says which tenant it means.
+//! A parsed tenant selector: a domain, slug, header value or token subject.
 
-use reeve_domain::words::{Claim, Domain, Slug};
+use reeve_domain::values::{Claim, Domain, Slug};
 use reeve_proto::{convert, v1};
 
 use crate::Error;

@@ -1,5 +1,6 @@
-//! A fleet whose watch is fed by hand: all of the way from a message to an answer, without a registry. Its pools lead to
-//! wherever its tenants' answers do.
+//! A fleet without a registry, whose watch events come from a test or benchmark.
+//!
+//! Its pools connect to the endpoints in those events.
 //!
 //! Not a part of the API: it is for the benches and tests of this crate, and may change with any of them.
 

@@ -1,4 +1,4 @@
-//! The tenant of a request, and its database.
+//! The handle through which a request handler reaches its tenant's database.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Keeps the cache true: one stream of changes, resumed over any node.
+//! Keeps the cache current from one stream of changes, which resumes on any node.
 //!
 //! ```text
 //! list (INITIAL*, INITIAL_DONE) ─► follow (DELTA | BOOKMARK) ─┬─ silent, cut off, broken, LAGGED ─► resume after the last revision
@@ -20,15 +20,13 @@ use reeve_proto::v1::{WatchRequest, WatchResponse};
 use tokio::sync::watch::Sender;
 use tonic::Code;
 
-use crate::{
-    Error,
-    answer::vouched,
-    cache::Cache,
-    counts::Counts,
-    pools::Pools,
-    rpc::{AnsweredBy, Failover},
-    trace::{debug, warn},
-};
+use crate::Error;
+use crate::cache::Cache;
+use crate::cache::responses::vouched;
+use crate::pools::Pools;
+use crate::rpc::{AnsweredBy, Failover};
+use crate::stats::counters::Counters;
+use crate::trace::{debug, warn};
 
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
 /// A stream that says nothing for so long is given up; bookmarks come three times as often.
@@ -44,7 +42,7 @@ const RELIST_SPREAD: Duration = Duration::from_secs(2);
 pub(crate) struct Watch {
     pub(crate) channel: Failover,
     pub(crate) cache: Arc<Cache>,
-    pub(crate) counts: Arc<Counts>,
+    pub(crate) counts: Arc<Counters>,
     pub(crate) network: String,
     /// Turns true once, when the first listing is whole.
     pub(crate) ready: Sender<bool>,
@@ -53,7 +51,7 @@ pub(crate) struct Watch {
 }
 
 /// Why a stream ended.
-pub(crate) enum Ended {
+pub(crate) enum StreamEnd {
     /// Go on at once, from where the cache stands.
     Resume,
     /// Go on after a pause.
@@ -68,7 +66,7 @@ impl Watch {
             let begun = Instant::now();
             let ended = self.follow().await;
             self.counts.watches(false);
-            if let Ended::Pause(error) = &ended {
+            if let StreamEnd::Pause(error) = &ended {
                 debug!(%error, "the watch broke off and will resume");
             }
             // A stream that lived for a while is forgiven; the pause keeps even a LAGGED loop civil.
@@ -82,7 +80,7 @@ impl Watch {
         }
     }
 
-    async fn follow(&self) -> Ended {
+    async fn follow(&self) -> StreamEnd {
         let after_revision = self.cache.watched();
         let mut client =
             ResolverServiceClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -93,7 +91,7 @@ impl Watch {
         };
         let response = match client.watch(request).await {
             Ok(response) => response,
-            Err(status) => return Ended::Pause(status.into()),
+            Err(status) => return StreamEnd::Pause(status.into()),
         };
         self.counts.watches(true);
         let node = response.extensions().get::<AnsweredBy>().copied();
@@ -105,13 +103,13 @@ impl Watch {
         loop {
             let message = match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
                 Ok(Ok(Some(message))) => message,
-                Ok(Ok(None)) => return Ended::Resume,
+                Ok(Ok(None)) => return StreamEnd::Resume,
                 Ok(Err(status)) => {
                     if let (Some(node), Code::Unavailable) = (node, status.code()) {
                         // It said that it cannot: another one may.
                         self.channel.blame(node);
                     }
-                    return Ended::Pause(status.into());
+                    return StreamEnd::Pause(status.into());
                 }
                 Err(_) => return self.leave(node, "it fell silent"),
             };
@@ -128,17 +126,17 @@ impl Watch {
     }
 
     /// Goes on at another node, if there is one.
-    fn leave(&self, node: Option<AnsweredBy>, why: &str) -> Ended {
+    fn leave(&self, node: Option<AnsweredBy>, why: &str) -> StreamEnd {
         if let Some(node) = node {
             warn!(node = self.channel.addr(node), why, "the watch leaves a node");
             self.channel.pass_over(node);
             self.channel.blame(node);
         }
-        Ended::Resume
+        StreamEnd::Resume
     }
 
     /// Carries one message into the cache; Some ends the stream.
-    pub(crate) fn take(&self, message: WatchResponse, now: Instant) -> Option<Ended> {
+    pub(crate) fn take(&self, message: WatchResponse, now: Instant) -> Option<StreamEnd> {
         match message.event? {
             Event::Initial(resolution) => match self.cache.read(resolution) {
                 Ok(resolution) => {
@@ -160,7 +158,10 @@ impl Watch {
                 let (Ok(changed), Ok(removed)) = (changed, removed) else {
                     // What cannot be read cannot be followed: everything is asked for anew.
                     self.cache.listing_begins();
-                    return Some(Ended::Pause(Error::Answer(format!("change {}", delta.revision))));
+                    return Some(StreamEnd::Pause(Error::Answer(format!(
+                        "change {}",
+                        delta.revision
+                    ))));
                 };
                 self.cache.changed(delta.revision, &changed, &removed, now);
                 changed
@@ -173,10 +174,10 @@ impl Watch {
                     self.cache.heard(revision, as_of);
                 }
             }
-            Event::Lagged(_) => return Some(Ended::Resume),
+            Event::Lagged(_) => return Some(StreamEnd::Resume),
             Event::Compacted(_) => {
                 self.cache.listing_begins();
-                return Some(Ended::Resume);
+                return Some(StreamEnd::Resume);
             }
         }
         None
@@ -184,10 +185,10 @@ impl Watch {
 }
 
 /// How long to stay away, by full jitter: those who were cut off together do not come back together.
-fn away(ended: &Ended, lists_again: bool, backoff: Duration, chance: f64) -> Duration {
+fn away(ended: &StreamEnd, lists_again: bool, backoff: Duration, chance: f64) -> Duration {
     let asked = match ended {
-        Ended::Pause(Error::Busy { pause, .. }) => *pause,
-        Ended::Pause(_) | Ended::Resume => Duration::ZERO,
+        StreamEnd::Pause(Error::Busy { pause, .. }) => *pause,
+        StreamEnd::Pause(_) | StreamEnd::Resume => Duration::ZERO,
     };
     let most = match lists_again {
         true => backoff.max(RELIST_SPREAD),
@@ -211,13 +212,13 @@ mod tests {
 
     #[test]
     fn those_who_must_list_again_are_spread_out_and_the_others_resume_soon() {
-        let soon = |chance| away(&Ended::Resume, false, PAUSE_MIN, chance);
-        let late = |chance| away(&Ended::Resume, true, PAUSE_MIN, chance);
+        let soon = |chance| away(&StreamEnd::Resume, false, PAUSE_MIN, chance);
+        let late = |chance| away(&StreamEnd::Resume, true, PAUSE_MIN, chance);
         assert_eq!((soon(0.0), late(0.0)), (Duration::ZERO, Duration::ZERO));
         assert_eq!((soon(1.0), late(1.0)), (PAUSE_MIN, RELIST_SPREAD));
         assert_eq!(late(0.25), RELIST_SPREAD / 4);
         assert_eq!(
-            away(&Ended::Resume, true, PAUSE_MAX, 1.0),
+            away(&StreamEnd::Resume, true, PAUSE_MAX, 1.0),
             PAUSE_MAX,
             "a longer backoff stays as long"
         );
@@ -226,7 +227,7 @@ mod tests {
     #[test]
     fn a_node_that_says_when_to_come_back_is_obeyed() {
         let asked = Duration::from_secs(2);
-        let busy = Ended::Pause(error::retry(Reason::RateLimited, "full", asked).into());
+        let busy = StreamEnd::Pause(error::retry(Reason::RateLimited, "full", asked).into());
         assert_eq!(away(&busy, false, PAUSE_MIN, 0.0), asked);
         assert_eq!(away(&busy, false, PAUSE_MIN, 1.0), asked + PAUSE_MIN);
     }

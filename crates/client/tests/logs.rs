@@ -1,4 +1,4 @@
-//! What is logged of requests. One test in a process of its own: others would decide which spans are looked at.
+//! What is logged for requests. It runs in its own process, since other tests would affect span filters.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
@@ -21,9 +21,9 @@ use tower::ServiceExt;
 use tracing_subscriber::fmt::format::FmtSpan;
 
 /// Believes the slug that a token spells.
-struct Spelled;
+struct SlugVerifier;
 
-impl Verify for Spelled {
+impl Verify for SlugVerifier {
     fn verify(&self, token: &str) -> Result<Verified, InvalidToken> {
         Ok(Verified {
             tenant: Selector::slug(token).map_err(|_| InvalidToken::Malformed)?,
@@ -33,9 +33,9 @@ impl Verify for Spelled {
 }
 
 #[derive(Clone, Default)]
-struct Said(Arc<Mutex<Vec<u8>>>);
+struct LogBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl io::Write for Said {
+impl io::Write for LogBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -57,7 +57,7 @@ async fn ask(web: &Router, headers: &[(&str, &str)]) {
 
 #[tokio::test]
 async fn logs_name_tenants_by_their_ids_and_repeat_nothing_that_was_sent() {
-    let said = Said::default();
+    let said = LogBuffer::default();
     let to = said.clone();
     tracing_subscriber::fmt()
         .with_ansi(false)
@@ -73,7 +73,7 @@ async fn logs_name_tenants_by_their_ids_and_repeat_nothing_that_was_sent() {
     mock.fail(&domain("asleep"), Failure::Suspended);
     let select = Select::domain()
         .or(Select::header(HeaderName::from_static("x-tenant")))
-        .or(Select::token(Spelled));
+        .or(Select::token(SlugVerifier));
     let at_work = async || tracing::info!("at work");
     let web = Router::new()
         .route("/", get(at_work))

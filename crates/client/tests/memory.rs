@@ -1,4 +1,4 @@
-//! What a process pays to remember every tenant of a fleet, counted by its allocator.
+//! Measures the memory needed to cache every tenant of a fleet, with a counting allocator.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 #![allow(
@@ -17,10 +17,10 @@ use reeve_client::{Access, Fleet, Limits, Selector, stand};
 /// Bytes that are allocated now.
 static HELD: AtomicUsize = AtomicUsize::new(0);
 
-struct Counting;
+struct CountingAllocator;
 
 // What it does is what the system's does.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD.fetch_add(layout.size(), Ordering::Relaxed);
         unsafe { System.alloc(layout) }
@@ -33,7 +33,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const TENANTS: u64 = 100_000;
 const BYTES_MAX: usize = 300;

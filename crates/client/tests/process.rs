@@ -7,7 +7,7 @@ use reeve_client::{
     Access, Fleet, Limits, Selector,
     v1::{ListCredentialsRequest, Role, operation},
 };
-use reeve_local::{hand, tenants, until};
+use reeve_local::{fake_agent, tenants, until};
 use sqlx::PgPool;
 
 /// Two more than a fleet of one pool remembers.
@@ -51,7 +51,7 @@ async fn fleets_share_one_budget_and_let_go_of_tenants_that_have_long_had_no_poo
         .regions([""; 0])
         .start()
         .await?;
-    let _hands = hand::region(&registry, "vn", 1).await?;
+    let _hands = fake_agent::region(&registry, "vn", 1).await?;
     let slugs: Vec<String> = (0..TENANTS).map(|number| format!("hospital-{number}")).collect();
     for slug in &slugs {
         let order = tenants::order(slug, &format!("{slug}.example"), "vn", "ehr");

@@ -45,7 +45,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use reeve_domain::{NodeId, Revision};
 use reeve_proto::internal::v1::peer_service_server::PeerServiceServer;
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -191,7 +191,7 @@ impl Consensus {
     }
 
     /// Takes the data folder and reads what is in it, log and snapshot side by side. It waits for the disk.
-    pub fn recall(settings: &Settings, sealer: &Sealer, fatal: &Fatal) -> io::Result<LoadedDataDir> {
+    pub fn recall(settings: &Settings, sealer: &EnvelopeKey, fatal: &Fatal) -> io::Result<LoadedDataDir> {
         let dir = &settings.data_dir;
         state_machine::divergence::check(dir)?;
         let folder = data_dir::DataDirLock::take(dir, &settings.cluster, settings.node_id)?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use reeve_domain::State;
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 use super::fatal::Fatal;
 use super::snapshot::SnapshotStore;
@@ -23,7 +23,7 @@ pub struct StandaloneStateMachine {
 
 impl StandaloneStateMachine {
     /// Starts from the newest snapshot in the folder, if there is one.
-    pub fn open(folder: PathBuf, key: Sealer, sink: Arc<dyn AppliedSink>) -> io::Result<Self> {
+    pub fn open(folder: PathBuf, key: EnvelopeKey, sink: Arc<dyn AppliedSink>) -> io::Result<Self> {
         let snapshots = SnapshotStore::open(folder, "test", key)?;
         let board = SharedState::new();
         let fatal = Fatal::new(|why| panic!("{why}"));

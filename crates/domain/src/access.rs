@@ -1,4 +1,4 @@
-//! Principals, and the join tokens with which they come in.
+//! Principals, and the join tokens with which they enrol.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,8 @@ use crate::ids::{NodeId, Revision, Stamp, TenantId, TokenId};
 use crate::policy::{Role, Scope};
 use crate::refusal::Refusal;
 use crate::state::{Change, Node, State};
+use crate::values::Name;
 use crate::version::Versions;
-use crate::words::Name;
 
 /// Somebody who may ask.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub struct JoinToken {
     pub tenants: BTreeSet<TenantId>,
     pub expires: Stamp,
     /// The CSR it was spent on, and what it brought: the same CSR may ask again after a lost reply.
-    pub spent: Option<Spent>,
+    pub spent: Option<TokenRedemption>,
     /// As in the order that made it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NodeId>,
@@ -61,7 +61,7 @@ pub struct JoinToken {
 /// What a token was spent on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Spent {
+pub struct TokenRedemption {
     pub csr_hash: Hash,
     pub at: Stamp,
     pub node: Option<NodeId>,
@@ -160,12 +160,12 @@ pub struct RedeemToken {
     pub csr_hash: Hash,
     /// Nodes only.
     pub node: Option<NodeAddresses>,
-    pub expect: Expect,
+    pub expect: JoinKind,
 }
 
 /// Which door the token was shown at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Expect {
+pub enum JoinKind {
     Node,
     Agent,
     ServiceOrPerson,
@@ -184,7 +184,7 @@ pub struct NodeAddresses {
 /// What a spent token brought.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Redeemed {
+pub struct RedeemedToken {
     pub principal: String,
     pub role: Role,
     pub name: Name,
@@ -194,14 +194,14 @@ pub struct Redeemed {
 }
 
 /// Spends a token on exactly one CSR and writes its principal down.
-pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Change, Redeemed), Refusal> {
+pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Change, RedeemedToken), Refusal> {
     let Some(token) = state.tokens.get(&order.id).cloned() else {
         return Err(Refusal::TokenInvalid);
     };
     let right_door = match order.expect {
-        Expect::Node => token.role == Role::Node,
-        Expect::Agent => token.role == Role::Agent,
-        Expect::ServiceOrPerson => !matches!(token.role, Role::Node | Role::Agent),
+        JoinKind::Node => token.role == Role::Node,
+        JoinKind::Agent => token.role == Role::Agent,
+        JoinKind::ServiceOrPerson => !matches!(token.role, Role::Node | Role::Agent),
     };
     // Not a comparison of secrets: both sides are SHA-256 of 256 random bits.
     if token.secret_hash != order.secret_hash || !right_door {
@@ -249,7 +249,7 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     admit(state, at, &redeemed.principal, token.role, scope);
 
     let mut token = token;
-    token.spent = Some(Spent {
+    token.spent = Some(TokenRedemption {
         csr_hash: order.csr_hash,
         at,
         node,
@@ -262,7 +262,7 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     Ok((change, redeemed))
 }
 
-fn redeemed(state: &State, token: &JoinToken, node: Option<NodeId>) -> Redeemed {
+fn redeemed(state: &State, token: &JoinToken, node: Option<NodeId>) -> RedeemedToken {
     let cluster = &state.cluster.name;
     let principal = match token.role {
         Role::Node => format!("spiffe://{cluster}/node/{}", node.unwrap_or_default()),
@@ -272,7 +272,7 @@ fn redeemed(state: &State, token: &JoinToken, node: Option<NodeId>) -> Redeemed 
     };
     let group =
         (token.role == Role::Agent).then(|| token.group.clone().unwrap_or_else(|| token.name.clone()));
-    Redeemed {
+    RedeemedToken {
         principal,
         role: token.role,
         name: token.name.clone(),

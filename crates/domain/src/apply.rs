@@ -1,4 +1,4 @@
-//! The one door to the state: same state, same entry, same result, on every node.
+//! Applies a log entry to State, deterministically. This is the only way in which State changes.
 
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::access;
 use crate::alert;
-use crate::audit::{self, Record, Shown, object};
-use crate::command::{Answer, Command, Found, Witness};
+use crate::audit::{self, Record, RecordFields, object};
+use crate::command::{Answer, AuditOnly, BootstrapCluster, Command};
 use crate::credential;
 use crate::digest::{self, Hash};
 use crate::entry::{Actor, Entry};
@@ -19,7 +19,7 @@ use crate::isolation;
 use crate::operation::{self, Kind, Limits, Operation};
 use crate::policy::{Role, Scope};
 use crate::refusal::Refusal;
-use crate::request::Remembered;
+use crate::request::SavedResult;
 use crate::resolve::{self, Resolution};
 use crate::schema;
 use crate::state::{Change, ENDED_MAX, Node, State};
@@ -69,7 +69,7 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
     // A queue that is full now is not full for a day.
     let passes = matches!(applied.outcome, Err(Refusal::QueueFull { .. }));
     if let Some(key) = entry.request.as_ref().filter(|_| !passes) {
-        let remembered = Remembered {
+        let remembered = SavedResult {
             hash: key.hash,
             outcome: applied.outcome.clone().map_err(Box::new),
             revision: applied.revision,
@@ -107,16 +107,16 @@ fn check_standing(state: &State, entry: &Entry) -> Result<(), Refusal> {
 /// Changes the state, or leaves it as it was. What checks everything before it changes anything does so in place; for
 /// all else a copy is changed and takes the state's place. A copy is cheap and its price comes after: whatever part of
 /// it is touched must be copied then, and after an entry that went in place most of it has been already.
-fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Before, Change, Answer), Refusal> {
+fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, Change, Answer), Refusal> {
     if let Some(subject) = checks_first(&entry.command) {
-        let before = Before::of(state, state, &subject);
+        let before = Baseline::of(state, state, &subject);
         let (change, given) = dispatch(state, at, entry)?;
         debug_assert!(!change.happened || change == subject, "{change:?}");
         return Ok((before, change, given));
     }
     let mut next = state.clone();
     let (change, given) = dispatch(&mut next, at, entry)?;
-    let before = Before::of(state, &next, &change);
+    let before = Baseline::of(state, &next, &change);
     if change.happened {
         *state = next;
     }
@@ -132,7 +132,7 @@ fn checks_first(command: &Command) -> Option<Change> {
 }
 
 /// What a change is compared with afterwards.
-struct Before {
+struct Baseline {
     object: Hash,
     /// The tenants that the change may show in, as they resolved.
     resolved: Vec<(TenantId, Option<Resolution>)>,
@@ -141,8 +141,8 @@ struct Before {
     touches_others: bool,
 }
 
-impl Before {
-    fn of(state: &State, next: &State, change: &Change) -> Before {
+impl Baseline {
+    fn of(state: &State, next: &State, change: &Change) -> Baseline {
         let mut touched: Vec<_> = change.tenant.iter().cloned().collect();
         let beside = change.group.iter().filter_map(|group| next.placed.get(group));
         touched.extend(beside.flatten().cloned());
@@ -150,7 +150,7 @@ impl Before {
             let was = state.tenants.get(&id).map(|tenant| resolve::of(state, tenant));
             (id, was)
         });
-        Before {
+        Baseline {
             object: object(state, change),
             resolved: resolved.collect(),
             has_new_nodes: state.nodes != next.nodes,
@@ -287,7 +287,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
     }
 }
 
-fn found(state: &mut State, at: Stamp, order: Found) -> Result<Change, Refusal> {
+fn found(state: &mut State, at: Stamp, order: BootstrapCluster) -> Result<Change, Refusal> {
     for region in order.regions {
         group::create_region(state, region)?;
     }
@@ -314,7 +314,7 @@ fn found(state: &mut State, at: Stamp, order: Found) -> Result<Change, Refusal> 
     Ok(Change::of("cluster".to_owned()))
 }
 
-fn witness(state: &mut State, witness: Witness) -> (Change, Answer) {
+fn witness(state: &mut State, witness: AuditOnly) -> (Change, Answer) {
     if let Some((principal, validity)) = witness.resource.strip_prefix("principal/").zip(witness.validity) {
         state.certificates.insert(principal.to_owned(), validity);
     }
@@ -327,7 +327,7 @@ fn witness(state: &mut State, witness: Witness) -> (Change, Answer) {
 
 /// Turns a change into its revision, its audit record and its events.
 fn commit(
-    before: &Before,
+    before: &Baseline,
     state: &mut State,
     at: Stamp,
     entry: &Entry,
@@ -357,7 +357,7 @@ fn shard_of(change: &Change) -> String {
 }
 
 fn record(
-    before: &Before,
+    before: &Baseline,
     state: &mut State,
     at: Stamp,
     entry: &Entry,
@@ -368,7 +368,7 @@ fn record(
     let salt = entry.seed.salt;
     let (action, detail) = action_of(&entry.command);
     let mut head = state.heads.get(shard.as_str()).copied().unwrap_or_default();
-    let shown = Shown {
+    let shown = RecordFields {
         version: 0,
         shard: shard.clone(),
         sequence: 0,
@@ -524,7 +524,7 @@ fn retire(state: &mut State) -> Vec<Operation> {
 }
 
 fn events(
-    before: &Before,
+    before: &Baseline,
     state: &State,
     entry: &Entry,
     change: &Change,
@@ -562,7 +562,7 @@ fn events(
 }
 
 /// Operations whose turn came with the change, or never will.
-fn turned(before: &Before, state: &State, change: &Change) -> Vec<Arc<Operation>> {
+fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operation>> {
     if !before.touches_others {
         return Vec::new();
     }

@@ -1,20 +1,22 @@
-//! Everything that can be asked of the state, and what is answered.
+//! The commands of the state machine, and their results.
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::{MintToken, RedeemToken, Redeemed, Validity};
-use crate::alert::{Acknowledge, NoteTold, ReportAlerts, TestAlert};
-use crate::credential::{self, Read};
+use crate::access::{MintToken, RedeemToken, RedeemedToken, Validity};
+use crate::alert::{Acknowledge, MarkDelivered, ReportAlerts, TestAlert};
+use crate::credential::{self, CredentialRead};
 use crate::group::{Region, ReportMember, config};
 use crate::health::ReportReadiness;
 use crate::ids::{AlertId, NodeId, OperationId, TenantId, TokenId};
 use crate::isolation::ReportFindings;
-use crate::operation::{Allow, Begin, Cancel, Report, Retry, Rotate, Scan, SetLimits, Timeout};
+use crate::operation::{
+    Cancel, Report, Retry, Rotate, Scan, SetAllowlist, SetLimits, StartOperation, Timeout,
+};
 use crate::schema::{Push, Pushed, Upload};
 use crate::secret::Sealed;
 use crate::tenant::{Create, Delete, Update};
+use crate::values::Name;
 use crate::version::{self, RaiseVersion};
-use crate::words::Name;
 
 /// One command. A new feature is a new variant and a new function beside its noun.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +26,7 @@ use crate::words::Name;
     reason = "a command lives for one apply; boxing would change its encoding's reader for nothing"
 )]
 pub enum Command {
-    Found(Found),
+    Found(BootstrapCluster),
     CreateRegion(Region),
     MintToken(MintToken),
     RedeemToken(RedeemToken),
@@ -56,24 +58,24 @@ pub enum Command {
     TimeoutStep(Timeout),
     CancelOperation(Cancel),
     /// Nothing changes but the audit log: a secret is about to be read, a certificate to be issued.
-    Witness(Witness),
+    Witness(AuditOnly),
     /// From now on the commands of a later version may be proposed.
     RaiseVersion(RaiseVersion),
     ReportFindings(ReportFindings),
     ScanTenant(Scan),
     RetryOperation(Retry),
-    SetAllowlist(Allow),
+    SetAllowlist(SetAllowlist),
     RotateCredential(Rotate),
     /// A service is about to be given the password in force.
-    ReadCredential(Read),
+    ReadCredential(CredentialRead),
     AcknowledgeCredential(credential::Acknowledge),
     /// An operation need not wait for those of its region that nobody hears.
-    BeginOperation(Begin),
+    BeginOperation(StartOperation),
     SetOperationLimits(SetLimits),
     ReportReadiness(ReportReadiness),
     ReportAlerts(ReportAlerts),
     /// The webhook was told.
-    NoteTold(NoteTold),
+    NoteTold(MarkDelivered),
     AcknowledgeAlert(Acknowledge),
     TestAlert(TestAlert),
     UploadSchemaChunks(Upload),
@@ -90,7 +92,7 @@ pub enum Command {
 /// The beginning of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Found {
+pub struct BootstrapCluster {
     pub cluster: Name,
     pub cluster_id: String,
     pub root_ca_pem: String,
@@ -119,7 +121,7 @@ fn is_first_version(version: &u32) -> bool {
 /// Something that must be written down before it happens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Witness {
+pub struct AuditOnly {
     /// "credential.read", "certificate.issue".
     pub action: String,
     pub resource: String,
@@ -144,7 +146,7 @@ pub enum Answer {
         tenant: TenantId,
     },
     Token(TokenId),
-    Redeemed(Box<Redeemed>),
+    Redeemed(Box<RedeemedToken>),
     Region(Name),
     Group(Name),
     Principal(String),

@@ -1,4 +1,4 @@
-//! SHA-256 over any serializable value, the same on every node.
+//! A deterministic SHA-256 of any serializable value.
 //!
 //! Values are fed through a serializer that writes type tags and lengths, so that no two different values
 //! feed the same bytes. Maps are hashed in their own order: use ordered maps only.
@@ -23,7 +23,7 @@ pub fn of_large<T: Serialize + ?Sized>(value: &T, between: fn()) -> Hash {
     match value.serialize(&mut hasher) {
         Ok(()) => hasher.finish(),
         // Only a Serialize impl of ours that returns a custom error could get here, and none does.
-        Err(Never(message)) => Sha256::digest(message).into(),
+        Err(HashError(message)) => Sha256::digest(message).into(),
     }
 }
 
@@ -44,29 +44,29 @@ pub fn hex(bytes: &[u8]) -> String {
 /// A digest that is reckoned once. It says nothing of its own about what it stands in: a copy begins without one, and all
 /// are alike.
 #[derive(Default)]
-pub(crate) struct Memo(OnceLock<Hash>);
+pub(crate) struct CachedDigest(OnceLock<Hash>);
 
-impl Memo {
+impl CachedDigest {
     pub(crate) fn get_or_reckon(&self, reckon: impl FnOnce() -> Hash) -> Hash {
         *self.0.get_or_init(reckon)
     }
 }
 
-impl Clone for Memo {
-    fn clone(&self) -> Memo {
-        Memo::default()
+impl Clone for CachedDigest {
+    fn clone(&self) -> CachedDigest {
+        CachedDigest::default()
     }
 }
 
-impl PartialEq for Memo {
-    fn eq(&self, _: &Memo) -> bool {
+impl PartialEq for CachedDigest {
+    fn eq(&self, _: &CachedDigest) -> bool {
         true
     }
 }
 
-impl Eq for Memo {}
+impl Eq for CachedDigest {}
 
-impl fmt::Debug for Memo {
+impl fmt::Debug for CachedDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("_")
     }
@@ -89,19 +89,19 @@ const PIECE: usize = 128;
 const HEAD: usize = 9;
 
 #[derive(Debug)]
-struct Never(String);
+struct HashError(String);
 
-impl Display for Never {
+impl Display for HashError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Never {}
+impl std::error::Error for HashError {}
 
-impl ser::Error for Never {
-    fn custom<T: Display>(message: T) -> Never {
-        Never(message.to_string())
+impl ser::Error for HashError {
+    fn custom<T: Display>(message: T) -> HashError {
+        HashError(message.to_string())
     }
 }
 
@@ -117,7 +117,7 @@ impl Hasher {
     }
 
     #[inline]
-    fn feed(&mut self, tag: u8, bytes: &[u8]) -> Result<(), Never> {
+    fn feed(&mut self, tag: u8, bytes: &[u8]) -> Result<(), HashError> {
         let mut head = [tag; HEAD];
         head[1..].copy_from_slice(&(bytes.len() as u64).to_be_bytes());
         self.put(head);
@@ -127,7 +127,7 @@ impl Hasher {
 
     /// The same for a value whose length the compiler knows: most are a byte or a word, and there are many.
     #[inline]
-    fn feed_word<const N: usize>(&mut self, tag: u8, bytes: [u8; N]) -> Result<(), Never> {
+    fn feed_word<const N: usize>(&mut self, tag: u8, bytes: [u8; N]) -> Result<(), HashError> {
         let mut head = [tag; HEAD];
         head[1..].copy_from_slice(&(N as u64).to_be_bytes());
         self.put(head);
@@ -177,7 +177,7 @@ impl Hasher {
 
 macro_rules! numbers {
     ($($method:ident $type:ty, $tag:literal;)*) => {$(
-        fn $method(self, v: $type) -> Result<(), Never> {
+        fn $method(self, v: $type) -> Result<(), HashError> {
             self.feed_word($tag, v.to_be_bytes())
         }
     )*};
@@ -185,7 +185,7 @@ macro_rules! numbers {
 
 impl<'a> ser::Serializer for &'a mut Hasher {
     type Ok = ();
-    type Error = Never;
+    type Error = HashError;
     type SerializeSeq = &'a mut Hasher;
     type SerializeTuple = &'a mut Hasher;
     type SerializeTupleStruct = &'a mut Hasher;
@@ -200,40 +200,40 @@ impl<'a> ser::Serializer for &'a mut Hasher {
         serialize_f32 f32, b'f'; serialize_f64 f64, b'f';
     }
 
-    fn serialize_bool(self, v: bool) -> Result<(), Never> {
+    fn serialize_bool(self, v: bool) -> Result<(), HashError> {
         self.feed_word(b'b', [u8::from(v)])
     }
 
-    fn serialize_char(self, v: char) -> Result<(), Never> {
+    fn serialize_char(self, v: char) -> Result<(), HashError> {
         self.feed(b'c', v.to_string().as_bytes())
     }
 
-    fn serialize_str(self, v: &str) -> Result<(), Never> {
+    fn serialize_str(self, v: &str) -> Result<(), HashError> {
         self.feed(b's', v.as_bytes())
     }
 
-    fn serialize_bytes(self, v: &[u8]) -> Result<(), Never> {
+    fn serialize_bytes(self, v: &[u8]) -> Result<(), HashError> {
         self.feed(b'y', v)
     }
 
-    fn serialize_none(self) -> Result<(), Never> {
+    fn serialize_none(self) -> Result<(), HashError> {
         self.feed_word(b'0', [])
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Never> {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), HashError> {
         self.feed_word(b'1', [])?;
         value.serialize(self)
     }
 
-    fn serialize_unit(self) -> Result<(), Never> {
+    fn serialize_unit(self) -> Result<(), HashError> {
         self.feed_word(b'n', [])
     }
 
-    fn serialize_unit_struct(self, name: &'static str) -> Result<(), Never> {
+    fn serialize_unit_struct(self, name: &'static str) -> Result<(), HashError> {
         self.feed(b'n', name.as_bytes())
     }
 
-    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Result<(), Never> {
+    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Result<(), HashError> {
         self.feed(b'v', variant.as_bytes())
     }
 
@@ -241,7 +241,7 @@ impl<'a> ser::Serializer for &'a mut Hasher {
         self,
         _: &'static str,
         value: &T,
-    ) -> Result<(), Never> {
+    ) -> Result<(), HashError> {
         value.serialize(self)
     }
 
@@ -251,21 +251,21 @@ impl<'a> ser::Serializer for &'a mut Hasher {
         _: u32,
         variant: &'static str,
         value: &T,
-    ) -> Result<(), Never> {
+    ) -> Result<(), HashError> {
         self.feed(b'v', variant.as_bytes())?;
         value.serialize(self)
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<&'a mut Hasher, Never> {
+    fn serialize_seq(self, _: Option<usize>) -> Result<&'a mut Hasher, HashError> {
         self.feed_word(b'[', [])?;
         Ok(self)
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<&'a mut Hasher, Never> {
+    fn serialize_tuple(self, _: usize) -> Result<&'a mut Hasher, HashError> {
         self.serialize_seq(None)
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<&'a mut Hasher, Never> {
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<&'a mut Hasher, HashError> {
         self.serialize_seq(None)
     }
 
@@ -275,17 +275,17 @@ impl<'a> ser::Serializer for &'a mut Hasher {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<&'a mut Hasher, Never> {
+    ) -> Result<&'a mut Hasher, HashError> {
         self.feed(b'v', variant.as_bytes())?;
         self.serialize_seq(None)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<&'a mut Hasher, Never> {
+    fn serialize_map(self, _: Option<usize>) -> Result<&'a mut Hasher, HashError> {
         self.feed_word(b'{', [])?;
         Ok(self)
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<&'a mut Hasher, Never> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<&'a mut Hasher, HashError> {
         self.serialize_map(None)
     }
 
@@ -295,7 +295,7 @@ impl<'a> ser::Serializer for &'a mut Hasher {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<&'a mut Hasher, Never> {
+    ) -> Result<&'a mut Hasher, HashError> {
         self.feed(b'v', variant.as_bytes())?;
         self.serialize_map(None)
     }
@@ -305,13 +305,13 @@ macro_rules! sequences {
     ($($trait:ident $method:ident;)*) => {$(
         impl ser::$trait for &mut Hasher {
             type Ok = ();
-            type Error = Never;
+            type Error = HashError;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Never> {
+            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), HashError> {
                 value.serialize(&mut **self)
             }
 
-            fn end(self) -> Result<(), Never> {
+            fn end(self) -> Result<(), HashError> {
                 self.feed_word(b']', [])
             }
         }
@@ -327,17 +327,17 @@ sequences! {
 
 impl ser::SerializeMap for &mut Hasher {
     type Ok = ();
-    type Error = Never;
+    type Error = HashError;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Never> {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), HashError> {
         key.serialize(&mut **self)
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Never> {
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), HashError> {
         value.serialize(&mut **self)
     }
 
-    fn end(self) -> Result<(), Never> {
+    fn end(self) -> Result<(), HashError> {
         self.feed_word(b'}', [])
     }
 }
@@ -346,14 +346,14 @@ macro_rules! structs {
     ($($trait:ident;)*) => {$(
         impl ser::$trait for &mut Hasher {
             type Ok = ();
-            type Error = Never;
+            type Error = HashError;
 
-            fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &'static str, value: &T) -> Result<(), Never> {
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &'static str, value: &T) -> Result<(), HashError> {
                 self.feed(b'k', key.as_bytes())?;
                 value.serialize(&mut **self)
             }
 
-            fn end(self) -> Result<(), Never> {
+            fn end(self) -> Result<(), HashError> {
                 self.feed_word(b'}', [])
             }
         }

@@ -1,4 +1,4 @@
-//! A log entry: who asked for what, when, and what was true of them then.
+//! A log entry: a command with its actor, its timestamp and the revisions that authorized it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,10 @@
-//! What watchers hear: all events of one change, at its revision, never split.
+//! Watch events. All events of one change share its revision and are never split.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{OperationId, TenantId};
 use crate::resolve::Resolution;
-use crate::words::Name;
+use crate::values::Name;
 
 /// One thing that changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Numbers and opaque names that cannot be mixed up.
+//! Distinct types for ids, revisions, epochs and timestamps, so that they cannot be confused.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -1,16 +1,16 @@
-//! What Reeve decides, as plain functions over plain values.
+//! The registry's state machine and planners, as pure functions over plain values.
 //!
 //! ```text
-//! Entry ──► apply ──► State ──► events (watch), record (audit), retired (archive)
-//! State + sightings + stamp ──► plan::* ──► verdicts (what to propose, or why to wait)
+//! Entry ──► apply ──► State ──► events (watch), record (audit log), retired (archive)
+//! State + heartbeats + stamp ──► plan::* ──► decisions (what to propose, or why to wait)
 //! ```
-//! Deliberately absent: clocks, chance, sockets, files, async. Time and new ids arrive inside the entry.
+//! This crate has no clock, randomness, sockets, files or async. Time and new ids arrive inside the entry.
 
 pub mod access;
+pub mod agent_record;
 pub mod alert;
 pub mod apply;
 pub mod audit;
-pub mod census;
 pub mod command;
 pub mod credential;
 pub mod digest;
@@ -20,13 +20,9 @@ pub mod group;
 pub mod health;
 pub mod ids;
 pub mod isolation;
-pub mod locale;
 pub mod operation;
-mod packed;
-pub mod pieces;
 pub mod plan;
 pub mod policy;
-pub mod record;
 pub mod refusal;
 pub mod request;
 pub mod resolve;
@@ -35,8 +31,8 @@ pub mod schema;
 pub mod secret;
 pub mod state;
 pub mod tenant;
+pub mod values;
 pub mod version;
-pub mod words;
 
 pub use apply::{Applied, apply};
 pub use command::{Answer, Command};

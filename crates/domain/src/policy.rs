@@ -1,4 +1,4 @@
-//! The words of policy: roles, actions, and which role may do what. Deciding a request is `decide`.
+//! Authorization: roles, actions, and which role may do what. `decide` decides one request.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! A refusal: part of the answer, the same on every node, and nothing has changed.
+//! Why a command was refused. A refusal is the same on every node and changes nothing.
 //!
 //! Its words are State: an operation whose turn never comes keeps them. So those that were released stay as they are, and
 //! what they do not say of what to do next is said at the door, by `reeve_proto::error`.
@@ -6,8 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{FindingId, OperationId, TenantId};
+use crate::values::{Claim, Name};
 use crate::version::Versions;
-use crate::words::{Claim, Name};
 
 /// Why a command was turned away.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -1,4 +1,4 @@
-//! Which database a claim leads to, and why.
+//! Resolves a claim to a tenant's database and endpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::ids::{Epoch, PlacementNumber, Revision, TenantId};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::tenant::{AccessMode, Setting, Status, Tenant};
-use crate::words::{Claim, Name, Slug};
+use crate::values::{Claim, Name, Slug};
 
 /// Everything a service needs to connect, without a secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

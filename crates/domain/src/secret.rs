@@ -1,4 +1,4 @@
-//! Sealed secrets: the domain carries them and can never open them.
+//! Encrypted secrets. The domain stores them and cannot decrypt them.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -37,7 +37,7 @@ pub struct Parts<'a> {
 /// The parts as they are read: bytes in one piece where they were written so, and one by one where not.
 #[derive(Deserialize)]
 #[serde(rename = "Sealed", deny_unknown_fields)]
-struct Read<'a> {
+struct DecodedParts<'a> {
     #[serde(borrow)]
     kid: Cow<'a, str>,
     version: u32,
@@ -106,7 +106,7 @@ impl Serialize for Sealed {
 
 impl<'de> Deserialize<'de> for Sealed {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Sealed, D::Error> {
-        let read = Read::deserialize(deserializer)?;
+        let read = DecodedParts::deserialize(deserializer)?;
         let parts = Parts {
             kid: &read.kid,
             version: read.version,
@@ -147,7 +147,7 @@ mod tests {
 
     /// As each release has written it.
     #[derive(Serialize)]
-    struct Written {
+    struct EncodedParts {
         kid: String,
         version: u32,
         nonce: Vec<u8>,
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn it_is_written_as_its_parts_are() {
         let sealed = Sealed::new(PARTS).unwrap();
-        let written = Written {
+        let written = EncodedParts {
             kid: PARTS.kid.to_owned(),
             version: PARTS.version,
             nonce: PARTS.nonce.to_vec(),

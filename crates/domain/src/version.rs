@@ -1,4 +1,4 @@
-//! The cluster version: which commands may be proposed, and which programs may take part.
+//! The cluster version: which commands may be proposed, and which releases may take part.
 //!
 //! ```text
 //! every node tells (min ..= max) ─► plan::raise: all of the roll, lately ─► RaiseVersion ─► State.cluster.version

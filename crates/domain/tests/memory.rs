@@ -1,11 +1,11 @@
-//! What a tenant takes of a node's memory, counted by its allocator: its place in State, and the request that brought it.
+//! Measures, with a counting allocator, the memory that a tenant and its creating request take in State.
 
 #![allow(
     unsafe_code,
     reason = "an allocator that counts is one line around the system's"
 )]
 
-#[path = "integration/world/mod.rs"]
+#[path = "integration/fixture/mod.rs"]
 mod world;
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use reeve_domain::{Command, State};
-use world::World;
+use world::TestCluster;
 
 /// Bytes that are allocated now.
 static HELD: AtomicUsize = AtomicUsize::new(0);
@@ -68,7 +68,7 @@ fn check(when: &str, before: usize, bytes_max: usize) {
 
 /// Each with a slug and a domain. Operations are left out: they leave State when they have ended.
 fn many() -> State {
-    let mut world = World::with_regions(&["vn"]);
+    let mut world = TestCluster::with_regions(&["vn"]);
     for number in 1..=TENANTS {
         let (slug, domain) = (format!("clinic-{number}"), format!("clinic-{number}.example"));
         let order = world.order(number, &slug, "vn", Some(&domain));

@@ -1,4 +1,4 @@
-//! Calls kept up for a while: closed, where each worker asks again once it was answered, or open, by the clock.
+//! Runs calls for a set time, in a closed loop or at a fixed rate (open loop).
 //!
 //! In an open run a call that had to wait for a free worker is timed from when it should have begun, so that
 //! a slow answer counts against every call it kept waiting.

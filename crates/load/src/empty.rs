@@ -1,4 +1,4 @@
-//! Calling what does nothing: what every call costs before it does anything.
+//! Calls an RPC that does nothing, to measure the fixed cost of a call.
 
 use reeve_client::grpc::v1::bench_service_client::BenchServiceClient;
 use reeve_client::v1;

@@ -1,4 +1,4 @@
-//! Resolving: the tenants' domains, one after the other.
+//! Resolves the tenants' domains in round-robin order.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What is called: the nodes over connections of their own, and the tenants that are known there.
+//! Connects to the nodes under load and lists their tenants.
 
 use reeve_client::v1::tenant::State;
 use reeve_client::{

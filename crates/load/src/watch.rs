@@ -1,4 +1,4 @@
-//! Watching: how long after a change was acknowledged each watcher has heard of it.
+//! Measures the delay from a change's acknowledgement to its delivery at each watcher.
 //!
 //! ```text
 //! writer ── UpdateTenant ──► called at, acknowledged at (revision) ─┐
@@ -43,7 +43,7 @@ pub struct Plan {
 
 /// What a watcher has to say.
 #[derive(Debug)]
-pub enum Heard {
+pub enum WatcherEvent {
     Change {
         revision: u64,
         at: Instant,
@@ -54,14 +54,14 @@ pub enum Heard {
 
 /// When a change was asked for, and when it was acknowledged.
 #[derive(Clone, Copy, Debug)]
-struct Made {
+struct ChangeTimes {
     called: Instant,
     acknowledged: Instant,
 }
 
 /// How long watchers took to hear.
 #[derive(Debug, Default)]
-pub struct Watched {
+pub struct WatchLatencies {
     /// From the acknowledgement; what was heard before it came counts as at once.
     pub heard: Tally,
     /// From the call, so that an acknowledgement which is late itself hides nothing.
@@ -69,7 +69,11 @@ pub struct Watched {
 }
 
 /// Opens the streams, makes changes, and waits until all were heard. There must be a tenant.
-pub async fn measure(channels: &[Channel], tenants: Vec<v1::Tenant>, plan: &Plan) -> Result<Watched, Error> {
+pub async fn measure(
+    channels: &[Channel],
+    tenants: Vec<v1::Tenant>,
+    plan: &Plan,
+) -> Result<WatchLatencies, Error> {
     let after = revision(&channels[0], &tenants[0]).await?;
     let (tell, hear) = mpsc::unbounded_channel();
     // Dropped at the end, and the watchers with it.
@@ -90,22 +94,22 @@ pub async fn measure(channels: &[Channel], tenants: Vec<v1::Tenant>, plan: &Plan
 /// Makes changes by the clock and holds each watcher to each of them. A change answers with its revision.
 pub async fn follow(
     plan: &Plan,
-    mut hear: mpsc::UnboundedReceiver<Heard>,
+    mut hear: mpsc::UnboundedReceiver<WatcherEvent>,
     change: impl AsyncFnMut(u64) -> Result<u64, String>,
-) -> Watched {
+) -> WatchLatencies {
     let begun = Instant::now();
-    let mut watched = Watched::default();
+    let mut watched = WatchLatencies::default();
     let made = make(change, plan, &mut watched.heard).await;
     let expected = made.len() * plan.watchers;
     let until = Instant::now() + HEAR_PATIENCE;
     let (mut heard, mut ended) = (Vec::new(), 0);
     while heard.len() < expected && ended < plan.watchers {
         match tokio::time::timeout_at(until, hear.recv()).await {
-            Ok(Some(Heard::Change { revision, at })) if made.contains_key(&revision) => {
+            Ok(Some(WatcherEvent::Change { revision, at })) if made.contains_key(&revision) => {
                 heard.push((revision, at));
             }
-            Ok(Some(Heard::Change { .. })) => {}
-            Ok(Some(Heard::Ended(reason))) => {
+            Ok(Some(WatcherEvent::Change { .. })) => {}
+            Ok(Some(WatcherEvent::Ended(reason))) => {
                 ended += 1;
                 watched.heard.failed(&reason, 1);
             }
@@ -151,7 +155,7 @@ async fn open(
         .await
 }
 
-async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSender<Heard>) {
+async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSender<WatcherEvent>) {
     let over = loop {
         let heard = match stream.message().await {
             Ok(Some(heard)) => heard,
@@ -160,7 +164,7 @@ async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSe
         };
         let at = Instant::now();
         let told = match heard.event {
-            Some(Event::Delta(delta)) => tell.send(Heard::Change {
+            Some(Event::Delta(delta)) => tell.send(WatcherEvent::Change {
                 revision: delta.revision,
                 at,
             }),
@@ -173,7 +177,7 @@ async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSe
         }
     };
     // Nobody listens when the run is over.
-    let _ = tell.send(Heard::Ended(over));
+    let _ = tell.send(WatcherEvent::Ended(over));
 }
 
 /// Makes one change after the other; those that are measured, by their revision.
@@ -181,7 +185,7 @@ async fn make(
     mut change: impl AsyncFnMut(u64) -> Result<u64, String>,
     plan: &Plan,
     tally: &mut Tally,
-) -> BTreeMap<u64, Made> {
+) -> BTreeMap<u64, ChangeTimes> {
     let begun = Instant::now();
     let mut clock = tokio::time::interval(Duration::from_secs(1) / plan.rate.get());
     let mut made = BTreeMap::new();
@@ -196,7 +200,7 @@ async fn make(
         let acknowledged = Instant::now();
         match answered.unwrap_or_else(|_| Err(NO_ANSWER.to_owned())) {
             Ok(revision) if now >= plan.warm_up => {
-                let times = Made { called, acknowledged };
+                let times = ChangeTimes { called, acknowledged };
                 made.insert(revision, times);
             }
             Ok(_) => {}
@@ -208,9 +212,9 @@ async fn make(
 
 /// Puts what was heard beside what was made.
 fn settle(
-    watched: &mut Watched,
+    watched: &mut WatchLatencies,
     begun: Instant,
-    made: &BTreeMap<u64, Made>,
+    made: &BTreeMap<u64, ChangeTimes>,
     heard: &[(u64, Instant)],
     watchers: usize,
 ) {
@@ -240,16 +244,16 @@ mod tests {
     fn each_watcher_is_held_to_each_change() {
         let begun = Instant::now();
         let at = |ms| begun + Duration::from_millis(ms);
-        let made = |called, acknowledged| Made {
+        let made = |called, acknowledged| ChangeTimes {
             called: at(called),
             acknowledged: at(acknowledged),
         };
         let made = BTreeMap::from([(7, made(980, 1_000)), (9, made(1_990, 2_000))]);
         // One heard early, one late, one not at all; and somebody else's change in between.
         let heard = [(7, at(990)), (7, at(1_040)), (8, at(1_500)), (9, at(2_010))];
-        let mut watched = Watched::default();
+        let mut watched = WatchLatencies::default();
         settle(&mut watched, begun, &made, &heard, 2);
-        let Watched {
+        let WatchLatencies {
             heard: tally,
             from_call,
         } = watched;

@@ -1,4 +1,4 @@
-//! Writing: a whole audited command that leaves everything as it is. Each tenant gets the display name it has.
+//! Sends audited writes that change nothing: each sets a tenant's display name to its current value.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! One agent with its PostgreSQL instance.
+//! An agent process and its PostgreSQL instance.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use reeve_bootstrap::IdentityFiles;
 use reeve_client::JoinToken;
 
 use crate::config::AgentConfig;
-use crate::ledger::Ledger;
-use crate::os;
 use crate::postgres::Postgres;
-use crate::process::Process;
+use crate::system::os;
+use crate::system::pid_file::PidFile;
+use crate::system::process::Process;
 
 /// An agent's process; its instance lives on when it dies.
 pub struct Agent {
@@ -31,7 +31,7 @@ impl Agent {
         config: &AgentConfig,
         program: &Path,
         log: PathBuf,
-        ledger: Arc<Ledger>,
+        ledger: Arc<PidFile>,
     ) -> Result<Agent> {
         let path = config.write()?;
         let postgres = Postgres::new(

@@ -1,4 +1,4 @@
-//! The example `clinic` of reeve-client as a process over a fleet: a web service of many hospitals.
+//! Runs reeve-client's `clinic` example, a multi-tenant web service, against a fleet.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,8 +10,9 @@ use reeve_client::v1::Role;
 use reeve_client::{KeyRequest, join};
 use serde_json::{Value, json};
 
-use crate::process::Process;
-use crate::{Fleet, free_ports, http, os, ready};
+use crate::system::os;
+use crate::system::process::Process;
+use crate::{Fleet, free_ports, http, poll};
 
 const NAME: &str = "clinic";
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -44,7 +45,7 @@ impl Clinic {
         let process = Process::new(NAME, program, Vec::new(), log, fleet.ledger().clone()).with_env(env);
         process.start()?;
         let clinic = Clinic { process, addr };
-        ready::until("the clinic to listen", PATIENCE, async || {
+        poll::until("the clinic to listen", PATIENCE, async || {
             clinic.process.ensure_running()?;
             clinic.ask("GET /healthz", "localhost", None, "").await.map(Some)
         })

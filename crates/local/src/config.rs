@@ -1,4 +1,4 @@
-//! An agent's configuration file, and the node settings for a developer's machine.
+//! Writes configuration files in the same form as for a real cluster.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use anyhow::Result;
 use reeve_bootstrap::tables::{merge, table, text};
 use toml::{Table, Value};
 
-use crate::os;
+use crate::system::os;
 
 /// An agent's configuration.
 #[derive(Clone, Debug)]

@@ -1,41 +1,37 @@
-//! A whole fleet on one machine: registry nodes, agents and PostgreSQL instances as child processes.
+//! Runs a fleet on one machine: registry nodes, agents and PostgreSQL instances as child processes.
 //!
 //! ```text
 //! Fleet ─┬─► Node   reeve-registry ◄─┐
-//!        ├─► Agent  reeve-agent ◄────┼─ Hop: every link between two processes, to be cut, delayed or frozen
+//!        ├─► Agent  reeve-agent ◄────┼─ FaultProxy: on every link between two processes; cuts, delays or freezes it
 //!        │            └► PostgreSQL ◄┘
-//!        └─► Ledger  what a killed owner left running is ended by the next fleet
+//!        └─► PidFile  lets the next fleet stop the processes that a killed owner left running
 //! ```
 //! It uses the same `cluster init`, join and configuration as a real cluster; no feature exists only here.
 
 mod agent;
-mod binaries;
 mod clinic;
 mod config;
 pub mod docs;
+pub mod fake_agent;
+mod fault_proxy;
 mod fleet;
-pub mod hand;
-mod hop;
 pub mod http;
-pub mod leak;
-mod ledger;
+pub mod leak_scan;
 mod node;
-mod os;
-mod plan;
-mod ports;
+mod poll;
+mod port_plan;
 mod postgres;
-mod process;
-mod ready;
 mod schemas;
+mod system;
 pub mod tenants;
 
 pub use agent::Agent;
-pub use binaries::{Binaries, program, registry as registry_program};
 pub use clinic::Clinic;
-pub use fleet::{Builder, Fleet, Restart};
-pub use hop::{Hop, Hops, Mode};
+pub use fault_proxy::{FaultProxies, FaultProxy, ProxyMode};
+pub use fleet::{Builder, Fleet, RestartPolicy};
 pub use node::Node;
-pub use ports::free as free_ports;
+pub use poll::until;
 pub use postgres::Postgres;
-pub use ready::until;
 pub use schemas::{EXAMPLE_CHANNELS, examples_dir};
+pub use system::binaries::{Binaries, program, registry as registry_program};
+pub use system::ports::free as free_ports;

@@ -1,4 +1,4 @@
-//! One registry node.
+//! A registry node's process and addresses.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -8,9 +8,9 @@ use anyhow::Result;
 use reeve_bootstrap::IdentityFiles;
 use reeve_client::{Credentials, JoinToken, grpc::Api};
 
-use crate::ledger::Ledger;
-use crate::os;
-use crate::process::Process;
+use crate::system::os;
+use crate::system::pid_file::PidFile;
+use crate::system::process::Process;
 
 /// A node's process and the ways to reach it.
 pub struct Node {
@@ -25,7 +25,7 @@ pub struct Node {
 }
 
 /// What a node is made of.
-pub(crate) struct Parts<'a> {
+pub(crate) struct NodeSpec<'a> {
     pub(crate) id: u64,
     pub(crate) program: &'a Path,
     pub(crate) config: PathBuf,
@@ -34,12 +34,12 @@ pub(crate) struct Parts<'a> {
     pub(crate) address: String,
     pub(crate) http: String,
     pub(crate) admin: &'a Credentials,
-    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) ledger: Arc<PidFile>,
     pub(crate) env: Vec<(String, String)>,
 }
 
 impl Node {
-    pub(crate) fn new(parts: Parts<'_>) -> Result<Node> {
+    pub(crate) fn new(parts: NodeSpec<'_>) -> Result<Node> {
         let name = format!("n{}", parts.id);
         let args = vec!["--config".into(), parts.config.clone().into(), "run".into()];
         let log = parts.dir.join(format!("{name}.log"));

@@ -1,4 +1,4 @@
-//! A PostgreSQL instance as its host's owner sees it: pid, socket, superuser's questions, sudden death.
+//! Host-level access to a PostgreSQL instance: its pid, socket, superuser queries and forced stop.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
 use tokio::process::Command;
 
-use crate::os::{self, Seen};
+use crate::system::os::{self, ProcessIdentity};
 
 /// The agent's own role, which only the socket lets in.
 const SUPERUSER: &str = "ctl_agent";
@@ -137,11 +137,11 @@ impl Postgres {
 }
 
 /// The postmaster of a data folder, by the file it keeps there.
-pub(crate) fn postmaster(data_dir: &Path) -> Option<Seen> {
+pub(crate) fn postmaster(data_dir: &Path) -> Option<ProcessIdentity> {
     let text = std::fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
     let pid: i32 = text.lines().next()?.trim().parse().ok()?;
     // The file outlives a killed postmaster, and its number may be another's by now.
     let own = std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
     let is_its_own = own == std::fs::canonicalize(data_dir).ok()?;
-    Seen::of(pid).filter(|_| is_its_own)
+    ProcessIdentity::of(pid).filter(|_| is_its_own)
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-use crate::os;
+use crate::system::os;
 
 /// The channels of the example schemas, each in a folder of that name.
 pub const EXAMPLE_CHANNELS: [&str; 2] = ["ehr", "ehr-broken"];

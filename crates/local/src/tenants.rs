@@ -1,4 +1,4 @@
-//! Tenants as everybody in a test or a demonstration makes them: ordered, followed, ended.
+//! Helpers for tests and demos that create tenants and wait for their operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use reeve_client::v1::{
 use reeve_client::{Fleet, Resolution, Selector};
 use tonic::{Request, Status};
 
-use crate::ready::until;
+use crate::poll::until;
 
 const HEARD_PATIENCE: Duration = Duration::from_secs(60);
 /// The longest that a registry honours: on a slow machine a leader may have to be found first.

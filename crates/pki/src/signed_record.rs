@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
-use reeve_domain::record::{Absurd, FORMAT, Statement};
+use reeve_domain::agent_record::{FORMAT, NumberOutOfRange, Statement};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -76,7 +76,7 @@ pub enum Error {
     #[error("it is larger than any record: {0}")]
     TooLarge(&'static str),
     #[error(transparent)]
-    Absurd(#[from] Absurd),
+    Absurd(#[from] NumberOutOfRange),
     #[error("its chain does not lead to the root of this cluster, or did not hold when it was said: {0}")]
     Chain(rustls::Error),
     #[error("its signer is refused")]

@@ -1,41 +1,33 @@
-//! One registry node: a Raft group that keeps the roll of the fleet, and the doors to it.
+//! One registry node: a member of the Raft group that stores the tenant catalog, and its gRPC API.
 //!
 //! ```text
-//! edge ──► policy ──► consensus ──► domain::apply ──► State ──► hub (watch)
-//!            ▲            ▲                             └─────► archive (audit, operations, history)
-//! pilot ─────┴────────────┘        authority signs, vault seals, node starts and stops all of it
+//! api ─────────► policy ──► consensus ──► domain::apply ──► State ──► watch (change events)
+//!                  ▲                                          └─────► archive (audit log, operations, history)
+//! controllers ─────┘
 //! ```
+//! `node` starts and stops all of it, and `authority` encrypts secrets and signs certificates. `bootstrap` creates or
+//! joins a cluster; `backup` and `recovery` bring one back. `notify` and `telemetry` report to operators.
 
+pub mod api;
 pub mod archive;
-pub mod asks;
 pub mod authority;
 pub mod backup;
+pub mod bootstrap;
 pub mod config;
-pub mod descriptors;
-pub mod edge;
-pub mod fill;
-pub mod found;
+pub mod controllers;
 #[cfg(test)]
 #[path = "../../domain/tests/integration/gold/mod.rs"]
 mod gold;
-pub mod http;
-pub mod hub;
-pub mod join;
 pub mod node;
 pub mod notify;
-pub mod pilot;
 pub mod policy;
 pub mod recovery;
-pub mod rejoin;
+pub mod watch;
 
-pub mod rooms;
-pub mod scrub;
-pub mod sink;
-mod stop;
+pub mod keys;
 pub mod telemetry;
-pub mod vault;
 
-pub use rooms::Rooms;
+pub use node::context::NodeContext;
 
 /// Where `gold` finds its files, relative to this crate.
 #[cfg(test)]

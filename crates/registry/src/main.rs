@@ -1,4 +1,4 @@
-//! `reeve-registry`: one node of the roll.
+//! The `reeve-registry` binary: runs a node, or one of the commands that maintain it.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -8,8 +8,9 @@ use anyhow::Context;
 use clap::{Parser, Subcommand};
 use reeve_consensus::threads::Threads;
 use reeve_consensus::{mutant, release};
+use reeve_registry::bootstrap::{join, rejoin};
 use reeve_registry::recovery::{admin_token, node_certificate};
-use reeve_registry::{backup, config, join, node, rejoin, telemetry};
+use reeve_registry::{backup, config, node, telemetry};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 #[global_allocator]
@@ -29,11 +30,11 @@ struct Cli {
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<CliCommand>,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum CliCommand {
     /// Run until told to stop (the default).
     Run,
     /// Get the first certificate with a join token.
@@ -62,17 +63,17 @@ enum Verb {
     /// Work on snapshot files while no node runs; prints JSON. People use `reeve cluster snapshot` and `recover`.
     Snapshot {
         #[command(subcommand)]
-        verb: backup::offline::Verb,
+        verb: backup::offline::OfflineCommand,
     },
     /// Look at the settings.
     Config {
         #[command(subcommand)]
-        verb: ConfigVerb,
+        verb: ConfigCommand,
     },
 }
 
 #[derive(Subcommand)]
-enum ConfigVerb {
+enum ConfigCommand {
     /// Validate the settings and exit; nothing is started or changed.
     Check,
     /// Print all settings.
@@ -83,7 +84,7 @@ enum ConfigVerb {
     },
 }
 
-fn offline(verb: backup::offline::Verb) -> anyhow::Result<()> {
+fn offline(verb: backup::offline::OfflineCommand) -> anyhow::Result<()> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -142,17 +143,17 @@ fn start() -> anyhow::Result<()> {
     mutant::check(std::env::var("REEVE_MUTANT").ok().as_deref()).map_err(anyhow::Error::msg)?;
     release::check_pretence(std::env::var("REEVE_PRETEND_VERSION").ok().as_deref())
         .map_err(anyhow::Error::msg)?;
-    if let Some(Verb::Snapshot { verb }) = cli.verb {
+    if let Some(CliCommand::Snapshot { verb }) = cli.verb {
         return offline(verb);
     }
     let file = cli
         .config
         .context("--config FILE is missing; it names the node's settings")?;
     let layered = config::load(&file, reeve_config::environment(), &cli.set)?;
-    if let Some(Verb::Config { verb }) = cli.verb {
+    if let Some(CliCommand::Config { verb }) = cli.verb {
         match verb {
-            ConfigVerb::Check => println!("{} is valid", file.display()),
-            ConfigVerb::Print { provenance } => print!("{}", layered.print(provenance)),
+            ConfigCommand::Check => println!("{} is valid", file.display()),
+            ConfigCommand::Print { provenance } => print!("{}", layered.print(provenance)),
         }
         return Ok(());
     }
@@ -162,22 +163,22 @@ fn start() -> anyhow::Result<()> {
     let config = layered.config;
     let threads = Threads::begin(config.worker_threads(), config.runtime.consensus_thread)?;
     match cli.verb {
-        Some(Verb::Join { token_file }) => {
+        Some(CliCommand::Join { token_file }) => {
             let joined = threads.run(join::join(&config, &token_file))?;
             println!("joined as node {}", joined.id);
             Ok(())
         }
-        Some(Verb::Rejoin { token_file }) => {
+        Some(CliCommand::Rejoin { token_file }) => {
             let done = threads.run(rejoin::rejoin(&config, token_file.as_deref()))?;
             tell_rejoined(&done);
             Ok(())
         }
-        Some(Verb::RenewCertificate) => {
+        Some(CliCommand::RenewCertificate) => {
             let id = node_certificate::renew(&config)?;
             println!("node {id} has a new certificate; start a majority of the nodes within 24 hours");
             Ok(())
         }
-        Some(Verb::AdminToken { name, out }) => {
+        Some(CliCommand::AdminToken { name, out }) => {
             threads.run(admin_token::create(&config, &name, &out, admin_token::TIMEOUT))?;
             let minutes = admin_token::TOKEN_TTL.as_secs() / 60;
             println!(
@@ -193,7 +194,7 @@ fn start() -> anyhow::Result<()> {
     }
 }
 
-fn tell_rejoined(done: &rejoin::Rejoined) {
+fn tell_rejoined(done: &rejoin::RejoinOutcome) {
     let was = done
         .was
         .map(|was| format!(" (it was node {was})"))

@@ -4,7 +4,7 @@ use flate2::Crc;
 use memchr::memchr2_iter;
 
 use crate::file::without_bom;
-use crate::names::{Version, is_number};
+use crate::version_number::{Version, is_number};
 use crate::{Error, File};
 
 /// The width of `flyway_schema_history.version`.

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256, Sha384};
 
 use crate::error::clip;
 use crate::flyway::{self, Prefix};
-use crate::names::{leading_digits, number_and_title};
+use crate::version_number::{leading_digits, number_and_title};
 use crate::{Kind, Layout, Migration};
 
 /// Creates the history table unless it exists. `None` for a layout without one.

@@ -11,9 +11,9 @@ mod folder;
 pub mod history;
 mod layout;
 mod migration;
-mod names;
 mod sections;
 mod sql;
+mod version_number;
 
 pub use error::Error;
 pub use file::File;

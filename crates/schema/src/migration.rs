@@ -2,8 +2,8 @@
 
 use crate::flyway::{self, Settings};
 use crate::limits::FILE_BYTES_MAX;
-use crate::names::Version;
-use crate::sections::{Halves, Markers, Section};
+use crate::sections::{Markers, Section, UpDownSections};
+use crate::version_number::Version;
 use crate::{Error, File, Layout, Script, sql};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ fn rules(layout: Layout, kind: Kind) -> Layout {
     }
 }
 
-fn halves(layout: Layout, file: &File) -> Result<Halves<'_>, Error> {
+fn halves(layout: Layout, file: &File) -> Result<UpDownSections<'_>, Error> {
     let markers = match layout {
         Layout::Dbmate => Some(Markers::Dbmate),
         Layout::Goose => Some(Markers::Goose),
@@ -97,7 +97,7 @@ fn halves(layout: Layout, file: &File) -> Result<Halves<'_>, Error> {
     };
     match markers {
         Some(markers) => markers.split(&file.path, file.text()?),
-        None => Ok(Halves {
+        None => Ok(UpDownSections {
             up: vec![whole(layout, file)?],
             down: Vec::new(),
         }),

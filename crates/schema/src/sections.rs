@@ -34,7 +34,7 @@ impl Section<'_> {
 }
 
 #[derive(Default)]
-pub(crate) struct Halves<'a> {
+pub(crate) struct UpDownSections<'a> {
     pub(crate) up: Vec<Section<'a>>,
     pub(crate) down: Vec<Section<'a>>,
 }
@@ -72,13 +72,13 @@ impl Markers {
         })
     }
 
-    pub(crate) fn split<'a>(self, path: &str, text: &'a str) -> Result<Halves<'a>, Error> {
+    pub(crate) fn split<'a>(self, path: &str, text: &'a str) -> Result<UpDownSections<'a>, Error> {
         let up_marker = if self == Markers::Goose {
             "-- +goose Up"
         } else {
             "-- migrate:up"
         };
-        let mut halves = Halves::default();
+        let mut halves = UpDownSections::default();
         // `None` before the first marker. tern has no up marker.
         let mut is_up = (self == Markers::Other).then_some(true);
         halves.up.extend(is_up.map(|_| Section::default()));

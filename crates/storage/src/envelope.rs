@@ -19,21 +19,21 @@ pub enum Error {
 ///
 /// The associated data (`aad`) names where an envelope is stored, so one that is copied elsewhere does not decrypt.
 #[derive(Clone)]
-pub struct Sealer {
+pub struct EnvelopeKey {
     key: Arc<LessSafeKey>,
 }
 
-impl std::fmt::Debug for Sealer {
+impl std::fmt::Debug for EnvelopeKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Sealer(***)")
     }
 }
 
-impl Sealer {
+impl EnvelopeKey {
     /// Takes a 256-bit key.
-    pub fn new(key: &[u8; 32]) -> Sealer {
+    pub fn new(key: &[u8; 32]) -> EnvelopeKey {
         match UnboundKey::new(&AES_256_GCM, key) {
-            Ok(key) => Sealer {
+            Ok(key) => EnvelopeKey {
                 key: Arc::new(LessSafeKey::new(key)),
             },
             Err(_) => unreachable!("AES-256 takes any 32 bytes"),
@@ -81,11 +81,11 @@ mod tests {
 
     #[test]
     fn only_the_right_key_place_and_bytes_open() {
-        let sealer = Sealer::new(&[1; 32]);
+        let sealer = EnvelopeKey::new(&[1; 32]);
         let sealed = sealer.seal(b"log/7", b"cho-ray").unwrap();
         assert_eq!(sealer.open(b"log/7", &sealed).unwrap(), b"cho-ray");
         assert!(sealer.open(b"log/8", &sealed).is_err());
-        assert!(Sealer::new(&[2; 32]).open(b"log/7", &sealed).is_err());
+        assert!(EnvelopeKey::new(&[2; 32]).open(b"log/7", &sealed).is_err());
         for at in 0..sealed.len() {
             let mut odd = sealed.clone();
             odd[at] ^= 1;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use reeve_domain::group::{Endpoint, Facts};
 use reeve_domain::ids::Epoch;
-use reeve_domain::operation::{Direction, Outcome, Report, Wanted};
+use reeve_domain::operation::{DesiredChange, Direction, Outcome, Report};
 use reeve_domain::plan::operations::Order;
 use reeve_domain::schema::Support;
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 use reeve_domain::{OperationId, State, Tenant};
 
 use crate::convert::group_config::{config_status, config_status_from_wire};
@@ -56,9 +56,9 @@ pub fn order(state: &State, from: &Order, tenant: &Tenant) -> v1::StepOrder {
 }
 
 /// What an agent must know of a tenant as it is to be.
-fn wanted_spec(state: &State, tenant: &Tenant, wanted: Option<&Wanted>) -> v1::TenantSpec {
+fn wanted_spec(state: &State, tenant: &Tenant, wanted: Option<&DesiredChange>) -> v1::TenantSpec {
     let mut spec = spec(state, tenant);
-    if let Some(Wanted::Allowlist(list)) = wanted {
+    if let Some(DesiredChange::Allowlist(list)) = wanted {
         spec.allowlist_cidrs = list.iter().map(ToString::to_string).collect();
     }
     spec

@@ -34,7 +34,7 @@ fn was_told(through: Option<Revision>, alert: &Alert) -> bool {
     through.is_some_and(|through| alert.turned <= through)
 }
 
-fn acknowledgement(from: &alert::Acknowledged) -> v1::Acknowledgement {
+fn acknowledgement(from: &alert::AlertAcknowledgement) -> v1::Acknowledgement {
     v1::Acknowledgement {
         principal: from.by.clone(),
         time: Some(time::timestamp(from.at)),

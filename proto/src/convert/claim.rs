@@ -1,6 +1,6 @@
 //! Converts claims.
 
-use reeve_domain::words::{Claim, Domain, Slug, WordError};
+use reeve_domain::values::{Claim, Domain, Slug, WordError};
 
 use crate::convert::BadField;
 use crate::v1;

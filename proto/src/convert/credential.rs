@@ -1,6 +1,6 @@
 //! Converts the age and the holders of credentials.
 
-use reeve_domain::credential::{self, Holding};
+use reeve_domain::credential::{self, CredentialHolder};
 use reeve_domain::{State, Tenant};
 
 use crate::convert::time;
@@ -34,7 +34,7 @@ fn rotating(state: &State, tenant: &Tenant) -> Option<String> {
     rotates.then(|| operation.id.to_string())
 }
 
-fn client(from: &Holding) -> v1::credential::Client {
+fn client(from: &CredentialHolder) -> v1::credential::Client {
     v1::credential::Client {
         principal: from.principal.clone(),
         instance: from.instance.clone(),

@@ -1,7 +1,7 @@
 //! Converts regions, groups, members and endpoints.
 
 use reeve_domain::group::{Endpoint, Group, Member, MemberStatus, Region};
-use reeve_domain::plan::Sightings;
+use reeve_domain::plan::AgentLiveness;
 use reeve_domain::{Stamp, State};
 
 use crate::convert::time;
@@ -35,7 +35,7 @@ pub fn member_state(group: &Group, member: &Member) -> v1::member::State {
 }
 
 /// A group with what has been seen of its members.
-pub fn group(state: &State, group: &Group, sightings: &Sightings, now: Stamp) -> v1::Group {
+pub fn group(state: &State, group: &Group, sightings: &AgentLiveness, now: Stamp) -> v1::Group {
     let members = group.members.iter().map(|member| {
         let sighting = sightings.agents.get(&member.name);
         v1::Member {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::group::config::{SETTINGS_MAX, SettingState, SettingStatus, Status, Update};
 use reeve_domain::group::protected::{SettingError, VALUE_BYTES_MAX, check_setting, setting_name};
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 use reeve_domain::{Revision, State};
 
 use crate::convert::text::plain;

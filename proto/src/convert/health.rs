@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reeve_domain::health::{Cause, Condition, Grade, Tried, Unready, Vitals};
+use reeve_domain::health::{Cause, Condition, DatabaseMeasurements, Grade, ProbeOutcome, Unready};
 use reeve_domain::{Stamp, TenantId};
 
 use crate::convert::text::plain;
@@ -49,13 +49,13 @@ fn cause_from_wire(wire: i32) -> Option<Cause> {
 pub struct TenantHealthReport {
     pub tenant: TenantId,
     /// What its tries came to; none: there was none.
-    pub tried: Option<Tried>,
+    pub tried: Option<ProbeOutcome>,
     /// Since the last try.
     pub tried_ago: Option<Duration>,
     /// Since the isolation audit last looked into its database.
     pub audited_ago: Option<Duration>,
     /// Without the times that only who hears it knows.
-    pub vitals: Vitals,
+    pub vitals: DatabaseMeasurements,
 }
 
 /// Reads an agent's word on its tenants.
@@ -74,11 +74,11 @@ pub fn told_from_wire(wire: v1::session_request::Health) -> Result<Vec<TenantHea
                 let cause = cause_from_wire(not.cause).ok_or_else(|| {
                     BadField::new(field("not_ready.cause"), "is no cause that is known here")
                 })?;
-                Some(Tried::Not(cause, plain(&not.detail)))
+                Some(ProbeOutcome::Not(cause, plain(&not.detail)))
             }
         };
         let tried_ago = one.tried.as_ref().and_then(time::length);
-        let inside = Tried::In {
+        let inside = ProbeOutcome::In {
             schema_version: one.schema_version,
         };
         Ok(TenantHealthReport {
@@ -92,9 +92,9 @@ pub fn told_from_wire(wire: v1::session_request::Health) -> Result<Vec<TenantHea
     read.collect()
 }
 
-fn vitals_from_wire(wire: v1::DatabaseVitals) -> Vitals {
+fn vitals_from_wire(wire: v1::DatabaseVitals) -> DatabaseMeasurements {
     let length = |wire: &Option<prost_types::Duration>| wire.as_ref().and_then(time::length);
-    Vitals {
+    DatabaseMeasurements {
         at: Stamp(0),
         tried: None,
         audited: None,
@@ -112,7 +112,7 @@ fn vitals_from_wire(wire: v1::DatabaseVitals) -> Vitals {
 }
 
 /// What was measured, as the wire writes it.
-pub fn vitals(from: &Vitals) -> v1::DatabaseVitals {
+pub fn vitals(from: &DatabaseMeasurements) -> v1::DatabaseVitals {
     v1::DatabaseVitals {
         tried_took: from.tried_ms.map(|ms| time::duration(Duration::from_millis(ms))),
         connections: from.connections,
@@ -165,7 +165,7 @@ mod tests {
         };
         let tenants = vec![told];
         let read = told_from_wire(v1::session_request::Health { tenants, epoch: 1 }).unwrap();
-        let shown = Tried::Not(Cause::Schema, "at relation ?[2J".to_owned());
+        let shown = ProbeOutcome::Not(Cause::Schema, "at relation ?[2J".to_owned());
         assert_eq!(read[0].tried, Some(shown));
     }
 }

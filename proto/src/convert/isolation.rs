@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use reeve_domain::isolation::{self, Finding, Found, OPEN_MAX, Rule, Scope};
-use reeve_domain::plan::Sightings;
-use reeve_domain::words::Name;
+use reeve_domain::isolation::{self, CheckCoverage, Finding, OPEN_MAX, ObservedFinding, Rule};
+use reeve_domain::plan::AgentLiveness;
+use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State, TenantId};
 
 use crate::convert::text::plain;
@@ -39,7 +39,13 @@ pub fn finding(state: &State, from: &Finding) -> v1::Finding {
 }
 
 /// When an agent's instance was last looked at, and how many findings are open there.
-pub fn audited(state: &State, group: &Name, agent: &Name, sightings: &Sightings, now: Stamp) -> v1::Audited {
+pub fn audited(
+    state: &State,
+    group: &Name,
+    agent: &Name,
+    sightings: &AgentLiveness,
+    now: Stamp,
+) -> v1::Audited {
     let last = sightings.agents.get(agent).and_then(|sighting| sighting.audited);
     let open = state
         .findings
@@ -54,7 +60,7 @@ pub fn audited(state: &State, group: &Name, agent: &Name, sightings: &Sightings,
 }
 
 /// What a round found, as the wire writes it.
-pub fn found(from: &Found) -> v1::FoundFinding {
+pub fn found(from: &ObservedFinding) -> v1::FoundFinding {
     v1::FoundFinding {
         rule: from.rule.code().to_owned(),
         tenant_id: from.tenant.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -64,7 +70,7 @@ pub fn found(from: &Found) -> v1::FoundFinding {
 }
 
 /// Reads what a round found.
-pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<Found>, BadField> {
+pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<ObservedFinding>, BadField> {
     if wire.len() > OPEN_MAX {
         return Err(BadField::new(
             "findings.found",
@@ -81,7 +87,7 @@ pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<Found>, BadFie
                     .map_err(|e| BadField::new(format!("findings.found[{i}].tenant_id"), e))?,
             ),
         };
-        Ok(Found {
+        Ok(ObservedFinding {
             rule,
             tenant,
             subject: plain(&one.subject),
@@ -92,7 +98,7 @@ pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<Found>, BadFie
 }
 
 /// How far a round looked, as the wire writes it.
-pub fn scope(from: &Scope) -> v1::session_request::Scope {
+pub fn scope(from: &CheckCoverage) -> v1::session_request::Scope {
     let ids = |all: &BTreeSet<TenantId>| all.iter().map(ToString::to_string).collect();
     v1::session_request::Scope {
         truncated: from.truncated,
@@ -103,7 +109,7 @@ pub fn scope(from: &Scope) -> v1::session_request::Scope {
 }
 
 /// Reads how far a round looked; unset: at everything but databases and doors.
-pub fn scope_from_wire(wire: Option<v1::session_request::Scope>) -> Result<Scope, BadField> {
+pub fn scope_from_wire(wire: Option<v1::session_request::Scope>) -> Result<CheckCoverage, BadField> {
     let wire = wire.unwrap_or_default();
     let read = |field: &str, all: Vec<String>| -> Result<BTreeSet<TenantId>, BadField> {
         let read = all.iter().enumerate().map(|(i, id)| {
@@ -112,7 +118,7 @@ pub fn scope_from_wire(wire: Option<v1::session_request::Scope>) -> Result<Scope
         });
         read.collect()
     };
-    Ok(Scope {
+    Ok(CheckCoverage {
         truncated: wire.truncated,
         half_done: read("half_done", wire.half_done)?,
         inside: read("inside", wire.inside)?,

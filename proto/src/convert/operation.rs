@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use reeve_domain::Operation;
-use reeve_domain::operation::{Addressee, Kind, Limits, Priority, Status, Step, StepState, Turn};
+use reeve_domain::operation::{
+    Kind, Limits, Priority, SchedulingOptions, Status, Step, StepAssignee, StepState,
+};
 
 use crate::convert::{BadField, time};
 use crate::v1;
@@ -59,9 +61,9 @@ fn priority(priority: Priority) -> v1::operation::Priority {
 }
 
 /// Reads how an operation is to take its turn.
-pub fn turn_from_wire(wire: Option<&v1::Turn>) -> Result<Turn, BadField> {
+pub fn turn_from_wire(wire: Option<&v1::Turn>) -> Result<SchedulingOptions, BadField> {
     let Some(wire) = wire else {
-        return Ok(Turn::default());
+        return Ok(SchedulingOptions::default());
     };
     let queue = match v1::turn::OnConflict::try_from(wire.on_conflict) {
         Ok(v1::turn::OnConflict::Queue) => true,
@@ -74,7 +76,7 @@ pub fn turn_from_wire(wire: Option<&v1::Turn>) -> Result<Turn, BadField> {
         Ok(v1::operation::Priority::Background) => Priority::Background,
         Err(_) => return Err(BadField::new("turn.priority", "is urgent, normal or background")),
     };
-    Ok(Turn { queue, priority })
+    Ok(SchedulingOptions { queue, priority })
 }
 
 /// The limits, as they are.
@@ -130,8 +132,8 @@ fn step(from: &Step) -> v1::Step {
         StepState::Undone => v1::step::State::Undone,
     };
     let addressee = match &from.addressee {
-        Addressee::Registry => "registry".to_owned(),
-        Addressee::Agent(name) => format!("agent/{name}"),
+        StepAssignee::Registry => "registry".to_owned(),
+        StepAssignee::Agent(name) => format!("agent/{name}"),
     };
     v1::Step {
         name: from.goal.word().to_owned(),

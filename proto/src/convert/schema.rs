@@ -2,7 +2,7 @@
 
 use reeve_domain::State;
 use reeve_domain::schema::{Channel, ChunkHash, File, Migration, Push};
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 
 use crate::convert::{BadField, line, time};
 use crate::v1;

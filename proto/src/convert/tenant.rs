@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use prost_types::value::Kind;
-use reeve_domain::operation::Turn;
+use reeve_domain::operation::SchedulingOptions;
 use reeve_domain::tenant::{AccessMode, Class, Setting, Status};
-use reeve_domain::words::{Cidr, Claim, Name, Slug};
+use reeve_domain::values::{Cidr, Claim, Name, Slug};
 use reeve_domain::{State, Tenant};
 
 use crate::convert::{
@@ -119,7 +119,7 @@ pub struct NewTenantSpec {
     pub connections_max: u32,
     pub settings: BTreeMap<String, Setting>,
     pub labels: BTreeMap<String, String>,
-    pub turn: Turn,
+    pub turn: SchedulingOptions,
     pub locale: Option<String>,
 }
 
@@ -192,7 +192,7 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
         turn: turn_from_wire(wire.turn.as_ref())?,
         locale: match wire.locale.as_str() {
             "" => None,
-            text => Some(reeve_domain::locale::parse(text).map_err(|e| BadField::new("locale", e))?),
+            text => Some(reeve_domain::tenant::locale::parse(text).map_err(|e| BadField::new("locale", e))?),
         },
     })
 }

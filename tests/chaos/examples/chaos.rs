@@ -1,4 +1,4 @@
-//! Faults at random for as long as is asked; a round that fails says how to play it again.
+//! Injects random faults for a given time; a failed round prints how to reproduce it.
 //!
 //!     make chaos MINUTES=60 SEED=1
 

@@ -1,9 +1,9 @@
-//! The fleet under test: small, quick, and everything in it can be hurt.
+//! Builds the small, fast fleet that the chaos tests run against.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use reeve_local::{Builder, Fleet, Restart};
+use reeve_local::{Builder, Fleet, RestartPolicy};
 
 /// The schema channel of every tenant here.
 pub const CHANNEL: &str = "notes";
@@ -27,7 +27,7 @@ pub fn builder() -> Builder {
         .cluster("chaos")
         .regions(REGIONS)
         .schema(CHANNEL, schema())
-        .restart(Restart::Agents)
+        .restart(RestartPolicy::Agents)
 }
 
 /// Starts it.

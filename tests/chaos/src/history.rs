@@ -1,31 +1,31 @@
-//! What was asked and answered, in the order in which the callers lived through it.
+//! Records calls and responses in the order in which the clients observed them.
 
 use std::sync::Mutex;
 use std::sync::PoisonError;
 
 /// A point in the callers' time: whoever got an answer before another asked has the smaller one.
-pub type Moment = u64;
+pub type LogicalTime = u64;
 
 /// Everything that was seen from outside.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub calls: Vec<Call>,
-    pub answers: Vec<Answer>,
+    pub answers: Vec<ResolveRecord>,
     pub fences: Vec<Fence>,
-    pub(crate) now: Moment,
+    pub(crate) now: LogicalTime,
 }
 
 /// A change that somebody wanted.
 #[derive(Clone, Debug)]
 pub struct Call {
-    pub wanted: Wanted,
+    pub wanted: TenantAction,
     pub slug: String,
     pub request_id: String,
     pub outcome: Outcome,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum TenantAction {
     Create,
     Suspend,
     Resume,
@@ -52,11 +52,11 @@ pub enum Level {
 
 /// A resolve and what it said.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct ResolveRecord {
     pub node: u64,
     pub level: Level,
-    pub asked: Moment,
-    pub answered: Moment,
+    pub asked: LogicalTime,
+    pub answered: LogicalTime,
     /// None for a refusal, which names nobody.
     pub revision: Option<u64>,
     pub group: String,
@@ -68,9 +68,9 @@ pub struct Answer {
 #[derive(Clone, Debug)]
 pub struct Fence {
     pub group: String,
-    pub raised: Moment,
+    pub raised: LogicalTime,
     pub raised_at_revision: u64,
-    pub lowered: Option<Moment>,
+    pub lowered: Option<LogicalTime>,
     pub lowered_at_revision: Option<u64>,
 }
 
@@ -80,7 +80,7 @@ pub struct Recorder(Mutex<History>);
 
 impl Recorder {
     /// A new moment, later than all before.
-    pub fn now(&self) -> Moment {
+    pub fn now(&self) -> LogicalTime {
         self.with(|history| {
             history.now += 1;
             history.now
@@ -108,7 +108,7 @@ impl History {
     }
 
     /// The last acknowledged wish for a tenant.
-    pub fn last_wish(&self, slug: &str) -> Option<Wanted> {
+    pub fn last_wish(&self, slug: &str) -> Option<TenantAction> {
         self.acked()
             .filter(|(call, ..)| call.slug == slug)
             .last()

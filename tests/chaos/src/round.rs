@@ -1,27 +1,27 @@
-//! One round: faults of any kind, one after the other, in a world that has what they need; then everything is judged.
+//! One chaos round: starts a fleet, injects a list of faults in turn, then checks the results.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
 
+use crate::chaos_fleet::ChaosFleet;
 use crate::faults::Fault;
 use crate::history::History;
-use crate::invariants::{audit_chain_whole, stamps_go_forward};
-use crate::linear::history;
-use crate::release::old_with_new_spares;
-use crate::storm;
-use crate::world::World;
+use crate::invariants::{audit_chain_whole, timestamps_monotonic};
+use crate::linearizability::history;
+use crate::mixed_version::old_with_new_spares;
+use crate::nemesis;
 
 /// Plays it. Its history is kept in this folder.
 pub async fn play(faults: &[Fault], seed: u64, folder: &Path) -> Result<()> {
     println!("seed {seed}: {faults:?}");
-    let mut world = World::with_clocks(old_with_new_spares(), seed).await?;
+    let mut world = ChaosFleet::with_clocks(old_with_new_spares(), seed).await?;
     let fills_disks = faults.iter().any(|fault| matches!(fault, Fault::FillDisk(_)));
     if fills_disks && rustix::process::geteuid().is_root() {
         world.shrink_disks().await?;
     }
-    let mut registers = storm::registers(&world).await?;
-    let played = storm::play(&mut world, &mut registers, faults, seed).await?;
+    let mut registers = nemesis::registers(&world).await?;
+    let played = nemesis::play(&mut world, &mut registers, faults, seed).await?;
     println!(
         "seed {seed}: {} operations, {} of them answered",
         played.seen.len(),
@@ -34,7 +34,7 @@ pub async fn play(faults: &[Fault], seed: u64, folder: &Path) -> Result<()> {
     let records = audit_chain_whole::observe(&world.fleet).await?;
     let judged = played
         .judge()
-        .and_then(|()| stamps_go_forward::judge(&records).map(drop))
+        .and_then(|()| timestamps_monotonic::judge(&records).map(drop))
         .and_then(|()| audit_chain_whole::judge(&History::default(), &records));
     judged.with_context(|| format!("its history is kept in {}", kept.display()))?;
     world.shutdown().await

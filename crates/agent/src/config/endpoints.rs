@@ -1,6 +1,7 @@
-//! Where services reach the instance: one place for each network they may stand in.
+//! Validates the addresses at which services reach the instance, one per network.
 //!
-//! A place is told to the registry once PostgreSQL's certificate holds its host: whoever is sent there can verify it.
+//! An address is advertised to the registry only once PostgreSQL's certificate names its host, so that clients can
+//! verify it.
 
 use std::fmt;
 
@@ -19,20 +20,20 @@ const HOST_BYTES_MAX: usize = 253;
 /// Where services of one network reach it: `[postgres.networks.NAME]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Reach {
+pub struct NetworkAddress {
     pub host: String,
     pub port: u16,
 }
 
 /// An address, and the network it is good in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct AdvertisedEndpoint {
     pub network: String,
     pub host: String,
     pub port: u16,
 }
 
-impl Place {
+impl AdvertisedEndpoint {
     /// As the wire writes it.
     pub fn endpoint(&self) -> Endpoint {
         Endpoint {
@@ -43,15 +44,15 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for AdvertisedEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}={}:{}", self.network, self.host, self.port)
     }
 }
 
 /// Reads the places out of the settings; the one of `postgres.network` comes first.
-pub(super) fn read(postgres: &Postgres) -> Result<Vec<Place>, Error> {
-    let own = Place {
+pub(super) fn read(postgres: &Postgres) -> Result<Vec<AdvertisedEndpoint>, Error> {
+    let own = AdvertisedEndpoint {
         network: postgres.network.clone(),
         host: postgres.advertise_host.clone(),
         port: match postgres.advertise_port {
@@ -78,7 +79,7 @@ pub(super) fn read(postgres: &Postgres) -> Result<Vec<Place>, Error> {
         if reach.port == 0 {
             return Err(Error::field(format!("{field}.port"), "must be 1 to 65535"));
         }
-        places.push(Place {
+        places.push(AdvertisedEndpoint {
             network: network.clone(),
             host: reach.host.clone(),
             port: reach.port,
@@ -118,7 +119,7 @@ mod tests {
     fn with(networks: &[(&str, &str, u16)]) -> Postgres {
         let reach = |(name, host, port): &(&str, &str, u16)| {
             let host = (*host).to_owned();
-            ((*name).to_owned(), Reach { host, port: *port })
+            ((*name).to_owned(), NetworkAddress { host, port: *port })
         };
         Postgres {
             networks: networks.iter().map(reach).collect(),
@@ -132,7 +133,11 @@ mod tests {
         postgres.network = "zone".into();
         postgres.advertise_host = "::1".into();
         postgres.advertise_port = 6000;
-        let told: Vec<String> = read(&postgres).unwrap().iter().map(Place::to_string).collect();
+        let told: Vec<String> = read(&postgres)
+            .unwrap()
+            .iter()
+            .map(AdvertisedEndpoint::to_string)
+            .collect();
         assert_eq!(
             told,
             ["zone=::1:6000", "a=db.a.example:5432", "vpn=10.8.0.7:15432"]

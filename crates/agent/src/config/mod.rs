@@ -1,4 +1,4 @@
-//! The agent's settings: defaults ◄ file (TOML) ◄ REEVE_AGENT_… (`__` between levels) ◄ --set key=value.
+//! The agent's configuration: defaults, TOML file, `REEVE_AGENT_…` (`__` between levels), then `--set`.
 
 mod endpoints;
 
@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use reeve_config::{Error, Layered, Sources};
 use reeve_domain::isolation::Rule;
-use reeve_domain::words::Cidr;
+use reeve_domain::values::Cidr;
 use serde::{Deserialize, Serialize};
 
-pub use self::endpoints::{Place, Reach};
-use crate::host::{LogRetention, STANDBY, Standbys};
-use crate::mend::MENDABLE;
-use crate::senses::health;
-use crate::senses::isolation::{Allowed, Plan};
+pub use self::endpoints::{AdvertisedEndpoint, NetworkAddress};
+use crate::checks::health;
+use crate::checks::isolation::{AllowedObjects, IsolationPlan};
+use crate::postgres::{LogRetention, STANDBY, StandbyConfig};
+use crate::repair::MENDABLE;
 
 /// All settings, shaped like the program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,11 +66,11 @@ pub struct Postgres {
     /// 0: the same as `port`.
     pub advertise_port: u16,
     /// Where services of further networks reach it, by the network's name.
-    pub networks: BTreeMap<String, Reach>,
+    pub networks: BTreeMap<String, NetworkAddress>,
     /// Who may connect to a tenant that lists nobody; this machine alone unless told otherwise.
     pub default_cidrs: Vec<Cidr>,
     /// Standbys of the house's own.
-    pub standbys: Standbys,
+    pub standbys: StandbyConfig,
     pub logs: LogRetention,
 }
 
@@ -247,7 +247,7 @@ impl Default for Postgres {
                 .iter()
                 .filter_map(|c| Cidr::parse(c).ok())
                 .collect(),
-            standbys: Standbys::default(),
+            standbys: StandbyConfig::default(),
             logs: LogRetention::default(),
         }
     }
@@ -268,7 +268,7 @@ impl Config {
     /// Holds every field to what it must be; nothing is looked up on disk.
     fn validate(&self) -> Result<(), Error> {
         let wrong = |field: &str, why: &str| Err(Error::field(field, why));
-        if reeve_domain::words::Name::parse(&self.name).is_err() {
+        if reeve_domain::values::Name::parse(&self.name).is_err() {
             return wrong("name", "must be the agent's name: 1 to 63 of a-z, 0-9 and '-'");
         }
         if self.registry.nodes.is_empty() {
@@ -352,9 +352,9 @@ impl Config {
     }
 
     /// How the instance is audited.
-    pub fn audit_plan(&self) -> Plan {
+    pub fn audit_plan(&self) -> IsolationPlan {
         let isolation = self.isolation.clone();
-        Plan {
+        IsolationPlan {
             // What breaks right behind a look is found by the next round, and that has to be over in time.
             every: Duration::from_secs(isolation.every_s) * 5 / 6,
             databases: isolation.databases_per_round,
@@ -368,8 +368,8 @@ impl Config {
     }
 
     /// How tenants' databases are looked after.
-    pub fn health_plan(&self) -> health::Plan {
-        health::Plan {
+    pub fn health_plan(&self) -> health::HealthPlan {
+        health::HealthPlan {
             every: Duration::from_secs(self.health.every_s),
             login_every: Duration::from_secs(self.health.login_every_s),
             measure_every: Duration::from_secs(self.health.measure_every_s),
@@ -379,10 +379,10 @@ impl Config {
     }
 
     /// What the instance may hold besides what Reeve made.
-    pub fn allowed(&self) -> Allowed {
+    pub fn allowed(&self) -> AllowedObjects {
         let isolation = self.isolation.clone();
         let standby = (!self.postgres.standbys.from.is_empty()).then(|| STANDBY.to_owned());
-        Allowed {
+        AllowedObjects {
             roles: isolation.roles.into_iter().chain(standby).collect(),
             databases: isolation.databases,
             extensions: isolation.extensions,
@@ -395,7 +395,7 @@ impl Config {
     }
 
     /// Where services reach the instance; the default network comes first.
-    pub fn places(&self) -> Vec<Place> {
+    pub fn places(&self) -> Vec<AdvertisedEndpoint> {
         // Read once already, when the settings were.
         endpoints::read(&self.postgres).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! What the agent counts and sees of its instance, as a page for Prometheus.
+//! The Prometheus metrics of the agent and its instance.
 
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::SystemTime;
@@ -10,11 +10,11 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
-use super::lags::Lags;
-use super::tenants::Tenants;
-use crate::host::{Host, Look};
+use super::standby_metrics::StandbyMetrics;
+use super::tenant_metrics::TenantMetrics;
+use crate::checks::isolation::RoundResult;
 use crate::link::Link;
-use crate::senses::isolation::Round;
+use crate::postgres::{CheckResult, Instance};
 
 const STATES: [&str; 3] = ["active", "idle", "idle_in_transaction"];
 
@@ -35,8 +35,8 @@ pub(super) struct Metrics {
     records: [Gauge<i64, AtomicI64>; 3],
     audit: [Gauge<i64, AtomicI64>; 3],
     audit_took: Gauge<f64, AtomicU64>,
-    lags: Lags,
-    pub(super) tenants: Tenants,
+    lags: StandbyMetrics,
+    pub(super) tenants: TenantMetrics,
 }
 
 impl Metrics {
@@ -105,8 +105,8 @@ impl Metrics {
             "How long the last round took",
             audit_took.clone(),
         );
-        let lags = Lags::new(&mut registry);
-        let tenants = Tenants::new(&mut registry);
+        let lags = StandbyMetrics::new(&mut registry);
+        let tenants = TenantMetrics::new(&mut registry);
         Metrics {
             lags,
             tenants,
@@ -130,13 +130,13 @@ impl Metrics {
 
     pub(super) async fn render(
         &self,
-        host: &Host,
+        host: &Instance,
         link: &Link,
-        last: Option<(Round, usize)>,
+        last: Option<(RoundResult, usize)>,
     ) -> (StatusCode, String) {
         let health = host.health().await;
         let (steps, reports) = link.load();
-        self.pg_up.set(i64::from(health.look == Look::Answered));
+        self.pg_up.set(i64::from(health.look == CheckResult::Answered));
         self.is_primary.set(i64::from(health.is_primary));
         self.timeline.set(i64::from(health.timeline));
         let active = health.connections - health.idle - health.idle_in_transaction;
@@ -148,7 +148,7 @@ impl Metrics {
         self.starts.set(i64::from(host.starts()));
         self.lockers_ended.set(i64::from(host.lockers_ended()));
         self.xid_age.set(i64::from(health.xid_age));
-        self.lags.show(match health.look == Look::Answered {
+        self.lags.show(match health.look == CheckResult::Answered {
             // Where PostgreSQL went away meanwhile, nobody streams.
             true => host.standby_lags().await.unwrap_or_default(),
             false => Vec::new(),
@@ -196,16 +196,16 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::host::Lag;
-    use crate::http::tenants::Facts;
-    use crate::senses::health::Fares;
+    use crate::checks::health::DatabaseHealth;
+    use crate::http::tenant_metrics::TenantFacts;
+    use crate::postgres::StandbyLag;
 
     const HOUR: Duration = Duration::from_secs(3_600);
     /// Of one tenant: five thousand of them are on one page, and a Prometheus reads many.
     const SERIES_MAX: usize = 6;
 
-    fn tried() -> Fares {
-        let mut fares = Fares::default();
+    fn tried() -> DatabaseHealth {
+        let mut fares = DatabaseHealth::default();
         fares.tried = Some(Instant::now());
         fares.verdict = Some(Ok(None));
         fares.vitals.tried_ms = Some(5);
@@ -213,8 +213,8 @@ mod tests {
         fares
     }
 
-    fn told(_: &TenantId) -> Option<Facts> {
-        Some(Facts {
+    fn told(_: &TenantId) -> Option<TenantFacts> {
+        Some(TenantFacts {
             credential_age: HOUR,
             schema_behind: Some(2),
         })
@@ -224,9 +224,9 @@ mod tests {
     fn whoever_is_gone_or_is_not_tried_any_more_is_not_said_to_be_up() {
         let metrics = Metrics::new();
         let [stays, ends, goes] = [1, 2, 3].map(TenantId::from_random);
-        let mut board: BTreeMap<TenantId, Fares> =
+        let mut board: BTreeMap<TenantId, DatabaseHealth> =
             [&stays, &ends, &goes].map(|id| (id.clone(), tried())).into();
-        let shown = |board: &BTreeMap<TenantId, Fares>, name: &str| {
+        let shown = |board: &BTreeMap<TenantId, DatabaseHealth>, name: &str| {
             metrics.tenants.show(board.clone(), HOUR, told);
             let page = metrics.page().unwrap();
             let of = |id: &TenantId| page.contains(&format!("{name}{{tenant=\"{id}\"}}"));
@@ -274,7 +274,7 @@ mod tests {
         metrics
             .tenants
             .show([(TenantId::from_random(1), tried())].into(), HOUR, told);
-        metrics.lags.show(vec![Lag {
+        metrics.lags.show(vec![StandbyLag {
             name: "ward".to_owned(),
             bytes: 1,
             seconds: 0.5,

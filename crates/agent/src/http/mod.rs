@@ -1,8 +1,8 @@
-//! The door for probes and metrics: /livez, /readyz, /metrics.
+//! The HTTP listener for `/livez`, `/readyz` and `/metrics`.
 
-mod lags;
 mod metrics;
-mod tenants;
+mod standby_metrics;
+mod tenant_metrics;
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,13 +13,13 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 
-use crate::host::Host;
+use crate::checks::health::HealthChecker;
+use crate::checks::isolation::IsolationChecker;
+use crate::isolation_loop::HostedTenants;
 use crate::link::Link;
-use crate::rounds::Hosted;
-use crate::senses::health::Checker;
-use crate::senses::isolation::Auditor;
+use crate::postgres::Instance;
 use metrics::Metrics;
-use tenants::Book;
+use tenant_metrics::TenantFactsSource;
 
 /// Prometheus chooses its parser by the content type.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -27,11 +27,11 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 /// Serves until the process ends.
 pub async fn serve(
     listen: SocketAddr,
-    host: Host,
+    host: Instance,
     link: Link,
-    auditor: Auditor,
-    checker: Option<Checker>,
-    hosted: Arc<Hosted>,
+    auditor: IsolationChecker,
+    checker: Option<HealthChecker>,
+    hosted: Arc<HostedTenants>,
 ) -> io::Result<()> {
     let metrics = Arc::new(Metrics::new());
     let (ready_host, ready_link) = (host.clone(), link.clone());
@@ -47,7 +47,7 @@ pub async fn serve(
                 let (metrics, host, link) = (metrics.clone(), host.clone(), link.clone());
                 let last = auditor.last();
                 if let Some(checker) = &checker {
-                    let book = Book::open(&hosted);
+                    let book = TenantFactsSource::open(&hosted);
                     metrics
                         .tenants
                         .show(checker.board(), checker.known_for(), |id| book.says(id));
@@ -62,7 +62,7 @@ pub async fn serve(
     axum::serve(listener, router).await
 }
 
-async fn readiness(host: Host, link: Link) -> (StatusCode, String) {
+async fn readiness(host: Instance, link: Link) -> (StatusCode, String) {
     let postgres = host.is_up().await;
     let connected = link.is_connected();
     let code = if postgres && connected {

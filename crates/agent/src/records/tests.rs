@@ -1,9 +1,9 @@
-//! What is kept is whole, was signed, and is the newest, whatever happens to the agent and its disk.
+//! Tests that stored records stay intact, signed and current through crashes and disk faults.
 
 use std::time::{Duration, SystemTime};
 
-use reeve_domain::record::{NUMBER_MAX, Statement};
-use reeve_domain::words::Name;
+use reeve_domain::agent_record::{NUMBER_MAX, Statement};
+use reeve_domain::values::Name;
 use reeve_domain::{Revision, Stamp, TenantId};
 use reeve_pki::{Credentials, Issuer, KeyRequest, SpiffeId, Usage, ca};
 use tempfile::TempDir;
@@ -14,19 +14,19 @@ const AGENT: &str = "vn-1";
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A cluster that signs, and a folder that keeps.
-struct World {
+struct Fixture {
     dir: TempDir,
     root_pem: String,
     issuer: Issuer,
     node: Credentials,
 }
 
-impl World {
-    fn new() -> World {
-        World::of("hospital")
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture::of("hospital")
     }
 
-    fn of(cluster: &str) -> World {
+    fn of(cluster: &str) -> Fixture {
         let now = SystemTime::now();
         let root = ca::root(cluster, now).unwrap();
         let issuing = ca::issuing(&root, cluster, now).unwrap();
@@ -34,7 +34,7 @@ impl World {
         let usage = Usage::Node {
             hosts: vec!["localhost".into()],
         };
-        World {
+        Fixture {
             dir: tempfile::tempdir().unwrap(),
             node: leaf(
                 &issuer,
@@ -47,9 +47,9 @@ impl World {
         }
     }
 
-    fn open(&self) -> Result<Store, Error> {
+    fn open(&self) -> Result<RecordStore, Error> {
         let judge = RecordVerifier::new("hospital", &self.root_pem).unwrap();
-        Store::open(self.dir.path(), AGENT, judge)
+        RecordStore::open(self.dir.path(), AGENT, judge)
     }
 
     /// What the registry says of a tenant at a revision.
@@ -88,11 +88,11 @@ fn statement(agent: &str, tenant: u64, revision: u64) -> Statement {
         agent: Name::parse(agent).unwrap(),
         revision: Revision(revision),
         at: Stamp(at.as_millis() as u64),
-        said: Said::Gone(TenantId::from_random(tenant)),
+        said: StatementBody::Gone(TenantId::from_random(tenant)),
     }
 }
 
-fn revisions(store: &Store) -> Vec<u64> {
+fn revisions(store: &RecordStore) -> Vec<u64> {
     store.held().iter().map(|held| held.revision).collect()
 }
 
@@ -114,10 +114,10 @@ fn hosts(tenant: u64, revision: u64, credential: u64) -> Statement {
 
 #[test]
 fn the_version_of_a_credential_is_the_newest_that_was_kept() {
-    let world = World::new();
-    let keeper = Keeper::start(world.open().unwrap()).unwrap();
-    let told = |keeper: &Keeper| keeper.told(&TenantId::from_random(1));
-    let version = |keeper: &Keeper| Some(told(keeper)?.credential_version);
+    let world = Fixture::new();
+    let keeper = RecordWriter::start(world.open().unwrap()).unwrap();
+    let told = |keeper: &RecordWriter| keeper.told(&TenantId::from_random(1));
+    let version = |keeper: &RecordWriter| Some(told(keeper)?.credential_version);
     assert_eq!(version(&keeper), None);
     for (revision, credential) in [(7, 1), (9, 2), (8, 1)] {
         let said = signed_record::sign(&hosts(1, revision, credential), &world.node).unwrap();
@@ -133,7 +133,7 @@ fn the_version_of_a_credential_is_the_newest_that_was_kept() {
 
 #[test]
 fn what_was_kept_is_there_after_a_restart_and_an_older_word_never_replaces_it() {
-    let world = World::new();
+    let world = Fixture::new();
     let store = world.open().unwrap();
     assert!(store.is_empty());
     assert!(store.keep(&world.said(1, 7)).unwrap(), "it is new");
@@ -158,7 +158,7 @@ fn what_was_kept_is_there_after_a_restart_and_an_older_word_never_replaces_it() 
 
 #[test]
 fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
-    let world = World::new();
+    let world = Fixture::new();
     let (old, new) = (world.said(1, 7), world.said(1, 8));
     world.open().unwrap().keep(&old).unwrap();
     // The new record as far as it came: nothing, a piece, or all of it under a draft's name.
@@ -183,7 +183,7 @@ fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
 
 #[test]
 fn a_damaged_file_is_taken_away_whichever_byte_it_is() {
-    let world = World::new();
+    let world = Fixture::new();
     world.open().unwrap().keep(&world.said(1, 7)).unwrap();
     world.open().unwrap().keep(&world.said(2, 9)).unwrap();
     let whole = fs::read(world.file(1)).unwrap();
@@ -207,7 +207,7 @@ fn a_damaged_file_is_taken_away_whichever_byte_it_is() {
 
 #[test]
 fn what_no_node_of_this_cluster_signed_for_this_agent_is_not_kept() {
-    let (world, stranger) = (World::new(), World::new());
+    let (world, stranger) = (Fixture::new(), Fixture::new());
     let store = world.open().unwrap();
     let mut altered = world.said(1, 7);
     altered.signature.reverse();
@@ -232,7 +232,7 @@ fn what_no_node_of_this_cluster_signed_for_this_agent_is_not_kept() {
 
 #[test]
 fn a_file_that_somebody_else_signed_is_not_counted_and_waits_for_a_true_one() {
-    let (world, stranger) = (World::new(), World::new());
+    let (world, stranger) = (Fixture::new(), Fixture::new());
     stranger.open().unwrap().keep(&stranger.said(1, 90)).unwrap();
     drop(world.open().unwrap());
     fs::copy(stranger.file(1), world.file(1)).unwrap();
@@ -249,7 +249,7 @@ fn a_file_that_somebody_else_signed_is_not_counted_and_waits_for_a_true_one() {
 
 #[test]
 fn two_agents_never_write_into_one_folder() {
-    let world = World::new();
+    let world = Fixture::new();
     let first = world.open().unwrap();
     first.keep(&world.said(1, 7)).unwrap();
     let told = world.open().err().unwrap().to_string();
@@ -265,7 +265,7 @@ fn two_agents_never_write_into_one_folder() {
 #[test]
 fn two_writers_at_once_leave_the_newest_of_each_tenant() {
     const NEWEST: u64 = 12;
-    let world = World::new();
+    let world = Fixture::new();
     let store = world.open().unwrap();
     let say = |revisions: Vec<u64>| {
         for revision in revisions {
@@ -289,8 +289,8 @@ fn two_writers_at_once_leave_the_newest_of_each_tenant() {
 
 #[test]
 fn after_one_that_was_not_kept_none_is_kept_until_the_next_session() {
-    let world = World::new();
-    let keeper = Keeper::start(world.open().unwrap()).unwrap();
+    let world = Fixture::new();
+    let keeper = RecordWriter::start(world.open().unwrap()).unwrap();
     let mut altered = world.said(2, 8);
     altered.signature.reverse();
     keeper.take(vec![
@@ -308,7 +308,7 @@ fn after_one_that_was_not_kept_none_is_kept_until_the_next_session() {
     until(|| keeper.counts() == (3, 3, 2), &keeper);
 }
 
-fn until(is_so: impl Fn() -> bool, keeper: &Keeper) {
+fn until(is_so: impl Fn() -> bool, keeper: &RecordWriter) {
     let begun = std::time::Instant::now();
     while !is_so() {
         assert!(begun.elapsed() < PATIENCE, "{:?}", keeper.counts());
@@ -318,7 +318,7 @@ fn until(is_so: impl Fn() -> bool, keeper: &Keeper) {
 
 #[test]
 fn a_revision_that_no_registry_gave_is_not_kept_and_keeps_no_later_one_out() {
-    let world = World::new();
+    let world = Fixture::new();
     let store = world.open().unwrap();
     for absurd in [NUMBER_MAX + 1, u64::MAX - 1, u64::MAX] {
         let refused = store.keep(&world.said(1, absurd)).unwrap_err().to_string();

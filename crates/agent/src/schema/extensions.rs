@@ -6,8 +6,8 @@ use reeve_domain::TenantId;
 use reeve_schema::{Action, Extension, Migration};
 use sqlx::PgConnection;
 
-use crate::host::ident::{Ending, Ident, literal, quoted};
-use crate::host::{Error, Host};
+use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::postgres::{Error, Instance};
 
 /// The extension `$1` and, with `$2` (CASCADE), those it requires: whether each needs a superuser, and its fixed schema.
 const AVAILABLE: &str = "
@@ -49,7 +49,7 @@ impl Created {
 /// Their scripts run as superuser and are not hardened against objects planted in their way, so they are created only
 /// while the database holds none of the tenant's objects.
 pub(crate) async fn prepare(
-    host: &Host,
+    host: &Instance,
     tenant: &TenantId,
     allowed: &[String],
     migrations: &[&Migration],
@@ -111,7 +111,7 @@ async fn check(
 }
 
 async fn create(
-    host: &Host,
+    host: &Instance,
     session: &mut PgConnection,
     tenant: &TenantId,
     extension: &Extension,
@@ -130,7 +130,7 @@ async fn create(
     }
     let mut statements = Vec::new();
     if !schema.starts_with("pg_") {
-        let owner = Ident::role(tenant, Ending::Ddl).quoted();
+        let owner = Ident::role(tenant, RoleSuffix::Ddl).quoted();
         statements.push(format!(
             "CREATE SCHEMA IF NOT EXISTS {} AUTHORIZATION {owner}",
             quoted(schema)

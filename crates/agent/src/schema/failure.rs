@@ -5,7 +5,7 @@
 use reeve_schema::{Action, File, Statement};
 use sqlx::postgres::{PgDatabaseError, PgErrorPosition};
 
-use crate::host::Error;
+use crate::postgres::Error;
 
 const WITHHELD: &str = "[value withheld]";
 /// Connections, resources and shutdowns: the file is not at fault, and the general message says what to do.

@@ -8,7 +8,7 @@ use reeve_schema::{Folder, Options};
 use tokio::sync::watch;
 
 use super::Channel;
-use crate::host::Error;
+use crate::postgres::Error;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// A check reads every file, so large folders are checked less often: in at most a hundredth of the time.

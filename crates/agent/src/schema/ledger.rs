@@ -3,8 +3,8 @@
 use reeve_schema::{Kind, Migration};
 use sqlx::{PgConnection, Row};
 
-use crate::host::Error;
-use crate::host::ident::literal;
+use crate::postgres::Error;
+use crate::postgres::identifiers::literal;
 
 /// The kind of the row that exists while a file runs outside a transaction.
 const STARTED: &str = "started";

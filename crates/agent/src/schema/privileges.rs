@@ -4,8 +4,8 @@ use reeve_domain::TenantId;
 use reeve_schema::Layout;
 use sqlx::PgConnection;
 
-use crate::host::ident::{Ident, literal, tenants_own};
-use crate::host::{Error, Host};
+use crate::postgres::identifiers::{Ident, literal, tenants_own};
+use crate::postgres::{Error, Instance};
 
 /// Selects `(target, privilege, owner)` for each privilege on the tenant's objects that `$role` lacks.
 /// `$history` is the migration tool's table, which is only read.
@@ -52,7 +52,7 @@ pub(crate) async fn grant(
 
 /// Checks in the catalogs that `login` can use every schema, table, sequence, function and type.
 pub(crate) async fn verify(
-    host: &Host,
+    host: &Instance,
     tenant: &TenantId,
     login: &Ident,
     layout: Layout,

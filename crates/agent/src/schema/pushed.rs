@@ -9,7 +9,7 @@ use reeve_proto::v1::{GetSchemaChunksRequest, GetSchemaRequest, SchemaChannel, S
 use reeve_schema::{File, Kind, Layout, Migration, chunks};
 
 use super::Channel;
-use crate::host::Error;
+use crate::postgres::Error;
 
 const HASHES_PER_REQUEST: usize = 1_000;
 

@@ -12,8 +12,8 @@ use sqlx::PgConnection;
 
 use super::extensions::Created;
 use super::{failure, ledger};
-use crate::host::ident::{Ending, Ident, tenants_own};
-use crate::host::{Error, sqlstate_of};
+use crate::postgres::identifiers::{Ident, RoleSuffix, tenants_own};
+use crate::postgres::{Error, sqlstate_of};
 
 /// Errors that the same statement does not raise outside a transaction block: it cannot run in one, it commits, it uses
 /// a new enum value, or its table has pending trigger events.
@@ -44,7 +44,7 @@ impl<'a> Runner<'a> {
             session,
             layout,
             created,
-            set_role: format!("SET ROLE {}", Ident::role(tenant, Ending::Ddl).quoted()),
+            set_role: format!("SET ROLE {}", Ident::role(tenant, RoleSuffix::Ddl).quoted()),
             in_transaction: false,
         }
     }

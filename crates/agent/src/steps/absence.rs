@@ -1,10 +1,10 @@
-//! The proof that nothing of a tenant is left: no role, database, door or session.
+//! The step `prove_absence`: verifies that a tenant has no role, database, HBA rule or session left.
 
-use super::{Context, Outcome, Proof, Result_, database, roles};
-use crate::host::Error;
+use super::{Context, Outcome, Proof, StepResult, database, roles};
+use crate::postgres::Error;
 
 /// Looks everywhere and names what is left.
-pub(super) async fn prove(context: &Context<'_>) -> Result_ {
+pub(super) async fn prove(context: &Context<'_>) -> StepResult {
     let (host, id) = (context.host, &context.tenant.id);
     let mut left = Vec::new();
     let roles = roles::existing(host, id).await?;

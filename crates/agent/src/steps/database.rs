@@ -1,15 +1,15 @@
-//! The tenant's database: closed to everyone before any code of the tenant's is in it.
+//! Creates and drops a tenant's database, revoking public access before any tenant code is in it.
 
 use reeve_domain::TenantId;
 
-use super::{Context, Outcome, Proof, Result_, locale};
-use crate::host::ident::{Ending, Ident, literal};
-use crate::host::{Error, Host, Statement};
+use super::{Context, Outcome, Proof, StepResult, locale};
+use crate::postgres::identifiers::{Ident, RoleSuffix, literal};
+use crate::postgres::{Error, Instance, Statement};
 
 const READY: &str = "reeve database, closed to all but its tenant";
 
 /// Makes the database, takes everything from PUBLIC, and grants the tenant what it needs.
-pub(super) async fn create(context: &Context<'_>) -> Result_ {
+pub(super) async fn create(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     if comment(host, &tenant.id).await?.as_deref() == Some(READY) {
         return Ok(Outcome::AlreadyTrue(Proof::of(
@@ -45,7 +45,7 @@ pub(super) async fn create(context: &Context<'_>) -> Result_ {
 /// What is granted on the database itself.
 pub(crate) fn outside(tenant: &TenantId) -> Vec<Statement> {
     let database = Ident::of(tenant).quoted();
-    let ddl = Ident::role(tenant, Ending::Ddl).quoted();
+    let ddl = Ident::role(tenant, RoleSuffix::Ddl).quoted();
     vec![
         format!("REVOKE ALL ON DATABASE {database} FROM PUBLIC"),
         format!("GRANT CONNECT ON DATABASE {database} TO {database}"),
@@ -56,7 +56,7 @@ pub(crate) fn outside(tenant: &TenantId) -> Vec<Statement> {
 /// What is granted inside, for objects to come.
 fn inside(tenant: &TenantId) -> Vec<Statement> {
     let group = Ident::of(tenant).quoted();
-    let ddl = Ident::role(tenant, Ending::Ddl).quoted();
+    let ddl = Ident::role(tenant, RoleSuffix::Ddl).quoted();
     let default = format!("ALTER DEFAULT PRIVILEGES FOR ROLE {ddl}");
     vec![
         format!("ALTER SCHEMA public OWNER TO {ddl}"),
@@ -79,7 +79,7 @@ fn inside(tenant: &TenantId) -> Vec<Statement> {
 }
 
 /// Drops the database, whoever is connected to it.
-pub(super) async fn drop(context: &Context<'_>) -> Result_ {
+pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     if !exists(host, &tenant.id).await? {
         return Ok(Outcome::AlreadyTrue(Proof::of("database: not there")));
@@ -97,7 +97,7 @@ pub(super) async fn drop(context: &Context<'_>) -> Result_ {
 }
 
 /// Whether the database is there.
-pub(super) async fn exists(host: &Host, tenant: &TenantId) -> Result<bool, Error> {
+pub(super) async fn exists(host: &Instance, tenant: &TenantId) -> Result<bool, Error> {
     let found: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_database WHERE datname = $1")
         .bind(tenant.to_string())
         .fetch_one(host)
@@ -105,7 +105,7 @@ pub(super) async fn exists(host: &Host, tenant: &TenantId) -> Result<bool, Error
     Ok(found == 1)
 }
 
-async fn comment(host: &Host, tenant: &TenantId) -> Result<Option<String>, Error> {
+async fn comment(host: &Instance, tenant: &TenantId) -> Result<Option<String>, Error> {
     let found: Option<Option<String>> = sqlx::query_scalar(
         "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = $1",
     )

@@ -1,12 +1,12 @@
-//! What neighbours gave to a tenant's roles, or wrote into policies about them: it would hold the roles for ever.
+//! Removes other tenants' grants and policies that name a tenant's roles and would block dropping them.
 //!
 //! Nothing is dropped by taking it back, for the roles own nothing outside their own database, which is gone.
 
-use crate::host::ident::{literal, quoted};
-use crate::host::{Error, Host, Statement};
+use crate::postgres::identifiers::{literal, quoted};
+use crate::postgres::{Error, Instance, Statement};
 
 /// The databases in which something names one of these roles.
-pub(super) async fn databases(host: &Host, roles: &[String]) -> Result<Vec<String>, Error> {
+pub(super) async fn databases(host: &Instance, roles: &[String]) -> Result<Vec<String>, Error> {
     let naming = sqlx::query_scalar(
         "SELECT DISTINCT d.datname::text FROM pg_shdepend s JOIN pg_database d ON d.oid = s.dbid \
          WHERE s.refclassid = 'pg_authid'::regclass AND d.datallowconn \

@@ -1,7 +1,7 @@
 //! Checks a tenant's locale against the ICU library that PostgreSQL uses.
 
-use crate::host::ident::literal;
-use crate::host::{Error, Host};
+use crate::postgres::identifiers::literal;
+use crate::postgres::{Error, Instance};
 
 /// `initdb` makes a collation such as `sr-Latn-RS-x-icu` for every locale that ICU has.
 const ICU_COLLATIONS: &str =
@@ -11,7 +11,7 @@ const ICU_COLLATIONS: &str =
 ///
 /// PostgreSQL accepts almost any text as an ICU locale and then sorts by the root locale, so each part is checked here.
 /// The combination is not: ICU resolves `zh-CN` and `en-VN` without having a collation of that name.
-pub(super) async fn options(host: &Host, locale: &str) -> Result<String, Error> {
+pub(super) async fn options(host: &Instance, locale: &str) -> Result<String, Error> {
     if locale.is_empty() {
         return Ok(String::new());
     }

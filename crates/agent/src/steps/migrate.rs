@@ -6,9 +6,9 @@ use reeve_schema::Migration;
 use sha2::{Digest, Sha256};
 use sqlx::PgConnection;
 
-use super::{Context, Outcome, Proof, Result_, database, migration_role};
-use crate::host::Error;
-use crate::host::ident::Ident;
+use super::{Context, Outcome, Proof, StepResult, database, migration_role};
+use crate::postgres::Error;
+use crate::postgres::identifiers::Ident;
 use crate::schema::ledger::Ledger;
 use crate::schema::runner::Runner;
 use crate::schema::{Channel, extensions, folders, privileges};
@@ -37,7 +37,7 @@ impl Progress {
 }
 
 /// Brings a new tenant's schema to its target version.
-pub(super) async fn migrate(context: &Context<'_>) -> Result_ {
+pub(super) async fn migrate(context: &Context<'_>) -> StepResult {
     let channel = channel(context).await?;
     let (name, newest) = (&context.tenant.channel, channel.versions.len());
     let target = match context.tenant.target_version as usize {
@@ -67,7 +67,7 @@ pub(super) async fn migrate(context: &Context<'_>) -> Result_ {
 }
 
 /// Loads the seed files, then verifies that the tenant's login can use the database.
-pub(super) async fn seed(context: &Context<'_>) -> Result_ {
+pub(super) async fn seed(context: &Context<'_>) -> StepResult {
     let channel = channel(context).await?;
     let (host, tenant) = (context.host, context.tenant);
     let mut progress = Progress::default();

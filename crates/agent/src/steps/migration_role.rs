@@ -7,15 +7,15 @@ use sqlx::{Connection, PgConnection};
 use tracing::warn;
 use zeroize::Zeroizing;
 
-use crate::host::ident::{Ending, Ident, literal};
-use crate::host::{Error, Host, random_password, verifier};
+use crate::postgres::identifiers::{Ident, RoleSuffix, literal};
+use crate::postgres::{Error, Instance, random_password, verifier};
 
 /// How often to check that terminated sessions are gone.
 const ENDINGS_MAX: u32 = 200;
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 
 /// Enables the role with a new password and logs in. Pass the session to [`close`].
-pub(super) async fn open(host: &Host, tenant: &TenantId) -> Result<PgConnection, Error> {
+pub(super) async fn open(host: &Instance, tenant: &TenantId) -> Result<PgConnection, Error> {
     // An interrupted attempt may have left its session and its login.
     close_role(host, tenant).await?;
     let password = open_role(host, tenant).await?;
@@ -28,7 +28,7 @@ pub(super) async fn open(host: &Host, tenant: &TenantId) -> Result<PgConnection,
 
 /// Ends the session and disables the role, then returns the result of the work done in it.
 pub(super) async fn close<T>(
-    host: &Host,
+    host: &Instance,
     tenant: &TenantId,
     session: PgConnection,
     result: Result<T, Error>,
@@ -44,18 +44,18 @@ pub(super) async fn close<T>(
     result
 }
 
-async fn close_after_error(host: &Host, tenant: &TenantId) {
+async fn close_after_error(host: &Instance, tenant: &TenantId) {
     if let Err(error) = close_role(host, tenant).await {
         warn!(%error, "the migration role could not be closed; its password expires in 15 minutes");
     }
 }
 
-async fn open_role(host: &Host, tenant: &TenantId) -> Result<Zeroizing<String>, Error> {
+async fn open_role(host: &Instance, tenant: &TenantId) -> Result<Zeroizing<String>, Error> {
     let password = random_password();
     let until: String = sqlx::query_scalar("SELECT (now() + interval '15 minutes')::text")
         .fetch_one(host)
         .await?;
-    let role = Ident::role(tenant, Ending::Mig).quoted();
+    let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
     let opened = format!(
         "ALTER ROLE {role} LOGIN PASSWORD {} VALID UNTIL {}",
         literal(&verifier(&password)),
@@ -66,8 +66,8 @@ async fn open_role(host: &Host, tenant: &TenantId) -> Result<Zeroizing<String>, 
 }
 
 /// Takes the migration role's login away, and ends whoever is inside with it.
-pub(crate) async fn close_role(host: &Host, tenant: &TenantId) -> Result<(), Error> {
-    let role = Ident::role(tenant, Ending::Mig);
+pub(crate) async fn close_role(host: &Instance, tenant: &TenantId) -> Result<(), Error> {
+    let role = Ident::role(tenant, RoleSuffix::Mig);
     // A file may have changed the role that it runs as, and hold its row.
     host.insist(
         "postgres",

@@ -1,4 +1,4 @@
-//! Steps: each names a goal, looks whether it holds, makes it true, and says what it proved.
+//! The steps of operations. Each checks whether its goal holds, acts if not, and reports what it verified.
 //!
 //! ```text
 //! create_roles ─► create_database ─► open_doors ─► migrate ─► seed ─► probe ─► audit   (forwards)
@@ -7,15 +7,15 @@
 //! Safe to say again after any crash.
 
 mod absence;
-mod audit;
 mod database;
-mod doors;
+mod escape_probe;
 mod grants;
+mod hba;
+mod isolation_check;
 mod locale;
 mod migrate;
 mod migration_role;
 mod probe;
-mod reach;
 mod roles;
 mod rotate;
 mod sessions;
@@ -26,7 +26,7 @@ pub(crate) use migration_role::close_role;
 pub(crate) use roles::{acts_as_owner, own_nothing_elsewhere};
 
 #[cfg(feature = "mutants")]
-pub use reach::refused_ways;
+pub use escape_probe::refused_ways;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -34,12 +34,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_domain::TenantId;
-use reeve_domain::words::Cidr;
+use reeve_domain::values::Cidr;
 
-use crate::credentials::{Login, Slot, Wanted};
-use crate::host::{self, Host};
+use crate::checks::isolation::AllowedObjects;
+use crate::credentials::{CredentialSelector, Login, Slot};
+use crate::postgres::{self, Instance};
 use crate::schema::Channel;
-use crate::senses::isolation::Allowed;
 
 /// What a step must know of its tenant.
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ pub struct TenantSpec {
 
 /// What a step works with.
 pub struct Context<'a> {
-    pub host: &'a Host,
+    pub host: &'a Instance,
     pub tenant: &'a TenantSpec,
     pub login: Option<&'a Login>,
     /// The agent's own migration folders, by channel.
@@ -66,7 +66,7 @@ pub struct Context<'a> {
     /// The tenant's channel if it was pushed to the registry; it takes precedence over a folder.
     pub pushed: Option<Arc<Channel>>,
     /// What the instance may hold besides what Reeve made.
-    pub allowed: &'a Allowed,
+    pub allowed: &'a AllowedObjects,
     /// How long it may wait for what others do.
     pub patience: Duration,
     /// Somebody has the password in force who must not: its successor waits for nobody.
@@ -76,9 +76,9 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    fn login(&self) -> Result<&Login, host::Error> {
+    fn login(&self) -> Result<&Login, postgres::Error> {
         self.login
-            .ok_or_else(|| host::Error::retry("CREDENTIAL", "the step needs the tenant's credential"))
+            .ok_or_else(|| postgres::Error::retry("CREDENTIAL", "the step needs the tenant's credential"))
     }
 }
 
@@ -106,14 +106,14 @@ impl Proof {
     }
 }
 
-type Result_ = Result<Outcome, host::Error>;
+type StepResult = Result<Outcome, postgres::Error>;
 
 /// The login that a step must be given.
-pub fn needs(name: &str, undo: bool, tenant: &TenantSpec) -> Option<Wanted> {
+pub fn needs(name: &str, undo: bool, tenant: &TenantSpec) -> Option<CredentialSelector> {
     match name {
         _ if undo => None,
-        "create_roles" | "probe" | "retire_login" => Some(Wanted::InForce),
-        "prepare_login" => Some(Wanted::Next {
+        "create_roles" | "probe" | "retire_login" => Some(CredentialSelector::InForce),
+        "prepare_login" => Some(CredentialSelector::Next {
             slot: tenant.active_slot.other(),
             version: tenant.credential_version + 1,
         }),
@@ -127,23 +127,23 @@ pub fn runs_files(name: &str, undo: bool) -> bool {
 }
 
 /// Makes a step's goal true.
-pub async fn forward(name: &str, context: &Context<'_>) -> Result_ {
+pub async fn forward(name: &str, context: &Context<'_>) -> StepResult {
     match name {
         "create_roles" => roles::create(context).await,
         "create_database" => database::create(context).await,
-        "open_doors" => doors::open(context).await,
+        "open_doors" => hba::open(context).await,
         "migrate" => migrate::migrate(context).await,
         "seed" => migrate::seed(context).await,
         "probe" => probe::probe(context).await,
-        "audit" => audit::audit(context).await,
-        "change_doors" => doors::change(context).await,
+        "audit" => isolation_check::audit(context).await,
+        "change_doors" => hba::change(context).await,
         "prepare_login" => rotate::prepare(context).await,
         "retire_login" => rotate::retire(context).await,
-        "close_doors" => doors::close(context).await,
+        "close_doors" => hba::close(context).await,
         "drop_database" => database::drop(context).await,
         "drop_roles" => roles::drop(context).await,
         "prove_absence" => absence::prove(context).await,
-        _ => Err(host::Error::permanent(
+        _ => Err(postgres::Error::permanent(
             "UNKNOWN_STEP",
             format!("this agent knows no step {name}"),
         )),
@@ -151,19 +151,19 @@ pub async fn forward(name: &str, context: &Context<'_>) -> Result_ {
 }
 
 /// Takes back what a step left.
-pub async fn undo(name: &str, context: &Context<'_>) -> Result_ {
+pub async fn undo(name: &str, context: &Context<'_>) -> StepResult {
     match name {
         "create_roles" => roles::drop(context).await,
         "create_database" => database::drop(context).await,
-        "open_doors" => doors::close(context).await,
+        "open_doors" => hba::close(context).await,
         // The order says what the tenant's own list is still.
-        "change_doors" => doors::set(context).await,
+        "change_doors" => hba::set(context).await,
         "prepare_login" => rotate::take_back(context).await,
         "migrate" | "seed" | "probe" | "audit" => {
             Ok(Outcome::AlreadyTrue(Proof::of("it leaves nothing of its own")))
         }
         "prove_absence" => absence::prove(context).await,
-        _ => Err(host::Error::permanent(
+        _ => Err(postgres::Error::permanent(
             "UNKNOWN_STEP",
             format!("this agent cannot take back {name}"),
         )),

@@ -1,69 +1,69 @@
-//! The probe: in as the tenant over TLS, turned away everywhere else, in again.
+//! The step `probe`: logs in as the tenant, verifies that forbidden connections fail, and logs in again.
 //!
 //! A refusal counts only between two successes: otherwise a dead door would look like a closed one.
 
 use sqlx::{Connection, PgConnection, Row};
 
-use super::{Context, Outcome, Proof, Result_, reach};
-use crate::host::{CANARY, Error, Knock, Said};
+use super::{Context, Outcome, Proof, StepResult, escape_probe};
+use crate::postgres::{CANARY, Error, HbaProbe, HbaProbeResult};
 
 /// Refusals by rule or by right.
 const REFUSED: [&str; 2] = ["28000", "42501"];
 
 /// Proves the doors from outside.
-pub(super) async fn probe(context: &Context<'_>) -> Result_ {
+pub(super) async fn probe(context: &Context<'_>) -> StepResult {
     let mut proof = Proof::default();
     proof.lines.push(inside(context).await?);
     proof.lines.push(reach(context).await?);
     let settings = context.host.settings();
-    let own = || Knock::at(settings, &context.tenant.id);
+    let own = || HbaProbe::at(settings, &context.tenant.id);
     let mut tries = vec![
         (
             "database postgres",
-            Knock {
+            HbaProbe {
                 database: "postgres".to_owned(),
                 ..own()
             },
         ),
         (
             "database template1",
-            Knock {
+            HbaProbe {
                 database: "template1".to_owned(),
                 ..own()
             },
         ),
         (
             "the canary's database",
-            Knock {
+            HbaProbe {
                 database: CANARY.to_owned(),
                 ..own()
             },
         ),
         (
             "a database that is not there",
-            Knock {
+            HbaProbe {
                 database: "t_000000000000".to_owned(),
                 ..own()
             },
         ),
-        ("without TLS", Knock { tls: false, ..own() }),
+        ("without TLS", HbaProbe { tls: false, ..own() }),
         (
             "physical replication",
-            Knock {
+            HbaProbe {
                 replication: Some("true"),
                 ..own()
             },
         ),
         (
             "as the superuser",
-            Knock {
+            HbaProbe {
                 user: "ctl_agent".to_owned(),
                 ..own()
             },
         ),
         (
             "as the migration role",
-            Knock {
+            HbaProbe {
                 user: format!("{}_mig", context.tenant.id),
                 ..own()
             },
@@ -72,7 +72,7 @@ pub(super) async fn probe(context: &Context<'_>) -> Result_ {
     if let Some(other) = neighbour(context).await? {
         tries.push((
             "another tenant's database",
-            Knock {
+            HbaProbe {
                 database: other,
                 ..own()
             },
@@ -86,14 +86,16 @@ pub(super) async fn probe(context: &Context<'_>) -> Result_ {
 }
 
 /// Only a refusal by rule or by right is a proof.
-fn judge(what: &str, said: Said) -> Result<String, Error> {
+fn judge(what: &str, said: HbaProbeResult) -> Result<String, Error> {
     match said {
-        Said::Refused(code) if REFUSED.contains(&code.as_str()) => Ok(format!("refused ({code}): {what}")),
-        Said::Refused(code) => Err(Error::retry(
+        HbaProbeResult::Refused(code) if REFUSED.contains(&code.as_str()) => {
+            Ok(format!("refused ({code}): {what}"))
+        }
+        HbaProbeResult::Refused(code) => Err(Error::retry(
             "INCONCLUSIVE",
             format!("{what}: turned away with {code}, which proves nothing"),
         )),
-        Said::AsksForPassword | Said::LetIn => {
+        HbaProbeResult::AsksForPassword | HbaProbeResult::LetIn => {
             Err(Error::permanent("LEAK", format!("{what}: the door is open")))
         }
     }
@@ -102,7 +104,7 @@ fn judge(what: &str, said: Said) -> Result<String, Error> {
 /// From inside nothing leads out.
 async fn reach(context: &Context<'_>) -> Result<String, Error> {
     let mut session = login(context).await?;
-    let refused = reach::try_all(&mut session, context.tenant.id.as_str()).await?;
+    let refused = escape_probe::try_all(&mut session, context.tenant.id.as_str()).await?;
     let _ = session.close().await;
     Ok(format!("refused (42501): {refused} ways out from inside"))
 }
@@ -157,8 +159,11 @@ mod tests {
     #[test]
     fn a_full_house_is_no_closed_door() {
         let judged = |said| judge("a door", said).unwrap_or_else(|error| error.code().to_owned());
-        assert_eq!(judged(Said::Refused("28000".into())), "refused (28000): a door");
-        assert_eq!(judged(Said::Refused("53300".into())), "INCONCLUSIVE");
-        assert_eq!(judged(Said::AsksForPassword), "LEAK");
+        assert_eq!(
+            judged(HbaProbeResult::Refused("28000".into())),
+            "refused (28000): a door"
+        );
+        assert_eq!(judged(HbaProbeResult::Refused("53300".into())), "INCONCLUSIVE");
+        assert_eq!(judged(HbaProbeResult::AsksForPassword), "LEAK");
     }
 }

@@ -3,9 +3,9 @@
 use reeve_domain::TenantId;
 use sqlx::Row;
 
-use super::{Context, Outcome, Proof, Result_, grants};
-use crate::host::ident::{Ending, Ident, literal, quoted};
-use crate::host::{Error, Host, Statement, verifier};
+use super::{Context, Outcome, Proof, StepResult, grants};
+use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::postgres::{Error, Instance, Statement, verifier};
 
 const PLAIN: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS";
 /// Something depends on a role, uses it, or was changed while it was taken back ("tuple concurrently updated").
@@ -13,7 +13,7 @@ const IN_USE: [&str; 3] = ["2BP01", "55006", "XX000"];
 const DROPS_MAX: usize = 5;
 
 /// Makes the roles in one transaction, with verifiers instead of passwords.
-pub(super) async fn create(context: &Context<'_>) -> Result_ {
+pub(super) async fn create(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     let mark = mark(tenant.credential_version);
     if is_marked(host, &tenant.id, &mark).await? {
@@ -23,10 +23,10 @@ pub(super) async fn create(context: &Context<'_>) -> Result_ {
     let group = Ident::of(&tenant.id).quoted();
     let role = |ending| Ident::role(&tenant.id, ending).quoted();
     let (ddl, a, b, mig) = (
-        role(Ending::Ddl),
-        role(Ending::A),
-        role(Ending::B),
-        role(Ending::Mig),
+        role(RoleSuffix::Ddl),
+        role(RoleSuffix::A),
+        role(RoleSuffix::B),
+        role(RoleSuffix::Mig),
     );
     let limit = tenant.connection_limit;
 
@@ -68,13 +68,13 @@ pub(super) async fn create(context: &Context<'_>) -> Result_ {
 pub(crate) fn acts_as_owner(tenant: &TenantId) -> Statement {
     format!(
         "ALTER ROLE {} SET role = {}",
-        Ident::role(tenant, Ending::Mig).quoted(),
-        literal(Ident::role(tenant, Ending::Ddl).as_str())
+        Ident::role(tenant, RoleSuffix::Mig).quoted(),
+        literal(Ident::role(tenant, RoleSuffix::Ddl).as_str())
     )
 }
 
 /// Drops the roles; only what is in no database can be dropped, so this proves that too.
-pub(super) async fn drop(context: &Context<'_>) -> Result_ {
+pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     host.want_no_login(&tenant.id)?;
     let roles = existing(host, &tenant.id).await?;
@@ -115,7 +115,7 @@ pub(super) async fn drop(context: &Context<'_>) -> Result_ {
 
 /// The roles go in the transaction that takes back the last of what they were given: nothing comes in between.
 async fn drop_with_grants(
-    host: &Host,
+    host: &Instance,
     roles: &[String],
     naming: &[String],
     is_again: bool,
@@ -140,7 +140,7 @@ async fn drop_with_grants(
 
 /// Refuses as long as the tenant's roles own anything outside its own database: a database of another name, or objects in
 /// one. Somebody may have brought them back on purpose. Rights by default are no object: they go with their role.
-pub(crate) async fn own_nothing_elsewhere(host: &Host, tenant: &TenantId) -> Result<(), Error> {
+pub(crate) async fn own_nothing_elsewhere(host: &Instance, tenant: &TenantId) -> Result<(), Error> {
     let owned: Vec<String> = sqlx::query_scalar(
         "SELECT DISTINCT CASE s.dbid WHEN 0 THEN pg_describe_object(s.classid, s.objid, 0) \
             ELSE 'objects in database ' || d.datname END \
@@ -165,7 +165,7 @@ pub(crate) async fn own_nothing_elsewhere(host: &Host, tenant: &TenantId) -> Res
 
 /// Roles of the tenant, most dependent first.
 fn own(tenant: &TenantId) -> Vec<Ident> {
-    let mut roles: Vec<Ident> = [Ending::Mig, Ending::A, Ending::B, Ending::Ddl]
+    let mut roles: Vec<Ident> = [RoleSuffix::Mig, RoleSuffix::A, RoleSuffix::B, RoleSuffix::Ddl]
         .into_iter()
         .map(|e| Ident::role(tenant, e))
         .collect();
@@ -174,7 +174,7 @@ fn own(tenant: &TenantId) -> Vec<Ident> {
 }
 
 /// The tenant's roles that are there.
-pub(super) async fn existing(host: &Host, tenant: &TenantId) -> Result<Vec<String>, Error> {
+pub(super) async fn existing(host: &Instance, tenant: &TenantId) -> Result<Vec<String>, Error> {
     let rows =
         sqlx::query("SELECT rolname::text FROM pg_roles WHERE rolname = $1 OR rolname LIKE $2 ORDER BY 1")
             .bind(tenant.to_string())
@@ -190,7 +190,7 @@ fn mark(credential_version: u64) -> String {
     format!("reeve roles, credential {credential_version}")
 }
 
-async fn is_marked(host: &Host, tenant: &TenantId, mark: &str) -> Result<bool, Error> {
+async fn is_marked(host: &Instance, tenant: &TenantId, mark: &str) -> Result<bool, Error> {
     let marked: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_roles r WHERE r.rolname = $1 AND shobj_description(r.oid, 'pg_authid') = $2",
     )
@@ -198,5 +198,5 @@ async fn is_marked(host: &Host, tenant: &TenantId, mark: &str) -> Result<bool, E
     .bind(mark)
     .fetch_one(host)
     .await?;
-    Ok(marked == 1 && existing(host, tenant).await?.len() == Ending::ALL.len() + 1)
+    Ok(marked == 1 && existing(host, tenant).await?.len() == RoleSuffix::ALL.len() + 1)
 }

@@ -1,4 +1,4 @@
-//! A tenant's two logins: the one that rests is prepared with the next password, the former one is retired.
+//! Rotates credentials: sets the next password on the inactive login, then retires the previous login.
 //!
 //! A session may hold its own role's row locked for as long as it likes; whoever does is ended, and of the login in use
 //! nobody else.
@@ -9,11 +9,11 @@ use std::time::Duration;
 use sqlx::Connection;
 
 use super::sessions::{LOOK_EVERY, end_all_of};
-use super::{Context, Outcome, Proof, Result_, TenantSpec, standbys};
+use super::{Context, Outcome, Proof, StepResult, TenantSpec, standbys};
 use crate::credentials::{Login, Slot};
-use crate::hold::{self, Moment};
-use crate::host::ident::{Ident, literal};
-use crate::host::{Error, Host, Statement, verifier};
+use crate::failpoint::{self, Failpoint};
+use crate::postgres::identifiers::{Ident, literal};
+use crate::postgres::{Error, Instance, Statement, verifier};
 
 /// Tries at its row; each waits for 1.5 s at the most.
 const TRIES_MAX: u32 = 12;
@@ -32,7 +32,7 @@ const ALTERING: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity
     SELECT l.pid FROM pg_locks l WHERE l.relation = 'pg_authid'::regclass AND l.mode = 'RowExclusiveLock')";
 
 /// The login that rests lets in with the next password, over TLS, as itself; and so it does on every standby.
-pub(super) async fn prepare(context: &Context<'_>) -> Result_ {
+pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     let (host, tenant, next) = (context.host, context.tenant, context.login()?);
     if next.slot == tenant.active_slot {
         return Err(Error::permanent("BAD_ORDER", "the login in use is not prepared"));
@@ -80,9 +80,9 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
     // It may be one that leaked and was never retired.
     take_away(host, role).await?;
     host.want_login(&tenant.id, next.slot.ending(), &verifier)?;
-    hold::at("prepare_login", false, Moment::WrittenDown).await;
+    failpoint::at("prepare_login", false, Failpoint::WrittenDown).await;
     alter(host, role, INSIDE, &statements).await?;
-    hold::at("prepare_login", false, Moment::Set).await;
+    failpoint::at("prepare_login", false, Failpoint::Set).await;
     let mut tried = host
         .as_tenant(&tenant.id, next.slot.ending(), &next.password)
         .await?;
@@ -99,17 +99,17 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
 }
 
 /// The login that is not in use lets nobody in, on no standby either, and nobody is inside with it here.
-pub(super) async fn retire(context: &Context<'_>) -> Result_ {
+pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     close(context, Some(context.patience)).await
 }
 
 /// Before it is published, the login that rests is the one that was prepared. Nobody has its password: no standby that is
 /// behind holds this up.
-pub(super) async fn take_back(context: &Context<'_>) -> Result_ {
+pub(super) async fn take_back(context: &Context<'_>) -> StepResult {
     close(context, None).await
 }
 
-async fn close(context: &Context<'_>, patience: Option<Duration>) -> Result_ {
+async fn close(context: &Context<'_>, patience: Option<Duration>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     let slot = tenant.active_slot.other();
     let role = Ident::role(&tenant.id, slot.ending());
@@ -141,7 +141,7 @@ async fn close(context: &Context<'_>, patience: Option<Duration>) -> Result_ {
 }
 
 /// Nobody comes in with a login any more, and nobody is inside with it; how many sessions were ended.
-async fn take_away(host: &Host, role: &Ident) -> Result<u64, Error> {
+async fn take_away(host: &Instance, role: &Ident) -> Result<u64, Error> {
     let statement = [format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role.quoted())];
     let mut ended = alter(host, role, INSIDE, &statement).await?;
     ended += end(host, role, INSIDE).await?;
@@ -153,7 +153,7 @@ async fn take_away(host: &Host, role: &Ident) -> Result<u64, Error> {
 
 /// The login in use lets in with the password that it was given. Whoever is inside with it may have altered it: then it is
 /// given again. Who alters it each time shuts out nobody but itself, and keeps no former login by that.
-async fn lets_in(host: &Host, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
+async fn lets_in(host: &Instance, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
     let ending = in_use.slot.ending();
     let role = Ident::role(&tenant.id, ending);
     for _ in 0..GIVEN_MAX {
@@ -173,7 +173,7 @@ async fn lets_in(host: &Host, tenant: &TenantSpec, in_use: &Login) -> Result<(),
 }
 
 /// Comes in with a login: false when it has another password than it was given. One without a free seat is in use.
-async fn comes_in_as_given(host: &Host, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
+async fn comes_in_as_given(host: &Instance, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
     let ending = login.slot.ending();
     let refused = match host.as_tenant(&tenant.id, ending, &login.password).await {
         Ok(tried) => {
@@ -194,7 +194,7 @@ async fn comes_in_as_given(host: &Host, tenant: &TenantSpec, login: &Login) -> R
 }
 
 /// Whether a role may log in, and has the verifier that it was given.
-async fn is_as_given(host: &Host, role: &Ident) -> Result<bool, Error> {
+async fn is_as_given(host: &Instance, role: &Ident) -> Result<bool, Error> {
     let same: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_authid WHERE rolname = $1 AND rolcanlogin \
          AND encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') = $2",
@@ -207,7 +207,7 @@ async fn is_as_given(host: &Host, role: &Ident) -> Result<bool, Error> {
 }
 
 /// Of the two logins the one in use can log in, and the other neither can nor has a password.
-async fn prove_one_is_left(host: &Host, tenant: &TenantSpec) -> Result<(), Error> {
+async fn prove_one_is_left(host: &Instance, tenant: &TenantSpec) -> Result<(), Error> {
     let names = [Slot::A, Slot::B].map(|slot| Ident::role(&tenant.id, slot.ending()).as_str().to_owned());
     let usable: Vec<String> = sqlx::query_scalar(
         "SELECT rolname::text FROM pg_authid WHERE rolname::text = ANY ($1) \
@@ -230,7 +230,7 @@ async fn prove_one_is_left(host: &Host, tenant: &TenantSpec) -> Result<(), Error
     }
 }
 
-async fn can_log_in(host: &Host, role: &Ident) -> Result<bool, Error> {
+async fn can_log_in(host: &Instance, role: &Ident) -> Result<bool, Error> {
     let can: Option<bool> = sqlx::query_scalar("SELECT rolcanlogin FROM pg_roles WHERE rolname = $1")
         .bind(role.as_str())
         .fetch_optional(host)
@@ -241,7 +241,7 @@ async fn can_log_in(host: &Host, role: &Ident) -> Result<bool, Error> {
 /// Alters the role, and ends those of its sessions that may be in the way, for as long as one is; how many were ended.
 /// Whoever comes in meanwhile waits behind this for the row.
 async fn alter(
-    host: &Host,
+    host: &Instance,
     role: &Ident,
     in_the_way: &'static str,
     statements: &[Statement],
@@ -270,7 +270,7 @@ async fn alter(
 }
 
 /// Ends those of a login's sessions that a statement of ours finds.
-async fn end(host: &Host, role: &Ident, those: &'static str) -> Result<u64, Error> {
+async fn end(host: &Instance, role: &Ident, those: &'static str) -> Result<u64, Error> {
     let found = sqlx::query(those).bind(role.as_str()).fetch_all(host).await?;
     Ok(found.len() as u64)
 }

@@ -1,4 +1,4 @@
-//! Ending sessions that must not be.
+//! Terminates sessions that are no longer allowed.
 //!
 //! A tenant may come in as often as it likes, and take its time each time: only those are waited for, or ended, who were
 //! there when the rules had changed.
@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::host::ident::Ident;
-use crate::host::{Error, Host};
+use crate::postgres::identifiers::Ident;
+use crate::postgres::{Error, Instance};
 
 /// Between two looks.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(40);
@@ -16,13 +16,13 @@ const LOOKS_MAX: u32 = 75;
 
 /// Looks at sessions, each of which ends those that it finds.
 #[derive(Default)]
-pub(super) struct Looks {
+pub(super) struct TerminationProgress {
     ended: u64,
     clear: u32,
     made: u32,
 }
 
-impl Looks {
+impl TerminationProgress {
     /// Takes one down: how many were ended in all, once two looks in a row found none. One that was just coming in is
     /// seen by the second.
     pub(super) async fn made(&mut self, whose: &str, found: u64) -> Result<Option<u64>, Error> {
@@ -49,7 +49,7 @@ const AT_THE_DOOR_MAX: Duration = Duration::from_secs(21);
 /// Waits until everybody who is at the door now is in, where sessions can be seen, or gone: each is judged by the rules that
 /// were in force when it came. Who has shown the password of one of these logins by then waits on purpose
 /// (`post_auth_delay`), and is ended.
-pub(super) async fn nobody_is_at_the_door(host: &Host, logins: &[Ident]) -> Result<(), Error> {
+pub(super) async fn nobody_is_at_the_door(host: &Instance, logins: &[Ident]) -> Result<(), Error> {
     let until = Instant::now() + AT_THE_DOOR_MAX;
     let mut there = host.processes()?;
     loop {
@@ -70,12 +70,12 @@ pub(super) async fn nobody_is_at_the_door(host: &Host, logins: &[Ident]) -> Resu
 }
 
 /// Ends all that are inside with one of these logins now, or coming in: also where no catalog shows them yet.
-pub(super) async fn end_all_of(host: &Host, logins: &[Ident]) -> Result<(), Error> {
+pub(super) async fn end_all_of(host: &Instance, logins: &[Ident]) -> Result<(), Error> {
     end_those(host, logins, host.processes()?).await
 }
 
 /// Ends those of these processes that are of the logins, and waits until they are gone.
-async fn end_those(host: &Host, logins: &[Ident], mut those: Vec<i32>) -> Result<(), Error> {
+async fn end_those(host: &Instance, logins: &[Ident], mut those: Vec<i32>) -> Result<(), Error> {
     for _ in 0..LOOKS_MAX {
         let living = host.processes_of(logins)?;
         those.retain(|pid| living.contains(pid));

@@ -1,4 +1,4 @@
-//! Standbys that stream from here: a login is changed there, too, once they have replayed the change.
+//! Waits until streaming standbys have replayed a change to a login.
 //!
 //! ```text
 //! committed ─► where the log ends now ─► every standby that streams has replayed so far, or is named
@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Context;
-use crate::host::ident::Ident;
-use crate::host::{Error, Host};
+use crate::postgres::identifiers::Ident;
+use crate::postgres::{Error, Instance};
 
 /// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -82,14 +82,14 @@ pub(super) async fn follow(
     }
 }
 
-async fn streaming(host: &Host, committed: &str) -> Result<Vec<Standby>, Error> {
+async fn streaming(host: &Instance, committed: &str) -> Result<Vec<Standby>, Error> {
     let rows: Vec<(String, String, bool)> = sqlx::query_as(STREAMING).bind(committed).fetch_all(host).await?;
     let standby = |(name, whence, has_it)| Standby { name, whence, has_it };
     Ok(rows.into_iter().map(standby).collect())
 }
 
 /// Who has it, and who was not waited for. `met`: all who streamed since this was begun.
-async fn told(host: &Host, all: &[Standby], met: &BTreeSet<String>) -> Result<Vec<String>, Error> {
+async fn told(host: &Instance, all: &[Standby], met: &BTreeSet<String>) -> Result<Vec<String>, Error> {
     let (have, behind): (Vec<&Standby>, Vec<&Standby>) = all.iter().partition(|standby| standby.has_it);
     let names: Vec<&str> = have.iter().map(|standby| standby.whence.as_str()).collect();
     let mut told = vec![match all.len() {

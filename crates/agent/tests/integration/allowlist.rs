@@ -1,4 +1,4 @@
-//! From where a tenant's services may come: changed on a running instance, for those who are inside, too.
+//! Changing a tenant's allowlist on a running instance, including the effect on open sessions.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use reeve_agent::host::ident::Ending;
-use reeve_agent::host::{Host, Knock, Said};
-use reeve_agent::mend;
+use reeve_agent::postgres::identifiers::RoleSuffix;
+use reeve_agent::postgres::{HbaProbe, HbaProbeResult, Instance};
+use reeve_agent::repair;
 use reeve_agent::steps::{Outcome, undo};
 use reeve_domain::TenantId;
 use reeve_domain::isolation::Rule;
-use reeve_domain::words::Cidr;
+use reeve_domain::values::Cidr;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, PgConnection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Barrier;
 
-use crate::bench::{self, Bench, Case, FORWARD, allowed};
+use crate::fixture::{self, FORWARD, TestInstance, TestTenant, allowed};
 
 fn cidrs(all: &[&str]) -> Vec<Cidr> {
     all.iter().map(|cidr| Cidr::parse(cidr).unwrap()).collect()
@@ -78,15 +78,20 @@ async fn haltingly(to: u16, words: usize, still: Arc<Barrier>) -> u16 {
     port
 }
 
-async fn log_in(bench: &Bench, case: &Case, port: u16) -> Result<PgConnection, sqlx::Error> {
+async fn log_in(bench: &TestInstance, case: &TestTenant, port: u16) -> Result<PgConnection, sqlx::Error> {
     log_in_at(bench, case, "127.0.0.1", port).await
 }
 
-async fn log_in_at(bench: &Bench, case: &Case, host: &str, port: u16) -> Result<PgConnection, sqlx::Error> {
+async fn log_in_at(
+    bench: &TestInstance,
+    case: &TestTenant,
+    host: &str,
+    port: u16,
+) -> Result<PgConnection, sqlx::Error> {
     login(bench, case, host, port).connect().await
 }
 
-fn login(bench: &Bench, case: &Case, host: &str, port: u16) -> PgConnectOptions {
+fn login(bench: &TestInstance, case: &TestTenant, host: &str, port: u16) -> PgConnectOptions {
     PgConnectOptions::new_without_pgpass()
         .host(host)
         .port(port)
@@ -99,8 +104,8 @@ fn login(bench: &Bench, case: &Case, host: &str, port: u16) -> PgConnectOptions 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_list_that_shrinks_ends_the_sessions_that_do_not_fit_and_one_that_grows_lets_in() {
-    let bench = Bench::new().await;
-    let (mut case, neighbour) = (Case::new(&bench, "ehr"), Case::new(&bench, "ehr"));
+    let bench = TestInstance::new().await;
+    let (mut case, neighbour) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
     case.tenant.allowlist = cidrs(&["127.0.0.2/32", "2001:db8::/32"]);
     for case in [&case, &neighbour] {
         for step in FORWARD {
@@ -146,12 +151,12 @@ async fn a_list_that_shrinks_ends_the_sessions_that_do_not_fit_and_one_that_grow
 }
 
 /// A list under which no session of its services could stay may be a slip.
-async fn all_are_ended_only_when_that_is_meant(bench: &Bench, case: &mut Case, far: u16) {
+async fn all_are_ended_only_when_that_is_meant(bench: &TestInstance, case: &mut TestTenant, far: u16) {
     let (former, others) = (case.tenant.allowlist.clone(), cidrs(&["10.0.0.0/8"]));
     // The agent may always stay, and is no service.
     let probe = bench
         .host
-        .as_tenant(&case.tenant.id, Ending::A, &case.login.password);
+        .as_tenant(&case.tenant.id, RoleSuffix::A, &case.login.password);
     let _probe = probe.await.unwrap();
     let mut outside = log_in(bench, case, far).await.unwrap();
     case.tenant.allowlist = others.clone();
@@ -185,8 +190,8 @@ async fn all_are_ended_only_when_that_is_meant(bench: &Bench, case: &mut Case, f
 async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was() {
     /// On the shortest way in: it asks for TLS, greets, ends that and says who it is, offers a proof, and gives it.
     const WORDS: usize = 5;
-    let bench = Bench::new().await;
-    let mut case = Case::new(&bench, "ehr");
+    let bench = TestInstance::new().await;
+    let mut case = TestTenant::new(&bench, "ehr");
     case.tenant.allowlist = cidrs(&["127.0.0.2/32"]);
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
@@ -219,8 +224,8 @@ async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_inside_from_where_nobody_may_come_is_put_out_by_mending() {
-    let bench = Bench::new().await;
-    let mut case = Case::new(&bench, "ehr");
+    let bench = TestInstance::new().await;
+    let mut case = TestTenant::new(&bench, "ehr");
     case.tenant.allowlist = cidrs(&["127.0.0.2/32"]);
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
@@ -229,7 +234,7 @@ async fn who_is_inside_from_where_nobody_may_come_is_put_out_by_mending() {
     let mut outside = log_in(&bench, &case, far).await.unwrap();
     let mut inside = log_in(&bench, &case, bench.settings.port).await.unwrap();
     let id = &case.tenant.id;
-    let mended = async || mend::tenant(&bench.host, &allowed(), id, &[Rule::Session].into(), None).await;
+    let mended = async || repair::tenant(&bench.host, &allowed(), id, &[Rule::Session].into(), None).await;
     assert_eq!(mended().await, Ok(false), "both may be there");
 
     // Without the step that ends who does not fit.
@@ -250,12 +255,12 @@ async fn where_it_listens_at_a_name_the_names_address_is_its_own() {
         .and_then(|()| socket.local_addr());
     let Ok(IpAddr::V4(own)) = seen.map(|seen| seen.ip()) else {
         let test = "where_it_listens_at_a_name_the_names_address_is_its_own";
-        return bench::not_played(test, "this machine has no address but the loopback's");
+        return fixture::not_played(test, "this machine has no address but the loopback's");
     };
     // Its last two numbers as one: PostgreSQL looks that up, as it does a name.
     let [a, b, c, d] = own.octets();
     let name = format!("{a}.{b}.{}", u32::from(c) * 256 + u32::from(d));
-    let bench = Bench::set(|settings| settings.listen = name).await;
+    let bench = TestInstance::set(|settings| settings.listen = name).await;
     let from = bench.host.lets_in(&[]);
     assert!(from.contains(&Cidr::parse(&own.to_string()).unwrap()), "{from:?}");
 }
@@ -264,10 +269,10 @@ async fn where_it_listens_at_a_name_the_names_address_is_its_own() {
 async fn over_ipv6_only_who_is_listed_comes_in_and_stays() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
         let test = "over_ipv6_only_who_is_listed_comes_in_and_stays";
-        return bench::not_played(test, "this machine has no IPv6");
+        return fixture::not_played(test, "this machine has no IPv6");
     }
-    let bench = Bench::set(|settings| settings.listen = "*".into()).await;
-    let mut case = Case::new(&bench, "ehr");
+    let bench = TestInstance::set(|settings| settings.listen = "*".into()).await;
+    let mut case = TestTenant::new(&bench, "ehr");
     case.tenant.allowlist = cidrs(&["::1/128", "10.0.0.0/8"]);
     for step in FORWARD {
         case.forward(step).await.unwrap();
@@ -298,7 +303,7 @@ async fn over_ipv6_only_who_is_listed_comes_in_and_stays() {
 }
 
 /// The quickest of many knocks: what else this machine does is not in it.
-async fn quickest(knock: &Knock) -> Duration {
+async fn quickest(knock: &HbaProbe) -> Duration {
     let mut quickest = Duration::MAX;
     for _ in 0..50 {
         let began = Instant::now();
@@ -311,7 +316,7 @@ async fn quickest(knock: &Knock) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn five_thousand_tenants_are_as_good_as_five() {
     const TENANTS: u64 = 5_000;
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let doors: BTreeMap<TenantId, Vec<Cidr>> = (1..=TENANTS)
         .map(|serial| {
             (
@@ -324,13 +329,16 @@ async fn five_thousand_tenants_are_as_good_as_five() {
     std::fs::create_dir_all(&bench.settings.state_dir).unwrap();
     std::fs::write(file, serde_json::to_vec(&doors).unwrap()).unwrap();
     let last = TenantId::from_random(TENANTS);
-    let knock = Knock::at(&bench.settings, &last);
+    let knock = HbaProbe::at(&bench.settings, &last);
     let alone = quickest(&knock).await;
-    let host = Host::start(bench.settings.clone()).await.unwrap();
+    let host = Instance::start(bench.settings.clone()).await.unwrap();
     // The tenant has no role; the rules speak before that is looked up, and a stranger's are the wall's.
-    assert_eq!(knock.go().await.unwrap(), Said::AsksForPassword);
-    let stranger = Knock::at(&bench.settings, &TenantId::from_random(TENANTS + 1));
-    assert_eq!(stranger.go().await.unwrap(), Said::Refused("28000".into()));
+    assert_eq!(knock.go().await.unwrap(), HbaProbeResult::AsksForPassword);
+    let stranger = HbaProbe::at(&bench.settings, &TenantId::from_random(TENANTS + 1));
+    assert_eq!(
+        stranger.go().await.unwrap(),
+        HbaProbeResult::Refused("28000".into())
+    );
 
     let began = Instant::now();
     host.set_doors(&last, Some(cidrs(&["10.2.0.0/16"])))
@@ -346,5 +354,5 @@ async fn five_thousand_tenants_are_as_good_as_five() {
         "{among_all:?} to come in, and {alone:?} without them"
     );
     host.set_doors(&last, None).await.unwrap();
-    assert_eq!(knock.go().await.unwrap(), Said::Refused("28000".into()));
+    assert_eq!(knock.go().await.unwrap(), HbaProbeResult::Refused("28000".into()));
 }

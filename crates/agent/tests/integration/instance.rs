@@ -8,20 +8,22 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use reeve_agent::host::{Host, Knock, LogRetention, Look, Said, Settings};
+use reeve_agent::postgres::{
+    CheckResult, HbaProbe, HbaProbeResult, Instance, InstanceSettings, LogRetention,
+};
 use tempfile::TempDir;
 
-use crate::bench::{self, Bench, Case, FORWARD};
+use crate::fixture::{self, FORWARD, TestInstance, TestTenant};
 
-fn folder_and_settings() -> (TempDir, Settings) {
+fn folder_and_settings() -> (TempDir, InstanceSettings) {
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
-    let settings = bench::settings(folder.path());
+    let settings = fixture::settings(folder.path());
     (folder, settings)
 }
 
 /// Runs the `initdb` of a running instance's installation, as that instance's user.
-async fn initdb(like: &Bench, data_dir: &Path, superuser: &str) {
+async fn initdb(like: &TestInstance, data_dir: &Path, superuser: &str) {
     let bin_dir = sqlx::query_scalar("SELECT setting FROM pg_config WHERE name = 'BINDIR'");
     let bin_dir: String = bin_dir.fetch_one(&like.host).await.unwrap();
     let owner = fs::metadata(&like.settings.data_dir).unwrap();
@@ -45,10 +47,10 @@ fn snapshot(path: &Path) -> Vec<(PathBuf, i64, i64)> {
     all
 }
 
-async fn assert_refused(settings: &Settings, expected: &str) {
+async fn assert_refused(settings: &InstanceSettings, expected: &str) {
     let folder = settings.data_dir.parent().unwrap();
     let before = snapshot(folder);
-    let error = Host::start(settings.clone()).await.unwrap_err();
+    let error = Instance::start(settings.clone()).await.unwrap_err();
     assert!(
         error.is_permanent() && error.to_string().contains(expected),
         "{error}"
@@ -58,7 +60,7 @@ async fn assert_refused(settings: &Settings, expected: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_data_directory_that_the_agent_created_is_opened() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let (_folder, settings) = folder_and_settings();
     let data = &settings.data_dir;
 
@@ -79,7 +81,12 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     fs::rename(data.join("base/5"), data.join("aside")).unwrap();
     assert_refused(&settings, "an initdb that was interrupted").await;
     fs::rename(data.join("aside"), data.join("base/5")).unwrap();
-    Host::start(settings.clone()).await.unwrap().stop().await.unwrap();
+    Instance::start(settings.clone())
+        .await
+        .unwrap()
+        .stop()
+        .await
+        .unwrap();
     // PostgreSQL logs its last line after it has removed postmaster.pid.
     let is_complete = |log: std::io::Result<fs::DirEntry>| {
         let text = fs::read_to_string(log.unwrap().path()).unwrap();
@@ -97,12 +104,17 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     for file in ["postgresql.conf", "pg_hba.conf"] {
         fs::write(data.join(file), "# edited").unwrap();
     }
-    Host::start(settings.clone()).await.unwrap().stop().await.unwrap();
+    Instance::start(settings.clone())
+        .await
+        .unwrap()
+        .stop()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_of_another_version_are_never_started() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     bench.host.stop().await.unwrap();
     let mut settings = bench.settings.clone();
     let (programs, _) = folder_and_settings();
@@ -145,16 +157,16 @@ async fn an_existing_socket_directory_keeps_its_mode_and_owner() {
     assert_refused(&settings, "cannot write to this directory").await;
 
     fs::set_permissions(sockets.path(), Permissions::from_mode(0o1777)).unwrap();
-    let bench = Bench::set(|settings| settings.socket_dir = sockets.path().to_owned()).await;
+    let bench = TestInstance::set(|settings| settings.socket_dir = sockets.path().to_owned()).await;
     bench.host.rewrite().await.unwrap();
     assert_eq!(mode_and_owner(), (0o1777, owner));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_starts_back_off_and_the_startup_log_is_rotated() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let (host, settings) = (&bench.host, &bench.settings);
-    bench::quit(&settings.data_dir);
+    fixture::quit(&settings.data_dir);
     while settings.data_dir.join("postmaster.pid").exists() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -180,7 +192,7 @@ async fn old_log_files_are_deleted_by_age_and_total_size() {
         max_size_mb: 25,
         max_age_s: 7 * 86_400,
     };
-    let bench = Bench::set(|settings| settings.logs = retention).await;
+    let bench = TestInstance::set(|settings| settings.logs = retention).await;
     let folder = bench.settings.data_dir.join("log");
     let age = |file: File, days: u64| {
         let then = SystemTime::now() - Duration::from_secs(days * 86_400);
@@ -224,9 +236,9 @@ async fn old_log_files_are_deleted_by_age_and_total_size() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heartbeats_share_one_connection_and_notice_a_smart_shutdown() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let host = &bench.host;
-    assert_eq!(host.health().await.look, Look::Answered);
+    assert_eq!(host.health().await.look, CheckResult::Answered);
     let before = bench.logged_logins("ctl_agent").await;
     for _ in 0..20 {
         host.health().await;
@@ -249,20 +261,20 @@ async fn heartbeats_share_one_connection_and_notice_a_smart_shutdown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listening_on_all_ipv6_addresses_works() {
     if TcpListener::bind("[::1]:0").is_err() {
-        return bench::not_played("listening_on_all_ipv6_addresses_works", "no IPv6 loopback");
+        return fixture::not_played("listening_on_all_ipv6_addresses_works", "no IPv6 loopback");
     }
-    let bench = Bench::set(|settings| {
+    let bench = TestInstance::set(|settings| {
         settings.listen = "::".to_owned();
         settings.default_cidrs = reeve_agent::config::Config::default().default_cidrs();
     })
     .await;
-    let case = Case::new(&bench, "ehr");
+    let case = TestTenant::new(&bench, "ehr");
     for step in FORWARD {
         case.forward(step).await.unwrap();
     }
-    let over_ipv6 = Knock {
+    let over_ipv6 = HbaProbe {
         host: "::1".to_owned(),
-        ..Knock::at(&bench.settings, &case.tenant.id)
+        ..HbaProbe::at(&bench.settings, &case.tenant.id)
     };
-    assert_eq!(over_ipv6.go().await.unwrap(), Said::AsksForPassword);
+    assert_eq!(over_ipv6.go().await.unwrap(), HbaProbeResult::AsksForPassword);
 }

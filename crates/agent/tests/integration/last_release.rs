@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
-use reeve_agent::fence::Fence;
-use reeve_agent::journal::Journal;
-use reeve_agent::records::{Keeper, Store};
+use reeve_agent::executor::fence::Fence;
+use reeve_agent::executor::journal::Journal;
+use reeve_agent::records::{RecordStore, RecordWriter};
 use reeve_domain::TenantId;
 use reeve_pki::signed_record::RecordVerifier;
 use reeve_proto::v1::StepKey;
@@ -13,7 +13,7 @@ use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::step_report::Outcome;
 use tempfile::TempDir;
 
-use crate::bench::Bench;
+use crate::fixture::TestInstance;
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases/348cc66.tar.gz");
 const ONE: &str = "t_488207d41fbf";
@@ -61,10 +61,10 @@ fn stored_records_are_verified_and_read() {
     let dir = unpack();
     let root = fs::read_to_string(dir.path().join("admin/root.crt")).unwrap();
     let judge = RecordVerifier::new("dev", &root).unwrap();
-    let store = Store::open(&dir.path().join("agent"), "vn-1", judge).unwrap();
+    let store = RecordStore::open(&dir.path().join("agent"), "vn-1", judge).unwrap();
     assert_eq!(store.len(), 5, "one group and four tenants");
 
-    let keeper = Keeper::start(store).unwrap();
+    let keeper = RecordWriter::start(store).unwrap();
     assert_eq!(keeper.tenants().iter().filter(|(_, gone)| *gone).count(), 2);
     for (tenant, credential_version) in [(ONE, 2), (TWO, 1)] {
         let record = keeper.told(&TenantId::parse(tenant).unwrap()).unwrap();
@@ -75,7 +75,7 @@ fn stored_records_are_verified_and_read() {
 #[tokio::test]
 async fn stored_hba_rules_and_logins_are_loaded() {
     let dir = unpack();
-    let bench = Bench::set(|settings| settings.state_dir = dir.path().join("agent/doors")).await;
+    let bench = TestInstance::set(|settings| settings.state_dir = dir.path().join("agent/doors")).await;
     let tenants: Vec<String> = bench.host.all_doors().keys().map(ToString::to_string).collect();
     assert_eq!(tenants, [TWO, ONE]);
     let logins: Vec<String> = bench.host.logins().into_keys().collect();

@@ -1,23 +1,20 @@
 //! Integration tests of the agent, against real PostgreSQL instances.
 
+mod isolation;
 // Fixtures.
-mod bench;
-mod seeds;
+mod fixture;
+mod violations;
 
 // Tests.
+mod admin_pool;
 mod allowlist;
+mod binaries;
+mod health;
 mod instance;
 mod last_release;
-mod leavings;
-mod logins;
 mod migrations;
-mod neighbours;
-mod program;
-mod readiness;
-mod rested;
-mod second_wall;
+mod rotation;
 mod standbys;
 mod steps;
-mod trouble;
+mod transient_faults;
 mod tuning;
-mod walls;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use reeve_agent::host::Error;
+use reeve_agent::postgres::Error;
 use reeve_agent::steps::Outcome;
 use sqlx::{AssertSqlSafe, Row};
 
-use crate::bench::{Bench, Case, FORWARD};
+use crate::fixture::{FORWARD, TestInstance, TestTenant};
 
 type Files<'a> = &'a [(&'a str, &'a str)];
 
@@ -16,7 +16,7 @@ const WARD: (&str, &str) = (
 );
 
 /// Runs every onboarding step and returns what they reported.
-async fn onboard(case: &Case) -> Result<Vec<String>, Error> {
+async fn onboard(case: &TestTenant) -> Result<Vec<String>, Error> {
     let mut lines = Vec::new();
     for step in FORWARD {
         let (Outcome::Done(proof) | Outcome::AlreadyTrue(proof)) = case.forward(step).await?;
@@ -26,7 +26,7 @@ async fn onboard(case: &Case) -> Result<Vec<String>, Error> {
 }
 
 /// Runs SQL as the tenant's login and returns the first column of the last row, or the error.
-async fn as_login(bench: &Bench, case: &Case, sql: &str) -> Result<String, String> {
+async fn as_login(bench: &TestInstance, case: &TestTenant, sql: &str) -> Result<String, String> {
     let mut session = bench.enter(case, &case.login, case.tenant.id.as_str()).await?;
     let rows = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
         .fetch_all(&mut session)
@@ -37,10 +37,10 @@ async fn as_login(bench: &Bench, case: &Case, sql: &str) -> Result<String, Strin
 
 /// Each case: the files, SQL for the tenant's login, and its result.
 async fn check_all(cases: &[(Files<'_>, &str, &str)]) {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let mut failures = Vec::new();
     for (files, sql, expected) in cases {
-        let case = Case::new(&bench, "own").with_folder(&bench, files);
+        let case = TestTenant::new(&bench, "own").with_folder(&bench, files);
         let result = match onboard(&case).await {
             Ok(_) => as_login(&bench, &case, sql).await,
             Err(error) => Err(format!("not onboarded: {error}")),
@@ -210,7 +210,7 @@ async fn the_tools_history_table_is_filled_and_read_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failure_names_file_line_and_reason_but_no_row_data() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let insert = "INSERT INTO ward (id, name) VALUES (1, 'Secret');\n";
     let cases = [
         (
@@ -284,7 +284,7 @@ async fn a_failure_names_file_line_and_reason_but_no_row_data() {
         ),
     ];
     for (sql, code, expected) in cases {
-        let case = Case::new(&bench, "own").with_folder(&bench, &[WARD, ("002_x.sql", &sql)]);
+        let case = TestTenant::new(&bench, "own").with_folder(&bench, &[WARD, ("002_x.sql", &sql)]);
         let error = onboard(&case).await.expect_err(&sql);
         let message = error.to_string();
         assert!(error.is_permanent() && error.code() == code, "{sql}: {error:?}");
@@ -297,10 +297,10 @@ async fn a_failure_names_file_line_and_reason_but_no_row_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_agent_creates_an_allowed_extension_that_needs_a_superuser() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let sql =
         "CREATE SCHEMA geo; CREATE EXTENSION earthdistance SCHEMA geo CASCADE; CREATE TABLE geo.place ();";
-    let mut case = Case::new(&bench, "own").with_folder(&bench, &[WARD, ("002_geo.sql", sql)]);
+    let mut case = TestTenant::new(&bench, "own").with_folder(&bench, &[WARD, ("002_geo.sql", sql)]);
     case.allowed.extensions.push("earthdistance".to_owned());
     let error = onboard(&case).await.unwrap_err().to_string();
     assert!(error.contains("extension cube is not allowed"), "{error}");
@@ -313,11 +313,11 @@ async fn the_agent_creates_an_allowed_extension_that_needs_a_superuser() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_earlier_version_gets_the_seeds_that_fit_it() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let files = [WARD, ("002_diet.sql", "CREATE TABLE diet (code text);")];
     let seed = "INSERT INTO ward (name) VALUES ('east');\nINSERT INTO diet VALUES ('soft');";
     for (version, wards, is_skipped) in [(1, "0", true), (2, "1", false)] {
-        let mut case = Case::new(&bench, "own")
+        let mut case = TestTenant::new(&bench, "own")
             .with_files(&bench, "own", &files)
             .with_seed(seed);
         case.tenant.target_version = version;
@@ -337,10 +337,10 @@ async fn an_earlier_version_gets_the_seeds_that_fit_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_interrupted_outside_a_transaction_is_not_applied_twice() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let sql = "INSERT INTO ward (name) VALUES ('east');\nCREATE INDEX CONCURRENTLY ON ward (name);\n\
                SELECT pg_sleep(600) FROM pg_roles WHERE rolname = 'slow';";
-    let case = Case::new(&bench, "own").with_folder(&bench, &[WARD, ("002_x.sql", sql)]);
+    let case = TestTenant::new(&bench, "own").with_folder(&bench, &[WARD, ("002_x.sql", sql)]);
     case.forward("create_roles").await.unwrap();
     bench.host.alone("CREATE ROLE slow".to_owned()).await.unwrap();
     case.forward("create_database").await.unwrap();

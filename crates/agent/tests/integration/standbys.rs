@@ -1,4 +1,4 @@
-//! A standby of the house's own streams from the instance: a login is changed there, too, before anybody is told of it.
+//! A login change reaches a streaming standby before the step reports success.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_agent::credentials::{Login, Slot};
-use reeve_agent::fence::Fence;
-use reeve_agent::host::{STANDBY, Standbys, random_password, verifier};
-use reeve_agent::journal::Journal;
-use reeve_agent::perform::Performer;
+use reeve_agent::executor::StepExecutor;
+use reeve_agent::executor::fence::Fence;
+use reeve_agent::executor::journal::Journal;
+use reeve_agent::postgres::{STANDBY, StandbyConfig, random_password, verifier};
 use reeve_agent::steps::{Outcome, undo};
-use reeve_domain::words::Cidr;
+use reeve_domain::values::Cidr;
 use reeve_proto::v1::step_report::Outcome as Reported;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use crate::bench::{self, Bench, Case, FORWARD, Given, free_port, order};
+use crate::fixture::{self, FORWARD, FixedCredential, TestInstance, TestTenant, free_port, order};
 
 /// Turned away for its password: the login has none, or another one.
 const WRONG_PASSWORD: &str = "28P01";
@@ -36,7 +36,7 @@ struct Standby {
 
 impl Standby {
     /// Copies the instance over TLS with the password of `ctl_standby`, and follows it from there.
-    async fn of(bench: &Bench, name: &str) -> Standby {
+    async fn of(bench: &TestInstance, name: &str) -> Standby {
         let folder = tempfile::tempdir().unwrap();
         std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
         let mut standby = Standby {
@@ -146,7 +146,7 @@ impl Standby {
 
 impl Drop for Standby {
     fn drop(&mut self) {
-        bench::quit(&self.data());
+        fixture::quit(&self.data());
         if let Some(process) = &mut self.process {
             // However it ended.
             let _ = process.wait();
@@ -154,25 +154,25 @@ impl Drop for Standby {
     }
 }
 
-struct Ward {
-    bench: Bench,
+struct Fixture {
+    bench: TestInstance,
     standby: Standby,
-    case: Case,
+    case: TestTenant,
 }
 
-impl Ward {
-    async fn new(late: &[&str]) -> Ward {
-        let standbys = Standbys {
+impl Fixture {
+    async fn new(late: &[&str]) -> Fixture {
+        let standbys = StandbyConfig {
             from: vec![Cidr::parse("127.0.0.1/32").unwrap()],
             late: late.iter().map(|name| (*name).to_owned()).collect(),
         };
-        let bench = Bench::set(|settings| settings.standbys = standbys).await;
-        let case = Case::new(&bench, "ehr");
+        let bench = TestInstance::set(|settings| settings.standbys = standbys).await;
+        let case = TestTenant::new(&bench, "ehr");
         for step in FORWARD {
             case.forward(step).await.unwrap();
         }
         let standby = Standby::of(&bench, "ward").await;
-        Ward { bench, standby, case }
+        Fixture { bench, standby, case }
     }
 
     /// Whether a login opens a session on the standby, over TLS; else the code that it is turned away with.
@@ -212,7 +212,7 @@ fn lines(outcome: Outcome) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_is_changed_on_every_standby_before_it_is_published_and_before_the_change_is_over() {
-    let mut ward = Ward::new(&[]).await;
+    let mut ward = Fixture::new(&[]).await;
     ward.case.forward("audit").await.unwrap();
     ward.standby.replay(false).await;
     let former = ward.draw();
@@ -278,7 +278,7 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
         while let Err(code) = ward.bench.enter(case, &case.login, case.tenant.id.as_str()).await {
             assert!(Instant::now() < until, "the next login lets nobody in: {code}");
         }
-        bench::quit(&data);
+        fixture::quit(&data);
     };
     let (prepared, ()) = tokio::join!(ward.case.forward("prepare_login"), leaves);
     let told = lines(prepared.unwrap());
@@ -290,16 +290,16 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_on_purpose() {
-    let mut ward = Ward::new(&["safety"]).await;
+    let mut ward = Fixture::new(&["safety"]).await;
     ward.standby.replay(false).await;
     ward.draw();
     let folder = tempfile::tempdir().unwrap();
-    let performer = Performer::new(
+    let performer = StepExecutor::new(
         ward.bench.host.clone(),
         Journal::open(folder.path()).unwrap(),
         Fence::open(folder.path()).unwrap(),
         ward.case.schemas.clone(),
-        Arc::new(Given(Login {
+        Arc::new(FixedCredential(Login {
             slot: Slot::B,
             password: Zeroizing::new(ward.case.login.password.to_string()),
         })),

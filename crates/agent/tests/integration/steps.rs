@@ -1,16 +1,16 @@
-//! Every step on a real PostgreSQL: forwards, back, twice, and against hostile tenants.
+//! Every step on a real PostgreSQL: forwards, undone, repeated, and against hostile tenants.
 
-use reeve_agent::host::{Host, Knock, Look, Said};
+use reeve_agent::postgres::{CheckResult, HbaProbe, HbaProbeResult, Instance};
 use reeve_agent::steps::Outcome;
-use reeve_domain::words::Cidr;
+use reeve_domain::values::Cidr;
 use sha2::{Digest, Sha256};
 
-use crate::bench::{Bench, Case, FORWARD, settings};
+use crate::fixture::{FORWARD, TestInstance, TestTenant, settings};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hospital_comes_and_goes_and_leaves_nothing() {
-    let bench = Bench::new().await;
-    let case = Case::new(&bench, "ehr");
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr");
     for step in FORWARD {
         assert!(
             matches!(case.forward(step).await.unwrap(), Outcome::Done(_)),
@@ -49,8 +49,8 @@ async fn a_hospital_comes_and_goes_and_leaves_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_migration_is_final_and_its_undoing_leaves_nothing() {
-    let bench = Bench::new().await;
-    let case = Case::new(&bench, "ehr-broken");
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr-broken");
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
@@ -69,8 +69,8 @@ async fn a_broken_migration_is_final_and_its_undoing_leaves_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn anything_left_over_is_named() {
-    let bench = Bench::new().await;
-    let case = Case::new(&bench, "ehr");
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr");
     case.forward("prove_absence").await.unwrap();
     case.host
         .alone(format!("CREATE ROLE \"{}_x\"", case.tenant.id))
@@ -91,23 +91,23 @@ async fn anything_left_over_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_reaches_no_other_by_any_way() {
-    let bench = Bench::new().await;
-    let (a, b) = (Case::new(&bench, "ehr"), Case::new(&bench, "ehr"));
+    let bench = TestInstance::new().await;
+    let (a, b) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
     for case in [&a, &b] {
         for step in ["create_roles", "create_database", "open_doors"] {
             case.forward(step).await.unwrap();
         }
     }
-    let own = Knock::at(&bench.settings, &a.tenant.id);
+    let own = HbaProbe::at(&bench.settings, &a.tenant.id);
     assert_eq!(
         own.go().await.unwrap(),
-        Said::AsksForPassword,
+        HbaProbeResult::AsksForPassword,
         "the positive control"
     );
-    let refused = |knock: Knock| async move { knock.go().await.unwrap() };
-    let wall = Said::Refused("28000".into());
+    let refused = |knock: HbaProbe| async move { knock.go().await.unwrap() };
+    let wall = HbaProbeResult::Refused("28000".into());
     assert_eq!(
-        refused(Knock {
+        refused(HbaProbe {
             database: b.tenant.id.to_string(),
             ..own.clone()
         })
@@ -115,7 +115,7 @@ async fn a_tenant_reaches_no_other_by_any_way() {
         wall
     );
     assert_eq!(
-        refused(Knock {
+        refused(HbaProbe {
             database: "postgres".into(),
             ..own.clone()
         })
@@ -123,7 +123,7 @@ async fn a_tenant_reaches_no_other_by_any_way() {
         wall
     );
     assert_eq!(
-        refused(Knock {
+        refused(HbaProbe {
             tls: false,
             ..own.clone()
         })
@@ -131,7 +131,7 @@ async fn a_tenant_reaches_no_other_by_any_way() {
         wall
     );
     for kind in ["true", "database"] {
-        let said = refused(Knock {
+        let said = refused(HbaProbe {
             replication: Some(kind),
             ..own.clone()
         })
@@ -150,7 +150,7 @@ async fn a_tenant_reaches_no_other_by_any_way() {
     assert!(!may);
     assert_eq!(
         own.go().await.unwrap(),
-        Said::AsksForPassword,
+        HbaProbeResult::AsksForPassword,
         "the positive control"
     );
     a.undo_all().await;
@@ -159,7 +159,7 @@ async fn a_tenant_reaches_no_other_by_any_way() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hostile_migration_never_becomes_a_superuser() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let attacks = [
         "RESET ROLE; ALTER ROLE CURRENT_USER SUPERUSER;",
         "SET SESSION AUTHORIZATION ctl_agent; CREATE TABLE x ();",
@@ -175,7 +175,7 @@ async fn a_hostile_migration_never_becomes_a_superuser() {
         "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I IS_TEMPLATE true', current_database()); END $$;",
     ];
     for attack in attacks {
-        let case = Case::new(&bench, "ehr").with_files(&bench, "hostile", &[("V001__x.sql", attack)]);
+        let case = TestTenant::new(&bench, "ehr").with_files(&bench, "hostile", &[("V001__x.sql", attack)]);
         for step in ["create_roles", "create_database", "open_doors"] {
             case.forward(step).await.unwrap();
         }
@@ -235,9 +235,9 @@ const BITE: &str = "INSERT INTO traps.bait (id) VALUES (1); SELECT extname FROM 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenants_own_code_runs_only_as_the_tenant_whoever_looks_or_takes_it_out() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let files = [("V001__traps.sql", TRAPS), ("V002__bait.sql", BITE)];
-    let case = Case::new(&bench, "ehr")
+    let case = TestTenant::new(&bench, "ehr")
         .with_files(&bench, "traps", &files)
         .with_seed(BITE);
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
@@ -284,12 +284,12 @@ async fn a_tenants_own_code_runs_only_as_the_tenant_whoever_looks_or_takes_it_ou
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let good: &[(&str, &str)] = &[
         ("V001__a.sql", "CREATE TABLE a ();"),
         ("V002__b.sql", "CREATE TABLE b ();"),
     ];
-    let case = Case::new(&bench, "ehr").with_files(&bench, "own", good);
+    let case = TestTenant::new(&bench, "ehr").with_files(&bench, "own", good);
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
         case.forward(step).await.unwrap();
     }
@@ -346,10 +346,10 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
             .unwrap()
             .to_owned()
     };
-    let first = Host::start(settings.clone()).await.unwrap();
+    let first = Instance::start(settings.clone()).await.unwrap();
     let before = pid();
     drop(first);
-    let second = Host::start(settings.clone()).await.unwrap();
+    let second = Instance::start(settings.clone()).await.unwrap();
     assert_eq!(pid(), before, "it was started twice");
     let health = second.health().await;
     assert_eq!((health.is_primary, health.timeline), (true, 1));
@@ -358,7 +358,7 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
         "who looks is active"
     );
     assert!(
-        health.look == Look::Answered
+        health.look == CheckResult::Answered
             && health.version.starts_with("1")
             && !health.system_identifier.is_empty(),
         "{health:?}"
@@ -381,9 +381,9 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     while !stat().contains(") T ") {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-    assert_eq!(second.health().await.look, Look::Silent);
+    assert_eq!(second.health().await.look, CheckResult::Silent);
     signal(rustix::process::Signal::CONT);
-    assert_eq!(second.health().await.look, Look::Answered);
+    assert_eq!(second.health().await.look, CheckResult::Answered);
     // Until this one goes on and ends, it holds the memory, and every try to start another postmaster fails.
     let straggler = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'";
     let straggler: i32 = sqlx::query_scalar(straggler).fetch_one(&second).await.unwrap();
@@ -411,15 +411,15 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     assert_ne!(pid(), before);
     assert_eq!(second.starts(), 1, "one death, and one start");
     second.stop().await.unwrap();
-    assert_eq!(second.health().await.look, Look::Refused);
+    assert_eq!(second.health().await.look, CheckResult::Refused);
     second.ensure_running().await.unwrap();
     assert!(!second.is_up().await, "a stopped one was started again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doors_that_cannot_be_written_are_put_back() {
-    let bench = Bench::new().await;
-    let case = Case::new(&bench, "ehr");
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr");
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
@@ -427,7 +427,7 @@ async fn doors_that_cannot_be_written_are_put_back() {
     let draft = bench.settings.data_dir.join("pg_hba.conf.draft");
     let before = std::fs::read_to_string(bench.settings.data_dir.join("pg_hba.conf")).unwrap();
     std::fs::create_dir(&draft).unwrap();
-    let other = Case::new(&bench, "ehr");
+    let other = TestTenant::new(&bench, "ehr");
     let error = other.host.set_doors(&other.tenant.id, Some(vec![])).await;
     std::fs::remove_dir(&draft).unwrap();
     assert!(error.is_err());
@@ -440,8 +440,8 @@ async fn doors_that_cannot_be_written_are_put_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doors_that_postgresql_does_not_take_are_put_back() {
-    let bench = Bench::new().await;
-    let mut case = Case::new(&bench, "ehr");
+    let bench = TestInstance::new().await;
+    let mut case = TestTenant::new(&bench, "ehr");
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
@@ -466,23 +466,23 @@ async fn doors_that_postgresql_does_not_take_are_put_back() {
 
     bench.host.alone("ALTER SYSTEM RESET ssl".into()).await.unwrap();
     bench.reload().await;
-    let own = Knock::at(&bench.settings, &case.tenant.id);
-    assert_eq!(own.go().await.unwrap(), Said::AsksForPassword);
+    let own = HbaProbe::at(&bench.settings, &case.tenant.id);
+    assert_eq!(own.go().await.unwrap(), HbaProbeResult::AsksForPassword);
     case.forward("change_doors").await.unwrap();
     assert!(std::fs::read_to_string(&hba).unwrap().contains("10.2.0.0/16"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_that_holds_its_own_role_locked_is_put_out_all_the_same() {
-    use reeve_agent::host::ident::Ending;
-    let bench = Bench::new().await;
-    let case = Case::new(&bench, "ehr");
+    use reeve_agent::postgres::identifiers::RoleSuffix;
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr");
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
     let mut session = case
         .host
-        .as_tenant(&case.tenant.id, Ending::A, &case.login.password)
+        .as_tenant(&case.tenant.id, RoleSuffix::A, &case.login.password)
         .await
         .unwrap();
     sqlx::raw_sql(
@@ -504,9 +504,9 @@ async fn a_tenant_that_holds_its_own_role_locked_is_put_out_all_the_same() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
-    use reeve_agent::host::ident::Ending;
-    let bench = Bench::new().await;
-    let gone = Case::new(&bench, "ehr");
+    use reeve_agent::postgres::identifiers::RoleSuffix;
+    let bench = TestInstance::new().await;
+    let gone = TestTenant::new(&bench, "ehr");
     gone.forward("create_roles").await.unwrap();
     gone.forward("create_database").await.unwrap();
     let grant = format!(
@@ -514,7 +514,7 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
          ALTER TABLE kept ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON kept TO {0}_a USING (true); END $$;",
         gone.tenant.id
     );
-    let neighbour = Case::new(&bench, "ehr").with_files(&bench, "grants", &[("V001__x.sql", &grant)]);
+    let neighbour = TestTenant::new(&bench, "ehr").with_files(&bench, "grants", &[("V001__x.sql", &grant)]);
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
         neighbour.forward(step).await.unwrap();
     }
@@ -526,7 +526,7 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
         format!("ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO {database}, {database}_a"),
         "LOCK TABLE public.kept IN ACCESS SHARE MODE".to_owned(),
     ] {
-        let holder = bench.host.as_tenant(&neighbour.tenant.id, Ending::A, login);
+        let holder = bench.host.as_tenant(&neighbour.tenant.id, RoleSuffix::A, login);
         let mut holder = holder.await.unwrap();
         let hold = format!("SET idle_in_transaction_session_timeout = 0; BEGIN; {names}");
         sqlx::raw_sql(sqlx::AssertSqlSafe(hold))
@@ -541,8 +541,8 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_that_lists_only_others_is_probed_and_closed_all_the_same() {
-    let bench = Bench::new().await;
-    let mut case = Case::new(&bench, "ehr");
+    let bench = TestInstance::new().await;
+    let mut case = TestTenant::new(&bench, "ehr");
     case.tenant.allowlist = vec![Cidr::parse("10.9.0.0/16").unwrap()];
     for step in FORWARD {
         case.forward(step).await.unwrap();

@@ -2,18 +2,18 @@
 
 use std::fs;
 
-use reeve_agent::host::Host;
-use reeve_agent::senses::isolation::{self, Whom};
+use reeve_agent::checks::isolation::{self, CheckTarget};
+use reeve_agent::postgres::Instance;
 use reeve_domain::Revision;
 use reeve_domain::group::config::SettingState::{self, Applied, Overridden, PendingRestart, Rejected};
 use reeve_domain::group::config::{Config, Setting};
 use reeve_domain::isolation::Rule;
 
-use crate::bench::{Bench, Case, FORWARD};
+use crate::fixture::{FORWARD, TestInstance, TestTenant};
 
 /// Stands in for the registry: keeps the desired state and sends it to the host.
 struct Group {
-    bench: Bench,
+    bench: TestInstance,
     config: Config,
     revision: Revision,
 }
@@ -21,7 +21,7 @@ struct Group {
 impl Group {
     async fn new() -> Group {
         Group {
-            bench: Bench::new().await,
+            bench: TestInstance::new().await,
             config: Config::default(),
             revision: Revision(0),
         }
@@ -65,7 +65,7 @@ impl Group {
     /// Stops PostgreSQL and the agent, and starts both without a registry.
     async fn reboot(&mut self) {
         self.bench.host.stop().await.unwrap();
-        self.bench.host = Host::start(self.bench.settings.clone()).await.unwrap();
+        self.bench.host = Instance::start(self.bench.settings.clone()).await.unwrap();
     }
 
     async fn expect(&self, name: &str, state: SettingState, running: &str, message: &str) {
@@ -86,7 +86,7 @@ impl Group {
 
     async fn findings(&self) -> Vec<(Rule, String)> {
         let (allowed, tenants) = (self.bench.allowed(), Default::default());
-        let found = isolation::look(&self.bench.host, &allowed, Whom::All(&tenants))
+        let found = isolation::look(&self.bench.host, &allowed, CheckTarget::All(&tenants))
             .await
             .unwrap();
         found
@@ -245,7 +245,7 @@ async fn a_request_restarts_postgres_once_also_if_the_agent_crashes_half_way() {
         } => {}
         () = group.send() => panic!("the restart was not interrupted"),
     }
-    group.bench.host = Host::start(group.bench.settings.clone()).await.unwrap();
+    group.bench.host = Instance::start(group.bench.settings.clone()).await.unwrap();
     let third = group.postmaster();
     assert_ne!(third, second);
     group.send().await;
@@ -277,7 +277,7 @@ async fn only_a_protected_alter_system_blocks_onboarding() {
         "setting work_mem: from another file".to_owned(),
     );
     assert_eq!(group.findings().await, [warning]);
-    let case = Case::new(&group.bench, "ehr");
+    let case = TestTenant::new(&group.bench, "ehr");
     for step in FORWARD {
         case.forward(step).await.unwrap();
     }
@@ -304,9 +304,9 @@ async fn only_a_protected_alter_system_blocks_onboarding() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_locale_sorts_vietnamese_names_and_an_unknown_one_is_refused() {
-    let bench = Bench::new().await;
+    let bench = TestInstance::new().await;
     let case = |locale: &str| {
-        let mut case = Case::new(&bench, "ehr");
+        let mut case = TestTenant::new(&bench, "ehr");
         case.tenant.locale = locale.to_owned();
         case
     };

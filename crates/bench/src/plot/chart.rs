@@ -5,7 +5,7 @@ use plotters::coord::Shift;
 use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
 use plotters::prelude::*;
 
-use super::seen::Spread;
+use super::results::ValueWithRange;
 
 const SIZE: (u32, u32) = (820, 460);
 const FONT: &str = "sans-serif";
@@ -30,7 +30,7 @@ pub(super) struct Series {
     pub name: String,
     pub colour: RGBColor,
     pub mark: Mark,
-    pub points: Vec<(f64, Spread)>,
+    pub points: Vec<(f64, ValueWithRange)>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -72,7 +72,7 @@ impl Chart {
         Ok(svg)
     }
 
-    fn points(&self) -> impl Iterator<Item = (f64, Spread)> {
+    fn points(&self) -> impl Iterator<Item = (f64, ValueWithRange)> {
         self.series
             .iter()
             .flat_map(|series| series.points.iter().copied())

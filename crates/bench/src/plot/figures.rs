@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use plotters::style::RGBColor;
 
 use super::chart::{BAR_WIDTH, Chart, Mark, Series};
-use super::seen::{Seen, Spread};
+use super::results::{StoredResults, ValueWithRange};
 use crate::gap::quantile;
 use crate::pairing::median;
 
@@ -16,7 +16,7 @@ const SIDES: [(&str, RGBColor); 2] = [("Reeve", BLUE), ("etcd", ORANGE)];
 const IN_FLIGHT: [&str; 5] = ["1", "16", "64", "256", "1024"];
 const MEDIANS: &str = "medians, with the range of the rounds";
 
-pub(super) fn write_throughput(seen: &Seen) -> Result<Chart> {
+pub(super) fn write_throughput(seen: &StoredResults) -> Result<Chart> {
     let keys = IN_FLIGHT.map(|count| format!("write_{count}_vs_etcd"));
     Ok(Chart {
         series: compare(seen, &keys, "", Mark::Bars, BAR_WIDTH)?,
@@ -29,7 +29,7 @@ pub(super) fn write_throughput(seen: &Seen) -> Result<Chart> {
     })
 }
 
-pub(super) fn write_latency(seen: &Seen) -> Result<Chart> {
+pub(super) fn write_latency(seen: &StoredResults) -> Result<Chart> {
     let mut series = Vec::new();
     for (quantile, mark) in [("p50", Mark::LineWithDots), ("p99", Mark::LineWithRings)] {
         let keys = IN_FLIGHT.map(|count| format!("write_{count}_{quantile}_ms"));
@@ -46,7 +46,7 @@ pub(super) fn write_latency(seen: &Seen) -> Result<Chart> {
     })
 }
 
-pub(super) fn resolve_ratios(seen: &Seen) -> Result<Chart> {
+pub(super) fn resolve_ratios(seen: &StoredResults) -> Result<Chart> {
     // The key, the category, the legend entry and the colour.
     const ROWS: [(&str, &str, &str, RGBColor); 4] = [
         (
@@ -92,7 +92,7 @@ pub(super) fn resolve_ratios(seen: &Seen) -> Result<Chart> {
     })
 }
 
-pub(super) fn open_loop_latency(seen: &Seen) -> Result<Chart> {
+pub(super) fn open_loop_latency(seen: &StoredResults) -> Result<Chart> {
     let (mut keys, mut categories) = (Vec::new(), Vec::new());
     let mut x_label = String::from("calls a second of Reeve and of etcd");
     for call in ["resolve", "write"] {
@@ -116,7 +116,7 @@ pub(super) fn open_loop_latency(seen: &Seen) -> Result<Chart> {
 }
 
 /// The cumulative distribution of the write gaps.
-pub(super) fn leader_kills(seen: &Seen) -> Result<Chart> {
+pub(super) fn leader_kills(seen: &StoredResults) -> Result<Chart> {
     const KEY: &str = "leader_kill_gap_p50_s";
     let trials = seen.rounds(KEY)?;
     let mut series = Vec::new();
@@ -146,7 +146,7 @@ pub(super) fn leader_kills(seen: &Seen) -> Result<Chart> {
 }
 
 /// One series for Reeve and one for etcd, `gap` apart, with a category for each key.
-fn compare(seen: &Seen, keys: &[String], suffix: &str, mark: Mark, gap: f64) -> Result<Vec<Series>> {
+fn compare(seen: &StoredResults, keys: &[String], suffix: &str, mark: Mark, gap: f64) -> Result<Vec<Series>> {
     let rows: Vec<_> = keys.iter().map(|key| seen.sides(key)).collect::<Result<_>>()?;
     let series = SIDES.into_iter().enumerate().map(|(side, (name, colour))| {
         let positions = (0u8..).map(|x| f64::from(x) + gap * (side as f64 - 0.5));
@@ -162,7 +162,7 @@ fn compare(seen: &Seen, keys: &[String], suffix: &str, mark: Mark, gap: f64) -> 
 
 /// A series without error bars.
 fn plain(name: &str, colour: RGBColor, mark: Mark, points: impl IntoIterator<Item = (f64, f64)>) -> Series {
-    let point = |(x, value)| (x, Spread { value, range: None });
+    let point = |(x, value)| (x, ValueWithRange { value, range: None });
     Series {
         name: name.to_owned(),
         colour,

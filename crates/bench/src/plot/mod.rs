@@ -2,7 +2,7 @@
 
 mod chart;
 mod figures;
-mod seen;
+mod results;
 
 #[cfg(test)]
 mod tests;
@@ -10,7 +10,7 @@ mod tests;
 use anyhow::Result;
 
 use self::chart::Chart;
-pub use self::seen::Seen;
+pub use self::results::StoredResults;
 
 /// One picture, or what it lacks.
 pub struct Plot {
@@ -21,8 +21,8 @@ pub struct Plot {
 }
 
 /// Every picture there can be, in the order of the page that shows them.
-pub fn all(seen: &Seen) -> [Plot; 5] {
-    let plot = |name, title, chart: fn(&Seen) -> Result<Chart>| Plot {
+pub fn all(seen: &StoredResults) -> [Plot; 5] {
+    let plot = |name, title, chart: fn(&StoredResults) -> Result<Chart>| Plot {
         name,
         title,
         drawn: chart(seen).and_then(|chart| chart.svg(title)),

@@ -1,4 +1,4 @@
-//! Pictures of a whole run and of a part of one.
+//! Tests the plots of a complete run and of a partial one.
 
 use serde_json::{Map, Value, json};
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::summary::KEYS;
 
 /// A run whose rows all hold the same, but for these.
-fn seen(without: &str) -> Seen {
+fn seen(without: &str) -> StoredResults {
     let settings = json!({"commit": "abc", "etcd": "3.4.23", "cores": 2, "nodes": 3, "quick": false, "rounds": 2,
         "seconds": 5, "kills": 20, "rates": [700, 350]});
     let keys = KEYS.iter().filter(|key| **key != without);
@@ -23,7 +23,7 @@ fn seen(without: &str) -> Seen {
         .map(|key| ((*key).to_owned(), json!({"ours": [3.0, 4.0], "peer": [2.0, 1.0]})))
         .collect();
     let text = |map: Map<String, Value>| Value::from(map).to_string();
-    Seen::parse(&text(rows), Some(&text(rounds))).unwrap()
+    StoredResults::parse(&text(rows), Some(&text(rounds))).unwrap()
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_picture_that_lacks_a_row_is_left_out_and_says_which() {
 fn a_summary_without_rounds_gives_what_needs_none() {
     let rows = r#"{"write_1_vs_etcd": {"ours": 1, "peer": 1, "settings":
         {"commit": "", "etcd": "", "cores": 1, "nodes": 3, "quick": true}}}"#;
-    let plots = all(&Seen::parse(rows, None).unwrap());
+    let plots = all(&StoredResults::parse(rows, None).unwrap());
     let reasons = plots.map(|plot| plot.drawn.unwrap_err().to_string());
     assert!(reasons[0].contains("write_16_vs_etcd"), "{reasons:?}");
     assert!(

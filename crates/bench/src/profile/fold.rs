@@ -1,4 +1,4 @@
-//! Samples with the same stack become one line with a count.
+//! Folds perf samples with the same stack into one line with a count.
 
 use anyhow::{Result, ensure};
 use inferno::collapse::Collapse;

@@ -1,7 +1,7 @@
 //! Turns the output of `perf script` into a table of CPU shares by component and by thread.
 
+mod components;
 mod fold;
-mod rooms;
 mod shares;
 
 pub use self::fold::Stacks;

@@ -1,10 +1,10 @@
-//! Percent of the samples by room and by thread, a column for each load.
+//! Tables of the share of samples by component and by thread, with a column for each load.
 
 use std::collections::BTreeMap;
 
 use super::Profile;
+use super::components::{ELSEWHERE, room};
 use super::fold::{Stack, Stacks};
-use super::rooms::{ELSEWHERE, room};
 
 /// Less than this of every load is told with what is elsewhere.
 const PERCENT_MIN: f64 = 0.5;

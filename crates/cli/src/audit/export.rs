@@ -1,4 +1,4 @@
-//! `reeve audit export`: every record of every shard, and the heads they must end at.
+//! `reeve audit export`: writes every record of every shard, followed by the chain heads.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};

@@ -1,4 +1,4 @@
-//! One line of an export, and the only way it may be written.
+//! The canonical format of one line of an audit export.
 //!
 //! ```text
 //! {"shard":"fleet","sequence":1,"canonical":"…","leaf":"…","previous":"…","chain":"…"}     a record
@@ -18,7 +18,7 @@ pub enum Line {
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Written {
+enum RawLine {
     Record(RecordLine),
     Head(HeadLine),
 }
@@ -51,10 +51,10 @@ struct HeadFields {
 impl Line {
     /// Reads a line without its end.
     pub fn parse(text: &str) -> Result<Line, String> {
-        let written: Written =
+        let written: RawLine =
             serde_json::from_str(text).map_err(|_| "it is neither a record nor a head".to_owned())?;
         let line = match written {
-            Written::Record(line) => Line::Record(Record {
+            RawLine::Record(line) => Line::Record(Record {
                 shard: line.shard,
                 sequence: line.sequence,
                 canonical: hex::decode(&line.canonical).map_err(|e| format!("canonical: {e}"))?,
@@ -62,7 +62,7 @@ impl Line {
                 previous: hash("previous", &line.previous)?,
                 chain: hash("chain", &line.chain)?,
             }),
-            Written::Head(HeadLine { head }) => Line::Head {
+            RawLine::Head(HeadLine { head }) => Line::Head {
                 head: Head {
                     sequence: head.sequence,
                     chain: hash("chain", &head.chain)?,
@@ -79,7 +79,7 @@ impl Line {
     /// The line, without its end.
     pub fn write(&self) -> String {
         let written = match self {
-            Line::Record(record) => Written::Record(RecordLine {
+            Line::Record(record) => RawLine::Record(RecordLine {
                 shard: record.shard.clone(),
                 sequence: record.sequence,
                 canonical: hex::encode(&record.canonical),
@@ -87,7 +87,7 @@ impl Line {
                 previous: hex::encode(record.previous),
                 chain: hex::encode(record.chain),
             }),
-            Line::Head { shard, head } => Written::Head(HeadLine {
+            Line::Head { shard, head } => RawLine::Head(HeadLine {
                 head: HeadFields {
                     shard: shard.clone(),
                     sequence: head.sequence,

@@ -1,4 +1,4 @@
-//! `reeve audit`: the record of every change, as it is written, taken along and checked.
+//! `reeve audit`: follows, exports and verifies the audit log.
 
 pub mod export;
 mod line;
@@ -13,9 +13,9 @@ use clap::{Args, Subcommand};
 use reeve_domain::audit::Head;
 use serde::Serialize;
 
-use crate::fail::Failure;
+use crate::failure::Failure;
+use crate::output::{self, Page, Show};
 use crate::session::Session;
-use crate::show::{self, Page, Show};
 
 /// What an export holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub async fn run(audit: Audit, session: &Session) -> Result<(), Failure> {
         Verb::Export(args) => {
             let summary = export::file(session.api()?, &args.file).await?;
             session.say(&format!("wrote {}", args.file.display()));
-            session.print(&Told::from(&summary))
+            session.print(&SummaryOutput::from(&summary))
         }
         Verb::Verify(args) => {
             let summary = verify::file(&args.file).map_err(|e| {
@@ -73,13 +73,13 @@ pub async fn run(audit: Audit, session: &Session) -> Result<(), Failure> {
                     .fix("keep the file as evidence, export again from another node, and compare")
             })?;
             session.say(&format!("{} is whole", args.file.display()));
-            session.print(&Told::from(&summary))
+            session.print(&SummaryOutput::from(&summary))
         }
     }
 }
 
 #[derive(Serialize)]
-struct Told {
+struct SummaryOutput {
     records: u64,
     shards: Vec<Shard>,
 }
@@ -91,23 +91,23 @@ struct Shard {
     head: String,
 }
 
-impl From<&Summary> for Told {
-    fn from(summary: &Summary) -> Told {
+impl From<&Summary> for SummaryOutput {
+    fn from(summary: &Summary) -> SummaryOutput {
         let shard = |(name, head): &(String, Head)| Shard {
             shard: name.clone(),
             records: head.sequence,
             head: hex::encode(head.chain),
         };
-        Told {
+        SummaryOutput {
             records: summary.records,
             shards: summary.heads.iter().map(shard).collect(),
         }
     }
 }
 
-impl Show for Told {
+impl Show for SummaryOutput {
     fn page(&self) -> Page {
         let row = |shard: &Shard| vec![shard.shard.clone(), shard.records.to_string(), shard.head.clone()];
-        show::table(["SHARD", "RECORDS", "HEAD"], self.shards.iter().map(row))
+        output::table(["SHARD", "RECORDS", "HEAD"], self.shards.iter().map(row))
     }
 }

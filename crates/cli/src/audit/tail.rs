@@ -1,4 +1,4 @@
-//! `reeve audit tail`: the last records, and those to come.
+//! `reeve audit tail`: prints the latest records, and optionally follows new ones.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use reeve_client::v1;
 
 use super::export::record_of;
-use crate::fail::{Exit, Failure};
-use crate::form::Form;
+use crate::failure::{Exit, Failure};
+use crate::output::Show;
+use crate::output::format::OutputFormat;
+use crate::output::views::audit::{Entries, Entry};
 use crate::session::Session;
-use crate::show::Show;
-use crate::show::record::{Entries, Entry};
 use crate::tenant;
 
 const FLEET: &str = "fleet";
@@ -107,44 +107,44 @@ async fn follow(session: &Session, shard: String, mut next: u64) -> Result<(), F
     loop {
         match stream(session, &shard, &mut next).await {
             Ok(()) => {}
-            Err(Ended::Call(error)) if error.is_transient() => {}
-            Err(Ended::Call(error)) => return Err(error.into()),
-            Err(Ended::Failure(failure)) => return Err(failure),
-            Err(Ended::Unread) => return Ok(()),
+            Err(StreamEnd::Call(error)) if error.is_transient() => {}
+            Err(StreamEnd::Call(error)) => return Err(error.into()),
+            Err(StreamEnd::Failure(failure)) => return Err(failure),
+            Err(StreamEnd::Unread) => return Ok(()),
         }
         tokio::time::sleep(REOPEN_PAUSE).await;
     }
 }
 
 /// How one stream ended.
-enum Ended {
+enum StreamEnd {
     Call(reeve_client::Error),
     Failure(Failure),
     /// Whoever read it has seen enough.
     Unread,
 }
 
-async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), Ended> {
-    let call = |status| Ended::Call(reeve_client::Error::from(status));
+async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), StreamEnd> {
+    let call = |status| StreamEnd::Call(reeve_client::Error::from(status));
     let asked = v1::TailRecordsRequest {
         shard: shard.to_owned(),
         from_sequence: *next,
         follow: true,
         ..Default::default()
     };
-    let mut audit = session.api().map_err(Ended::Failure)?.audit();
+    let mut audit = session.api().map_err(StreamEnd::Failure)?.audit();
     let mut stream = audit.tail_records(asked).await.map_err(call)?.into_inner();
     while let Some(answer) = stream.message().await.map_err(call)? {
         let Some(record) = answer.record else { continue };
-        let record = record_of(record).map_err(|error| Ended::Failure(error.into()))?;
-        let entry = Entry::of(&record).map_err(Ended::Failure)?;
+        let record = record_of(record).map_err(|error| StreamEnd::Failure(error.into()))?;
+        let entry = Entry::of(&record).map_err(StreamEnd::Failure)?;
         *next = 1 + if shard == ALL {
             entry.revision
         } else {
             entry.sequence
         };
-        if !tell(session, entry).map_err(Ended::Failure)? {
-            return Err(Ended::Unread);
+        if !tell(session, entry).map_err(StreamEnd::Failure)? {
+            return Err(StreamEnd::Unread);
         }
     }
     Ok(())
@@ -153,9 +153,9 @@ async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), En
 /// Writes a record; says whether somebody still reads.
 fn tell(session: &Session, entry: Entry) -> Result<bool, Failure> {
     let text = match session.form() {
-        Form::Json | Form::Jsonl => serde_json::to_string(&entry).unwrap_or_default(),
-        Form::Yaml => format!("---\n{}", Entries { records: vec![entry] }.yaml()?),
-        Form::Table | Form::Wide | Form::Name | Form::Env => {
+        OutputFormat::Json | OutputFormat::Jsonl => serde_json::to_string(&entry).unwrap_or_default(),
+        OutputFormat::Yaml => format!("---\n{}", Entries { records: vec![entry] }.yaml()?),
+        OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name | OutputFormat::Env => {
             let look = session.look();
             entry.line(look.width.filter(|_| !look.wide))
         }

@@ -1,8 +1,8 @@
-//! An export that was touched anywhere is not whole.
+//! Tests that verification detects any modification of an export.
 
 use std::path::Path;
 
-use reeve_domain::audit::{Head, Seed, Shown, append};
+use reeve_domain::audit::{Head, RecordFields, Seed, append};
 use reeve_domain::{Revision, Stamp};
 
 use super::Summary;
@@ -13,8 +13,8 @@ fn check(bytes: &[u8]) -> Result<Summary, VerifyError> {
     verify::lines(bytes, Path::new("audit.jsonl"))
 }
 
-fn shown(shard: &str, n: u64) -> Shown {
-    Shown {
+fn shown(shard: &str, n: u64) -> RecordFields {
+    RecordFields {
         version: 0,
         shard: shard.into(),
         sequence: 0,

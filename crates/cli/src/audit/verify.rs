@@ -1,4 +1,4 @@
-//! `reeve audit verify`: an export checked with nothing else at hand.
+//! `reeve audit verify`: verifies an export offline.
 //!
 //! ```text
 //! shard a: 1, 2, …   shard b: 1, 2, …   then head a, head b     each shard once, in order, nothing left over
@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-use reeve_domain::audit::{Break, Head, Verifier};
+use reeve_domain::audit::{ChainBreak, Head, Verifier};
 
 use super::Summary;
 use super::line::Line;
@@ -31,7 +31,7 @@ pub enum VerifyError {
     },
     /// The chain is broken.
     #[error("line {line}: {broken}")]
-    Chain { line: u64, broken: Break },
+    Chain { line: u64, broken: ChainBreak },
 }
 
 /// Checks every byte of an export.
@@ -41,7 +41,7 @@ pub fn file(path: &Path) -> Result<Summary, VerifyError> {
 }
 
 pub(super) fn lines(mut reader: impl BufRead, path: &Path) -> Result<Summary, VerifyError> {
-    let mut check = Check::default();
+    let mut check = ExportVerifier::default();
     let mut bytes = Vec::new();
     while reader
         .read_until(b'\n', &mut bytes)
@@ -63,7 +63,7 @@ fn unread(path: &Path, source: io::Error) -> VerifyError {
 }
 
 #[derive(Default)]
-struct Check {
+struct ExportVerifier {
     line: u64,
     records: u64,
     /// The shard that is being read.
@@ -73,7 +73,7 @@ struct Check {
     heads: Vec<(String, Head)>,
 }
 
-impl Check {
+impl ExportVerifier {
     fn take(&mut self, bytes: &[u8]) -> Result<(), VerifyError> {
         let Some((b'\n', text)) = bytes.split_last() else {
             return Err(self.odd("it is cut off before its end"));

@@ -1,5 +1,4 @@
-//! What a service feels of a tenant's database through the client: finding it, coming in, the first statement, and going
-//! from one tenant to the next.
+//! `reeve bench connect`: times resolving, connecting, the first statement and switching between tenants.
 
 use std::time::Instant;
 
@@ -9,14 +8,14 @@ use reeve_load::tally::Tally;
 use serde::Serialize;
 
 use super::at_least_one;
-use super::times::{Row, note, shown};
-use crate::fail::Failure;
+use super::latency_table::{Row, note, shown};
+use crate::failure::Failure;
+use crate::output::{Page, Show, pairs};
 use crate::session::Session;
-use crate::show::{Page, Show, pairs};
 
 /// Whose databases, and how often.
 #[derive(Debug, Args)]
-pub struct Plan {
+pub struct ConnectArgs {
     /// Domains or slugs of tenants whose passwords your certificate may read: a service's
     #[arg(required = true)]
     tenants: Vec<String>,
@@ -44,7 +43,7 @@ impl Show for Report {
 }
 
 /// Comes in everywhere, then goes around.
-pub async fn run(plan: Plan, session: &Session) -> Result<Report, Failure> {
+pub async fn run(plan: ConnectArgs, session: &Session) -> Result<Report, Failure> {
     let (nodes, credentials) = session.doors()?;
     let fleet = |watch| {
         let fleet = Fleet::builder()

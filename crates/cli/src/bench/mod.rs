@@ -1,9 +1,9 @@
 //! `reeve bench`: runs a load against a cluster and reports throughput and latency.
 
 mod connect;
+mod latency_table;
 mod onboard;
 mod report;
-mod times;
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use reeve_load::target::Target;
 use reeve_load::{empty, resolve, watch, write};
 
 use self::report::{Report, Settings};
-use crate::fail::{Exit, Failure};
+use crate::failure::{Exit, Failure};
 use crate::session::{Session, duration};
 
 /// Calls that one connection carries well; HTTP/2 servers allow 200 at a time.
@@ -75,12 +75,12 @@ enum Verb {
     #[command(
         after_help = "Examples:\n  reeve bench onboard --region vn\n  reeve bench onboard --region vn --tenants 200 --at-once 1 -o json\n\nReal databases on the region's servers. The tenants are named bench-…; what an interrupted run leaves is deleted with `reeve tenant delete`."
     )]
-    Onboard(onboard::Plan),
+    Onboard(onboard::OnboardArgs),
     /// Come into tenants' databases through the client, and go from one to the next
     #[command(
         after_help = "Examples:\n  reeve bench connect cho-ray.example bach-mai.example --cert svc.crt --key svc.key --ca root.crt\n  reeve bench connect cho-ray --rounds 1000 -o json\n\nPasswords are for services: enrol one with `reeve cluster join-token --role service` and `reeve cluster enroll`. Each password that is asked for is in its tenant's audit log."
     )]
-    Connect(connect::Plan),
+    Connect(connect::ConnectArgs),
     /// Call what does nothing; a node serves it when its configuration says `bench.empty = true`
     #[command(after_help = "Examples:\n  reeve bench empty --in-flight 256 --seconds 20")]
     Empty {

@@ -1,5 +1,4 @@
-//! Onboarding: tenants of the run's own come in and leave again, so many at once. How long each took, how long its steps
-//! did, and how long it waited for its turn.
+//! `reeve bench onboard`: creates and deletes tenants, and times the operations, their steps and queueing.
 //!
 //! Times are those of the registry's log, in milliseconds: from the order to the end, as everybody sees them.
 
@@ -16,10 +15,10 @@ use serde::Serialize;
 use tonic::{Code, Request, Status};
 
 use super::at_least_one;
-use super::times::{Row, note, shown};
-use crate::fail::Failure;
+use super::latency_table::{Row, note, shown};
+use crate::failure::Failure;
+use crate::output::{Page, Show, pairs};
 use crate::session::Session;
-use crate::show::{Page, Show, pairs};
 
 /// One question for the end of an operation; asked again until it has ended.
 const ASK: Duration = Duration::from_secs(30);
@@ -33,7 +32,7 @@ const SCHEMA: [&str; 2] = ["migrate", "seed"];
 
 /// How many, and where.
 #[derive(Debug, Args)]
-pub struct Plan {
+pub struct OnboardArgs {
     /// Home region of the tenants
     #[arg(long, value_name = "REGION")]
     region: String,
@@ -58,12 +57,12 @@ pub struct Report {
     region: String,
     channel: String,
     at_once: usize,
-    kinds: Vec<Kind>,
+    kinds: Vec<OperationStats>,
 }
 
 /// All operations of one kind.
 #[derive(Debug, Serialize)]
-struct Kind {
+struct OperationStats {
     kind: &'static str,
     seconds: f64,
     per_second: f64,
@@ -101,7 +100,7 @@ impl Show for Report {
 }
 
 /// Brings them in and takes them out again.
-pub async fn run(plan: Plan, session: &Session) -> Result<Report, Failure> {
+pub async fn run(plan: OnboardArgs, session: &Session) -> Result<Report, Failure> {
     let api = session.api()?;
     // Nobody else's name, and found again when this is interrupted.
     let run = reeve_client::request_id().replace('-', "");
@@ -126,18 +125,18 @@ async fn all<'a, F>(
     slugs: &'a [String],
     at_once: usize,
     operate: impl Fn(&'a str) -> F,
-) -> Kind
+) -> OperationStats
 where
     F: Future<Output = Result<v1::Operation, String>>,
 {
     let began = Instant::now();
     let operating = stream::iter(slugs).map(|slug| operate(slug));
     let ended: Vec<_> = operating.buffer_unordered(at_once).collect().await;
-    Kind::of(kind, began.elapsed(), ended)
+    OperationStats::of(kind, began.elapsed(), ended)
 }
 
-impl Kind {
-    fn of(kind: &'static str, took: Duration, ended: Vec<Result<v1::Operation, String>>) -> Kind {
+impl OperationStats {
+    fn of(kind: &'static str, took: Duration, ended: Vec<Result<v1::Operation, String>>) -> OperationStats {
         let mut errors: BTreeMap<String, u64> = BTreeMap::new();
         let (mut whole, mut beside, mut waited) = (Tally::default(), Tally::default(), Tally::default());
         let mut steps: Vec<(String, Tally)> = Vec::new();
@@ -149,7 +148,7 @@ impl Kind {
                     continue;
                 }
             };
-            let times = Times::of(&operation);
+            let times = OperationTimes::of(&operation);
             note(&mut whole, times.whole);
             note(&mut beside, times.whole.saturating_sub(times.schema));
             note(&mut waited, times.waited);
@@ -168,7 +167,7 @@ impl Kind {
         ];
         rows.extend(steps.iter().map(|(name, tally)| Row::of(name, tally)));
         let seconds = took.as_secs_f64();
-        Kind {
+        OperationStats {
             kind,
             seconds,
             per_second: whole.count() as f64 / seconds.max(f64::EPSILON),
@@ -180,7 +179,7 @@ impl Kind {
 
 /// What an operation's own times say.
 #[derive(Debug, PartialEq, Eq)]
-struct Times {
+struct OperationTimes {
     whole: Duration,
     /// Of it the schema's own.
     schema: Duration,
@@ -189,8 +188,8 @@ struct Times {
     steps: Vec<(String, Duration)>,
 }
 
-impl Times {
-    fn of(operation: &v1::Operation) -> Times {
+impl OperationTimes {
+    fn of(operation: &v1::Operation) -> OperationTimes {
         let between = |from: &Option<prost_types::Timestamp>, to: &Option<prost_types::Timestamp>| {
             let at = |stamp: &prost_types::Timestamp| {
                 Duration::new(
@@ -209,7 +208,7 @@ impl Times {
             .collect();
         let schema = steps.iter().filter(|(name, _)| SCHEMA.contains(&name.as_str()));
         let first = operation.steps.first().and_then(|step| step.start_time);
-        Times {
+        OperationTimes {
             whole: between(&operation.create_time, &operation.end_time),
             schema: schema.map(|(_, took)| *took).sum(),
             waited: between(&operation.create_time, &first),
@@ -218,7 +217,7 @@ impl Times {
     }
 }
 
-async fn onboard(api: &Api, plan: &Plan, slug: &str) -> Result<v1::Operation, String> {
+async fn onboard(api: &Api, plan: &OnboardArgs, slug: &str) -> Result<v1::Operation, String> {
     let order = v1::CreateTenantRequest {
         request_id: reeve_client::request_id(),
         slug: slug.to_owned(),
@@ -325,7 +324,7 @@ mod tests {
     #[test]
     fn an_operations_time_is_told_apart_from_its_schemas_and_from_its_waiting() {
         let ms = Duration::from_millis;
-        let times = Times::of(&operation());
+        let times = OperationTimes::of(&operation());
         assert_eq!(
             (times.whole, times.schema, times.waited),
             (ms(1_900), ms(1_100), ms(500))
@@ -340,7 +339,7 @@ mod tests {
             Err("NO_CAPACITY".to_owned()),
             Err("NO_CAPACITY".to_owned()),
         ];
-        let kind = Kind::of("ONBOARD", Duration::from_secs(2), ended);
+        let kind = OperationStats::of("ONBOARD", Duration::from_secs(2), ended);
         assert_eq!(kind.errors["NO_CAPACITY"], 2);
         assert!((kind.per_second - 0.5).abs() < 1e-9);
         let beside = &kind.times[1];

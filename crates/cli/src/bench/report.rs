@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use reeve_load::tally::Tally;
 use serde::Serialize;
 
-use crate::show::{Page, Show, pairs};
+use crate::output::{Page, Show, pairs};
 
 /// What was run.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -1,4 +1,4 @@
-//! `reeve cluster add-node`: a folder for a new machine, and what to say there.
+//! `reeve cluster add-node`: prepares the folder of a new node and prints the commands to start it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,14 +8,14 @@ use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses, NodeConfig};
 use reeve_client::v1;
 use serde::Serialize;
 
-use super::change;
 use super::init::listen;
-use super::look::{Picture, votes};
-use crate::fail::Failure;
+use super::membership;
+use super::node_status::{ClusterView, votes};
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::failure::Failure;
 use crate::files;
+use crate::output::{Page, Show, time};
 use crate::session::{Session, duration};
-use crate::show::{Page, Show, time};
-use crate::trial::{self, Trial};
 
 /// Prepare one more node: its configuration and a join token, as a folder to carry to its machine
 #[derive(Debug, Args)]
@@ -49,11 +49,11 @@ pub struct AddNode {
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 #[derive(Serialize)]
-struct Prepared {
+struct AddNodeResult {
     config: PathBuf,
     token_file: PathBuf,
     token_expire_time: String,
@@ -64,11 +64,11 @@ struct Prepared {
     node_id: Option<u64>,
 }
 
-impl Prepared {
-    fn below(dir: &Path, token_expire_time: String) -> Prepared {
+impl AddNodeResult {
+    fn below(dir: &Path, token_expire_time: String) -> AddNodeResult {
         let (config, token_file) = (dir.join("registry.toml"), dir.join("join.token"));
         let run = format!("reeve-registry --config {}", config.display());
-        Prepared {
+        AddNodeResult {
             commands: [format!("{run} join --token-file {}", token_file.display()), run],
             config,
             token_file,
@@ -78,7 +78,7 @@ impl Prepared {
     }
 }
 
-impl Show for Prepared {
+impl Show for AddNodeResult {
     fn page(&self) -> Page {
         match self.node_id {
             Some(id) => format!("node {id} has a vote").into(),
@@ -96,12 +96,12 @@ pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
         );
         return Err(failure.fix("name another folder with --dir"));
     }
-    let picture = Picture::look(session).await?;
+    let picture = ClusterView::look(session).await?;
     let token = token(session, &args).await?;
-    let mut prepared = Prepared::below(&dir, time(token.expire_time));
+    let mut prepared = AddNodeResult::below(&dir, time(token.expire_time));
     if args.trial.dry_run {
         let would = format!("{} would be written for a node at {}", dir.display(), args.api);
-        return trial::tell(session, would, prepared);
+        return dry_run::tell(session, would, prepared);
     }
     config(&args, &dir, &picture).write(&prepared.config)?;
     let token_file = &prepared.token_file;
@@ -119,7 +119,7 @@ pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
     if args.wait {
         session.say(&prepared.table());
         let known: Vec<u64> = picture.best.nodes.iter().map(|node| node.id).collect();
-        let voting = change::until(session, "the node's vote", |now| {
+        let voting = membership::until(session, "the node's vote", |now| {
             let mut new = now.nodes.iter().filter(|node| !known.contains(&node.id));
             new.find(|node| votes(node) && node.api_address == args.api)
                 .map(|node| node.id)
@@ -148,7 +148,7 @@ async fn token(session: &Session, args: &AddNode) -> Result<v1::CreateJoinTokenR
     Ok(made.into_inner())
 }
 
-fn config(args: &AddNode, dir: &Path, picture: &Picture) -> NodeConfig {
+fn config(args: &AddNode, dir: &Path, picture: &ClusterView) -> NodeConfig {
     let beside = || dir.with_file_name("root.key");
     NodeConfig {
         cluster: picture.best.cluster.clone(),

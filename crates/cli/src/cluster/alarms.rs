@@ -1,4 +1,4 @@
-//! What is wrong with a cluster, from what its nodes said: each thing in one sentence, and what to do about it.
+//! Derives the cluster's problems from its nodes' status, each with a suggested fix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -7,8 +7,8 @@ use prost_types::Timestamp;
 use reeve_client::v1;
 use serde::Serialize;
 
-use super::look::{Picture, votes};
-use crate::show::{ago_ms, bytes};
+use super::node_status::{ClusterView, votes};
+use crate::output::{ago_ms, bytes};
 
 /// A follower that lacks more is not just a moment behind.
 const LAG_MAX: u64 = 1_000;
@@ -44,8 +44,8 @@ pub struct Alarm {
 }
 
 /// All of them, the worst first.
-pub fn alarms(picture: &Picture) -> Vec<Alarm> {
-    let mut found = Found(super::expiry::alarms(&picture.holders, picture.now));
+pub fn alarms(picture: &ClusterView) -> Vec<Alarm> {
+    let mut found = AlarmList(super::expiry::alarms(&picture.holders, picture.now));
     found.group(picture);
     found.alike(picture);
     for node in &picture.best.nodes {
@@ -58,14 +58,14 @@ pub fn alarms(picture: &Picture) -> Vec<Alarm> {
 }
 
 /// Voters that answer and whose disks have room.
-pub fn healthy(picture: &Picture) -> usize {
+pub fn healthy(picture: &ClusterView) -> usize {
     let is_well = |node: &&v1::Node| picture.vitals(node.id).is_some_and(|vitals| !vitals.disk_full);
     picture.voters().filter(is_well).count()
 }
 
-struct Found(Vec<Alarm>);
+struct AlarmList(Vec<Alarm>);
 
-impl Found {
+impl AlarmList {
     fn add(&mut self, level: Level, kind: &'static str, node_id: u64, what: String, fix: &str) {
         let what = match node_id {
             0 => what,
@@ -81,7 +81,7 @@ impl Found {
     }
 
     /// Who decides, and how many may be lost.
-    fn group(&mut self, picture: &Picture) {
+    fn group(&mut self, picture: &ClusterView) {
         let (voters, well) = (picture.voters().count(), healthy(picture));
         let quorum = voters / 2 + 1;
         if picture.leader().is_none() {
@@ -126,7 +126,7 @@ impl Found {
     }
 
     /// Whoever was the odd one has ended since then, or is known as such by its hash.
-    fn differed(&mut self, picture: &Picture) {
+    fn differed(&mut self, picture: &ClusterView) {
         let told = picture.answers.values().flatten();
         let last = told
             .filter_map(|said| said.vitals.as_ref()?.differed_time)
@@ -139,7 +139,7 @@ impl Found {
         }
     }
 
-    fn backup(&mut self, picture: &Picture) {
+    fn backup(&mut self, picture: &ClusterView) {
         let vitals = || {
             picture
                 .answers
@@ -185,7 +185,7 @@ impl Found {
     }
 
     /// Nodes that should be the same.
-    fn alike(&mut self, picture: &Picture) {
+    fn alike(&mut self, picture: &ClusterView) {
         let mut versions = BTreeSet::new();
         let mut hashes: BTreeMap<u64, BTreeMap<&str, Vec<u64>>> = BTreeMap::new();
         for (id, answer) in &picture.answers {
@@ -217,7 +217,7 @@ impl Found {
         }
     }
 
-    fn node(&mut self, picture: &Picture, node: &v1::Node) {
+    fn node(&mut self, picture: &ClusterView, node: &v1::Node) {
         let id = node.id;
         if node.role() == v1::node::Role::Joining {
             let what = "is on the roll and not in the group yet".to_owned();
@@ -264,7 +264,7 @@ impl Found {
         }
     }
 
-    fn lag(&mut self, picture: &Picture, node: &v1::Node) {
+    fn lag(&mut self, picture: &ClusterView, node: &v1::Node) {
         let Some(lag) = picture.lag(node).filter(|lag| *lag > LAG_MAX) else {
             return;
         };

@@ -1,4 +1,4 @@
-//! `reeve cluster check`: one question after the other, each with a tick, or with what is wrong and what to do.
+//! `reeve cluster check`: runs the cluster's health checks and suggests a fix for each problem.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use clap::Args;
 use serde::Serialize;
 
 use super::alarms::{Alarm, Level, alarms};
-use super::look::Picture;
-use crate::fail::{Exit, Failure};
+use super::node_status::ClusterView;
+use crate::failure::{Exit, Failure};
+use crate::output::checklist::{ChecklistItem, ticks, verdict};
+use crate::output::{Page, Show};
 use crate::session::Session;
-use crate::show::ticks::{Tick, ticks, verdict};
-use crate::show::{Page, Show};
 
 /// Each question, and the alarms that answer it with no.
 const QUESTIONS: [(&str, &[&str]); 17] = [
@@ -51,21 +51,21 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 pub struct Check {}
 
 #[derive(Debug, Serialize)]
-pub struct Checked {
+pub struct CheckReport {
     pub passed: bool,
-    pub checks: Vec<Answer>,
+    pub checks: Vec<CheckResult>,
 }
 
 #[derive(Debug, Serialize)]
-pub struct Answer {
+pub struct CheckResult {
     pub question: &'static str,
     /// `ok`, `note`, `warning` or `failure`
     pub result: &'static str,
     pub found: Vec<Alarm>,
 }
 
-impl Checked {
-    pub fn of(picture: &Picture) -> Checked {
+impl CheckReport {
+    pub fn of(picture: &ClusterView) -> CheckReport {
         let all = alarms(picture);
         let answer = |(question, kinds): (&'static str, &[&str])| {
             let found: Vec<Alarm> = all
@@ -79,22 +79,22 @@ impl Checked {
                 Some(Level::Warning) => "warning",
                 Some(Level::Failure) => "failure",
             };
-            Answer {
+            CheckResult {
                 question,
                 result,
                 found,
             }
         };
-        Checked {
+        CheckReport {
             passed: all.iter().all(|alarm| alarm.level < Level::Failure),
             checks: QUESTIONS.map(answer).into(),
         }
     }
 }
 
-impl Show for Checked {
+impl Show for CheckReport {
     fn page(&self) -> Page {
-        let marks = self.checks.iter().map(|answer| Tick {
+        let marks = self.checks.iter().map(|answer| ChecklistItem {
             result: answer.result,
             question: answer.question,
             seen: "",
@@ -109,7 +109,7 @@ impl Show for Checked {
 }
 
 pub async fn run(_: Check, session: &Session) -> Result<(), Failure> {
-    let checked = Checked::of(&look(session).await?);
+    let checked = CheckReport::of(&look(session).await?);
     session.print(&checked)?;
     match checked.passed {
         true => Ok(()),
@@ -121,21 +121,21 @@ pub async fn run(_: Check, session: &Session) -> Result<(), Failure> {
 }
 
 /// All nodes, at one revision if that can be had.
-pub async fn look(session: &Session) -> Result<Picture, Failure> {
-    let mut picture = Picture::look_closely(session).await?;
+pub async fn look(session: &Session) -> Result<ClusterView, Failure> {
+    let mut picture = ClusterView::look_closely(session).await?;
     for _ in 1..LOOKS_MAX {
         if are_at_one(&picture) {
             break;
         }
         tokio::time::sleep(LOOK_AGAIN).await;
-        picture = Picture::look_closely(session).await?;
+        picture = ClusterView::look_closely(session).await?;
     }
     picture.holders = super::expiry::holders(session).await?;
     Ok(picture)
 }
 
 /// Only at one revision are hashes worth comparing.
-fn are_at_one(picture: &Picture) -> bool {
+fn are_at_one(picture: &ClusterView) -> bool {
     let said = picture.answers.values().flatten();
     let mut revisions = said
         .filter_map(|said| said.freshness.as_ref())

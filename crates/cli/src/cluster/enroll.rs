@@ -1,4 +1,4 @@
-//! `reeve cluster enroll`: a token becomes a certificate and a context.
+//! `reeve cluster enroll`: exchanges a join token for a certificate and a context.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,11 +9,11 @@ use reeve_client::{Credentials, JoinToken, KeyRequest, join};
 use reeve_pki::Kind;
 use serde::Serialize;
 
-use crate::context::{self, Context, Contexts};
-use crate::fail::Failure;
+use crate::context_file::{self, Context, Contexts};
+use crate::failure::Failure;
 use crate::files;
+use crate::output::{Page, Show, pairs};
 use crate::session::Session;
-use crate::show::{Page, Show, pairs};
 
 /// Get your first certificate with a join token, and a context to use it
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ pub struct Enroll {
 }
 
 #[derive(Serialize)]
-struct Welcome {
+struct EnrollResult {
     principal_id: String,
     cluster: String,
     context: String,
@@ -41,7 +41,7 @@ struct Welcome {
     cert: PathBuf,
 }
 
-impl Show for Welcome {
+impl Show for EnrollResult {
     fn page(&self) -> Page {
         pairs([
             ("you are", self.principal_id.clone()),
@@ -58,7 +58,7 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
     let token = read_token(&args.token_file)?;
     let dir = match args.dir {
         Some(dir) => dir,
-        None => context::path()?.with_file_name(&args.name),
+        None => context_file::path()?.with_file_name(&args.name),
     };
     refuse_foreign_certificates(&dir, &token)?;
     let own = request(&dir)?;
@@ -80,7 +80,7 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
         true => format!("{name} is the current context"),
         false => format!("the current context is unchanged; use this one with --context {name}"),
     });
-    session.print(&Welcome {
+    session.print(&EnrollResult {
         principal_id: enrolled.principal_id,
         cluster: identity.cluster.clone(),
         context: name,
@@ -92,7 +92,7 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
 /// The nodes from --nodes, or else from the context that is replaced, or else from the current one.
 fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
     // Read first in any case: a broken context file must not cost the token.
-    let replaced = Contexts::load(&context::path()?)?.contexts.remove(name);
+    let replaced = Contexts::load(&context_file::path()?)?.contexts.remove(name);
     if !session.nodes().is_empty() {
         return Ok(session.nodes().to_vec());
     }
@@ -105,7 +105,7 @@ fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
 
 /// Returns the context's name and whether it is the current one. A service never displaces a person.
 fn save_context(mut name: String, context: Context, kind: &Kind) -> Result<(String, bool), Failure> {
-    let path = context::path()?;
+    let path = context_file::path()?;
     let mut contexts = Contexts::load(&path)?;
     let is_person = |context: &Context| {
         let held = Credentials::from_files(&context.cert, &context.key, &context.ca);

@@ -6,8 +6,8 @@ use reeve_client::{Credentials, v1};
 use reeve_pki::ca::PERSON_TTL;
 
 use super::alarms::{Alarm, Level, length};
-use super::look;
-use crate::fail::{Exit, Failure};
+use super::node_status;
+use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
 const RUNBOOK: &str = "docs/runbooks/CertExpires.md";
@@ -36,7 +36,7 @@ pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
         let request = v1::ListPrincipalsRequest {
             page_size: 1_000,
             page_token,
-            read: look::stale().read,
+            read: node_status::stale().read,
         };
         let listed = session
             .api()?

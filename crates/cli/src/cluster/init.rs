@@ -1,4 +1,4 @@
-//! `reeve cluster init`: a cluster's authorities, first node and first admin, as files.
+//! `reeve cluster init`: writes the files of a new cluster's CA, first node and first admin.
 
 use std::path::PathBuf;
 
@@ -6,10 +6,10 @@ use clap::Args;
 use reeve_bootstrap::{AdvertisedAddresses, InitOptions, ListenAddresses, Region, cluster_init};
 use serde::Serialize;
 
-use crate::context;
-use crate::fail::Failure;
+use crate::context_file;
+use crate::failure::Failure;
+use crate::output::{Page, Show, pairs};
 use crate::session::Session;
-use crate::show::{Page, Show, pairs};
 
 /// Make a cluster: certificate authorities, first node, first admin; nothing is started
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ pub struct Init {
 }
 
 #[derive(Serialize)]
-struct Made {
+struct InitResult {
     cluster: String,
     cluster_id: String,
     config: PathBuf,
@@ -56,7 +56,7 @@ struct Made {
     admin_cert: PathBuf,
 }
 
-impl Show for Made {
+impl Show for InitResult {
     fn page(&self) -> Page {
         let shown = |path: &PathBuf| path.display().to_string();
         pairs([
@@ -97,14 +97,14 @@ pub fn run(args: Init, session: &Session) -> Result<(), Failure> {
     let founded = cluster_init(&options)?;
     if !args.no_context {
         let admin = &founded.admin;
-        context::write(&args.name, &[args.api], &admin.ca, &admin.cert, &admin.key)?;
+        context_file::write(&args.name, &[args.api], &admin.ca, &admin.cert, &admin.key)?;
         session.say(&format!("{} is the current context", args.name));
     }
     session.say(&format!(
         "start it with: reeve-registry --config {}",
         founded.config.display()
     ));
-    session.print(&Made {
+    session.print(&InitResult {
         cluster: args.name,
         cluster_id: founded.cluster_id,
         config: founded.config,

@@ -1,17 +1,17 @@
-//! `reeve cluster`: the registry's own nodes, and who may join.
+//! `reeve cluster`: creates the registry cluster, and manages its nodes and join tokens.
 
 mod add_node;
 pub(crate) mod alarms;
-mod change;
 pub(crate) mod check;
 mod enroll;
 mod expiry;
 mod init;
-pub(crate) mod look;
+mod join_token;
+mod membership;
+pub(crate) mod node_status;
 mod remove_node;
 mod snapshot;
 mod status;
-mod token;
 mod transfer_leader;
 
 #[cfg(test)]
@@ -19,9 +19,9 @@ mod tests;
 
 use clap::{Args, Subcommand};
 
-use crate::fail::Failure;
+use crate::failure::Failure;
+use crate::output;
 use crate::session::Session;
-use crate::show;
 
 #[derive(Debug, Args)]
 pub struct Cluster {
@@ -40,7 +40,7 @@ enum Verb {
     AddNode(add_node::AddNode),
     RemoveNode(remove_node::RemoveNode),
     TransferLeader(transfer_leader::TransferLeader),
-    JoinToken(token::JoinToken),
+    JoinToken(join_token::JoinToken),
     Enroll(enroll::Enroll),
     /// Copies of the registry itself: save, check, begin anew from one
     #[command(subcommand)]
@@ -57,7 +57,7 @@ pub async fn run(cluster: Cluster, session: &Session) -> Result<(), Failure> {
         Verb::AddNode(args) => add_node::run(args, session).await,
         Verb::RemoveNode(args) => remove_node::run(args, session).await,
         Verb::TransferLeader(args) => transfer_leader::run(args, session).await,
-        Verb::JoinToken(args) => token::run(args, session).await,
+        Verb::JoinToken(args) => join_token::run(args, session).await,
         Verb::Enroll(args) => enroll::run(args, session).await,
         Verb::Snapshot(verb) => snapshot::run(verb, session).await,
         Verb::Recover(args) => snapshot::recover::run(args, session),
@@ -66,6 +66,6 @@ pub async fn run(cluster: Cluster, session: &Session) -> Result<(), Failure> {
 
 async fn members(session: &Session) -> Result<(), Failure> {
     let mut client = session.api()?.cluster();
-    let answer = client.get_cluster(session.ask(look::stale())).await?;
-    session.print(&show::cluster::Members::from(answer.into_inner()))
+    let answer = client.get_cluster(session.ask(node_status::stale())).await?;
+    session.print(&output::views::cluster::Members::from(answer.into_inner()))
 }

@@ -1,16 +1,16 @@
-//! `reeve cluster remove-node`: a node leaves for ever, when those that stay can decide without it.
+//! `reeve cluster remove-node`: removes a node permanently, if the remaining nodes keep a quorum.
 
 use clap::Args;
 use reeve_client::v1;
 use serde::Serialize;
 
-use super::change;
-use super::look::{Picture, votes};
-use crate::confirm::{Stake, confirmed};
-use crate::fail::{Exit, Failure};
+use super::membership;
+use super::node_status::{ClusterView, votes};
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::failure::{Exit, Failure};
+use crate::output::{Page, Show};
 use crate::session::Session;
-use crate::show::{Page, Show};
-use crate::trial::{self, Trial};
 
 /// Take a node out for ever, and wait until it is gone; its id is never used again
 #[derive(Debug, Args)]
@@ -27,19 +27,19 @@ pub struct RemoveNode {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 #[derive(Serialize)]
-struct Removed {
+struct RemoveNodeResult {
     id: u64,
     voters_before: usize,
     voters: usize,
 }
 
-impl Show for Removed {
+impl Show for RemoveNodeResult {
     fn page(&self) -> Page {
-        let Removed {
+        let RemoveNodeResult {
             id,
             voters_before,
             voters,
@@ -50,11 +50,11 @@ impl Show for Removed {
 
 pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
     let id = args.id;
-    let picture = change::before(session).await?;
+    let picture = membership::before(session).await?;
     let voters_before = picture.voters().count();
     session.say(&meaning(&picture, id)?);
     let whole = format!("{}/{id}", picture.best.cluster);
-    let stake = Stake {
+    let stake = Confirmation {
         word: &whole,
         stays: format!("{whole} was not removed"),
         warning: format!("node {id} would be gone for ever"),
@@ -72,20 +72,20 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
     if args.trial.dry_run {
         let stays = picture.voters().filter(|node| node.id != id).count();
         let would = format!("node {id} would be gone for ever: {voters_before} → {stays} voters");
-        let removed = Removed {
+        let removed = RemoveNodeResult {
             id,
             voters_before,
             voters: stays,
         };
-        return trial::tell(session, would, removed);
+        return dry_run::tell(session, would, removed);
     }
-    let gone = change::until(session, "the node to be gone", |now| {
+    let gone = membership::until(session, "the node to be gone", |now| {
         let is_gone = now.leader_id != id && now.nodes.iter().all(|node| node.id != id);
         is_gone.then(|| now.nodes.iter().filter(|node| votes(node)).count())
     });
     let voters = gone.await?;
     session.say("stop its program if it runs, and wipe its data folder");
-    session.print(&Removed {
+    session.print(&RemoveNodeResult {
         id,
         voters_before,
         voters,
@@ -93,7 +93,7 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
 }
 
 /// What there is before and after.
-fn meaning(picture: &Picture, id: u64) -> Result<String, Failure> {
+fn meaning(picture: &ClusterView, id: u64) -> Result<String, Failure> {
     let Some(node) = picture.best.nodes.iter().find(|node| node.id == id) else {
         let failure = Failure::new(Exit::NotFound, format!("there is no node {id}"), "");
         return Err(failure.fix("`reeve cluster members` shows them"));

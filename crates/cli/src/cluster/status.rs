@@ -1,4 +1,4 @@
-//! `reeve cluster status`: how each node is, once or again and again.
+//! `reeve cluster status`: shows the status of each node, once or repeatedly.
 
 use std::fmt::Write;
 use std::io::{self, IsTerminal};
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::look::Picture;
-use crate::fail::{Exit, Failure};
-use crate::form::Form;
+use super::node_status::ClusterView;
+use crate::failure::{Exit, Failure};
+use crate::output::Show;
+use crate::output::format::OutputFormat;
+use crate::output::views::cluster::Cluster;
 use crate::session::{Session, duration};
-use crate::show::Show;
-use crate::show::cluster::Cluster;
 
 /// To the first place, and clear the screen.
 const CLEAR: &str = "\u{1b}[H\u{1b}[2J";
@@ -38,7 +38,7 @@ pub struct Status {
 
 pub async fn run(args: Status, session: &Session) -> Result<(), Failure> {
     if !args.watch {
-        let picture = Picture::look(session).await?;
+        let picture = ClusterView::look(session).await?;
         return session.print(&Cluster::from(&picture));
     }
     tokio::select! {
@@ -49,9 +49,9 @@ pub async fn run(args: Status, session: &Session) -> Result<(), Failure> {
 }
 
 async fn watch(every: Duration, session: &Session) -> Result<(), Failure> {
-    let mut page = Page::of(session);
+    let mut page = WatchOutput::of(session);
     loop {
-        let block = match Picture::look(session).await {
+        let block = match ClusterView::look(session).await {
             Ok(picture) => page.block(&Cluster::from(&picture), session)?,
             // It may be watched until somebody answers again.
             Err(failure) if failure.exit == Exit::Unavailable => page.failed(&failure, session),
@@ -65,7 +65,7 @@ async fn watch(every: Duration, session: &Session) -> Result<(), Failure> {
 }
 
 /// Where the blocks go.
-enum Page {
+enum WatchOutput {
     /// A terminal; whether something is on it already.
     Screen {
         is_drawn: bool,
@@ -79,23 +79,27 @@ enum Page {
     Yaml,
 }
 
-impl Page {
-    fn of(session: &Session) -> Page {
+impl WatchOutput {
+    fn of(session: &Session) -> WatchOutput {
         match session.form() {
-            Form::Json | Form::Jsonl => Page::Json,
-            Form::Yaml => Page::Yaml,
-            Form::Table | Form::Wide | Form::Name | Form::Env if io::stdout().is_terminal() => {
-                Page::Screen { is_drawn: false }
+            OutputFormat::Json | OutputFormat::Jsonl => WatchOutput::Json,
+            OutputFormat::Yaml => WatchOutput::Yaml,
+            OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name | OutputFormat::Env
+                if io::stdout().is_terminal() =>
+            {
+                WatchOutput::Screen { is_drawn: false }
             }
-            Form::Table | Form::Wide | Form::Name | Form::Env => Page::Blocks { is_begun: false },
+            OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name | OutputFormat::Env => {
+                WatchOutput::Blocks { is_begun: false }
+            }
         }
     }
 
     fn block(&mut self, cluster: &Cluster, session: &Session) -> Result<String, Failure> {
         Ok(match self {
-            Page::Json => cluster.lines().join("\n") + "\n",
-            Page::Yaml => format!("---\n{}\n", cluster.yaml()?),
-            Page::Screen { .. } | Page::Blocks { .. } => {
+            WatchOutput::Json => cluster.lines().join("\n") + "\n",
+            WatchOutput::Yaml => format!("---\n{}\n", cluster.yaml()?),
+            WatchOutput::Screen { .. } | WatchOutput::Blocks { .. } => {
                 let text = cluster.page().shown(&session.look())?;
                 self.text(&text, &now())
             }
@@ -105,17 +109,19 @@ impl Page {
     /// Programs that read hear of it beside the results; people see it where they look.
     fn failed(&mut self, failure: &Failure, session: &Session) -> String {
         match self {
-            Page::Json | Page::Yaml => {
+            WatchOutput::Json | WatchOutput::Yaml => {
                 session.complain(&format!("error: {failure}"));
                 String::new()
             }
-            Page::Screen { .. } | Page::Blocks { .. } => self.text(&format!("error: {failure}"), &now()),
+            WatchOutput::Screen { .. } | WatchOutput::Blocks { .. } => {
+                self.text(&format!("error: {failure}"), &now())
+            }
         }
     }
 
     fn text(&mut self, text: &str, now: &str) -> String {
         match self {
-            Page::Screen { is_drawn } => {
+            WatchOutput::Screen { is_drawn } => {
                 let mut drawn = String::from(if *is_drawn { HOME } else { CLEAR });
                 *is_drawn = true;
                 for line in format!("{now}, until Ctrl-C\n\n{text}").lines() {
@@ -124,12 +130,12 @@ impl Page {
                 }
                 drawn + REST_OF_SCREEN
             }
-            Page::Blocks { is_begun } => {
+            WatchOutput::Blocks { is_begun } => {
                 let between = if *is_begun { "\n" } else { "" };
                 *is_begun = true;
                 format!("{between}{now}\n\n{text}\n")
             }
-            Page::Json | Page::Yaml => String::new(),
+            WatchOutput::Json | WatchOutput::Yaml => String::new(),
         }
     }
 }
@@ -145,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_screen_is_redrawn_in_place_and_nothing_of_the_last_look_stays() {
-        let mut screen = Page::Screen { is_drawn: false };
+        let mut screen = WatchOutput::Screen { is_drawn: false };
         let first = screen.text("one\ntwo", "now");
         assert_eq!(
             first,
@@ -166,7 +172,7 @@ mod tests {
 
     #[test]
     fn elsewhere_one_block_follows_the_other_without_a_control_character() {
-        let mut blocks = Page::Blocks { is_begun: false };
+        let mut blocks = WatchOutput::Blocks { is_begun: false };
         assert_eq!(blocks.text("one", "now"), "now\n\none\n");
         assert_eq!(blocks.text("two", "later"), "\nlater\n\ntwo\n");
     }

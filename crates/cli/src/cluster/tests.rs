@@ -1,4 +1,4 @@
-//! What a cluster's nodes said, and what is shown, found and answered of it, letter by letter.
+//! Tests of the status output, alarms and checks that are derived from nodes' responses.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,10 +6,10 @@ use prost_types::Timestamp;
 use reeve_client::v1;
 
 use super::alarms::{Level, alarms};
-use super::check::Checked;
-use super::look::Picture;
-use crate::show::Show;
-use crate::show::cluster::Cluster;
+use super::check::CheckReport;
+use super::node_status::ClusterView;
+use crate::output::Show;
+use crate::output::views::cluster::Cluster;
 
 const NOW: i64 = 1_795_472_100;
 
@@ -85,7 +85,7 @@ fn said(id: u64) -> v1::GetClusterResponse {
 }
 
 /// A cluster of three where these nodes say something else.
-fn picture(change: impl Fn(u64, &mut v1::GetClusterResponse), silent: &[u64]) -> Picture {
+fn picture(change: impl Fn(u64, &mut v1::GetClusterResponse), silent: &[u64]) -> ClusterView {
     let told = |id: u64| {
         let mut said = said(id);
         change(id, &mut said);
@@ -97,10 +97,10 @@ fn picture(change: impl Fn(u64, &mut v1::GetClusterResponse), silent: &[u64]) ->
     });
     let first = [1, 3, 2].into_iter().find(|id| !silent.contains(id)).unwrap();
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(NOW as u64);
-    Picture::of(told(first), answers.into(), now)
+    ClusterView::of(told(first), answers.into(), now)
 }
 
-fn kinds(picture: &Picture) -> Vec<(&'static str, u64)> {
+fn kinds(picture: &ClusterView) -> Vec<(&'static str, u64)> {
     let real = alarms(picture)
         .into_iter()
         .filter(|alarm| alarm.level > Level::Note);
@@ -259,7 +259,7 @@ fn each_thing_that_is_wrong_is_found_and_nothing_else() {
 
 #[test]
 fn a_check_ticks_what_is_well_and_says_what_to_do_about_the_rest() {
-    let well = Checked::of(&picture(|_, _| {}, &[]));
+    let well = CheckReport::of(&picture(|_, _| {}, &[]));
     assert!(well.passed);
     let text = well.table();
     assert_eq!(text.matches("✓ ").count(), 17, "{text}");
@@ -268,7 +268,7 @@ fn a_check_ticks_what_is_well_and_says_what_to_do_about_the_rest() {
     let full = |id, said: &mut v1::GetClusterResponse| {
         said.vitals.as_mut().unwrap().disk_full = id == 3;
     };
-    let ill = Checked::of(&picture(full, &[]));
+    let ill = CheckReport::of(&picture(full, &[]));
     assert!(!ill.passed);
     let text = ill.table();
     let expected = "✗ every disk has room and keeps up\n    node 3 has a full disk: 9.0 GiB are free\n      fix: free space there;";
@@ -297,7 +297,7 @@ fn damage_is_told_for_a_day_and_fails_a_check_when_the_node_cannot_mend_it() {
         let real = alarms(&picture)
             .into_iter()
             .find(|alarm| alarm.level > Level::Note);
-        (real.map(|alarm| alarm.what), Checked::of(&picture).passed)
+        (real.map(|alarm| alarm.what), CheckReport::of(&picture).passed)
     };
     let what = |text: &str| Some(text.to_owned());
     assert_eq!(

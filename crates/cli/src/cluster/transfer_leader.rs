@@ -1,4 +1,4 @@
-//! `reeve cluster transfer-leader`: another node leads, before the one that does is stopped.
+//! `reeve cluster transfer-leader`: transfers Raft leadership to another node.
 
 use std::time::Instant;
 
@@ -6,11 +6,11 @@ use clap::Args;
 use reeve_client::v1;
 use serde::Serialize;
 
-use super::change;
-use crate::fail::Failure;
+use super::membership;
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::failure::Failure;
+use crate::output::{Page, Show};
 use crate::session::Session;
-use crate::show::{Page, Show};
-use crate::trial::{self, Trial};
 
 /// Hand leadership over, and wait until the next leader is there
 #[derive(Debug, Args)]
@@ -20,27 +20,27 @@ pub struct TransferLeader {
     #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
     to: u64,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 /// Who would lead.
 #[derive(Serialize)]
-struct Heir {
+struct TransferPlan {
     from: u64,
     to: u64,
 }
 
 #[derive(Serialize)]
-struct Handed {
+struct TransferResult {
     from: u64,
     to: u64,
     term: u64,
     took_ms: u64,
 }
 
-impl Show for Handed {
+impl Show for TransferResult {
     fn page(&self) -> Page {
-        let Handed {
+        let TransferResult {
             from,
             to,
             term,
@@ -54,11 +54,11 @@ impl Show for Handed {
 }
 
 pub async fn run(args: TransferLeader, session: &Session) -> Result<(), Failure> {
-    let picture = change::before(session).await?;
+    let picture = membership::before(session).await?;
     let (from, term) = (picture.best.leader_id, picture.best.term);
     if args.to == from {
         session.say(&format!("node {from} leads already"));
-        return session.print(&Handed {
+        return session.print(&TransferResult {
             from,
             to: from,
             term,
@@ -75,14 +75,14 @@ pub async fn run(args: TransferLeader, session: &Session) -> Result<(), Failure>
     if args.trial.dry_run {
         let to = answer.into_inner().to_node_id;
         let would = format!("node {to} would lead after node {from}");
-        return trial::tell(session, would, Heir { from, to });
+        return dry_run::tell(session, would, TransferPlan { from, to });
     }
-    let next = change::until(session, "the next leader", |now| {
+    let next = membership::until(session, "the next leader", |now| {
         (now.term > term && now.leader_id != from).then_some((now.leader_id, now.term))
     });
     let (to, term) = next.await?;
     let took_ms = began.elapsed().as_millis() as u64;
-    session.print(&Handed {
+    session.print(&TransferResult {
         from,
         to,
         term,

@@ -11,10 +11,11 @@ use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use super::Target;
-use crate::context::{self, Contexts};
-use crate::fail::{Exit, Failure};
-use crate::session::{Globals, Link, Session};
-use crate::{claim, files};
+use crate::args::claim;
+use crate::context_file::{self, Contexts};
+use crate::failure::{Exit, Failure};
+use crate::files;
+use crate::session::{GlobalArgs, NodesArgs, Session};
 
 /// Everything that a driver needs to connect.
 pub(super) struct Login {
@@ -68,19 +69,19 @@ fn sql_session(session: &Session) -> Option<Session> {
     }
     let (name, own) = session.context().ok()?;
     let name = sql_context(&name);
-    let sql = Contexts::load(&context::path().ok()?)
+    let sql = Contexts::load(&context_file::path().ok()?)
         .ok()?
         .contexts
         .remove(&name)?;
     if fs::read_to_string(own.ca).ok()?.trim() != fs::read_to_string(sql.ca).ok()?.trim() {
         return None;
     }
-    let globals = Globals {
+    let globals = GlobalArgs {
         context: Some(name),
         ..flags.clone()
     };
     let nodes = session.meant().ok()?.nodes;
-    Some(Session::new(globals, Link { nodes }))
+    Some(Session::new(globals, NodesArgs { nodes }))
 }
 
 async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
@@ -172,7 +173,7 @@ async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCr
 /// Keeps the certificate beside the context file, named by its content, so that a printed URL stays valid.
 fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
     let name = format!("{}.crt", hex::encode(&Sha256::digest(pem)[..8]));
-    let path = context::path()?.with_file_name("server-ca").join(name);
+    let path = context_file::path()?.with_file_name("server-ca").join(name);
     let store = || {
         if !fs::read(&path).is_ok_and(|stored| stored == pem.as_bytes()) {
             files::write_secret(&path, pem)?;

@@ -10,10 +10,10 @@ use clap::Args;
 use serde::Serialize;
 
 pub use self::login::sql_context;
-use crate::fail::Failure;
-use crate::form::Form;
+use crate::failure::Failure;
+use crate::output::format::OutputFormat;
+use crate::output::{Page, Show, pairs};
 use crate::session::Session;
-use crate::show::{Page, Show, pairs};
 
 const PSQL_HELP: &str = "Examples:
   reeve psql cho-ray
@@ -67,11 +67,11 @@ struct Target {
 }
 
 #[derive(Serialize)]
-struct Printed {
+struct UrlOutput {
     database_url: String,
 }
 
-impl Show for Printed {
+impl Show for UrlOutput {
     fn page(&self) -> Page {
         pairs([("url", self.database_url.clone())])
     }
@@ -87,7 +87,7 @@ pub async fn url(args: Url, session: &Session) -> Result<(), Failure> {
     let login = login::fetch(session, &args.target).await?;
     let database_url = url::build(&login, args.format);
     match session.form() {
-        Form::Table | Form::Wide => session.out(&database_url),
-        _ => session.print(&Printed { database_url }),
+        OutputFormat::Table | OutputFormat::Wide => session.out(&database_url),
+        _ => session.print(&UrlOutput { database_url }),
     }
 }

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use super::login::Login;
-use crate::fail::Failure;
+use crate::failure::Failure;
 
 /// The `PG*` variables that psql inherits. All others are removed, including those of future libpq versions, because they
 /// could choose another server or weaken TLS.

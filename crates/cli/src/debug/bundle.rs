@@ -1,4 +1,4 @@
-//! `reeve debug bundle`: how the registry is, as one file that may be given away.
+//! `reeve debug bundle`: writes the registry's diagnostics to one archive that is safe to share.
 //!
 //! What goes in is chosen, one by one; nothing is taken whole and cleaned afterwards. So a new secret somewhere else
 //! is not in it by itself.
@@ -11,10 +11,10 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 
-use crate::cluster::check::{self, Checked};
-use crate::fail::Failure;
+use crate::cluster::check::{self, CheckReport};
+use crate::failure::Failure;
+use crate::output::{self, Page, Show};
 use crate::session::Session;
-use crate::show::{self, Page, Show};
 use crate::{files, group};
 
 /// What is said in the file itself of what is not in it.
@@ -39,21 +39,21 @@ pub struct Bundle {
 }
 
 #[derive(Debug, Serialize)]
-struct Made {
+struct BundleResult {
     file: PathBuf,
-    parts: Vec<Said>,
+    parts: Vec<PartSummary>,
 }
 
 /// One part, and why it is missing when it is.
 #[derive(Debug, Serialize)]
-struct Said {
+struct PartSummary {
     name: &'static str,
     what: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<String>,
 }
 
-impl Show for Made {
+impl Show for BundleResult {
     fn page(&self) -> Page {
         let rows = self.parts.iter().map(|part| {
             let what = match &part.missing {
@@ -62,7 +62,7 @@ impl Show for Made {
             };
             vec![part.name.to_owned(), what]
         });
-        show::table(["PART", "WHAT"], rows).and(self.file.display().to_string())
+        output::table(["PART", "WHAT"], rows).and(self.file.display().to_string())
     }
 }
 
@@ -73,9 +73,9 @@ pub async fn run(args: Bundle, session: &Session) -> Result<(), Failure> {
         |error: std::io::Error| Failure::error(format!("writing {}", args.file.display()), error.to_string());
     files::ensure_replaceable(&args.file, "a debug bundle", is_bundle).map_err(failed)?;
     let parts = parts(session).await;
-    let said: Vec<Said> = parts
+    let said: Vec<PartSummary> = parts
         .iter()
-        .map(|(name, what, content)| Said {
+        .map(|(name, what, content)| PartSummary {
             name,
             what,
             missing: content.as_ref().err().map(Failure::to_string),
@@ -84,7 +84,7 @@ pub async fn run(args: Bundle, session: &Session) -> Result<(), Failure> {
     let packed = pack(&said, &parts)
         .map_err(|error| Failure::error("the bundle cannot be made", error.to_string()))?;
     files::write_secret(&args.file, packed).map_err(failed)?;
-    session.print(&Made {
+    session.print(&BundleResult {
         file: args.file,
         parts: said,
     })
@@ -101,8 +101,8 @@ async fn parts(session: &Session) -> Vec<Part> {
     let picture = check::look(session).await;
     let (status, checked) = match &picture {
         Ok(picture) => (
-            Ok(show::cluster::Cluster::from(picture).json()),
-            Ok(Checked::of(picture).json()),
+            Ok(output::views::cluster::Cluster::from(picture).json()),
+            Ok(CheckReport::of(picture).json()),
         ),
         Err(failure) => {
             let again = || Failure::error("no node answered", failure.to_string());
@@ -141,7 +141,7 @@ fn client(session: &Session) -> String {
     said.to_string()
 }
 
-fn pack(said: &[Said], parts: &[Part]) -> std::io::Result<Vec<u8>> {
+fn pack(said: &[PartSummary], parts: &[Part]) -> std::io::Result<Vec<u8>> {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
@@ -163,7 +163,7 @@ fn pack(said: &[Said], parts: &[Part]) -> std::io::Result<Vec<u8>> {
     tar.into_inner()?.finish()
 }
 
-fn manifest(said: &[Said]) -> String {
+fn manifest(said: &[PartSummary]) -> String {
     let lines = said.iter().map(|part| match &part.missing {
         Some(why) => format!("  {}: missing: {why}\n", part.name),
         None => format!("  {}: {}\n", part.name, part.what),

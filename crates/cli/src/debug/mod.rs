@@ -1,10 +1,10 @@
-//! `reeve debug`: what somebody who helps needs to see.
+//! `reeve debug`: collects diagnostics for support.
 
 mod bundle;
 
 use clap::Subcommand;
 
-use crate::fail::Failure;
+use crate::failure::Failure;
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]

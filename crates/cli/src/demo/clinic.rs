@@ -1,4 +1,4 @@
-//! A web service of all hospitals, each reached by its own host; it goes on serving through what comes next.
+//! Starts a web service that serves each hospital by host name and keeps running through later stages.
 
 use std::sync::atomic::Ordering;
 
@@ -6,13 +6,13 @@ use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use reeve_local::Clinic;
 
-use super::storm::Seen;
-use super::{Hospital, Tour};
+use super::leader_kill::RequestStats;
+use super::{Demo, Hospital};
 
 /// Visits of each hospital before anything goes wrong.
 const VISITS: usize = 5;
 
-impl Tour {
+impl Demo {
     pub(super) async fn clinic(&mut self) -> Result<()> {
         let Some(program) = &self.program else {
             return Ok(());
@@ -46,7 +46,7 @@ impl Tour {
 }
 
 /// Visits of one hospital until the storm is over; the first failure is told.
-pub(super) async fn serve(clinic: Option<&Clinic>, hospital: &Hospital, seen: &Seen) -> Result<()> {
+pub(super) async fn serve(clinic: Option<&Clinic>, hospital: &Hospital, seen: &RequestStats) -> Result<()> {
     let Some(clinic) = clinic else {
         return Ok(());
     };

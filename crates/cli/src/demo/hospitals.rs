@@ -1,4 +1,4 @@
-//! The hospitals of every demonstration: who they are, and how they come in.
+//! Defines and onboards the demo's hospitals.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use reeve_client::v1::operation::State;
 use reeve_client::v1::{Operation, step};
 use reeve_local::tenants;
 
-use super::live::Live;
+use super::progress::ProgressDisplay;
 
 /// The example takes about a second; the rest is for a large schema on a machine under load.
 const PATIENCE: Duration = Duration::from_secs(15 * 60);
@@ -69,7 +69,12 @@ pub fn draw(count: usize, regions: &[String]) -> Vec<Hospital> {
 }
 
 /// Orders one with this schema channel and follows it to its end.
-pub async fn onboard(api: &Api, hospital: &mut Hospital, channel: &str, live: &Live) -> Result<Operation> {
+pub async fn onboard(
+    api: &Api,
+    hospital: &mut Hospital,
+    channel: &str,
+    live: &ProgressDisplay,
+) -> Result<Operation> {
     let begun = Instant::now();
     let line = live.line(&hospital.slug, &hospital.region);
     let order = tenants::order(&hospital.slug, &hospital.domain, &hospital.region, channel);
@@ -84,7 +89,12 @@ pub async fn onboard(api: &Api, hospital: &mut Hospital, channel: &str, live: &L
 }
 
 /// Onboards all of them at once; every one must end done.
-pub async fn onboard_all(api: &Api, hospitals: &mut [Hospital], channel: &str, live: &Live) -> Result<()> {
+pub async fn onboard_all(
+    api: &Api,
+    hospitals: &mut [Hospital],
+    channel: &str,
+    live: &ProgressDisplay,
+) -> Result<()> {
     let ended = try_join_all(
         hospitals
             .iter_mut()

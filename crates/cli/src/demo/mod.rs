@@ -1,33 +1,33 @@
-//! `reeve demo`: a fleet, eight hospitals and a bad day, without input and with a verdict.
+//! `reeve demo`: starts a fleet, onboards eight hospitals, injects failures and reports the results.
 //!
 //! ```text
-//! fleet ─► hospitals ─► patients ─► clinic ─► storm ─► trouble ─► walls ─► chain ─► table
+//! fleet ─► hospitals ─► patients ─► clinic ─► leader_kill ─► onboarding_faults ─► isolation ─► audit_log ─► summary
 //! ```
-//! With `--schema`, a list of its tables takes the place of patients and clinic.
-//! Each stage proves something and fails with a sentence; nothing is left running whichever way it ends.
+//! With `--schema`, a list of its tables replaces patients and clinic.
+//! The demo needs no input. Each stage checks one property and fails with a message; no process is left running.
 
-mod chain;
+mod audit_log;
 mod clinic;
 pub mod hospitals;
-pub mod live;
+mod isolation;
+mod leader_kill;
+mod onboarding_faults;
 mod patients;
-mod show;
-mod storm;
+pub mod progress;
+mod report;
 mod tables;
-mod trouble;
-mod walls;
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow, bail};
-use reeve_local::{Clinic, Fleet, Restart, tenants};
+use reeve_local::{Clinic, Fleet, RestartPolicy, tenants};
 
 use self::hospitals::Hospital;
-use self::live::Live;
-use self::show::Show;
+use self::progress::ProgressDisplay;
+use self::report::DemoReport;
 use crate::dev::asked_to_end;
 use crate::dev::schemas::{self, FolderArgs, SchemaArg, UserSchema};
-use crate::fail::Failure;
+use crate::failure::Failure;
 
 /// Options of the demonstration.
 #[derive(Clone, Debug, clap::Args)]
@@ -52,14 +52,14 @@ pub struct Args {
 const HOSPITALS: usize = 8;
 
 /// What all stages share.
-struct Tour {
+struct Demo {
     fleet: Fleet,
     /// What an application of all hospitals would hold.
     service: reeve_client::Fleet,
     hospitals: Vec<Hospital>,
     /// The user's schema, which the hospitals get instead of the example.
     schema: Option<UserSchema>,
-    show: Show,
+    show: DemoReport,
     patients: usize,
     /// The web service's program, when it is to be played.
     program: Option<PathBuf>,
@@ -76,14 +76,14 @@ async fn run_tour(args: &Args, schema: Option<UserSchema>) -> Result<()> {
     let end = asked_to_end();
     tokio::pin!(end);
     let mut tour = tokio::select! {
-        begun = Tour::begin(args, schema) => begun.context("starting the fleet")?,
+        begun = Demo::begin(args, schema) => begun.context("starting the fleet")?,
         _ = &mut end => bail!("interrupted"),
     };
     let played = tokio::select! {
         played = tour.play() => played,
         _ = &mut end => Err(anyhow!("interrupted")),
     };
-    let Tour {
+    let Demo {
         fleet,
         service,
         show,
@@ -99,22 +99,22 @@ async fn run_tour(args: &Args, schema: Option<UserSchema>) -> Result<()> {
     Ok(())
 }
 
-impl Tour {
-    async fn begin(args: &Args, schema: Option<UserSchema>) -> Result<Tour> {
-        let mut show = Show::new();
+impl Demo {
+    async fn begin(args: &Args, schema: Option<UserSchema>) -> Result<Demo> {
+        let mut show = DemoReport::new();
         let regions = ["vn".to_owned(), "eu".to_owned()];
         show.stage("A fleet: three registry nodes, two regions, an agent and a PostgreSQL in each");
         let fleet = schemas::with_examples(Fleet::builder(), args.examples.as_deref())?
             .cluster("demo")
             .regions(regions.clone())
-            .restart(Restart::Agents)
-            .on_stage(|stage, took| show::say(format!("{stage} after {:.1} s", took.as_secs_f64())))
+            .restart(RestartPolicy::Agents)
+            .on_stage(|stage, took| report::say(format!("{stage} after {:.1} s", took.as_secs_f64())))
             .start()
             .await?;
         show.row("fleet ready", "3 nodes, 2 agents, 2 PostgreSQL");
         let service = fleet.service_client("ehr", &[]).await?;
         let hospitals = hospitals::draw(HOSPITALS, &regions);
-        Ok(Tour {
+        Ok(Demo {
             fleet,
             service,
             hospitals,
@@ -157,7 +157,13 @@ impl Tour {
             schema.push(&self.fleet).await?;
         }
         let channel = self.channel().to_owned();
-        hospitals::onboard_all(self.fleet.api(), &mut self.hospitals, &channel, &Live::new()).await?;
+        hospitals::onboard_all(
+            self.fleet.api(),
+            &mut self.hospitals,
+            &channel,
+            &ProgressDisplay::new(),
+        )
+        .await?;
         for hospital in &self.hospitals {
             tenants::heard(&self.service, &hospital.domain).await?;
         }

@@ -1,4 +1,4 @@
-//! Patients and encounters of all hospitals at once, through the client, by domain name.
+//! Writes patients and encounters for all hospitals concurrently, through the client, by domain name.
 
 use std::time::Instant;
 
@@ -7,12 +7,12 @@ use futures::future::try_join_all;
 use reeve_client::{Access, Fleet, Selector};
 use sqlx::PgPool;
 
-use super::{Hospital, Tour};
+use super::{Demo, Hospital};
 
 const BATCH: usize = 100;
 const VISITS_PER_PATIENT: usize = 2;
 
-impl Tour {
+impl Demo {
     pub(super) async fn patients(&mut self) -> Result<()> {
         self.show
             .stage("Patients and encounters for all of them at once, by domain name");

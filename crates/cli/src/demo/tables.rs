@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 
-use super::show::say;
-use super::{Tour, patients};
+use super::report::say;
+use super::{Demo, patients};
 
 /// The view shows only tables on which the login has a privilege.
 const TABLES: &str =
@@ -14,7 +14,7 @@ const TABLES: &str =
     ORDER BY 1";
 const NAMES_PER_LINE: usize = 4;
 
-impl Tour {
+impl Demo {
     pub(super) async fn tables(&mut self) -> Result<()> {
         self.show
             .stage("The tables of each hospital, as its own login sees them");

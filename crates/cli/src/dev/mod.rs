@@ -1,4 +1,4 @@
-//! `reeve dev`: a whole fleet on this machine, until Ctrl-C.
+//! `reeve dev`: runs a fleet on this machine until Ctrl-C.
 
 pub(crate) mod schemas;
 mod sql_identity;
@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use reeve_client::v1;
-use reeve_local::{Fleet, Restart};
+use reeve_local::{Fleet, RestartPolicy};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::schemas::{FolderArgs, SchemaArg, UserSchema};
 use crate::connect::sql_context;
-use crate::context::{self, Contexts};
+use crate::context_file::{self, Contexts};
 use crate::demo::hospitals;
-use crate::demo::live::Live;
-use crate::fail::Failure;
+use crate::demo::progress::ProgressDisplay;
+use crate::failure::Failure;
 
 /// The context that `reeve` uses from another terminal.
 const CONTEXT: &str = "dev";
@@ -54,7 +54,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
 }
 
 async fn run_fleet(args: &Args, schemas: &[UserSchema]) -> Result<()> {
-    let before = Contexts::load(&context::path()?)?;
+    let before = Contexts::load(&context_file::path()?)?;
     let end = asked_to_end();
     tokio::pin!(end);
     let fleet = tokio::select! {
@@ -67,8 +67,8 @@ async fn run_fleet(args: &Args, schemas: &[UserSchema]) -> Result<()> {
     };
     say!("\nstopping…");
     fleet.shutdown().await.context("stopping the fleet")?;
-    context::forget(&sql_context(CONTEXT), before.clone())?;
-    context::forget(CONTEXT, before)?;
+    context_file::forget(&sql_context(CONTEXT), before.clone())?;
+    context_file::forget(CONTEXT, before)?;
     match &args.persist {
         Some(dir) => say!("kept in {}", dir.display()),
         None => say!("gone"),
@@ -90,7 +90,7 @@ async fn start(args: &Args) -> Result<Fleet> {
     let mut builder = schemas::with_examples(Fleet::builder(), args.examples.as_deref())?
         .nodes(args.nodes)
         .regions(args.regions.clone())
-        .restart(Restart::Everybody)
+        .restart(RestartPolicy::Everybody)
         .on_stage(stage_done);
     if let Some(dir) = &args.persist {
         builder = builder.dir(dir);
@@ -113,7 +113,7 @@ async fn serve(fleet: &Fleet, args: &Args, schemas: &[UserSchema]) -> Result<()>
     let renew = sql_identity::enroll(fleet, &sql_context(CONTEXT)).await;
     let renew = renew.context("enrolling the identity for `reeve psql`")?;
     let files = fleet.admin_files();
-    context::write(CONTEXT, &fleet.addresses(), &files.ca, &files.cert, &files.key)?;
+    context_file::write(CONTEXT, &fleet.addresses(), &files.ca, &files.cert, &files.key)?;
     let tenants = tenants(fleet).await?;
     let sample = tenants.iter().find(|tenant| {
         tenant.state() == v1::tenant::State::Active
@@ -134,7 +134,7 @@ async fn onboard_samples(fleet: &Fleet, args: &Args, channel: &str) -> Result<()
     wanted.retain(|hospital| present.iter().all(|tenant| tenant.slug != hospital.slug));
     if !wanted.is_empty() {
         let begun = Instant::now();
-        hospitals::onboard_all(fleet.api(), &mut wanted, channel, &Live::new()).await?;
+        hospitals::onboard_all(fleet.api(), &mut wanted, channel, &ProgressDisplay::new()).await?;
         stage_done(&format!("{} tenants onboarded", wanted.len()), begun.elapsed());
     }
     Ok(())

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use reeve_client::v1::ErrorReason;
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 use reeve_local::{Builder, EXAMPLE_CHANNELS, Fleet};
 use reeve_schema::{Folder, Layout, Options};
 
-use crate::fail::Failure;
+use crate::failure::Failure;
 use crate::schema::{PushOptions, layout_parser, push_folder};
 
 /// The channel of a folder that was given without a name.

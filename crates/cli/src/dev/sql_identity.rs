@@ -6,7 +6,7 @@ use reeve_client::v1::Role;
 use reeve_client::{IdentityFiles, KeyRequest, join};
 use reeve_local::Fleet;
 
-use crate::{context, files};
+use crate::{context_file, files};
 
 /// Enrols it and writes a context, both called `name`. The returned future renews its certificate while it is polled.
 pub(super) async fn enroll(fleet: &Fleet, name: &str) -> Result<impl Future<Output = ()> + use<>> {
@@ -22,7 +22,7 @@ pub(super) async fn enroll(fleet: &Fleet, name: &str) -> Result<impl Future<Outp
         files::write_secret(path, pem).with_context(|| format!("writing {}", path.display()))?;
     }
     let ca = fleet.admin_files().ca;
-    context::write(name, &nodes, &ca, &cert, &key)?;
+    context_file::write(name, &nodes, &ca, &cert, &key)?;
     let api = Api::connect(&nodes, &identity.credentials)?;
     Ok(IdentityFiles::new(cert, key, ca).keep_fresh(api, identity.credentials))
 }

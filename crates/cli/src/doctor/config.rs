@@ -1,11 +1,11 @@
-//! Which fleet is meant: the context file, and the context in it.
+//! Checks the context file and the selected context.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::{Check, Level};
-use crate::context::{self, Context, Contexts};
+use crate::context_file::{self, Context, Contexts};
 use crate::session::Session;
 
 const ABOUT: &str = "configuration";
@@ -26,7 +26,7 @@ pub fn look(session: &Session) -> (Vec<Check>, Option<Context>) {
         );
         return (vec![check.about(ABOUT)], session.meant().ok());
     }
-    let (checks, found) = match context::path() {
+    let (checks, found) = match context_file::path() {
         Ok(path) => of_file(&path, flags.context.as_deref()),
         Err(error) => {
             let fix = "set REEVE_CONFIG to the context file";

@@ -1,4 +1,4 @@
-//! Who this machine is to the fleet: certificate, key and root, each for itself and all together.
+//! Checks the client certificate, its key and the root certificate, separately and together.
 
 use std::error::Error;
 use std::fs;
@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::{Check, Level};
-use crate::context::Context;
+use crate::context_file::Context;
 
 const ABOUT: &str = "identity";
 const ROOT: &str = "the root certificate can be read";

@@ -1,9 +1,9 @@
-//! `reeve doctor`: this machine's side of a fleet, question after question: the context file, the certificate, each node.
+//! `reeve doctor`: checks this machine's context file, certificate and connection to each node.
 //!
 //! ```text
 //! config (file, context) ─► identity (certificate, key, root) ─► node (name, TCP, TLS, API, clock, version)
 //! ```
-//! What rests on something that is not well is not looked at. How the nodes are among themselves is `reeve cluster check`.
+//! A check is skipped when one that it depends on has failed. `reeve cluster check` covers the cluster's own health.
 
 mod config;
 mod identity;
@@ -17,10 +17,10 @@ use clap::Args;
 use futures::future::join_all;
 use serde::Serialize;
 
-use crate::fail::{Exit, Failure};
+use crate::failure::{Exit, Failure};
+use crate::output::checklist::{ChecklistItem, ticks, verdict};
+use crate::output::{Page, Show};
 use crate::session::Session;
-use crate::show::ticks::{Tick, ticks, verdict};
-use crate::show::{Page, Show};
 
 /// Check this machine's side: context file, certificate and key, and the way to each node
 #[derive(Debug, Args)]
@@ -113,21 +113,21 @@ impl Check {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Examined {
+pub struct DoctorReport {
     pub passed: bool,
     pub checks: Vec<Check>,
 }
 
-impl Examined {
-    fn of(checks: Vec<Check>) -> Examined {
-        Examined {
+impl DoctorReport {
+    fn of(checks: Vec<Check>) -> DoctorReport {
+        DoctorReport {
             passed: checks.iter().all(|check| check.result != Level::Failure),
             checks,
         }
     }
 }
 
-impl Show for Examined {
+impl Show for DoctorReport {
     fn page(&self) -> Page {
         let mut page = Page::default();
         for group in self.checks.chunk_by(|one, next| one.about == next.about) {
@@ -141,9 +141,9 @@ impl Show for Examined {
     }
 }
 
-fn tick_of(check: &Check) -> Tick<'_> {
+fn tick_of(check: &Check) -> ChecklistItem<'_> {
     let is_well = matches!(check.result, Level::Ok | Level::Skipped) || check.told.is_empty();
-    Tick {
+    ChecklistItem {
         result: check.result.word(),
         question: &check.question,
         seen: if is_well { &check.told } else { "" },
@@ -166,10 +166,10 @@ pub async fn run(_: Doctor, session: &Session) -> Result<(), Failure> {
     }
 }
 
-async fn examine(session: &Session) -> Examined {
+async fn examine(session: &Session) -> DoctorReport {
     let (mut checks, meant) = config::look(session);
     let Some(context) = meant else {
-        return Examined::of(checks);
+        return DoctorReport::of(checks);
     };
     let (told, credentials) = identity::look(&context, SystemTime::now());
     checks.extend(told);
@@ -178,5 +178,5 @@ async fn examine(session: &Session) -> Examined {
         .iter()
         .map(|address| node::look(address, credentials.as_ref()));
     checks.extend(join_all(nodes).await.into_iter().flatten());
-    Examined::of(checks)
+    DoctorReport::of(checks)
 }

@@ -1,4 +1,4 @@
-//! The way to one node: its name, its port, its certificate, what it says to this identity, its clock and its version.
+//! Checks one node's name resolution, port, certificate, API access, clock and version.
 
 use std::io::{Error, ErrorKind};
 use std::time::{Duration, SystemTime};
@@ -13,9 +13,9 @@ use tonic::Request;
 
 use super::{Check, Level};
 use crate::cluster::alarms::CLOCK_SKEW_MAX;
-use crate::cluster::look::stale;
-use crate::fail::Failure;
-use crate::show::plain;
+use crate::cluster::node_status::stale;
+use crate::failure::Failure;
+use crate::output::plain;
 
 const NAME: &str = "its name is known";
 const DOOR: &str = "its port is open";

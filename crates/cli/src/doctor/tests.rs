@@ -1,4 +1,4 @@
-//! Each check, by breaking precisely what it is about, with real certificates and real ports and no fleet.
+//! Tests each check by breaking what it covers, with real certificates and ports but no fleet.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -15,26 +15,26 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::context::{Context, Contexts};
+use crate::context_file::{Context, Contexts};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// A cluster's keys, and a folder with an identity of it.
-struct Hospital {
+struct TestCluster {
     name: &'static str,
     root: Authority,
     issuing: Authority,
     dir: tempfile::TempDir,
 }
 
-impl Hospital {
-    fn founded(name: &'static str) -> Hospital {
+impl TestCluster {
+    fn founded(name: &'static str) -> TestCluster {
         // Long enough ago for a certificate that ended yesterday.
         let then = SystemTime::now() - 30 * DAY;
         let root = ca::root(name, then).unwrap();
         let issuing = ca::issuing(&root, name, then).unwrap();
-        let hospital = Hospital {
+        let hospital = TestCluster {
             name,
             root,
             issuing,
@@ -133,7 +133,7 @@ fn all_well(checks: &[Check]) {
 
 #[test]
 fn an_identity_that_is_well_is_said_to_be_and_nothing_of_its_key_is_told() {
-    let hospital = Hospital::founded("hospital");
+    let hospital = TestCluster::founded("hospital");
     let checks = hospital.looked_at();
     all_well(&checks);
     assert_eq!(
@@ -142,7 +142,7 @@ fn an_identity_that_is_well_is_said_to_be_and_nothing_of_its_key_is_told() {
     );
     assert_eq!(of(&checks, "certificate_lives").told, "29 days left");
     let key = fs::read_to_string(hospital.context().key).unwrap();
-    let told = Examined::of(checks).json();
+    let told = DoctorReport::of(checks).json();
     for line in key.lines() {
         assert!(!told.contains(line), "{line}");
     }
@@ -150,7 +150,7 @@ fn an_identity_that_is_well_is_said_to_be_and_nothing_of_its_key_is_told() {
 
 #[test]
 fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
-    let hospital = Hospital::founded("hospital");
+    let hospital = TestCluster::founded("hospital");
     let now = SystemTime::now();
     let aged = |ttl: Duration, at: SystemTime| {
         hospital.give("person/ann", ttl, at);
@@ -195,7 +195,7 @@ fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
 
 #[test]
 fn a_key_that_others_may_read_is_told() {
-    let hospital = Hospital::founded("hospital");
+    let hospital = TestCluster::founded("hospital");
     for mode in [0o640, 0o604, 0o620] {
         fs::set_permissions(hospital.context().key, fs::Permissions::from_mode(mode)).unwrap();
         only(
@@ -211,7 +211,7 @@ fn a_key_that_others_may_read_is_told() {
 
 #[test]
 fn files_that_are_not_there_or_are_none_of_theirs_are_told() {
-    let hospital = Hospital::founded("hospital");
+    let hospital = TestCluster::founded("hospital");
     let context = hospital.context();
     for (path, kind) in [
         (&context.ca, "root"),
@@ -234,7 +234,7 @@ fn files_that_are_not_there_or_are_none_of_theirs_are_told() {
 
 #[test]
 fn files_that_do_not_go_together_are_told_with_the_odd_one() {
-    let (hospital, other) = (Hospital::founded("hospital"), Hospital::founded("hospital"));
+    let (hospital, other) = (TestCluster::founded("hospital"), TestCluster::founded("hospital"));
     let context = hospital.context();
     let key = fs::read(&context.key).unwrap();
     fs::copy(other.context().key, &context.key).unwrap();
@@ -271,7 +271,7 @@ fn configured(dir: &Path, text: &str, mode: u32) -> std::path::PathBuf {
 #[test]
 fn a_context_file_is_there_and_private_and_readable_and_names_a_fleet() {
     let dir = tempfile::tempdir().unwrap();
-    let hospital = Hospital::founded("hospital");
+    let hospital = TestCluster::founded("hospital");
     let contexts = Contexts {
         current: Some("hospital".into()),
         contexts: [("hospital".to_owned(), hospital.context())].into(),
@@ -323,7 +323,7 @@ fn a_context_file_is_there_and_private_and_readable_and_names_a_fleet() {
 
 #[tokio::test]
 async fn a_port_that_is_closed_or_a_name_that_is_none_is_told() {
-    let hospital = Hospital::founded("hospital");
+    let hospital = TestCluster::founded("hospital");
     let credentials = hospital.credentials();
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = closed.local_addr().unwrap().to_string();
@@ -348,7 +348,7 @@ async fn a_port_that_is_closed_or_a_name_that_is_none_is_told() {
 
 #[tokio::test]
 async fn who_answers_without_tls_is_told() {
-    let hospital = Hospital::founded("hospital");
+    let hospital = TestCluster::founded("hospital");
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -364,12 +364,12 @@ async fn who_answers_without_tls_is_told() {
 
 #[tokio::test]
 async fn a_node_of_another_root_or_of_another_name_or_too_old_is_told() {
-    let hospital = Hospital::founded("hospital");
+    let hospital = TestCluster::founded("hospital");
     let credentials = hospital.credentials();
     let now = SystemTime::now();
     let look = async |at: SocketAddr| node::look(&at.to_string(), Some(&credentials)).await;
 
-    let stranger = Hospital::founded("hospital")
+    let stranger = TestCluster::founded("hospital")
         .node("node/1", &node_usage(), HOUR, now)
         .await;
     only(
@@ -427,7 +427,7 @@ async fn a_node_of_another_root_or_of_another_name_or_too_old_is_told() {
 
 #[tokio::test]
 async fn a_node_that_turns_this_certificate_away_is_told() {
-    let (hospital, other) = (Hospital::founded("hospital"), Hospital::founded("hospital"));
+    let (hospital, other) = (TestCluster::founded("hospital"), TestCluster::founded("hospital"));
     // It trusts another root than the one that its own certificate is from.
     let (chain, key) = hospital.leaf("node/1", &node_usage(), HOUR, SystemTime::now());
     let node = Credentials::from_pem(&chain, &key, &hospital.root.cert_pem).unwrap();
@@ -480,7 +480,7 @@ fn a_page_has_a_mark_for_each_and_a_warning_is_no_failure() {
             .fix("do")
             .about("identity")
     };
-    let examined = Examined::of(vec![
+    let examined = DoctorReport::of(vec![
         check("a", Level::Ok),
         check("b", Level::Warning),
         check("c", Level::Skipped).told("").about("n1:7400"),
@@ -498,5 +498,5 @@ n1:7400
 
 0 failed, 1 warning";
     assert_eq!(examined.table(), expected);
-    assert!(!Examined::of(vec![check("a", Level::Failure)]).passed);
+    assert!(!DoctorReport::of(vec![check("a", Level::Failure)]).passed);
 }

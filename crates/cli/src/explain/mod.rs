@@ -1,4 +1,4 @@
-//! `reeve explain`: what an error's reason means and what to do.
+//! `reeve explain`: prints the meaning of an error reason and how to fix it.
 
 mod operation;
 mod operation_codes;
@@ -14,10 +14,10 @@ use serde::Serialize;
 use tonic::Code;
 
 use self::operation::OperationReason;
-use crate::fail::{Exit, Failure, exit_of, fix_of};
-use crate::form::Form;
+use crate::failure::{Exit, Failure, exit_of, fix_of};
+use crate::output::format::OutputFormat;
+use crate::output::{Page, Show, col, cut, table, wide, wrap};
 use crate::session::Session;
-use crate::show::{Page, Show, col, cut, table, wide, wrap};
 
 /// Explain an error's reason: what it means, what to do, and whether asking again helps
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ pub struct Explain {
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct Explained {
+struct Explanation {
     reason: &'static str,
     code: String,
     exit: u8,
@@ -81,7 +81,7 @@ impl fmt::Display for Retry {
 
 pub fn run(args: &Explain, session: &Session) -> Result<(), Failure> {
     if args.reason.eq_ignore_ascii_case("list") {
-        if session.form() == Form::Env {
+        if session.form() == OutputFormat::Env {
             let failure = Failure::usage("a list has no -o env", "variables are for one reason");
             return Err(failure.fix("name one reason, or use -o json"));
         }
@@ -120,15 +120,15 @@ fn unknown(wanted: &str) -> Failure {
 }
 
 /// Every reason, in the order of docs/errors.md.
-fn all() -> Vec<Explained> {
+fn all() -> Vec<Explanation> {
     let reasons = reasons::SECTIONS.iter().flat_map(|(_, reasons)| *reasons);
     reasons
         .map(|(reason, meaning)| explained(*reason, meaning))
         .collect()
 }
 
-fn explained(reason: ErrorReason, meaning: &str) -> Explained {
-    Explained {
+fn explained(reason: ErrorReason, meaning: &str) -> Explanation {
+    Explanation {
         reason: word(reason),
         code: code_name(code(reason)),
         exit: exit_of(reason) as u8,
@@ -174,7 +174,7 @@ fn without_links(text: &str) -> String {
     plain + rest
 }
 
-impl Show for Explained {
+impl Show for Explanation {
     fn page(&self) -> Page {
         let meaning = table([wrap("")], [vec![self.meaning.clone()]]);
         let rows = [
@@ -194,13 +194,13 @@ impl Show for Explained {
 
 #[derive(Debug, Serialize)]
 struct Reasons {
-    reasons: Vec<Explained>,
+    reasons: Vec<Explanation>,
     operation_reasons: Vec<OperationReason>,
 }
 
 impl Show for Reasons {
     fn page(&self) -> Page {
-        let row = |one: &Explained| {
+        let row = |one: &Explanation| {
             vec![
                 one.reason.to_owned(),
                 one.exit.to_string(),
@@ -220,8 +220,8 @@ impl Show for Reasons {
 
     fn lines(&self) -> Vec<String> {
         [
-            crate::show::lines(&self.reasons),
-            crate::show::lines(&self.operation_reasons),
+            crate::output::lines(&self.reasons),
+            crate::output::lines(&self.operation_reasons),
         ]
         .concat()
     }

@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::operation_codes::CODES;
 use super::sqlstates::{SQLSTATE_CLASSES, SQLSTATES};
 use super::without_links;
-use crate::show::{Page, Show, col, table, wrap};
+use crate::output::{Page, Show, col, table, wrap};
 
 /// A code, its meaning and what to do. The last two are Markdown.
 pub(super) type Row = (&'static str, &'static str, &'static str);

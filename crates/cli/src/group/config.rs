@@ -5,10 +5,10 @@ use reeve_client::v1;
 use reeve_domain::group::protected::setting_name;
 
 use super::wait;
-use crate::fail::{Exit, Failure};
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::{Exit, Failure};
+use crate::output::views::group_config::{GroupConfig, State};
 use crate::session::Session;
-use crate::show::group_config::{GroupConfig, State};
-use crate::trial::Trial;
 
 /// Show and change a group's PostgreSQL settings
 #[derive(Debug, Args)]
@@ -66,7 +66,7 @@ pub(super) struct Options {
     #[arg(long)]
     pub no_wait: bool,
     #[command(flatten)]
-    pub trial: Trial,
+    pub trial: DryRunArgs,
 }
 
 pub(super) async fn run(config: Config, session: &Session) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! `reeve group`: where databases can live.
+//! `reeve group`: lists, fences, configures and restarts groups of PostgreSQL instances.
 
 mod config;
 mod restart;
@@ -7,12 +7,12 @@ mod wait;
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 
-use crate::confirm::{Stake, confirmed};
-use crate::fail::Failure;
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::output::views::group::{Group as Shown, Groups};
 use crate::session::Session;
-use crate::show::Freshness;
-use crate::show::group::{Group as Shown, Groups};
-use crate::trial::Trial;
 
 #[derive(Debug, Args)]
 pub struct Group {
@@ -56,7 +56,7 @@ struct Fence {
     #[arg(long, value_name = "GROUP")]
     confirm: Option<String>,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 /// Lead people to a fenced group again
@@ -69,7 +69,7 @@ struct Unfence {
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
@@ -99,7 +99,7 @@ pub async fn get(name: &str, session: &Session) -> Result<Option<Shown>, Failure
 async fn fence(args: Fence, session: &Session) -> Result<(), Failure> {
     let group = args.group;
     let held = get(&group, session).await?.map_or(0, |group| group.databases);
-    let stake = Stake {
+    let stake = Confirmation {
         word: &group,
         stays: format!("{group} was not fenced"),
         warning: format!("nobody would be led to {group} any more (databases: {held})"),
@@ -131,7 +131,12 @@ async fn unfence(args: Unfence, session: &Session) -> Result<(), Failure> {
     print(answer.into_inner().group, would, args.trial, session)
 }
 
-fn print(group: Option<v1::Group>, would: String, trial: Trial, session: &Session) -> Result<(), Failure> {
+fn print(
+    group: Option<v1::Group>,
+    would: String,
+    trial: DryRunArgs,
+    session: &Session,
+) -> Result<(), Failure> {
     match group {
         Some(group) => trial.print(session, would, Shown::from(group)),
         None => Ok(()),

@@ -5,9 +5,9 @@ use reeve_client::v1;
 
 use super::config::Options;
 use super::wait;
-use crate::fail::{Exit, Failure};
+use crate::failure::{Exit, Failure};
+use crate::output::views::group_config::{GroupConfig, Member, Setting, State};
 use crate::session::Session;
-use crate::show::group_config::{GroupConfig, Member, Setting, State};
 
 /// Restart a group's PostgreSQL, which applies the settings that wait for a restart
 #[derive(Debug, Args)]

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use reeve_client::v1;
 
-use crate::fail::{Exit, Failure};
+use crate::failure::{Exit, Failure};
+use crate::output::views::group_config::{GroupConfig, Member};
 use crate::session::Session;
-use crate::show::group_config::{GroupConfig, Member};
 
 const POLL: Duration = Duration::from_millis(200);
 /// After this time the command prints which agent it waits for.

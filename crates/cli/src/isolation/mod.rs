@@ -1,4 +1,4 @@
-//! `reeve isolation`: whether each tenant's walls stand.
+//! `reeve isolation`: reports, scans and tests the isolation between tenants.
 
 mod suite;
 
@@ -6,15 +6,15 @@ use clap::{Args, Subcommand};
 use reeve_client::v1::{self, operation, tenant};
 use serde::Serialize;
 
-use crate::fail::{Exit, Failure};
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::args::scheduling::SchedulingArgs;
+use crate::failure::{Exit, Failure};
+use crate::output::Freshness;
+use crate::output::views::isolation::{InstanceCheck, Report, Scan, Scans};
+use crate::output::views::operation::Operation;
 use crate::session::Session;
-use crate::show::Freshness;
-use crate::show::isolation::{Audited, Report, Scan, Scans};
-use crate::show::operation::Operation;
 use crate::tenant as tenants;
-use crate::trial::{self, Trial};
-use crate::turn::Turn;
-use crate::wait::{self, Goal};
+use crate::wait::{self, ExpectedOutcome};
 
 /// A round of the audit is due every minute; an instance without one for three has proved nothing lately.
 const ROUND_AGE_MAX_MS: u64 = 180_000;
@@ -66,9 +66,9 @@ struct ScanArgs {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
     #[command(flatten)]
-    turn: Turn,
+    turn: SchedulingArgs,
 }
 
 pub async fn run(isolation: Isolation, session: &Session) -> Result<(), Failure> {
@@ -117,7 +117,7 @@ async fn findings(args: &ReportArgs, session: &Session) -> Result<Report, Failur
 }
 
 /// Whether a round of the audit ended there lately.
-fn was_looked_at(one: &Audited) -> bool {
+fn was_looked_at(one: &InstanceCheck) -> bool {
     one.last_round_ms.is_some_and(|ago| ago <= ROUND_AGE_MAX_MS)
 }
 
@@ -200,7 +200,7 @@ struct Plan {
 }
 
 /// Asks for each scan without beginning it.
-async fn plan(wanted: &[String], turn: Turn, session: &Session) -> Result<(), Failure> {
+async fn plan(wanted: &[String], turn: SchedulingArgs, session: &Session) -> Result<(), Failure> {
     let mut operations = Vec::new();
     for tenant in wanted {
         let asked = v1::ScanIsolationRequest {
@@ -209,14 +209,19 @@ async fn plan(wanted: &[String], turn: Turn, session: &Session) -> Result<(), Fa
             turn: turn.wire(),
             validate_only: true,
         };
-        operations.push(trial::unborn(begin(asked, session).await?));
+        operations.push(dry_run::unborn(begin(asked, session).await?));
     }
     let slugs: Vec<&str> = operations.iter().map(|one| one.tenant_slug.as_str()).collect();
     let would = format!("the walls of {} would be looked at", slugs.join(", "));
-    trial::tell(session, would, Plan { operations })
+    dry_run::tell(session, would, Plan { operations })
 }
 
-async fn scan_one(tenant: &str, turn: Turn, request_id: String, session: &Session) -> Result<Scan, Failure> {
+async fn scan_one(
+    tenant: &str,
+    turn: SchedulingArgs,
+    request_id: String,
+    session: &Session,
+) -> Result<Scan, Failure> {
     let asked = v1::ScanIsolationRequest {
         request_id,
         tenant: tenant.to_owned(),
@@ -228,7 +233,7 @@ async fn scan_one(tenant: &str, turn: Turn, request_id: String, session: &Sessio
     let ended = wait::until_ended(session, &operation.id).await?;
     match ended.state() {
         operation::State::Done | operation::State::Undone => Ok(Scan::from(ended)),
-        _ => wait::verdict(&ended, Goal::Done).map(|()| Scan::from(ended)),
+        _ => wait::verdict(&ended, ExpectedOutcome::Done).map(|()| Scan::from(ended)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! `reeve isolation test`: the walls of a fleet as cases that a CI counts.
+//! `reeve isolation test`: runs the isolation checks as test cases, with a JUnit report for CI.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -7,12 +7,12 @@ use clap::Args as ClapArgs;
 use serde::Serialize;
 
 use super::{ReportArgs, everybody, findings, scan_one, was_looked_at};
-use crate::fail::{Exit, Failure};
-use crate::junit::{self, Case, Suite, Verdict};
+use crate::args::scheduling::SchedulingArgs;
+use crate::failure::{Exit, Failure};
+use crate::output::junit::{self, Case, Suite, Verdict};
+use crate::output::views::isolation::{Report, Scan};
+use crate::output::{Page, Show, col, table, wrap};
 use crate::session::Session;
-use crate::show::isolation::{Report, Scan};
-use crate::show::{Page, Show, col, table, wrap};
-use crate::turn::Turn;
 
 #[derive(Debug, ClapArgs)]
 pub struct Args {
@@ -114,7 +114,7 @@ fn verdict(suites: &[Suite]) -> Result<(), Failure> {
 }
 
 fn instances(report: &Report) -> Vec<Case> {
-    let case = |one: &crate::show::isolation::Audited| Case {
+    let case = |one: &crate::output::views::isolation::InstanceCheck| Case {
         name: format!("{} was looked at lately", one.agent),
         seconds: 0.0,
         verdict: match was_looked_at(one) {
@@ -154,7 +154,13 @@ fn open_findings(report: &Report) -> Vec<Case> {
 /// A tenant's scan. One that could not be made is a case, too, and the others go on, unless somebody left.
 async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure> {
     let began = Instant::now();
-    let scanned = scan_one(&tenant, Turn::queued(), reeve_client::request_id(), session).await;
+    let scanned = scan_one(
+        &tenant,
+        SchedulingArgs::queued(),
+        reeve_client::request_id(),
+        session,
+    )
+    .await;
     let (verdict, seen) = match scanned {
         Ok(scan) => judged(scan),
         Err(failure) if failure.exit == Exit::Interrupted => return Err(failure),

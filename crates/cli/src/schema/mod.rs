@@ -1,20 +1,20 @@
 //! `reeve schema`: pushes migration folders to the registry, and shows what it stores.
 
-mod output;
 mod push;
 mod show;
 mod upload;
+mod views;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 
-use crate::fail::Failure;
+use crate::failure::Failure;
+use crate::output::Freshness;
 use crate::session::Session;
-use crate::show::Freshness;
-use output::{Channels, Summary};
 pub(crate) use push::{layout_parser, read};
 pub(crate) use show::version_number;
 pub(crate) use upload::{PushOptions, push_folder};
+use views::{Channels, Summary};
 
 #[derive(Debug, Args)]
 pub struct Schema {

@@ -7,11 +7,11 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use reeve_client::v1::ErrorReason;
 use reeve_schema::{Folder, Layout, Options};
 
-use super::output::PushResult;
+use super::views::PushResult;
 use super::{PushOptions, push_folder};
-use crate::fail::Failure;
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
 use crate::session::Session;
-use crate::trial::Trial;
 
 /// Store a migration folder in the registry, or add its new versions
 #[derive(Debug, Args)]
@@ -37,7 +37,7 @@ pub struct Push {
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 pub(crate) fn layout_parser() -> impl TypedValueParser<Value = Layout> {

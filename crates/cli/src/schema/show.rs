@@ -4,9 +4,9 @@ use clap::Args;
 use reeve_client::v1;
 use reeve_schema::{File, chunks};
 
-use super::output::{Channel, Entry, Source};
-use crate::fail::{Exit, Failure};
-use crate::form::Form;
+use super::views::{Channel, Entry, Source};
+use crate::failure::{Exit, Failure};
+use crate::output::format::OutputFormat;
 use crate::session::Session;
 
 /// Show a pushed channel's versions, or the SQL of one
@@ -34,7 +34,7 @@ pub async fn run(args: Show, session: &Session) -> Result<(), Failure> {
     let sql = download(session, migration.file.as_ref())
         .await?
         .unwrap_or_default();
-    if matches!(session.form(), Form::Table | Form::Wide) {
+    if matches!(session.form(), OutputFormat::Table | OutputFormat::Wide) {
         return session.put(&sql).map(drop);
     }
     session.print(&Source {

@@ -8,7 +8,7 @@ use reeve_client::v1;
 use reeve_schema::{File, Folder, Migration, chunks};
 use tonic::Request;
 
-use crate::fail::Failure;
+use crate::failure::Failure;
 
 /// Chunk bytes in one request; the registry's default limit is 1 MiB.
 const BATCH_BYTES_MAX: usize = 768 << 10;

@@ -1,15 +1,15 @@
-//! `reeve tenant allowlist`: from where a tenant's services may come.
+//! `reeve tenant allowlist`: sets the networks from which a tenant's services may connect.
 
 use clap::Args;
 use reeve_client::v1;
 
 use super::get;
-use crate::fail::Failure;
+use crate::args::dry_run::DryRunArgs;
+use crate::args::scheduling::SchedulingArgs;
+use crate::failure::Failure;
+use crate::output::views::tenant::Tenant as Shown;
 use crate::session::Session;
-use crate::show::tenant::Tenant as Shown;
-use crate::trial::Trial;
-use crate::turn::Turn;
-use crate::wait::{Goal, Wait};
+use crate::wait::{ExpectedOutcome, WaitArgs};
 
 /// Show or set from where a tenant's services may come
 #[derive(Debug, Args)]
@@ -29,11 +29,11 @@ pub struct Allowlist {
     #[arg(long)]
     ends_all: bool,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
     #[command(flatten)]
-    turn: Turn,
+    turn: SchedulingArgs,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
 pub async fn run(args: Allowlist, session: &Session) -> Result<(), Failure> {
@@ -57,6 +57,6 @@ pub async fn run(args: Allowlist, session: &Session) -> Result<(), Failure> {
     let would = format!("the allowlist of {} would be changed", tenant.slug);
     let operation = answer.into_inner().operation;
     args.trial
-        .answer(session, would, operation, &args.wait, Goal::Done)
+        .answer(session, would, operation, &args.wait, ExpectedOutcome::Done)
         .await
 }

@@ -1,4 +1,4 @@
-//! `reeve tenant create`: claims reserved, database made, schema migrated, doors opened.
+//! `reeve tenant create`: starts the operation that onboards a tenant.
 
 use std::collections::HashMap;
 
@@ -7,12 +7,12 @@ use reeve_client::v1::{self, ErrorReason, claim::Kind};
 use reeve_domain::tenant::Setting;
 use reeve_proto::convert;
 
-use crate::fail::Failure;
+use crate::args::dry_run::DryRunArgs;
+use crate::args::scheduling::PriorityArgs;
+use crate::failure::Failure;
+use crate::output::views::tenant::Tenant as Shown;
 use crate::session::Session;
-use crate::show::tenant::Tenant as Shown;
-use crate::trial::Trial;
-use crate::turn::Order;
-use crate::wait::{self, Goal, Wait};
+use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
 pub(super) const DEFAULT_CHANNEL: &str = "ehr";
 
@@ -67,11 +67,11 @@ pub struct Create {
     #[arg(long, value_parser = super::setting::pair, value_name = "NAME=VALUE")]
     setting: Vec<(String, Setting)>,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
     #[command(flatten)]
-    order: Order,
+    order: PriorityArgs,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -92,7 +92,7 @@ pub async fn run(args: Create, session: &Session) -> Result<(), Failure> {
             let would = format!("{} would be created", args.slug);
             args.trial.print(session, would, Shown::from(unborn(tenant)))
         }
-        None => wait::answer(session, answer.operation, &args.wait, Goal::Done).await,
+        None => wait::answer(session, answer.operation, &args.wait, ExpectedOutcome::Done).await,
     }
 }
 
@@ -161,7 +161,7 @@ fn order(args: &Create, schema_version: u32, request_id: String) -> Result<v1::C
 }
 
 fn claims(args: &Create) -> Result<Vec<v1::Claim>, Failure> {
-    let claims = crate::claim::from_flags([
+    let claims = crate::args::claim::from_flags([
         ("--domain", Kind::Domain, &args.domain),
         ("--header", Kind::Header, &args.header),
         ("--subject", Kind::Subject, &args.subject),
@@ -184,13 +184,13 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Words {
+    struct TestCli {
         #[command(flatten)]
         create: Create,
     }
 
     fn order_of(words: &[&str]) -> Result<v1::CreateTenantRequest, Failure> {
-        let words = Words::parse_from(["x"].iter().chain(words));
+        let words = TestCli::parse_from(["x"].iter().chain(words));
         order(&words.create, 0, "r-1".into())
     }
 
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn a_domain_that_is_none_is_usage() {
         let refused = order_of(&["cho-ray", "--region", "vn", "--domain", "no spaces"]).unwrap_err();
-        assert_eq!(refused.exit, crate::fail::Exit::Usage);
+        assert_eq!(refused.exit, crate::failure::Exit::Usage);
         assert!(label("tier").is_err() && label("=1").is_err());
     }
 }

@@ -1,15 +1,15 @@
-//! `reeve tenant delete`: doors closed, database and roles dropped, absence proved, claims freed.
+//! `reeve tenant delete`: starts the operation that drops a tenant's database and roles.
 
 use clap::Args;
 use reeve_client::v1;
 
 use super::get;
-use crate::confirm::{Stake, confirmed};
-use crate::fail::Failure;
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::DryRunArgs;
+use crate::args::scheduling::SchedulingArgs;
+use crate::failure::Failure;
 use crate::session::Session;
-use crate::trial::Trial;
-use crate::turn::Turn;
-use crate::wait::{Goal, Wait};
+use crate::wait::{ExpectedOutcome, WaitArgs};
 
 /// Offboard a tenant and destroy its data
 #[derive(Debug, Args)]
@@ -23,16 +23,16 @@ pub struct Delete {
     #[arg(long, value_name = "SLUG")]
     confirm: Option<String>,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
     #[command(flatten)]
-    turn: Turn,
+    turn: SchedulingArgs,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
 }
 
 pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let (tenant, _) = get(session, &args.tenant).await?;
-    let stake = Stake {
+    let stake = Confirmation {
         word: &tenant.slug,
         stays: format!("{} was not deleted", tenant.slug),
         warning: format!("this destroys all data of {} ({})", tenant.slug, tenant.id),
@@ -51,6 +51,6 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let would = format!("{} would be deleted, with all its data", tenant.slug);
     let operation = answer.into_inner().operation;
     args.trial
-        .answer(session, would, operation, &args.wait, Goal::Done)
+        .answer(session, would, operation, &args.wait, ExpectedOutcome::Done)
         .await
 }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_client::v1;
 use reeve_domain::tenant::Setting;
-use reeve_domain::words::Claim;
+use reeve_domain::values::Claim;
 use reeve_proto::convert;
 
 use super::setting;
-use crate::fail::Failure;
+use crate::failure::Failure;
 use crate::session::Session;
 
 #[derive(Clone)]

@@ -1,24 +1,24 @@
-//! `reeve tenant`: customers, each with a database of its own.
+//! `reeve tenant`: creates, lists, changes and deletes tenants.
 
 mod allowlist;
 mod apply;
 mod create;
 mod delete;
-mod door;
 mod edit;
 mod set;
 pub(crate) mod setting;
+mod suspend;
 
 use clap::{Args, Subcommand, ValueEnum};
 use reeve_client::v1::{self, operation, tenant};
 
-use crate::fail::Failure;
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::output::views::health::Health;
+use crate::output::views::operation::Operation;
+use crate::output::views::tenant::{Status, Tenant as Shown, Tenants};
 use crate::session::Session;
-use crate::show::Freshness;
-use crate::show::health::Health;
-use crate::show::operation::Operation;
-use crate::show::tenant::{Status, Tenant as Shown, Tenants};
-use crate::trial::Trial;
 use crate::{group, op};
 
 #[derive(Debug, Args)]
@@ -40,19 +40,19 @@ enum Verb {
     #[command(
         after_help = "Examples:\n  reeve tenant get cho-ray\n  reeve tenant get t_0123456789ab -o json"
     )]
-    Get(Named),
+    Get(TenantArg),
     /// Show how a tenant fares: its state, its hosts, its last operation
     #[command(after_help = "Examples:\n  reeve tenant status cho-ray")]
-    Status(Named),
+    Status(TenantArg),
     Set(set::Set),
     Allowlist(allowlist::Allowlist),
-    Suspend(door::Suspend),
-    Resume(door::Resume),
+    Suspend(suspend::Suspend),
+    Resume(suspend::Resume),
     Delete(delete::Delete),
 }
 
 #[derive(Debug, Args)]
-struct Named {
+struct TenantArg {
     /// Its id or slug
     tenant: String,
 }
@@ -100,8 +100,8 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Status(named) => status(&named.tenant, session).await,
         Verb::Set(args) => set::run(args, session).await,
         Verb::Allowlist(args) => allowlist::run(args, session).await,
-        Verb::Suspend(args) => door::suspend(args, session).await,
-        Verb::Resume(args) => door::resume(args, session).await,
+        Verb::Suspend(args) => suspend::suspend(args, session).await,
+        Verb::Resume(args) => suspend::resume(args, session).await,
         Verb::Delete(args) => delete::run(args, session).await,
     }
 }
@@ -124,7 +124,12 @@ pub async fn get(session: &Session, named: &str) -> Result<(v1::Tenant, Freshnes
 }
 
 /// What a change has made of one, or would make.
-fn print(tenant: Option<v1::Tenant>, would: String, trial: Trial, session: &Session) -> Result<(), Failure> {
+fn print(
+    tenant: Option<v1::Tenant>,
+    would: String,
+    trial: DryRunArgs,
+    session: &Session,
+) -> Result<(), Failure> {
     match tenant {
         Some(tenant) => trial.print(session, would, Shown::from(tenant)),
         None => Ok(()),

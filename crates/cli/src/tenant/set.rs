@@ -6,10 +6,10 @@ use reeve_domain::tenant::Setting;
 
 use super::edit::{Edit, Fields};
 use super::{create::label, get, setting};
-use crate::claim;
-use crate::fail::Failure;
+use crate::args::claim;
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
 use crate::session::Session;
-use crate::trial::Trial;
 
 const HELP: &str = "Examples:
   reeve tenant set cho-ray --add-domain choray.example --remove-domain cho-ray.example
@@ -58,7 +58,7 @@ pub struct Set {
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     unlabel: Vec<String>,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
 }
 
 pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {

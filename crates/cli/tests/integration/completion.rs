@@ -1,4 +1,6 @@
-//! What shells complete and what `man` shows, by the real ones and over every verb. `scripts/setup.sh test` installs them.
+//! Shell completions and manual pages for every command, checked with the real shells and `man`.
+//!
+//! `scripts/setup.sh test` installs them.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::pty::Terminal;
+use crate::fixtures::pty::Terminal;
 
 fn reeve(words: &[&str]) -> Result<Output> {
     let ran = Command::new(env!("CARGO_BIN_EXE_reeve"))

@@ -1,43 +1,18 @@
 //! Integration tests of the `reeve` command, against real fleets.
 
-// Fixtures.
-mod admin;
-mod ashes;
-mod nowhere;
-mod page;
-mod pty;
-#[path = "../../../agent/tests/integration/seeds/mod.rs"]
+mod cluster;
+mod credentials;
+mod fixtures;
+mod fleet;
+mod recovery;
+#[path = "../../../agent/tests/integration/violations/mod.rs"]
 #[allow(dead_code, reason = "these tests do not revert what they seed")]
 mod seeds;
-mod webhook;
 
-// Tests.
-mod alerts;
-mod bundle;
-mod clock;
+mod api_coverage;
 mod completion;
-mod connect;
 mod explain;
-mod foreign_files;
-mod group_config;
-mod health;
-mod isolation;
-mod last_release;
-mod live;
-mod members;
-mod mirror;
-mod networks;
-mod nouns;
-mod operations;
-mod proxy;
-mod records;
-mod schema;
-mod secrets;
-mod secrets_nowhere;
-mod tenant_files;
-mod tenants;
+mod file_overwrite;
+mod interactive;
 mod terminal;
-mod total_loss;
 mod transcripts;
-mod turns;
-mod waiting;

@@ -1,11 +1,11 @@
-//! What a person sees on a terminal of a given width, and what a program gets that is none: through a real one.
+//! Output on a pseudo-terminal of a given width, compared with output to a pipe.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
 
-use crate::pty::Terminal;
+use crate::fixtures::pty::Terminal;
 
 const LONG: &str = "/somewhere/far/below/the/home/of/somebody/with/a/long/name/client.crt";
 

@@ -1,4 +1,4 @@
-//! What the program says, letter by letter, against a real fleet: each noun's happy path, an error of it, and the forms.
+//! Compares the exact output of commands against a real fleet with recorded transcripts.
 //!
 //! A file in `transcripts/` is a sitting at a shell; they are held one after the other, by name. `$` begins a command, `|` a line of standard output, `!` one of standard
 //! error, `=` the exit code. `{op}` is the last operation's id, `{dir}` a folder. What is different each time has a name in

@@ -1,8 +1,8 @@
-//! The time, as the memory counts it. To read it exactly is about a fifth of what a resolve from memory takes.
+//! The cache's clock. An exact reading would take about a fifth of the time of a cached resolve.
 
 use std::time::Instant;
 
-use super::rules::Moment;
+use super::expiry::CacheTime;
 
 /// The kernel's coarse clock is a tick behind, which is 10 ms at the most; a busy host may hold a tick back.
 #[cfg(target_os = "linux")]
@@ -24,19 +24,19 @@ impl Clock {
         }
     }
 
-    pub(super) fn at(&self, instant: Instant) -> Moment {
-        Moment::of(instant, self.began)
+    pub(super) fn at(&self, instant: Instant) -> CacheTime {
+        CacheTime::of(instant, self.began)
     }
 
     /// Now, or a little later: what holds until then holds now.
     #[cfg(target_os = "linux")]
     #[inline]
-    pub(super) fn soon(&self) -> Moment {
-        Moment(coarse_ns() - self.began_ns + BEHIND_NS_MAX)
+    pub(super) fn soon(&self) -> CacheTime {
+        CacheTime(coarse_ns() - self.began_ns + BEHIND_NS_MAX)
     }
 
     #[cfg(not(target_os = "linux"))]
-    pub(super) fn soon(&self) -> Moment {
+    pub(super) fn soon(&self) -> CacheTime {
         self.at(Instant::now())
     }
 }

@@ -1,4 +1,4 @@
-//! What this process remembers of the registry's answers, by claim.
+//! The in-memory cache of resolutions, keyed by claim.
 //!
 //! ```text
 //! watch  ─► listed, changed, heard ─┐
@@ -10,9 +10,10 @@
 //! Correctness never rests on it: a fenced PostgreSQL refuses by itself.
 
 mod clock;
-mod homes;
-mod near;
-mod rules;
+mod expiry;
+mod intern;
+mod local;
+pub(crate) mod responses;
 mod shard;
 mod tenants;
 #[cfg(test)]
@@ -32,15 +33,13 @@ use hashbrown::{DefaultHashBuilder, hash_table};
 use parking_lot::{Mutex, RwLock};
 use reeve_domain::TenantId;
 
-pub use self::rules::{GRACE, LEASE, Lookup};
-use self::{
-    clock::Clock,
-    homes::Homes,
-    near::Near,
-    rules::{Moment, Stamp},
-    shard::{SHARDS, Shard, part_of},
-    tenants::Tenants,
-};
+use self::clock::Clock;
+use self::expiry::{CacheTime, Stamp};
+pub use self::expiry::{GRACE, LEASE, Lookup};
+use self::intern::GroupInterner;
+use self::local::LocalCache;
+use self::shard::{SHARDS, Shard, part_of};
+use self::tenants::TenantIndex;
 use crate::{Error, Resolution, Selector, v1};
 
 /// Claims of nobody are remembered up to this many: a Host header costs an attacker nothing.
@@ -51,7 +50,7 @@ const UNHEARD: i64 = i64::MIN;
 /// Answers by claim, safe to read from any task.
 pub struct Cache {
     shards: Box<[Shard]>,
-    near: Near,
+    near: LocalCache,
     nobodies: RwLock<HashMap<Box<str>, Stamp>>,
     /// Quick, and enough for names that the registry has let in; those of nobody, which anybody makes up, have the standard
     /// library's own.
@@ -59,7 +58,7 @@ pub struct Cache {
     clock: Clock,
     /// Up to when the watch vouches. It moves after what was heard is in the maps, and is read before them.
     heard: AtomicI64,
-    writing: Mutex<Writing>,
+    writing: Mutex<WriterState>,
 }
 
 /// A claim of a tenant's.
@@ -71,7 +70,7 @@ struct Entry {
 
 /// What became of an answer.
 #[derive(Debug, PartialEq)]
-pub enum Learnt {
+pub enum InsertOutcome {
     Taken,
     /// Something newer is known; under the claim that was asked for a tenant, nobody, or nothing at all.
     Overtaken(Option<Option<Arc<Resolution>>>),
@@ -79,9 +78,9 @@ pub enum Learnt {
 
 /// What only writers need; holding it orders all changes.
 #[derive(Default)]
-struct Writing {
-    tenants: Tenants,
-    homes: Homes,
+struct WriterState {
+    tenants: TenantIndex,
+    homes: GroupInterner,
     /// Where the watch stands. Zero: it never finished a listing.
     watched: u64,
     /// Tenants seen in a listing that is under way.
@@ -92,7 +91,7 @@ impl Default for Cache {
     fn default() -> Cache {
         Cache {
             shards: (0..SHARDS).map(|_| Shard::default()).collect(),
-            near: Near::default(),
+            near: LocalCache::default(),
             nobodies: RwLock::default(),
             hasher: DefaultHashBuilder::default(),
             clock: Clock::begin(),
@@ -118,7 +117,7 @@ impl Cache {
     }
 
     #[inline]
-    fn judged(&self, selector: &Selector, now: Moment) -> Lookup {
+    fn judged(&self, selector: &Selector, now: CacheTime) -> Lookup {
         // Before the entry: it vouches for what was there when it was said, and not for what has gone since.
         let heard = self.vouched();
         let (key, hash) = (selector.key(), self.hash(selector.key()));
@@ -145,16 +144,16 @@ impl Cache {
         resolution: Arc<Resolution>,
         revision: u64,
         as_of: Instant,
-    ) -> Learnt {
+    ) -> InsertOutcome {
         let mut writing = self.writing.lock();
         let stamp = Stamp::new(revision, self.clock.at(as_of), writing.guards(revision));
         let resolution = named(resolution, asked);
         if self.put(&mut writing, resolution, stamp) {
-            return Learnt::Taken;
+            return InsertOutcome::Taken;
         }
         let known = self.entry(asked.key()).map(|held| Some(held.known));
         let nobody = || self.nobody(asked.key()).filter(|stamp| !stamp.is_refusal());
-        Learnt::Overtaken(known.or_else(|| nobody().map(|_| None)))
+        InsertOutcome::Overtaken(known.or_else(|| nobody().map(|_| None)))
     }
 
     /// Takes "nobody", true at `revision`; zero when the answer did not say.
@@ -281,22 +280,22 @@ impl Cache {
             .checked_add(std::time::Duration::from_nanos(nanos))
     }
 
-    fn hear(&self, writing: &mut Writing, revision: u64, as_of: Instant) {
+    fn hear(&self, writing: &mut WriterState, revision: u64, as_of: Instant) {
         if writing.watched > 0 {
             writing.watched = writing.watched.max(revision);
             self.heard.fetch_max(self.clock.at(as_of).0, Ordering::Release);
         }
     }
 
-    fn vouched(&self) -> Option<Moment> {
+    fn vouched(&self) -> Option<CacheTime> {
         match self.heard.load(Ordering::Acquire) {
             UNHEARD => None,
-            heard => Some(Moment(heard)),
+            heard => Some(CacheTime(heard)),
         }
     }
 
     /// Whether it was taken: not when something newer is known of any of its claims.
-    fn put(&self, writing: &mut Writing, resolution: Arc<Resolution>, stamp: Stamp) -> bool {
+    fn put(&self, writing: &mut WriterState, resolution: Arc<Resolution>, stamp: Stamp) -> bool {
         if self.is_overtaken(writing, &resolution, stamp.revision()) {
             return false;
         }
@@ -324,7 +323,7 @@ impl Cache {
     }
 
     /// Whether any of the claims already leads to something newer.
-    fn is_overtaken(&self, writing: &Writing, new: &Resolution, revision: u64) -> bool {
+    fn is_overtaken(&self, writing: &WriterState, new: &Resolution, revision: u64) -> bool {
         new.words.names().any(|(_, name)| match self.entry(name) {
             Some(Entry { known, stamp }) if known.tenant == new.tenant => {
                 known.changed > new.changed || known.changed == new.changed && stamp.revision() > revision
@@ -336,7 +335,7 @@ impl Cache {
         })
     }
 
-    fn remove(&self, writing: &mut Writing, tenant: &TenantId, revision: u64) {
+    fn remove(&self, writing: &mut WriterState, tenant: &TenantId, revision: u64) {
         let Some(known) = writing.tenants.get(tenant).cloned() else {
             return;
         };
@@ -350,7 +349,7 @@ impl Cache {
     }
 
     /// Forgets a tenant that no claim leads to any more.
-    fn leave(&self, writing: &mut Writing, known: &Resolution) {
+    fn leave(&self, writing: &mut WriterState, known: &Resolution) {
         if let Some(known) = writing.tenants.get(&known.tenant)
             && !known
                 .words
@@ -436,7 +435,7 @@ impl Entry {
     }
 }
 
-impl Writing {
+impl WriterState {
     /// Whether changes after `revision` are all still to come by watch.
     fn guards(&self, revision: u64) -> bool {
         self.watched > 0 && revision >= self.watched

@@ -1,4 +1,4 @@
-//! One part of all claims, behind a lock that readers do not share.
+//! One shard of the cache, behind a lock that readers on different threads do not contend for.
 //!
 //! Taking a lock writes to it, also to read. Of one that all cores take, the line of the processor's cache is mostly at
 //! another core, and fetching it costs as much as all the rest of a look. So each thread has its own, and a writer takes all.

@@ -1,4 +1,4 @@
-//! All tenants that are remembered under any claim, by their ids.
+//! Indexes the cached tenants by id.
 
 use std::{hash::BuildHasher, sync::Arc};
 
@@ -10,12 +10,12 @@ use crate::Resolution;
 
 /// In parts, as the claims are, so that they do not grow all at once.
 #[derive(Default)]
-pub(super) struct Tenants {
+pub(super) struct TenantIndex {
     parts: [HashTable<Arc<Resolution>>; SHARDS],
     hasher: DefaultHashBuilder,
 }
 
-impl Tenants {
+impl TenantIndex {
     pub(super) fn get(&self, tenant: &TenantId) -> Option<&Arc<Resolution>> {
         let hash = self.hasher.hash_one(tenant);
         self.parts[part_of(hash)].find(hash, |held| held.tenant == *tenant)

@@ -1,10 +1,11 @@
-//! The rules of remembering, with time and revisions passed in.
+//! Tests of the cache, with explicit times and revisions.
 
 use std::time::Duration;
 
 use reeve_proto::v1::tenant::State;
 
-use super::{rules::UNKNOWN_LEASE, *};
+use super::expiry::UNKNOWN_LEASE;
+use super::*;
 
 fn wire(tenant: u8, state: State, changed: u64, more: &[&Selector]) -> v1::Resolution {
     let own = slug(tenant);
@@ -264,18 +265,18 @@ fn strangers_cannot_fill_the_memory() {
 fn an_answer_that_was_overtaken_says_by_what() {
     let (cache, now) = (Cache::default(), Instant::now());
     let (new, old) = (resolution(1, State::Active, 9), resolution(1, State::Active, 5));
-    assert_eq!(cache.learn(&slug(1), new.clone(), 9, now), Learnt::Taken);
+    assert_eq!(cache.learn(&slug(1), new.clone(), 9, now), InsertOutcome::Taken);
     assert_eq!(
         cache.learn(&slug(1), old.clone(), 7, now),
-        Learnt::Overtaken(Some(Some(new)))
+        InsertOutcome::Overtaken(Some(Some(new)))
     );
     cache.learn_nobody(&slug(1), 11, now);
     assert_eq!(
         cache.learn(&slug(1), old.clone(), 7, now),
-        Learnt::Overtaken(Some(None))
+        InsertOutcome::Overtaken(Some(None))
     );
     // Under another name of the same tenant nothing is known at all.
-    assert_eq!(cache.learn(&slug(2), old, 7, now), Learnt::Overtaken(None));
+    assert_eq!(cache.learn(&slug(2), old, 7, now), InsertOutcome::Overtaken(None));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What a node said instead of an answer, sorted by what the caller would do next.
+//! Converts a gRPC status into an `Error`, classified by what the caller should do next.
 
 use std::{fmt, time::Duration};
 

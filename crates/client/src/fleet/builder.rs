@@ -1,25 +1,22 @@
-//! How a service makes its fleet.
+//! Configures a `Fleet` and starts its background tasks.
 
 use std::sync::Arc;
 
 use reeve_pki::Credentials;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use super::{ASKING_MAX, Fleet, Rooms};
-use crate::{
-    Error, IdentityFiles, Limits, acknowledge,
-    away::Away,
-    cache::Cache,
-    counts::Counts,
-    flight::Flights,
-    identity,
-    pools::{Budget, Pools},
-    rpc::Api,
-    watch::Watch,
-};
+use super::reachability::Reachability;
+use super::{ASKING_MAX, Fleet, FleetInner};
+use crate::cache::Cache;
+use crate::pools::{Budget, Pools, acknowledge};
+use crate::rpc::Api;
+use crate::single_flight::SingleFlight;
+use crate::stats::counters::Counters;
+use crate::watch::Watch;
+use crate::{Error, IdentityFiles, Limits, identity};
 
 /// Who this service is.
-enum Who {
+enum IdentitySource {
     InMemory(Credentials),
     OnDisk(IdentityFiles),
 }
@@ -27,7 +24,7 @@ enum Who {
 /// What a fleet is made of; see [`Fleet::builder`].
 pub struct Builder {
     nodes: Vec<String>,
-    identity: Option<Who>,
+    identity: Option<IdentitySource>,
     network: String,
     limits: Limits,
     watch: bool,
@@ -43,13 +40,13 @@ impl Builder {
     /// This service's certificate, key and the cluster's root, as files. At half of its life the certificate is renewed,
     /// in use and on disk; processes may share the files.
     pub fn identity(mut self, files: IdentityFiles) -> Builder {
-        self.identity = Some(Who::OnDisk(files));
+        self.identity = Some(IdentitySource::OnDisk(files));
         self
     }
 
     /// The same from memory, where it is renewed; who starts again needs one that has not ended.
     pub fn credentials(mut self, credentials: Credentials) -> Builder {
-        self.identity = Some(Who::InMemory(credentials));
+        self.identity = Some(IdentitySource::InMemory(credentials));
         self
     }
 
@@ -74,8 +71,8 @@ impl Builder {
     /// Starts the fleet. Needs a tokio runtime, and no registry: the first call dials.
     pub fn build(self) -> Result<Fleet, Error> {
         let (credentials, files) = match self.identity {
-            Some(Who::OnDisk(files)) => (files.credentials()?, Some(files)),
-            Some(Who::InMemory(credentials)) => (credentials, None),
+            Some(IdentitySource::OnDisk(files)) => (files.credentials()?, Some(files)),
+            Some(IdentitySource::InMemory(credentials)) => (credentials, None),
             None => {
                 return Err(Error::Invalid {
                     what: "identity",
@@ -92,7 +89,7 @@ impl Builder {
             Arc::new(Cache::default()),
             Arc::new(Pools::new(self.limits, Budget::of_process(), instance, said)),
         );
-        let counts = Arc::new(Counts::default());
+        let counts = Arc::new(Counters::default());
         let (ready, is_ready) = watch::channel(false);
         let watching = self.watch.then(|| {
             let watch = Watch {
@@ -107,15 +104,15 @@ impl Builder {
         });
         let acknowledging = tokio::spawn(acknowledge::run(api.clone(), pools.held().clone(), due));
         let renewing = tokio::spawn(identity::keep_fresh(api.clone(), credentials, files));
-        let rooms = Rooms {
+        let rooms = FleetInner {
             server_ca: Default::default(),
             api,
             network: self.network,
             cache,
             pools,
-            flights: Flights::default(),
+            flights: SingleFlight::default(),
             asking: Semaphore::new(ASKING_MAX),
-            away: Away::default(),
+            away: Reachability::default(),
             ready: is_ready,
             counts,
             tasks: watching.into_iter().chain([acknowledging, renewing]).collect(),

@@ -11,10 +11,8 @@ use sqlx::{
 };
 use tonic::Status;
 
-use crate::{
-    Error, Fleet, Host, Resolution, Selector, Setting,
-    resolution::{Home, Words},
-};
+use crate::resolution::{GroupEndpoints, PackedStrings};
+use crate::{Error, Fleet, Host, Resolution, Selector, Setting};
 
 /// How long a pool that leads nowhere lets its callers wait.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -42,7 +40,7 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// A tenant's pools lead nowhere until [`database`](FleetMock::database) names a PostgreSQL: a query fails then, soon.
 #[derive(Clone)]
 pub struct FleetMock {
-    script: Arc<Script>,
+    script: Arc<MockRegistry>,
     fleet: Fleet,
 }
 
@@ -62,12 +60,12 @@ pub enum Failure {
 
 /// What the mock answers by.
 #[derive(Default)]
-pub(crate) struct Script {
-    told: Mutex<Told>,
+pub(crate) struct MockRegistry {
+    told: Mutex<MockState>,
 }
 
 #[derive(Default)]
-struct Told {
+struct MockState {
     tenants: HashMap<Selector, Arc<Resolution>>,
     failures: HashMap<Selector, Failure>,
     databases: HashMap<TenantId, PgConnectOptions>,
@@ -77,7 +75,7 @@ struct Told {
 impl FleetMock {
     /// A fleet without tenants.
     pub fn new() -> FleetMock {
-        let script = Arc::new(Script::default());
+        let script = Arc::new(MockRegistry::default());
         let fleet = Fleet::played(script.clone());
         FleetMock { script, fleet }
     }
@@ -137,7 +135,7 @@ impl Default for FleetMock {
     }
 }
 
-impl Script {
+impl MockRegistry {
     pub(crate) fn resolve(&self, name: &Selector) -> Result<Arc<Resolution>, Error> {
         let told = self.told.lock();
         if let Some(failure) = told.failures.get(name) {
@@ -185,7 +183,7 @@ impl Failure {
 
 fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
     let database = tenant.to_string();
-    let words = Words::new(slug, &format!("{tenant}_a"), &database, names.iter().cloned());
+    let words = PackedStrings::new(slug, &format!("{tenant}_a"), &database, names.iter().cloned());
     Resolution {
         tenant: tenant.clone(),
         state: State::Active,
@@ -195,7 +193,7 @@ fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
         schema_version: 1,
         changed: Revision(1),
         not_ready: None,
-        home: Arc::new(Home {
+        home: Arc::new(GroupEndpoints {
             region: "mock".to_owned(),
             group: "mock".to_owned(),
             write: Some(Host {

@@ -1,4 +1,4 @@
-//! The files of an identity: chain, key, and the root that is trusted.
+//! Reads and replaces a service's certificate chain, key and trusted root on disk.
 
 use std::{
     ffi::OsString,
@@ -22,7 +22,7 @@ pub struct IdentityFiles {
 }
 
 /// Who renews now, of all processes with the same files.
-pub(super) enum Turn {
+pub(super) enum RenewalLock {
     /// This process, until the file is dropped.
     Ours {
         _lock: File,
@@ -65,9 +65,9 @@ impl IdentityFiles {
             why: format!("{} {why}", self.chain.display()),
         };
         let _lock = match self.turn() {
-            Turn::Ours { _lock: lock } => lock,
-            Turn::Anothers => return Ok(()),
-            Turn::Nobodys => {
+            RenewalLock::Ours { _lock: lock } => lock,
+            RenewalLock::Anothers => return Ok(()),
+            RenewalLock::Nobodys => {
                 return Err(refused(
                     "cannot be replaced; keep certificate and key in two files, in a writable folder",
                 ));
@@ -94,12 +94,12 @@ impl IdentityFiles {
         })
     }
 
-    pub(super) fn turn(&self) -> Turn {
+    pub(super) fn turn(&self) -> RenewalLock {
         // Writing the chain would destroy a key that is kept in the same file.
         if fs::canonicalize(&self.chain)
             .is_ok_and(|chain| fs::canonicalize(&self.key).is_ok_and(|key| key == chain))
         {
-            return Turn::Nobodys;
+            return RenewalLock::Nobodys;
         }
         let mut path = self.chain.clone().into_os_string();
         path.push(".lock");
@@ -120,11 +120,11 @@ impl IdentityFiles {
             .map_err(TryLockError::Error)
             .and_then(|file| file.try_lock().map(|()| file));
         match locked {
-            Ok(file) => Turn::Ours { _lock: file },
-            Err(TryLockError::WouldBlock) => Turn::Anothers,
+            Ok(file) => RenewalLock::Ours { _lock: file },
+            Err(TryLockError::WouldBlock) => RenewalLock::Anothers,
             Err(TryLockError::Error(error)) => {
                 warn!(%error, chain = %self.chain.display(), "a renewed certificate cannot be kept on disk");
-                Turn::Nobodys
+                RenewalLock::Nobodys
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Who a service is, for as long as it runs: its certificate is renewed at half of its life.
+//! Renews a service's certificate at half its lifetime.
 //!
 //! ```text
 //! half of its life ─► is a newer one on disk? ─┬─► yes: taken
@@ -15,7 +15,7 @@ use reeve_proto::v1::RenewCertificateRequest;
 use tonic::Request;
 
 pub use self::files::IdentityFiles;
-use self::files::Turn;
+use self::files::RenewalLock;
 use crate::{
     Error,
     rpc::Api,
@@ -31,7 +31,7 @@ const ANOTHERS_PAUSE: Duration = Duration::from_secs(1);
 
 /// What one certificate's renewal came to.
 #[derive(Debug, PartialEq, Eq)]
-enum Done {
+enum RenewalOutcome {
     Renewed,
     /// Somebody else had put a newer one on disk.
     Taken,
@@ -52,7 +52,7 @@ pub(crate) async fn keep_fresh(api: Api, credentials: Credentials, files: Option
             continue;
         }
         let pause = match renew(&api, &credentials, files.as_ref()).await {
-            Ok(Done::Later) => ANOTHERS_PAUSE,
+            Ok(RenewalOutcome::Later) => ANOTHERS_PAUSE,
             Ok(done) => {
                 info!(?done, "this service's certificate is another one");
                 PAUSE
@@ -66,27 +66,31 @@ pub(crate) async fn keep_fresh(api: Api, credentials: Credentials, files: Option
     }
 }
 
-async fn renew(api: &Api, credentials: &Credentials, files: Option<&IdentityFiles>) -> Result<Done, Error> {
+async fn renew(
+    api: &Api,
+    credentials: &Credentials,
+    files: Option<&IdentityFiles>,
+) -> Result<RenewalOutcome, Error> {
     // Held until the files are written: of several processes with the same files one renews, and the others take it.
-    let turn = files.map_or(Turn::Nobodys, IdentityFiles::turn);
+    let turn = files.map_or(RenewalLock::Nobodys, IdentityFiles::turn);
     if let Some(files) = files {
         match files.take_newer(credentials) {
-            Ok(true) => return Ok(Done::Taken),
+            Ok(true) => return Ok(RenewalOutcome::Taken),
             Ok(false) => {}
             // What is in use is good all the same, and is renewed from memory.
             Err(error) => warn!(%error, "the certificate on disk cannot be used"),
         }
-        if matches!(turn, Turn::Anothers) {
-            return Ok(Done::Later);
+        if matches!(turn, RenewalLock::Anothers) {
+            return Ok(RenewalOutcome::Later);
         }
     }
     let (chain, own) = request_certificate(api, credentials).await?;
-    if let (Some(files), Turn::Ours { .. }) = (files, &turn)
+    if let (Some(files), RenewalLock::Ours { .. }) = (files, &turn)
         && let Err(error) = files.write(&chain, &own.key_pem)
     {
         warn!(%error, "the renewed certificate is in use, and not on disk");
     }
-    Ok(Done::Renewed)
+    Ok(RenewalOutcome::Renewed)
 }
 
 /// Gets a certificate for a new key and puts both to use. Returns them for writing to disk.

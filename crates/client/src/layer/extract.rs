@@ -1,4 +1,4 @@
-//! `TenantDb` as an argument of axum's handlers, and refusals as their answers.
+//! axum support: `TenantDb` as an extractor, and `Refused` as a response.
 
 use axum::{
     body::Body,
@@ -7,7 +7,7 @@ use axum::{
 };
 use http::{StatusCode, request::Parts};
 
-use super::answer;
+use super::rejection;
 use crate::{Refused, TenantDb, trace::error};
 
 impl<S: Sync> FromRequestParts<S> for TenantDb {
@@ -24,6 +24,6 @@ impl<S: Sync> FromRequestParts<S> for TenantDb {
 
 impl IntoResponse for Refused {
     fn into_response(self) -> Response {
-        answer::http(&self).map(Body::new)
+        rejection::http(&self).map(Body::new)
     }
 }

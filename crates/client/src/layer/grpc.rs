@@ -1,4 +1,4 @@
-//! What gRPC callers are told at a service's door, and what tonic knows of them.
+//! The middleware's gRPC support: detects gRPC requests, builds their statuses, reads the peer address.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! The door of a service as an interceptor of tonic's.
+//! A tonic interceptor that finds the tenant of each call.
 //!
 //! ```text
 //! call ─► read ─► look up ─┬─ in memory ─► they disagree: refused    they agree: TenantDb ─► method ─► tenant()
@@ -17,7 +17,7 @@ use http::{Extensions, Uri};
 use tonic::{Request, Status, body::Body, service::Interceptor};
 use tower::util::MapRequestLayer;
 
-use super::Door;
+use super::Admission;
 use crate::{
     Error, Fleet, Refused, TenantDb,
     select::{Select, SelectorCandidate},
@@ -28,7 +28,7 @@ use crate::{
 /// [`Verified`](crate::select::Verified).
 #[derive(Clone)]
 pub struct TenantInterceptor {
-    door: Arc<Door>,
+    door: Arc<Admission>,
 }
 
 /// What [`keep_host`] returns.
@@ -36,17 +36,17 @@ pub type KeepHost = MapRequestLayer<fn(http::Request<Body>) -> http::Request<Bod
 
 /// The target of a call, with the host that was asked for.
 #[derive(Clone)]
-struct Asked(Uri);
+struct RequestUri(Uri);
 
 /// A tenant that is being looked for.
 #[derive(Clone)]
-struct Finding(Shared<BoxFuture<'static, Result<TenantDb, Refused>>>);
+struct PendingTenant(Shared<BoxFuture<'static, Result<TenantDb, Refused>>>);
 
 /// For `Server::builder().layer(…)`: keeps the host that a call asks for, which tonic shows no interceptor. Without it a
 /// [`TenantInterceptor`] that goes by hosts lets nobody in.
 pub fn keep_host() -> KeepHost {
     let keep: fn(http::Request<Body>) -> http::Request<Body> = |mut request| {
-        let asked = Asked(request.uri().clone());
+        let asked = RequestUri(request.uri().clone());
         request.extensions_mut().insert(asked);
         request
     };
@@ -73,10 +73,10 @@ pub(super) fn found(
     extensions: &Extensions,
 ) -> impl Future<Output = Result<Option<TenantDb>, Refused>> + Send + use<> {
     let tenant = extensions.get::<TenantDb>().cloned();
-    let finding = extensions.get::<Finding>().cloned();
+    let finding = extensions.get::<PendingTenant>().cloned();
     async move {
         match (tenant, finding) {
-            (None, Some(Finding(finding))) => finding.await.map(Some),
+            (None, Some(PendingTenant(finding))) => finding.await.map(Some),
             (tenant, _) => Ok(tenant),
         }
     }
@@ -86,12 +86,12 @@ impl TenantInterceptor {
     /// Tenants of this fleet, named as described.
     pub fn new(fleet: Fleet, select: Select) -> TenantInterceptor {
         TenantInterceptor {
-            door: Arc::new(Door::new(fleet, select)),
+            door: Arc::new(Admission::new(fleet, select)),
         }
     }
 
     fn read(&self, request: &Request<()>) -> Result<Vec<SelectorCandidate>, Refused> {
-        let asked = request.extensions().get::<Asked>();
+        let asked = request.extensions().get::<RequestUri>();
         if asked.is_none() && self.door.reads_host() {
             // To go on would be to pass over a name.
             return Err(set_up_wrongly("the server", "it has no layer grpc::keep_host()"));
@@ -123,7 +123,7 @@ impl Interceptor for TenantInterceptor {
                 tokio::spawn(finding.clone());
                 // What an outer door has found counts only once this one agrees.
                 extensions.remove::<TenantDb>();
-                extensions.insert(Finding(finding));
+                extensions.insert(PendingTenant(finding));
             }
         }
         if let Some(verified) = verified {

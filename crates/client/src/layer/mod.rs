@@ -1,4 +1,4 @@
-//! The door of a service: finds the tenant of each request before anything else happens to it.
+//! Middleware that finds the tenant of each request before the handler runs.
 //!
 //! ```text
 //! request ─► Select::read ─► resolve ─► agree ─┬─► inner service, with TenantDb in the request's extensions
@@ -7,13 +7,13 @@
 //! It is a `tower::Layer`, for axum, hyper and tonic servers alike. Behind the same door stands a
 //! [`TenantInterceptor`](crate::grpc::TenantInterceptor), for where tonic takes nothing else.
 
-mod answer;
-mod door;
+mod admission;
 #[cfg(feature = "axum")]
 mod extract;
 mod grpc;
 pub(crate) mod interceptor;
 mod peer;
+mod rejection;
 
 use std::{
     pin::Pin,
@@ -26,7 +26,7 @@ use http::{Request, Response};
 use http_body_util::{Either, Full};
 use tower::{Layer, Service};
 
-use self::door::Door;
+use self::admission::Admission;
 use crate::{Fleet, select::Select, trace::Span};
 
 /// The answer's body: the inner service's, or ours.
@@ -39,21 +39,21 @@ pub type Body<B> = Either<B, Full<Bytes>>;
 /// method's path, or HTTP's method.
 #[derive(Clone)]
 pub struct TenantLayer {
-    door: Arc<Door>,
+    door: Arc<Admission>,
 }
 
 /// A service behind a [`TenantLayer`].
 #[derive(Clone)]
 pub struct TenantService<S> {
     inner: S,
-    door: Arc<Door>,
+    door: Arc<Admission>,
 }
 
 impl TenantLayer {
     /// Tenants of this fleet, named as described.
     pub fn new(fleet: Fleet, select: Select) -> TenantLayer {
         TenantLayer {
-            door: Arc::new(Door::new(fleet, select)),
+            door: Arc::new(Admission::new(fleet, select)),
         }
     }
 }
@@ -106,7 +106,7 @@ where
                     Ok(span.around(answering).await?.map(Either::Left))
                 }
                 Err(refused) => {
-                    Ok(answer::to(request.method(), request.headers(), &refused).map(Either::Right))
+                    Ok(rejection::to(request.method(), request.headers(), &refused).map(Either::Right))
                 }
             }
         })

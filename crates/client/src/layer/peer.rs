@@ -1,4 +1,4 @@
-//! Who sent a request, as its server says.
+//! Reads the peer's address from a request's extensions.
 
 use std::net::IpAddr;
 

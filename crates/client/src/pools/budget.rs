@@ -9,7 +9,9 @@ use std::sync::{
 
 use parking_lot::Mutex;
 
-use super::{Open, shelf::Shelf, tally::Tally};
+use super::OpenPool;
+use super::counters::PoolCounters;
+use super::lru::PoolCache;
 
 static OF_PROCESS: LazyLock<Arc<Budget>> = LazyLock::new(Arc::default);
 
@@ -23,8 +25,8 @@ pub(crate) struct Budget {
 
 /// One fleet's pools, where others find them when they need the room.
 pub(super) struct Account {
-    pub(super) shelf: Mutex<Shelf<Open>>,
-    pub(super) tally: Arc<Tally>,
+    pub(super) shelf: Mutex<PoolCache<OpenPool>>,
+    pub(super) tally: Arc<PoolCounters>,
     connections_max: u32,
     /// Connections of one pool.
     pub(super) share_size: u32,
@@ -41,7 +43,7 @@ pub(super) struct Share {
 impl Account {
     pub(super) fn new(limits: &super::Limits) -> Account {
         Account {
-            shelf: Mutex::new(Shelf::new(limits.pools_max)),
+            shelf: Mutex::new(PoolCache::new(limits.pools_max)),
             tally: Arc::default(),
             connections_max: limits.connections_max,
             share_size: limits.connections_per_pool_max.min(limits.connections_max),

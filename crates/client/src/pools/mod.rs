@@ -1,18 +1,19 @@
-//! Connection pools, one per tenant, place and credential, within one budget for the process.
+//! Connection pools, one per tenant, placement and credential, within one budget for the process.
 //!
 //! A pool is never changed: another placement, epoch or credential is another pool, and the former one is
 //! closed. One of a former credential leads to the right place still: it closes a moment later, or when its room is
 //! needed, so that nobody who has just got it is turned away. A session is made as new when it comes back, so nothing of
 //! one caller reaches the next, wherever that one was cancelled.
 
+pub(crate) mod acknowledge;
 mod budget;
+mod counters;
+mod credentials;
 mod environment;
-mod held;
+mod eviction;
+mod lru;
 mod reset;
-mod room;
-mod shelf;
 mod standby;
-mod tally;
 #[cfg(test)]
 mod tests;
 
@@ -33,22 +34,19 @@ use tokio::{runtime::Handle, sync::mpsc::UnboundedSender};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroize;
 
+pub(crate) use self::budget::Budget;
+use self::budget::{Account, Share};
+#[cfg(feature = "metrics")]
+pub(crate) use self::counters::PoolCounters;
+use self::credentials::CredentialLease;
+pub(crate) use self::credentials::{Acknowledgement, CredentialTracker};
+use self::eviction::WaitReason;
+use self::lru::{Evictable, EvictedPool, PoolLookup};
 #[cfg(feature = "stand")]
 pub(crate) use self::reset::RESET;
-#[cfg(feature = "metrics")]
-pub(crate) use self::tally::Tally;
-pub(crate) use self::{
-    budget::Budget,
-    held::{Acknowledgement, Held},
-};
-use self::{
-    budget::{Account, Share},
-    held::Lease,
-    room::Lack,
-    shelf::{Found, Lent, Retired},
-    standby::Standbys,
-};
-use crate::{Error, Host, Resolution, flight::Flights};
+use self::standby::StandbyTracker;
+use crate::single_flight::SingleFlight;
+use crate::{Error, Host, Resolution};
 
 /// What the connections are for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -89,7 +87,7 @@ impl Default for Limits {
 
 /// Where a pool leads, whatever its age; only the newest of a place is kept.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Place {
+struct PoolTarget {
     tenant: String,
     database: String,
     access: Access,
@@ -101,8 +99,8 @@ type Rank = (u64, u64, u64);
 const NOWHERE: Rank = (u64::MAX, u64::MAX, u64::MAX);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Key {
-    place: Place,
+struct PoolKey {
+    place: PoolTarget,
     role: String,
     host: Host,
     rank: Rank,
@@ -110,15 +108,15 @@ struct Key {
 
 /// A pool with its share of the budget, which returns when the last connection is closed.
 #[derive(Clone)]
-struct Open {
+struct OpenPool {
     pool: PgPool,
     share: Arc<Share>,
-    lease: Arc<Lease>,
+    lease: Arc<CredentialLease>,
     /// Where it is closed, whichever fleet wants its room.
     runtime: Handle,
 }
 
-impl Lent for Open {
+impl Evictable for OpenPool {
     fn is_idle(&self) -> bool {
         // A session that is being opened or made as new counts as in use.
         self.pool.num_idle() >= self.pool.size() as usize
@@ -128,7 +126,7 @@ impl Lent for Open {
 /// What all pools together hold.
 #[cfg(feature = "metrics")]
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sizes {
+pub(crate) struct PoolSizes {
     pub(crate) pools: usize,
     pub(crate) idle: usize,
     pub(crate) in_use: usize,
@@ -148,9 +146,9 @@ pub(crate) struct Pools {
     application_name: String,
     budget: Arc<Budget>,
     account: Arc<Account>,
-    flights: Flights<Key, Lack>,
-    held: Held,
-    standbys: Standbys,
+    flights: SingleFlight<PoolKey, WaitReason>,
+    held: CredentialTracker,
+    standbys: StandbyTracker,
     /// Nothing is opened any more, and nothing stays open out of courtesy.
     closing: CancellationToken,
     /// Held by whoever looks for a pool that can go.
@@ -168,18 +166,18 @@ impl Pools {
         let remembered_max = limits.pools_max.saturating_mul(REMEMBERED_A_POOL);
         Pools {
             account: Arc::new(Account::new(&limits)),
-            held: Held::new(&application_name, remembered_max, said),
+            held: CredentialTracker::new(&application_name, remembered_max, said),
             limits,
             application_name,
             budget,
-            flights: Flights::default(),
-            standbys: Standbys::default(),
+            flights: SingleFlight::default(),
+            standbys: StandbyTracker::default(),
             closing: CancellationToken::new(),
             making_room: tokio::sync::Mutex::default(),
         }
     }
 
-    pub(crate) fn held(&self) -> &Held {
+    pub(crate) fn held(&self) -> &CredentialTracker {
         &self.held
     }
 
@@ -217,7 +215,7 @@ impl Pools {
     /// The pool of a place, opened if it is not yet; none when that is a standby which does not serve now.
     async fn at<F>(
         &self,
-        key: &Key,
+        key: &PoolKey,
         resolution: &Resolution,
         unseal: &impl Fn() -> F,
     ) -> Result<Option<PgPool>, Error>
@@ -244,13 +242,15 @@ impl Pools {
         }
         let lease = self.held.lease(&resolution.tenant, key.rank);
         let lease = lease.ok_or_else(|| superseded(key))?;
-        let credential = unseal().await.inspect_err(|_| turn.note(Lack::Credential))?;
+        let credential = unseal()
+            .await
+            .inspect_err(|_| turn.note(WaitReason::Credential))?;
         let options = environment::ignore(self.options(resolution, key, credential)?).await?;
         // Without a watch this is the first word of a change.
         self.leave(&resolution.tenant, key.rank);
-        let share = Arc::new(self.share(|| turn.note(Lack::Room)).await?);
+        let share = Arc::new(self.share(|| turn.note(WaitReason::Room)).await?);
         let pool = self.lazy(options);
-        let open = Open {
+        let open = OpenPool {
             pool: pool.clone(),
             share,
             lease: Arc::new(lease),
@@ -265,11 +265,11 @@ impl Pools {
     }
 
     /// Shelves a new pool, unless something has changed while it was opened: then it goes as it came.
-    fn put(&self, key: &Key, open: Open) -> Result<(), Error> {
+    fn put(&self, key: &PoolKey, open: OpenPool) -> Result<(), Error> {
         let retired = {
             let mut shelf = self.account.shelf.lock();
             let is_late =
-                !open.lease.is_newest() || matches!(shelf.find(key, Instant::now()), Found::Superseded);
+                !open.lease.is_newest() || matches!(shelf.find(key, Instant::now()), PoolLookup::Superseded);
             if is_late || self.closing.is_cancelled() {
                 return Err(superseded(key));
             }
@@ -302,7 +302,7 @@ impl Pools {
 
     /// Closes what was taken off the shelf to make room for the newest of a tenant; what leads to the same place, a
     /// moment later.
-    fn retire(&self, retired: Vec<Retired<Open>>, tenant: &str, newest: Rank) {
+    fn retire(&self, retired: Vec<EvictedPool<OpenPool>>, tenant: &str, newest: Rank) {
         for one in retired {
             let is_own = one.key.place.tenant == tenant;
             match is_own {
@@ -318,7 +318,7 @@ impl Pools {
     }
 
     /// Closes a pool of a former credential when nobody can be waiting for it any more; its share is its own until then.
-    fn hand_over(&self, former: Retired<Open>) {
+    fn hand_over(&self, former: EvictedPool<OpenPool>) {
         let (key, account) = (former.key.clone(), Arc::downgrade(&self.account));
         let (stays, closing) = (self.limits.patience + HANDOVER, self.closing.clone());
         // It is the last to make room, and does so before one that is in use must.
@@ -346,12 +346,12 @@ impl Pools {
 
     /// How many pools are kept open, and their connections.
     #[cfg(feature = "metrics")]
-    pub(crate) fn sizes(&self) -> Sizes {
+    pub(crate) fn sizes(&self) -> PoolSizes {
         let shelf = self.account.shelf.lock();
-        shelf.all().fold(Sizes::default(), |sizes, open| {
+        shelf.all().fold(PoolSizes::default(), |sizes, open| {
             let all = usize::try_from(open.pool.size()).unwrap_or(usize::MAX);
             let idle = open.pool.num_idle();
-            Sizes {
+            PoolSizes {
                 pools: sizes.pools + 1,
                 idle: sizes.idle + idle,
                 // The two are read one after the other.
@@ -361,21 +361,21 @@ impl Pools {
     }
 
     #[cfg(feature = "metrics")]
-    pub(crate) fn tally(&self) -> &Tally {
+    pub(crate) fn tally(&self) -> &PoolCounters {
         &self.account.tally
     }
 
-    fn find(&self, key: &Key) -> Result<Option<PgPool>, Error> {
+    fn find(&self, key: &PoolKey) -> Result<Option<PgPool>, Error> {
         let found = self.account.shelf.lock().find(key, Instant::now());
         match found {
-            Found::Open(Open { pool, .. }) => {
+            PoolLookup::Open(OpenPool { pool, .. }) => {
                 if pool.num_idle() == 0 && pool.size() >= self.account.share_size {
                     self.account.tally.waits_for_session();
                 }
                 Ok(Some(pool))
             }
-            Found::Missing => Ok(None),
-            Found::Superseded => Err(superseded(key)),
+            PoolLookup::Missing => Ok(None),
+            PoolLookup::Superseded => Err(superseded(key)),
         }
     }
 
@@ -406,7 +406,7 @@ impl Pools {
     fn options(
         &self,
         resolution: &Resolution,
-        key: &Key,
+        key: &PoolKey,
         mut credential: GetCredentialResponse,
     ) -> Result<PgConnectOptions, Error> {
         if credential.role != resolution.role() || credential.version != resolution.credential_version {
@@ -434,13 +434,13 @@ impl Pools {
 }
 
 /// By what it is known: `Access::Read` is a standby's; the primary has one pool, whoever uses it.
-fn key(resolution: &Resolution, access: Access, host: &Host) -> Key {
-    let place = Place {
+fn key(resolution: &Resolution, access: Access, host: &Host) -> PoolKey {
+    let place = PoolTarget {
         tenant: resolution.tenant.to_string(),
         database: resolution.database().to_owned(),
         access,
     };
-    Key {
+    PoolKey {
         place,
         role: resolution.role().to_owned(),
         host: host.clone(),
@@ -448,14 +448,14 @@ fn key(resolution: &Resolution, access: Access, host: &Host) -> Key {
     }
 }
 
-fn superseded(key: &Key) -> Error {
+fn superseded(key: &PoolKey) -> Error {
     Error::Superseded {
         tenant: key.place.tenant.clone(),
     }
 }
 
 /// Whether a pool leads to the same place as the newest, with an earlier credential.
-fn precedes(key: &Key, newest: Rank) -> bool {
+fn precedes(key: &PoolKey, newest: Rank) -> bool {
     (key.rank.0, key.rank.1) == (newest.0, newest.1) && key.rank.2 < newest.2
 }
 
@@ -471,7 +471,7 @@ fn is_pinned(pem: &str, pin: &[u8]) -> bool {
 }
 
 /// Lets connections in use finish; then its share of the budget is free.
-async fn shut(open: Open) -> Option<Share> {
+async fn shut(open: OpenPool) -> Option<Share> {
     open.pool.close().await;
     Arc::into_inner(open.share)
 }

@@ -1,4 +1,4 @@
-//! What a session is cleaned of before another caller gets it.
+//! Resets a session before another caller reuses it.
 //!
 //! A caller may be cancelled between any two of its statements, and what it has set stays in the session. Whoever comes
 //! next is of the same tenant, and of another request: another person's settings, another search path, half a

@@ -1,4 +1,4 @@
-//! Which standbys serve: who reads does not wait for one that is gone.
+//! Tracks which standbys are reachable, so that reads do not wait for one that is down.
 //!
 //! ```text
 //! read ─► does it answer? (knocked at once a second) ─► is its pool open? ─► lent
@@ -27,14 +27,14 @@ const REST: Duration = Duration::from_secs(5);
 
 /// What is known of each standby.
 #[derive(Default)]
-pub(super) struct Standbys(Mutex<HashMap<Host, Known>>);
+pub(super) struct StandbyTracker(Mutex<HashMap<Host, StandbyStatus>>);
 
-struct Known {
+struct StandbyStatus {
     answers: bool,
     until: Instant,
 }
 
-impl Standbys {
+impl StandbyTracker {
     /// Whether somebody listens there, or did a second ago.
     pub(super) async fn answers(&self, host: &Host) -> bool {
         let now = Instant::now();
@@ -62,6 +62,8 @@ impl Standbys {
 
     fn note(&self, host: &Host, answers: bool, holds: Duration) {
         let until = Instant::now() + holds;
-        self.0.lock().insert(host.clone(), Known { answers, until });
+        self.0
+            .lock()
+            .insert(host.clone(), StandbyStatus { answers, until });
     }
 }

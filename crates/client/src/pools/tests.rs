@@ -1,12 +1,13 @@
-//! The budget and the order in which pools overtake each other; nothing is dialled.
+//! Tests of the connection budget and of pools superseding each other, without connecting.
 
 use std::cell::Cell;
 
 use super::*;
 use reeve_proto::v1::{self, tenant::State};
 
-use super::shelf::LENT;
-use crate::{error::status::unanswered, resolution::Words};
+use super::lru::LENT;
+use crate::error::status::unanswered;
+use crate::resolution::PackedStrings;
 
 fn resolution(tenant: u8, placement: u64) -> Resolution {
     placed(tenant.into(), placement)
@@ -93,9 +94,9 @@ async fn the_budget_holds_over_all_pools() {
     assert_eq!(free(&pools), 0);
     let c = get(&pools, &resolution(3, 1)).await.unwrap();
     assert!(a.is_closed() && !b.is_closed() && !c.is_closed());
-    let sizes = Sizes {
+    let sizes = PoolSizes {
         pools: 2,
-        ..Sizes::default()
+        ..PoolSizes::default()
     };
     assert_eq!(pools.sizes(), sizes, "nothing is dialled yet");
     assert_eq!(pools.tally().room_waits(), 1, "only the last had to make room");
@@ -283,7 +284,7 @@ fn the_pin_is_of_the_certificate() {
 /// The same place, with the next credential.
 fn rotated(from: &Resolution) -> Resolution {
     Resolution {
-        words: Words::new("a", &format!("{}_b", from.tenant), from.database(), []).unwrap(),
+        words: PackedStrings::new("a", &format!("{}_b", from.tenant), from.database(), []).unwrap(),
         credential_version: from.credential_version + 1,
         ..from.clone()
     }

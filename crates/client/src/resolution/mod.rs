@@ -1,6 +1,6 @@
-//! Where a tenant lives: the registry's answer, read once and strictly.
+//! A tenant's location and state, parsed strictly from the registry's response.
 
-mod words;
+mod packed;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use reeve_proto::convert;
 use reeve_proto::v1::not_ready::Cause;
 use reeve_proto::v1::{self, tenant::State};
 
-pub(crate) use self::words::Words;
+pub(crate) use self::packed::PackedStrings;
 use crate::{Error, Selector};
 
 /// Everything needed to open connections for one tenant, except the secret.
@@ -28,13 +28,13 @@ pub struct Resolution {
     pub changed: Revision,
     /// Why who goes there would not come in, as its agent has tried; none while all is well.
     pub not_ready: Option<Box<NotReady>>,
-    pub(crate) home: Arc<Home>,
-    pub(crate) words: Words,
+    pub(crate) home: Arc<GroupEndpoints>,
+    pub(crate) words: PackedStrings,
 }
 
 /// What all tenants of a group have in common.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Home {
+pub(crate) struct GroupEndpoints {
     pub(crate) region: String,
     pub(crate) group: String,
     pub(crate) write: Option<Host>,
@@ -160,7 +160,7 @@ impl TryFrom<v1::Resolution> for Resolution {
         let tenant = TenantId::parse(&wire.tenant_id).map_err(|e| Error::Answer(e.to_string()))?;
         let read: Result<Vec<Host>, Error> = wire.read.into_iter().map(Host::try_from).collect();
         let names = wire.claims.iter().filter_map(Selector::from_wire);
-        let words = Words::new(&wire.slug, &wire.role, &wire.database, names);
+        let words = PackedStrings::new(&wire.slug, &wire.role, &wire.database, names);
         let words = words.ok_or_else(|| Error::Answer(format!("{tenant} has names that are too long")))?;
         Ok(Resolution {
             tenant,
@@ -171,7 +171,7 @@ impl TryFrom<v1::Resolution> for Resolution {
             schema_version: wire.schema_version,
             changed: Revision(wire.mod_revision),
             not_ready: wire.not_ready.map(|why| Box::new(NotReady::from(why))),
-            home: Arc::new(Home {
+            home: Arc::new(GroupEndpoints {
                 region: wire.region,
                 group: wire.group,
                 write: wire.write.map(Host::try_from).transpose()?,

@@ -1,4 +1,4 @@
-//! Whether all names in a request lead to the same tenant.
+//! Checks that all selectors of a request resolve to the same tenant.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The token in `Authorization`.
+//! Reads and verifies the bearer token in `Authorization`.
 
 use http::{HeaderMap, header::AUTHORIZATION};
 

@@ -1,9 +1,9 @@
-//! The host that a request was meant for.
+//! Reads the host that a request was sent to, taking trusted proxies into account.
 
 use std::{collections::HashSet, net::IpAddr};
 
 use http::{HeaderName, header::HOST};
-use reeve_domain::words::{Cidr, Claim, Domain};
+use reeve_domain::values::{Cidr, Claim, Domain};
 
 use super::{Head, only};
 use crate::{Error, Refused, Selector};

@@ -1,4 +1,4 @@
-//! How a request says which tenant it means, and what is refused before anybody is asked.
+//! Extracts tenant selectors from a request's host, headers and bearer token.
 //!
 //! ```text
 //! Host, headers, bearer token ─► Select::read ─► candidates (one per kind that is there) ─► resolve each ─► they must agree

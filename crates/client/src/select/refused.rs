@@ -1,4 +1,4 @@
-//! Why a request is turned away at the door, and what its sender is told.
+//! The reasons for rejecting a request, and the status and message of each.
 //!
 //! The sender learns a status, a stable reason and one fixed sentence: neither what was sent nor who else exists.
 
@@ -54,7 +54,7 @@ pub enum Refused {
 }
 
 /// What is said to the sender.
-pub(crate) struct Told {
+pub(crate) struct RejectionDetails {
     pub(crate) status: StatusCode,
     pub(crate) reason: &'static str,
     pub(crate) detail: &'static str,
@@ -82,8 +82,8 @@ impl Refused {
         matches!(self, Refused::Unnamed | Refused::TokenMissing)
     }
 
-    pub(crate) fn told(&self) -> Told {
-        let told = |status, reason, detail| Told {
+    pub(crate) fn told(&self) -> RejectionDetails {
+        let told = |status, reason, detail| RejectionDetails {
             status,
             reason,
             detail,
@@ -128,15 +128,15 @@ impl Refused {
     }
 }
 
-fn failed(error: &Error) -> Told {
-    let later = |reason, detail, pause| Told {
+fn failed(error: &Error) -> RejectionDetails {
+    let later = |reason, detail, pause| RejectionDetails {
         status: StatusCode::SERVICE_UNAVAILABLE,
         reason,
         detail,
         retry_after: Some(pause),
     };
     match error {
-        Error::Unknown(_) => Told {
+        Error::Unknown(_) => RejectionDetails {
             status: StatusCode::NOT_FOUND,
             reason: "TENANT_NOT_FOUND",
             detail: "there is no such tenant",
@@ -158,7 +158,7 @@ fn failed(error: &Error) -> Told {
         Error::Busy { pause, .. } => later("BUSY", "too much is asked at once", *pause),
         Error::Exhausted { .. } => later("BUSY", "too much is asked at once", REGISTRY_PAUSE),
         // Our own certificate, setting or program is at fault: the sender can do nothing about it.
-        Error::Denied(_) | Error::Refused(_) | Error::Invalid { .. } | Error::Answer(_) => Told {
+        Error::Denied(_) | Error::Refused(_) | Error::Invalid { .. } | Error::Answer(_) => RejectionDetails {
             status: StatusCode::INTERNAL_SERVER_ERROR,
             reason: "INTERNAL",
             detail: "this service is not set up as it should be",

@@ -1,4 +1,4 @@
-//! What requests bring, and what becomes of it.
+//! Tests of extracting selectors from requests.
 
 use http::{HeaderName, HeaderValue, Request};
 use reeve_domain::TenantId;
@@ -11,9 +11,9 @@ use reeve_proto::v1;
 const TENANT: HeaderName = HeaderName::from_static("x-tenant");
 
 /// Believes `ok <slug>` and nothing else.
-struct Words;
+struct FakeVerifier;
 
-impl Verify for Words {
+impl Verify for FakeVerifier {
     fn verify(&self, token: &str) -> Result<Verified, InvalidToken> {
         let slug = token.strip_prefix("ok-").ok_or(InvalidToken::Signature)?;
         Ok(Verified {
@@ -139,7 +139,7 @@ fn a_shared_host_names_nobody_and_something_else_must() {
 fn all_names_that_are_there_are_read() {
     let select = Select::domain()
         .or(Select::header(TENANT))
-        .or(Select::token(Words));
+        .or(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     assert_eq!(read(&select, &[host]), "domain a.example");
     assert_eq!(
@@ -155,7 +155,7 @@ fn all_names_that_are_there_are_read() {
         "another scheme is no token"
     );
     assert_eq!(read(&select, &[]), "TOKEN_MISSING");
-    let turned = Select::token(Words).or(Select::domain());
+    let turned = Select::token(FakeVerifier).or(Select::domain());
     assert_eq!(read(&turned, &[]), "TOKEN_MISSING");
 }
 
@@ -163,7 +163,7 @@ fn all_names_that_are_there_are_read() {
 fn what_is_there_and_unreadable_is_never_passed_over() {
     let select = Select::domain()
         .or(Select::header(TENANT))
-        .or(Select::token(Words));
+        .or(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     for (bad, reason) in [
         (vec![("x-tenant", "")], "TENANT_UNREADABLE"),
@@ -180,7 +180,7 @@ fn what_is_there_and_unreadable_is_never_passed_over() {
         assert_eq!(read(&select, &headers), reason, "{headers:?}");
     }
     let odd = Select::header(TENANT)
-        .and(Select::token(Words))
+        .and(Select::token(FakeVerifier))
         .or(Select::domain());
     assert_eq!(
         read(&odd, &[host, ("authorization", "Bearer forged")]),
@@ -190,7 +190,7 @@ fn what_is_there_and_unreadable_is_never_passed_over() {
 
 #[test]
 fn a_token_that_is_demanded_must_be_there() {
-    let select = Select::domain().and(Select::token(Words));
+    let select = Select::domain().and(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     assert_eq!(read(&select, &[host]), "TOKEN_MISSING");
     assert_eq!(
@@ -247,7 +247,7 @@ fn names_must_lead_to_one_tenant() {
 
 #[test]
 fn a_bearer_that_cannot_be_read_is_a_token_all_the_same() {
-    let select = Select::domain().or(Select::token(Words));
+    let select = Select::domain().or(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     for odd in [
         "Bearer",
@@ -279,7 +279,7 @@ fn a_bearer_that_cannot_be_read_is_a_token_all_the_same() {
 #[test]
 fn beside_a_token_a_host_is_read_and_alone_it_lets_nobody_in() {
     let hosts = Hosts::default().shared("api.example").unwrap();
-    let select = Select::token(Words).beside(Select::domain_of(hosts));
+    let select = Select::token(FakeVerifier).beside(Select::domain_of(hosts));
     let (token, host) = (("authorization", "Bearer ok-a"), ("host", "a.example"));
     assert_eq!(read(&select, &[host]), "TOKEN_MISSING");
     assert_eq!(read(&select, &[token, ("host", "api.example")]), "slug a");

@@ -1,4 +1,4 @@
-//! What a verified token says, and why one is not believed.
+//! The interface for token verifiers, their result and their errors.
 
 use serde_json::{Map, Value};
 

@@ -1,4 +1,4 @@
-//! A token's claims, each of them once.
+//! Parses a token's claims and rejects duplicate names.
 //!
 //! JSON lets a name stand twice, and readers differ in which one they take: what one has checked another would not obey.
 
@@ -61,13 +61,13 @@ pub(super) fn is_repeated(error: &serde_json::Error) -> bool {
 
 impl<'de> Deserialize<'de> for Claims {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Claims, D::Error> {
-        from.deserialize_map(Once)
+        from.deserialize_map(UniqueClaimsVisitor)
     }
 }
 
-struct Once;
+struct UniqueClaimsVisitor;
 
-impl<'de> Visitor<'de> for Once {
+impl<'de> Visitor<'de> for UniqueClaimsVisitor {
     type Value = Claims;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

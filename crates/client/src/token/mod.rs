@@ -1,4 +1,4 @@
-//! Signed tokens (JWT): which are believed, and which tenant they speak for.
+//! Verifies signed tokens (JWT) and reads the tenant from their claims.
 //!
 //! ```text
 //! token ─► size, kind ─► issuer it names ─► key it names, with that key's one algorithm ─► signature ─► exp, nbf, iss, aud ─► tenant
@@ -56,7 +56,7 @@ const LEEWAY_S: u64 = 30;
 /// ```
 #[derive(Clone, Default)]
 pub struct Tokens {
-    issuers: Arc<BTreeMap<String, Known>>,
+    issuers: Arc<BTreeMap<String, TrustedIssuer>>,
 }
 
 /// Somebody who signs tokens.
@@ -91,7 +91,7 @@ pub enum TenantClaim {
 }
 
 #[derive(Clone)]
-struct Known {
+struct TrustedIssuer {
     issuer: Issuer,
     keys: Arc<ArcSwap<KeySet>>,
 }
@@ -114,7 +114,7 @@ impl Tokens {
         if self.issuers.contains_key(&name) {
             return Err(invalid("is known already; replace_keys gives it other keys"));
         }
-        Arc::make_mut(&mut self.issuers).insert(name, Known { issuer, keys });
+        Arc::make_mut(&mut self.issuers).insert(name, TrustedIssuer { issuer, keys });
         Ok(self)
     }
 

@@ -1,4 +1,4 @@
-//! Who is believed, and all the ways not to be.
+//! Tests of which tokens are accepted and why the others are rejected.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,5 +1,4 @@
-//! What is logged, and the spans that it stands in. Without the feature `tracing` nothing is, and nothing is worked out
-//! for it.
+//! Log macros and spans, which compile to nothing without the feature `tracing`.
 //!
 //! ```text
 //! request{tenant operation}       a handler at work for its tenant, behind a `TenantLayer`

@@ -1,10 +1,10 @@
-//! Without `tracing`.
+//! No-op log macros and spans, for builds without the feature `tracing`.
 
 use std::fmt::Debug;
 
 use reeve_domain::TenantId;
 
-use crate::counts::Source;
+use crate::stats::counters::Source;
 
 macro_rules! silence {
     ($($said:tt)*) => {{}};

@@ -1,4 +1,4 @@
-//! With `tracing`.
+//! Log macros and spans backed by `tracing`.
 
 use std::fmt::Debug;
 
@@ -6,7 +6,7 @@ use reeve_domain::TenantId;
 use tracing::{Instrument, debug_span, field, info_span, level_filters::LevelFilter};
 pub(crate) use tracing::{debug, error, info, warn};
 
-use crate::counts::Source;
+use crate::stats::counters::Source;
 
 /// Wherever a span is made, it is this crate's.
 const TARGET: &str = "reeve_client";

@@ -1,4 +1,4 @@
-//! Resolving from memory, by watch, and while nobody answers.
+//! Resolving from the cache, following the watch, and falling back while the registry is unreachable.
 
 use std::{
     sync::{Arc, Mutex},

@@ -4,25 +4,19 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
+mod middleware;
+mod pools;
+mod rpc;
 // Fixtures.
 mod support;
 
-// Tests.
-mod cancel;
 mod clinic;
-mod door;
-mod failover;
 mod fleet;
-mod hedge;
 mod identity;
-mod interceptor;
 mod join;
 mod metrics;
 mod mock;
 mod prometheus;
-mod reset;
-mod scale;
-mod standby;
 mod surface;
-mod warm;
-mod warm_fleet;
+mod warm_up;
+mod warm_up_fleet;

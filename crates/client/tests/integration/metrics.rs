@@ -1,4 +1,4 @@
-//! What a fleet shows is what docs/metrics.md and the documentation of `register_metrics` list.
+//! The exported metrics match `docs/metrics.md` and the documentation of `register_metrics`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! A service's own tests, as its people would write them: no registry, and PostgreSQL only where it matters.
+//! `FleetMock` as a service's own tests would use it.
 
 use std::time::{Duration, Instant};
 

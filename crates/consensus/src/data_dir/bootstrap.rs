@@ -8,7 +8,7 @@ use openraft::BasicNode;
 use openraft::Membership;
 use openraft::storage::RaftLogStorage;
 use reeve_domain::State;
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 use super::DataDirLock;
 use crate::Fatal;
@@ -27,7 +27,7 @@ pub async fn plant(
     cluster: &str,
     node_id: u64,
     peer_address: &str,
-    sealer: Sealer,
+    sealer: EnvelopeKey,
     state: &State,
 ) -> io::Result<()> {
     data_dir::make(data_dir, cluster, node_id)?;

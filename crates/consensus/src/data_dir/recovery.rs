@@ -8,7 +8,7 @@ use std::path::Path;
 
 use openraft::EntryPayload;
 use reeve_domain::{Applied, State, apply};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use serde::Serialize;
 
 use super::DataDirLock;
@@ -65,7 +65,7 @@ pub struct MissingEntries {
 pub fn read(
     data_dir: &Path,
     cluster: &str,
-    sealer: Sealer,
+    sealer: EnvelopeKey,
     mut heard: impl FnMut(Applied) -> io::Result<()>,
 ) -> io::Result<(State, Option<MissingEntries>)> {
     let log = LogStore::open_remains(data_dir, sealer.clone())?;

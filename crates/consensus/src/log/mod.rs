@@ -22,7 +22,7 @@ use openraft::{EntryPayload, RaftLogReader};
 use parking_lot::Mutex;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{Config, RaftLog};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 use self::cache::EntryCache;
 use self::wal::{FlushCallback, FlushGuard, Wal, from_wal, to_wal, vote_from_wal, vote_to_wal};
@@ -63,7 +63,7 @@ impl Drop for CloseOnDrop {
 /// The log behind its lock.
 pub(crate) struct Shared {
     inner: Mutex<Inner>,
-    sealer: Sealer,
+    sealer: EnvelopeKey,
     fatal: Fatal,
     mark: DurableWatermark,
     /// Hears how long each flush took.
@@ -83,14 +83,14 @@ struct Inner {
 
 impl LogStore {
     /// Opens the log of a folder, and refuses one that ends before what was known to be durable.
-    pub(crate) fn open(folder: &Path, sealer: Sealer, fatal: Fatal) -> io::Result<LogStore> {
+    pub(crate) fn open(folder: &Path, sealer: EnvelopeKey, fatal: Fatal) -> io::Result<LogStore> {
         LogStore::open_in_chunks(folder, sealer, fatal, CHUNK_BYTES_MAX)
     }
 
     /// The same, in files of another size.
     pub(crate) fn open_in_chunks(
         folder: &Path,
-        sealer: Sealer,
+        sealer: EnvelopeKey,
         fatal: Fatal,
         chunk_bytes: usize,
     ) -> io::Result<LogStore> {
@@ -101,7 +101,7 @@ impl LogStore {
     }
 
     /// Opens what is left of a log, to read it. No node may run on it: it may have forgotten what it promised.
-    pub(crate) fn open_remains(folder: &Path, sealer: Sealer) -> io::Result<LogStore> {
+    pub(crate) fn open_remains(folder: &Path, sealer: EnvelopeKey) -> io::Result<LogStore> {
         let fatal = Fatal::new(|_| {});
         LogStore::open_as_it_is(
             folder,
@@ -114,7 +114,7 @@ impl LogStore {
 
     fn open_as_it_is(
         folder: &Path,
-        sealer: Sealer,
+        sealer: EnvelopeKey,
         fatal: Fatal,
         chunk_bytes: usize,
         open_mark: fn(&Path) -> io::Result<DurableWatermark>,

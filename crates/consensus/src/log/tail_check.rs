@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use raft_log::codeq::Decode;
 use raft_log::{RaftLogAction, RaftLogRecord};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use rustix::fs::{Advice, fadvise};
 
 use super::place;
@@ -75,7 +75,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// it; what is damaged is told.
 pub(crate) fn check(
     folder: &Path,
-    sealer: &Sealer,
+    sealer: &EnvelopeKey,
     mut rest: impl FnMut(u64) -> io::Result<()>,
     mut damaged: impl FnMut(String),
 ) -> io::Result<()> {
@@ -122,7 +122,7 @@ fn read_in_pieces(path: &Path) -> io::Result<Vec<u8>> {
 fn unreadable(
     path: &Path,
     bytes: &[u8],
-    sealer: &Sealer,
+    sealer: &EnvelopeKey,
     rest: &mut impl FnMut(u64) -> io::Result<()>,
 ) -> io::Result<Option<UnreadableRecord>> {
     let (mut at, mut rested) = (0, 0);

@@ -8,7 +8,7 @@
 
 use std::io::{self, Read, Write};
 
-use reeve_domain::pieces::{self, Gathering, Unfit};
+use reeve_domain::state::pieces::{self, InvalidPieces, StateAssembler};
 use reeve_domain::{State, version};
 use rmp_serde::decode::Error;
 use serde::de::IgnoredAny;
@@ -93,7 +93,7 @@ fn in_pieces(mut from: impl Read) -> Result<State, BodyError> {
         let why = format!("its pieces have layout {}", head.pieces);
         return Err(BodyError::Unknown(unknown_state(&head.cluster, &why)));
     }
-    let (mut gathering, mut bytes) = (Gathering::default(), Vec::new());
+    let (mut gathering, mut bytes) = (StateAssembler::default(), Vec::new());
     let state = loop {
         next_piece(&mut from, &mut bytes)?;
         let piece = one(&bytes).map_err(|error| unread(&head.cluster, &error))?;
@@ -142,7 +142,7 @@ fn unread(cluster: &PartialCluster, error: &Error) -> BodyError {
 }
 
 /// A later release may put its pieces together in another way.
-fn unfit(cluster: &PartialCluster, why: Unfit) -> BodyError {
+fn unfit(cluster: &PartialCluster, why: InvalidPieces) -> BodyError {
     match release::check(cluster.version) {
         Ok(()) => BodyError::Damaged(why.to_string()),
         Err(_) => BodyError::Unknown(unknown_state(cluster, &why.to_string())),

@@ -37,7 +37,7 @@ use body::BodyError;
 use layout::{SUM_BYTES, damaged, is_damage};
 use prune::{Readers, take_away};
 use read::{check_sum, meta_of, sum_of};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 const KEEP: usize = 2;
 /// Damaged ones that are kept as evidence.
@@ -48,7 +48,7 @@ pub(crate) const DAMAGED_KEEP: usize = 2;
 pub(crate) struct SnapshotStore {
     folder: PathBuf,
     cluster: String,
-    sealer: Sealer,
+    sealer: EnvelopeKey,
     drafts: Arc<AtomicU64>,
     /// One was due and could not be written.
     owed: Arc<AtomicBool>,
@@ -80,7 +80,7 @@ impl Drop for Draft {
 }
 
 impl SnapshotStore {
-    pub(crate) fn open(folder: PathBuf, cluster: &str, sealer: Sealer) -> io::Result<SnapshotStore> {
+    pub(crate) fn open(folder: PathBuf, cluster: &str, sealer: EnvelopeKey) -> io::Result<SnapshotStore> {
         fs::create_dir_all(&folder)?;
         for entry in fs::read_dir(&folder)? {
             let path = entry?.path();
@@ -259,7 +259,7 @@ impl SnapshotStore {
     }
 
     /// What this node's own files are sealed with.
-    pub(crate) fn sealer(&self) -> &Sealer {
+    pub(crate) fn sealer(&self) -> &EnvelopeKey {
         &self.sealer
     }
 

@@ -7,7 +7,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{Context, SHA256};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 use super::SnapshotStore;
 use super::layout::{
@@ -21,7 +21,7 @@ pub(crate) struct Reader {
     path: PathBuf,
     id: [u8; SUM_BYTES as usize],
     from: BufReader<File>,
-    sealer: Sealer,
+    sealer: EnvelopeKey,
     block: Vec<u8>,
     at: usize,
     blocks: u64,

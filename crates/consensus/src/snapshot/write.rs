@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use reeve_domain::State;
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 use super::layout::{BLOCK_BYTES_MAX, FORMAT, Header, MAGIC};
 use super::recycle::end_here;
@@ -92,7 +92,7 @@ impl HashingWriter {
 
 /// A snapshot being written.
 pub(crate) struct Writer {
-    sealer: Sealer,
+    sealer: EnvelopeKey,
     /// Closed before its draft is taken away: what it has not written yet would make that long again.
     out: HashingWriter,
     draft: Draft,

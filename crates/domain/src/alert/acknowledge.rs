@@ -1,8 +1,8 @@
-//! What people do to alerts: say that they look after one, and try whether they arrive.
+//! Operators' commands on alerts: acknowledge one, or raise a test alert.
 
 use serde::{Deserialize, Serialize};
 
-use super::report::{Raised, raise};
+use super::report::{RaisedAlert, raise};
 use super::{Kind, id};
 use crate::ids::{AlertId, Stamp};
 use crate::refusal::Refusal;
@@ -11,7 +11,7 @@ use crate::state::{Change, State};
 /// Somebody looks after it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Acknowledged {
+pub struct AlertAcknowledgement {
     pub by: String,
     pub at: Stamp,
     pub note: String,
@@ -53,13 +53,13 @@ pub fn acknowledge(state: &mut State, at: Stamp, by: &str, order: Acknowledge) -
             next: "nothing is left to look after".to_owned(),
         });
     }
-    let is_same = |known: &Acknowledged| known.by == by && known.note == order.note;
+    let is_same = |known: &AlertAcknowledgement| known.by == by && known.note == order.note;
     match (&alert.acknowledged, order.undo) {
         (None, true) => return Ok(Change::none()),
         (Some(known), false) if is_same(known) => return Ok(Change::none()),
         _ => {}
     }
-    alert.acknowledged = (!order.undo).then(|| Acknowledged {
+    alert.acknowledged = (!order.undo).then(|| AlertAcknowledgement {
         by: by.to_owned(),
         at,
         note: order.note,
@@ -81,7 +81,7 @@ pub fn test(state: &mut State, at: Stamp, order: TestAlert) -> Result<(Change, A
     raise(
         state,
         at,
-        Raised {
+        RaisedAlert {
             kind: Kind::Test,
             subject: TEST_SUBJECT.to_owned(),
             count: 1,

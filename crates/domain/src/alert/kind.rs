@@ -1,4 +1,4 @@
-//! What there are alerts of. Each has one severity, and a runbook of its name.
+//! The kinds of alert. Each has one severity, and a runbook of the same name.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,8 @@
-//! Alerts: what somebody should know of without asking. The pilot raises and resolves them, people acknowledge them, and
-//! a webhook is told of each turn.
+//! Alerts: a controller raises and resolves them, operators acknowledge them, and a webhook receives each state change.
 //!
 //! ```text
-//! State + sightings + vitals ─► plan::alerts: what is wrong now ─► ReportAlerts ─► State ─► webhook ─► NoteTold
-//!                                                                                   ▲
-//!                                                    people: AcknowledgeAlert, TestAlert
+//! State + heartbeats + statistics ─► plan::alerts ─► ReportAlerts ─► State ─► webhook ─► MarkDelivered
+//!                                                                      ▲ operators: AcknowledgeAlert, TestAlert
 //! ```
 
 mod acknowledge;
@@ -13,10 +11,10 @@ mod report;
 
 use serde::{Deserialize, Serialize};
 
-pub use acknowledge::{Acknowledge, Acknowledged, NOTE_BYTES_MAX, TestAlert, acknowledge, test};
+pub use acknowledge::{Acknowledge, AlertAcknowledgement, NOTE_BYTES_MAX, TestAlert, acknowledge, test};
 pub use kind::Kind;
 pub(crate) use report::clip;
-pub use report::{NoteTold, Raised, ReportAlerts, note_told, report, untold};
+pub use report::{MarkDelivered, RaisedAlert, ReportAlerts, note_told, report, untold};
 
 use crate::digest;
 use crate::ids::{AlertId, Revision, Stamp};
@@ -35,7 +33,7 @@ pub struct Alert {
     pub raised: Stamp,
     /// When it was over.
     pub resolved: Option<Stamp>,
-    pub acknowledged: Option<Acknowledged>,
+    pub acknowledged: Option<AlertAcknowledgement>,
     /// How often it was raised.
     pub times: u32,
     /// When it was last raised or resolved, or became worse: what the webhook is told of.

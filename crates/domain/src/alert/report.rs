@@ -1,4 +1,4 @@
-//! What the pilot's reports do to State, and what a webhook was not told of yet.
+//! Applies the controller's alert reports to State, and tracks pending webhook notifications.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ use crate::state::{Change, State};
 /// Something that is wrong now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Raised {
+pub struct RaisedAlert {
     pub kind: Kind,
     pub subject: String,
     /// How many things of the kind it stands for.
@@ -19,7 +19,7 @@ pub struct Raised {
     pub detail: String,
 }
 
-impl Raised {
+impl RaisedAlert {
     /// The id that it has whenever it is the case.
     pub fn id(&self) -> AlertId {
         id(self.kind, &self.subject)
@@ -30,7 +30,7 @@ impl Raised {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReportAlerts {
-    pub raised: Vec<Raised>,
+    pub raised: Vec<RaisedAlert>,
     pub resolved: Vec<AlertId>,
 }
 
@@ -85,7 +85,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
 }
 
 /// Writes down that something is wrong; false when that is known.
-pub(super) fn raise(state: &mut State, at: Stamp, raised: Raised) -> bool {
+pub(super) fn raise(state: &mut State, at: Stamp, raised: RaisedAlert) -> bool {
     let id = raised.id();
     let detail = clip(&raised.detail).to_owned();
     let modified = state.revision.next();
@@ -164,12 +164,12 @@ pub fn untold(state: &State) -> Vec<&Alert> {
 /// The pilot's word that the webhook knows of every turn up to a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct NoteTold {
+pub struct MarkDelivered {
     pub through: Revision,
 }
 
 /// Never goes back, and not beyond what has happened.
-pub fn note_told(state: &mut State, order: NoteTold) -> Result<Change, Refusal> {
+pub fn note_told(state: &mut State, order: MarkDelivered) -> Result<Change, Refusal> {
     if order.through > state.revision {
         let why = format!("is {}; the State is at {}", order.through, state.revision);
         return Err(Refusal::field("through", why));

@@ -1,6 +1,6 @@
-//! The bytes of a record that are hashed: a version, then every field with its length before it.
+//! The canonical encoding of an audit record for hashing: a version, then length-prefixed fields.
 
-use crate::audit::record::{Shown, VERSION};
+use crate::audit::record::{RecordFields, VERSION};
 use crate::ids::{Revision, Stamp};
 
 /// Why bytes are not a record.
@@ -14,7 +14,7 @@ pub enum DecodeError {
     Malformed(usize),
 }
 
-pub(super) fn encode(shown: &Shown) -> Vec<u8> {
+pub(super) fn encode(shown: &RecordFields) -> Vec<u8> {
     let certificate: &[u8] = shown.certificate.as_ref().map_or(&[], |c| c);
     let fields: [&[u8]; 17] = [
         shown.shard.as_bytes(),
@@ -51,13 +51,13 @@ pub(crate) fn with_lengths(beginning: &[u8], fields: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Reads canonical bytes back; anything unknown or left over is an error.
-pub fn decode(bytes: &[u8]) -> Result<Shown, DecodeError> {
+pub fn decode(bytes: &[u8]) -> Result<RecordFields, DecodeError> {
     let mut reader = Reader { bytes, at: 0 };
     let version = u16::from_be_bytes(reader.exact()?);
     if version != VERSION {
         return Err(DecodeError::Version(version));
     }
-    let shown = Shown {
+    let shown = RecordFields {
         version,
         shard: reader.text()?,
         sequence: reader.number()?,

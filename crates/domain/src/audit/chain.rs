@@ -1,12 +1,12 @@
-//! Checking a chain offline: bytes, order, hashes, time.
+//! Verifies an audit chain offline: encoding, order, hashes and timestamps.
 
 use crate::audit::canonical::{DecodeError, decode};
-use crate::audit::record::{self, Head, Record, Shown};
+use crate::audit::record::{self, Head, Record, RecordFields};
 use crate::ids::{Revision, Stamp};
 
 /// Where and how a chain is broken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Break {
+pub enum ChainBreak {
     /// A record is missing, doubled or out of place.
     #[error("shard {shard}: record {got} stands where {expected} belongs")]
     Gap {
@@ -70,18 +70,18 @@ impl Verifier {
     }
 
     /// Checks the next record and gives back what it says.
-    pub fn check(&mut self, record: &Record) -> Result<Shown, Break> {
+    pub fn check(&mut self, record: &Record) -> Result<RecordFields, ChainBreak> {
         let shard = self.shard.clone();
         let expected = self.head.sequence + 1;
         if record.sequence != expected || record.shard != shard {
-            return Err(Break::Gap {
+            return Err(ChainBreak::Gap {
                 shard,
                 expected,
                 got: record.sequence,
             });
         }
         let sequence = record.sequence;
-        let changed = |what| Break::Changed {
+        let changed = |what| ChainBreak::Changed {
             shard: shard.clone(),
             sequence,
             what,
@@ -95,7 +95,7 @@ impl Verifier {
         if record::chain(&record.previous, &record.leaf) != record.chain {
             return Err(changed("chain hash"));
         }
-        let shown = decode(&record.canonical).map_err(|error| Break::Unreadable {
+        let shown = decode(&record.canonical).map_err(|error| ChainBreak::Unreadable {
             shard: shard.clone(),
             sequence,
             error,
@@ -121,9 +121,9 @@ impl Verifier {
     }
 
     /// Compares the end with a head that was learned elsewhere.
-    pub fn finish(self, head: &Head) -> Result<(), Break> {
+    pub fn finish(self, head: &Head) -> Result<(), ChainBreak> {
         if self.head != *head {
-            return Err(Break::Tail {
+            return Err(ChainBreak::Tail {
                 shard: self.shard,
                 expected: head.sequence,
                 got: self.head.sequence,

@@ -8,13 +8,13 @@
 
 mod canonical;
 mod chain;
-mod object;
+mod object_hash;
 mod record;
-mod told;
+mod summary;
 
 pub use canonical::decode;
 pub(crate) use canonical::with_lengths;
-pub use chain::{Break, Verifier};
-pub(crate) use object::object;
-pub use record::{Head, Record, Seed, Shown, append};
-pub(crate) use told::told;
+pub use chain::{ChainBreak, Verifier};
+pub(crate) use object_hash::object;
+pub use record::{Head, Record, RecordFields, Seed, append};
+pub(crate) use summary::told;

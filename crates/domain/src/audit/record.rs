@@ -1,4 +1,4 @@
-//! One audit record, in its final form.
+//! An audit record and its fields.
 
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +50,7 @@ pub struct Record {
 
 /// The fields of a record, as written into and read back from its canonical bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct RecordFields {
     pub version: u16,
     pub shard: String,
     pub sequence: u64,
@@ -77,7 +77,7 @@ pub struct Shown {
 pub const VERSION: u16 = 1;
 
 /// Appends to a shard: the record's place and hashes follow from its head.
-pub fn append(head: &mut Head, mut shown: Shown) -> Record {
+pub fn append(head: &mut Head, mut shown: RecordFields) -> Record {
     shown.version = VERSION;
     shown.sequence = head.sequence + 1;
     shown.previous = head.chain;

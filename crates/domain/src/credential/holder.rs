@@ -1,4 +1,4 @@
-//! Who was given a tenant's password: a rotation waits for them, and for nobody else.
+//! Tracks which client processes hold a tenant's password. A rotation waits only for these.
 //!
 //! A process that was given a version holds it until it says that it does not, or until the login is retired. What one
 //! says beyond what it was given counts for nothing.
@@ -20,7 +20,7 @@ pub const INSTANCE_BYTES_MAX: usize = 64;
 /// One process, and the versions that it may have connections of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Holding {
+pub struct CredentialHolder {
     pub principal: String,
     /// Which of the principal's processes; empty when it does not say.
     pub instance: String,
@@ -33,7 +33,7 @@ pub struct Holding {
 /// An order to give a service the password in force.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Read {
+pub struct CredentialRead {
     pub tenant: TenantId,
     pub slot: Slot,
     pub version: u64,
@@ -41,7 +41,7 @@ pub struct Read {
 }
 
 /// Writes down who is about to be given it.
-pub fn read(state: &mut State, at: Stamp, actor: &str, order: &Read) -> Result<Change, Refusal> {
+pub fn read(state: &mut State, at: Stamp, actor: &str, order: &CredentialRead) -> Result<Change, Refusal> {
     check_instance(&order.instance)?;
     let credential = &state.tenant(&order.tenant)?.credential;
     if (order.slot, order.version) != (credential.active, credential.version) {
@@ -66,7 +66,7 @@ pub fn read(state: &mut State, at: Stamp, actor: &str, order: &Read) -> Result<C
             } else if holders.len() >= HOLDERS_MAX {
                 forget_longest_ago(&mut holders, |_| true);
             }
-            holders.push(Holding {
+            holders.push(CredentialHolder {
                 principal: actor.to_owned(),
                 instance: order.instance.clone(),
                 oldest: order.version,
@@ -112,8 +112,12 @@ pub fn acknowledge(state: &mut State, actor: &str, order: &Acknowledge) -> Resul
 }
 
 /// The holders that may still have connections of a version before this one. Who lost all rights has none to wait for.
-pub fn behind<'a>(state: &'a State, tenant: &TenantId, version: u64) -> impl Iterator<Item = &'a Holding> {
-    let has_rights = |holding: &&Holding| {
+pub fn behind<'a>(
+    state: &'a State,
+    tenant: &TenantId,
+    version: u64,
+) -> impl Iterator<Item = &'a CredentialHolder> {
+    let has_rights = |holding: &&CredentialHolder| {
         let known = state.principals.get(&holding.principal);
         known.is_some_and(|principal| !principal.revoked)
     };
@@ -143,7 +147,7 @@ pub(crate) fn forget_older(state: &mut State, tenant: &TenantId, version: u64) {
     keep(state, tenant, holders);
 }
 
-fn keep(state: &mut State, tenant: &TenantId, mut holders: Vec<Holding>) {
+fn keep(state: &mut State, tenant: &TenantId, mut holders: Vec<CredentialHolder>) {
     holders.retain(|holding| holding.oldest <= holding.newest);
     match holders.is_empty() {
         true => state.holders.remove(tenant),
@@ -151,14 +155,14 @@ fn keep(state: &mut State, tenant: &TenantId, mut holders: Vec<Holding>) {
     };
 }
 
-fn forget_longest_ago(holders: &mut Vec<Holding>, among: impl Fn(&Holding) -> bool) {
+fn forget_longest_ago(holders: &mut Vec<CredentialHolder>, among: impl Fn(&CredentialHolder) -> bool) {
     let those = (0..holders.len()).filter(|i| among(&holders[*i]));
     if let Some(longest_ago) = those.min_by_key(|i| holders[*i].read) {
         holders.remove(longest_ago);
     }
 }
 
-fn is(holding: &Holding, principal: &str, instance: &str) -> bool {
+fn is(holding: &CredentialHolder, principal: &str, instance: &str) -> bool {
     holding.principal == principal && holding.instance == instance
 }
 

@@ -1,4 +1,4 @@
-//! Credentials: two alternating logins a tenant, of which one is in use, and who was given its password.
+//! A tenant's credentials: two alternating logins, one of them active, and the clients that hold it.
 //!
 //! ```text
 //! rotation: prepare_login (the other one) ─► publish_credential ─► drain_clients ─► retire_login (the former one)
@@ -10,8 +10,8 @@ mod holder;
 use serde::{Deserialize, Serialize};
 
 pub use holder::{
-    Acknowledge, HOLDERS_MAX, HOLDERS_PER_PRINCIPAL_MAX, Holding, INSTANCE_BYTES_MAX, Read, acknowledge,
-    behind, read, settled,
+    Acknowledge, CredentialHolder, CredentialRead, HOLDERS_MAX, HOLDERS_PER_PRINCIPAL_MAX,
+    INSTANCE_BYTES_MAX, acknowledge, behind, read, settled,
 };
 pub(crate) use holder::{forget_older, may_be_unknown};
 
@@ -41,7 +41,7 @@ impl Credential {
     }
 
     /// The next version comes into force.
-    pub(crate) fn turn(&mut self, at: Stamp, next: Next) {
+    pub(crate) fn turn(&mut self, at: Stamp, next: NextCredential) {
         match next.slot {
             Slot::A => self.a = next.sealed,
             Slot::B => self.b = next.sealed,
@@ -80,7 +80,7 @@ impl Slot {
 /// The version that is to come into force.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Next {
+pub struct NextCredential {
     pub version: u64,
     pub slot: Slot,
     /// Bound to its tenant, slot and version, before PostgreSQL hears of it.

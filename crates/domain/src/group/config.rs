@@ -12,7 +12,7 @@ use crate::audit;
 use crate::ids::Revision;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
-use crate::words::Name;
+use crate::values::Name;
 
 /// The most settings that a group may have.
 pub const SETTINGS_MAX: usize = 100;

@@ -1,20 +1,20 @@
-//! Whether a tenant's database takes its services in, as its agent has tried it; and whether all is well with it.
+//! Tenant readiness: whether the agent's login probe of a tenant's database succeeds.
 
-pub mod proof;
-mod safety;
+pub mod check_schedule;
+mod conditions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use safety::{Condition, Grade, Terms, Vitals, conditions, worst};
-pub(crate) use safety::{MEASURED_MS, XID_BAD, XID_WARNING};
+pub use conditions::{AgeLimits, Condition, DatabaseMeasurements, Grade, conditions, worst};
+pub(crate) use conditions::{MEASURED_MS, XID_BAD, XID_WARNING};
 
 use crate::ids::{Epoch, Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::Status;
-use crate::words::Name;
+use crate::values::Name;
 
 /// Why a service would not come in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ pub struct Unready {
 
 /// What a try came to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Tried {
+pub enum ProbeOutcome {
     /// In over TLS, as itself; the schema version that it found there, if it may know.
     In {
         schema_version: Option<u32>,
@@ -66,7 +66,7 @@ pub enum Tried {
 /// A transition of one tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Turned {
+pub struct ReadinessChange {
     pub tenant: TenantId,
     /// Unset: it is ready.
     pub cause: Option<Cause>,
@@ -80,7 +80,7 @@ pub struct ReportReadiness {
     pub agent: Name,
     /// Of its group, when it was said.
     pub epoch: Epoch,
-    pub turned: Vec<Turned>,
+    pub turned: Vec<ReadinessChange>,
 }
 
 /// Tenants that one report may name; the others come with the next one.
@@ -124,7 +124,7 @@ pub fn delta(
     state: &State,
     agent: &Name,
     held: Epoch,
-    tried: Vec<(TenantId, Tried)>,
+    tried: Vec<(TenantId, ProbeOutcome)>,
 ) -> Option<ReportReadiness> {
     let group = state.group_of_agent(agent)?;
     let turned = tried.into_iter().filter_map(|(id, tried)| {
@@ -135,11 +135,11 @@ pub fn delta(
             return None;
         }
         let (cause, detail) = match tried {
-            Tried::In { .. } if held > group.epoch => {
+            ProbeOutcome::In { .. } if held > group.epoch => {
                 let why = format!("epoch {held} is on the instance, {} in the registry", group.epoch);
                 (Some(Cause::Epoch), why)
             }
-            Tried::In { schema_version } => {
+            ProbeOutcome::In { schema_version } => {
                 match schema_version.filter(|found| *found != tenant.schema.applied) {
                     None => (None, String::new()),
                     Some(found) => {
@@ -149,17 +149,17 @@ pub fn delta(
                     }
                 }
             }
-            Tried::Not(cause, detail) => (Some(cause), detail),
+            ProbeOutcome::Not(cause, detail) => (Some(cause), detail),
         };
         let known = tenant.unready.as_ref().map(|unready| unready.cause);
-        let turned = Turned {
+        let turned = ReadinessChange {
             tenant: id,
             cause,
             detail: clip(&detail),
         };
         (known != cause).then_some(turned)
     });
-    let turned: Vec<Turned> = turned.take(TURNED_MAX).collect();
+    let turned: Vec<ReadinessChange> = turned.take(TURNED_MAX).collect();
     (!turned.is_empty()).then(|| ReportReadiness {
         agent: agent.clone(),
         epoch: group.epoch,

@@ -1,25 +1,27 @@
-//! Isolation: what an audit of an instance found that must not be there. Findings open and close; each is one thing on
-//! one instance, and keeps its id for as long as the thing could come back.
+//! Findings of the isolation checks that agents run on their instances.
+//!
+//! A finding is one violation on one instance. It opens and closes, and keeps its id for as long as the violation could
+//! return.
 //!
 //! ```text
 //! agent: a round of the audit ─► what is found now ─► delta (to what State holds) ─► ReportFindings ─► State
 //!                                                     nothing new: nothing is proposed
 //! ```
 
+mod coverage;
 mod report;
 mod rule;
-mod scope;
 
 use serde::{Deserialize, Serialize};
 
+pub use coverage::{CheckCoverage, inside};
 pub use report::{ReportFindings, delta, report};
 pub use rule::{NOBODYS, Rule, Severity};
-pub use scope::{Scope, inside};
 
 use crate::digest;
 use crate::ids::{FindingId, Revision, Stamp, TenantId};
 use crate::state::State;
-use crate::words::Name;
+use crate::values::Name;
 
 /// One thing that must not be, on one instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +48,7 @@ pub struct Finding {
 /// What a round of an audit found.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Found {
+pub struct ObservedFinding {
     pub rule: Rule,
     pub tenant: Option<TenantId>,
     pub subject: String,
@@ -64,7 +66,7 @@ pub const SUBJECT_BYTES_MAX: usize = 240;
 /// The longest detail, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 240;
 
-impl Found {
+impl ObservedFinding {
     /// The id that it has on an agent's instance, whenever it is found there.
     pub fn id(&self, agent: &Name) -> FindingId {
         let parts = [
@@ -81,9 +83,9 @@ impl Found {
     }
 
     /// Stands for findings of a rule about a tenant that are not told.
-    pub fn more(rule: Rule, tenant: Option<TenantId>) -> Found {
+    pub fn more(rule: Rule, tenant: Option<TenantId>) -> ObservedFinding {
         let of = tenant.as_ref().map(|tenant| format!(", of {tenant}"));
-        Found {
+        ObservedFinding {
             rule,
             subject: format!("{MORE}{}", of.unwrap_or_default()),
             tenant,

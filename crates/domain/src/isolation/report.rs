@@ -1,24 +1,25 @@
-//! What a report of findings does to State.
+//! Applies an agent's report of opened and closed findings to State.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CLOSED_MAX, DETAIL_BYTES_MAX, Finding, Found, NOBODYS, OPEN_MAX, Rule, SUBJECT_BYTES_MAX, Scope,
+    CLOSED_MAX, CheckCoverage, DETAIL_BYTES_MAX, Finding, NOBODYS, OPEN_MAX, ObservedFinding, Rule,
+    SUBJECT_BYTES_MAX,
 };
 use crate::audit;
 use crate::ids::{FindingId, Stamp};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
-use crate::words::Name;
+use crate::values::Name;
 
 /// An agent's word on what is found now and was not, and on what is gone. Saying it again changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReportFindings {
     pub agent: Name,
-    pub opened: Vec<Found>,
+    pub opened: Vec<ObservedFinding>,
     pub closed: Vec<FindingId>,
 }
 
@@ -36,8 +37,13 @@ impl ReportFindings {
 }
 
 /// What of a round State does not know yet; none when it knows all.
-pub fn delta(state: &State, agent: &Name, found: Vec<Found>, scope: &Scope) -> Option<ReportFindings> {
-    let found: BTreeMap<FindingId, Found> = found
+pub fn delta(
+    state: &State,
+    agent: &Name,
+    found: Vec<ObservedFinding>,
+    scope: &CheckCoverage,
+) -> Option<ReportFindings> {
+    let found: BTreeMap<FindingId, ObservedFinding> = found
         .into_iter()
         .filter(|found| !is_known_again(state, agent, found))
         .map(|found| (found.id(agent), found))
@@ -50,7 +56,7 @@ pub fn delta(state: &State, agent: &Name, found: Vec<Found>, scope: &Scope) -> O
     };
     let gone = open_of(state, agent).filter(is_gone);
     let closed: Vec<FindingId> = gone.map(|open| open.id.clone()).collect();
-    let opened: Vec<Found> = found
+    let opened: Vec<ObservedFinding> = found
         .into_iter()
         .filter(|(id, _)| !state.findings.get(id).is_some_and(Finding::is_open))
         .map(|(_, found)| found)
@@ -153,7 +159,7 @@ fn open_of<'a>(state: &'a State, agent: &'a Name) -> impl Iterator<Item = &'a Fi
 }
 
 /// Whether it says that somebody is unknown whom State knows on this very instance: the agent had not heard yet.
-fn is_known_again(state: &State, agent: &Name, found: &Found) -> bool {
+fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
     let known = found.tenant.as_ref().and_then(|id| state.tenants.get(id));
     found.rule == Rule::Unknown
         && found.subject.starts_with(NOBODYS)

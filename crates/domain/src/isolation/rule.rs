@@ -1,4 +1,4 @@
-//! What is looked for, and how bad it is.
+//! The rules of the isolation check, and their severities.
 
 use std::fmt;
 

@@ -1,40 +1,40 @@
-//! Operations: durable jobs of ordered steps, forwards and back.
+//! Operations: durable jobs of ordered steps that can be undone.
 //!
 //! ```text
-//! queued ──(its turn)──► running; see `turn`
+//! queued ──(scheduled)──► running; see `queue`
 //! running ──(all steps done)──► done
-//!    └──(a step failed, or cancelled)──► undoing ──(absence proved)──► undone
-//!                                            └──(tries used up)──► stuck: waits for a person
+//!    └──(a step failed, or cancelled)──► undoing ──(absence verified)──► undone
+//!                                           └──(attempts used up)──► stuck: waits for an operator
 //! ```
-//! A scan only looks: when it fails there is nothing to take back, and it is undone at once. What a change of a tenant
-//! wants is kept with the operation, and becomes the tenant's own only when it is true: going back is going to what the
-//! tenant still says.
+//! A scan is read-only: when it fails there is nothing to undo, and it is undone at once. A requested change to a
+//! tenant is stored in the operation, and is copied to the tenant only when it has taken effect. Undoing it restores
+//! what the tenant still records.
 
-mod allow;
+mod allowlist;
+mod queue;
 mod report;
 mod rotate;
 mod scan;
 mod step;
-mod turn;
 
 use serde::{Deserialize, Serialize};
 
-pub use allow::{Allow, allow};
+pub use allowlist::{SetAllowlist, allow};
+pub use queue::{
+    ExhaustedLimit, Limits, Priority, QUEUED_MAX, QUEUED_PER_TENANT_MAX, QUEUED_URGENT_MAX,
+    SchedulingOptions, SetLimits, StartOperation, begin_one, set_limits,
+};
+pub(crate) use queue::{Load, end_restored, enter, holds_its_tenant, hurry, is_begun, is_free, queued_of};
 pub use report::{Cancel, Outcome, Report, Retry, Timeout, cancel, report, retry, timeout};
 pub use rotate::{GRACE_MS, Rotate, is_drained, is_leaked, rotate};
 pub use scan::{Scan, scan};
-pub use step::{Addressee, Direction, Goal, Step, StepState, steps};
-pub use turn::{
-    Begin, Full, Limits, Priority, QUEUED_MAX, QUEUED_PER_TENANT_MAX, QUEUED_URGENT_MAX, SetLimits, Turn,
-    begin_one, set_limits,
-};
-pub(crate) use turn::{Load, end_restored, enter, holds_its_tenant, hurry, is_begun, is_free, queued_of};
+pub use step::{Direction, Goal, Step, StepAssignee, StepState, steps};
 
-use crate::credential::Next;
+use crate::credential::NextCredential;
 use crate::ids::{Epoch, OperationId, Revision, Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
-use crate::words::{Cidr, Slug};
+use crate::values::{Cidr, Slug};
 
 /// One durable job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +65,7 @@ pub struct Operation {
     pub wait: Option<Wait>,
     /// What it is to make true of its tenant, where its kind alone does not say it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub wanted: Option<Wanted>,
+    pub wanted: Option<DesiredChange>,
     /// Of a change of the allowlist: it is meant, also when no session that is inside may stay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_all: bool,
@@ -93,11 +93,11 @@ pub enum Kind {
 /// What an operation is to make true of its tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Wanted {
+pub enum DesiredChange {
     /// Its services may come from these; none: from where the fleet's default says.
     Allowlist(Vec<Cidr>),
     /// This password is the one in force.
-    Credential(Next),
+    Credential(NextCredential),
 }
 
 impl Kind {
@@ -178,16 +178,21 @@ impl Operation {
 }
 
 /// A new operation.
-pub(crate) struct Opening {
+pub(crate) struct NewOperation {
     pub id: OperationId,
     pub kind: Kind,
     pub tenant: TenantId,
-    pub wanted: Option<Wanted>,
+    pub wanted: Option<DesiredChange>,
     pub priority: Priority,
 }
 
 /// Opens an operation on a tenant that is there already; it begins when its turn comes, which may be now.
-pub(crate) fn open(state: &mut State, at: Stamp, actor: &str, opening: Opening) -> Result<Change, Refusal> {
+pub(crate) fn open(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    opening: NewOperation,
+) -> Result<Change, Refusal> {
     let tenant = state.tenant(&opening.tenant)?.clone();
     let group = state.group(&tenant.placement.group)?;
     let change = Change::tenant(&tenant.id).with_operation(&opening.id);

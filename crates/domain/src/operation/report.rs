@@ -1,15 +1,15 @@
-//! What a step's report does to its operation.
+//! Advances an operation on a step's report, a timeout, a cancellation or a retry.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, OperationId, Stamp};
 use crate::operation::{
-    Addressee, Direction, Goal, Kind, Operation, Status, Step, StepState, Wait, allow, rotate, turn,
+    Direction, Goal, Kind, Operation, Status, Step, StepAssignee, StepState, Wait, allowlist, queue, rotate,
 };
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant;
-use crate::words::Name;
+use crate::values::Name;
 
 /// An agent's word on one try at one step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     let Some((step, direction)) = operation.open_step() else {
         return Err(Refusal::OperationEnded(operation.id));
     };
-    if step.addressee != Addressee::Agent(report.agent.clone()) {
+    if step.addressee != StepAssignee::Agent(report.agent.clone()) {
         return Err(Refusal::Fenced(format!(
             "step {} is not this agent's",
             report.step
@@ -240,10 +240,10 @@ pub(super) fn store(state: &mut State, at: Stamp, mut operation: Operation) -> C
     operation.modified = state.revision.next();
     let tenant = operation.tenant.clone();
     let change = Change::tenant(&tenant).with_operation(&operation.id);
-    let holds_a_place = turn::is_at_work(&operation);
+    let holds_a_place = queue::is_at_work(&operation);
     state.store_operation(operation);
     if !holds_a_place {
-        turn::go_on(state, at, &tenant);
+        queue::go_on(state, at, &tenant);
     }
     change
 }
@@ -280,7 +280,7 @@ pub(super) fn advance(state: &mut State, at: Stamp, operation: &mut Operation) -
         return end(state, at, operation, Status::Done);
     };
     next.open(at);
-    if next.addressee == Addressee::Registry && next.goal != Goal::DrainClients {
+    if next.addressee == StepAssignee::Registry && next.goal != Goal::DrainClients {
         settle(state, at, operation)?;
         return advance(state, at, operation);
     }
@@ -295,7 +295,7 @@ fn settle(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(),
             state.remove_tenant(&operation.tenant, at);
             Ok(())
         }
-        Goal::KeepDoors => allow::keep(state, at, &operation.tenant, operation.wanted.as_ref()),
+        Goal::KeepDoors => allowlist::keep(state, at, &operation.tenant, operation.wanted.as_ref()),
         Goal::PublishCredential => rotate::publish(state, at, operation),
         // Every other goal is an agent's; `steps` addresses it so.
         _ => Ok(()),
@@ -413,7 +413,7 @@ pub(super) fn end(
     }
     match status {
         Status::Undone if operation.kind.makes_its_tenant() => state.remove_tenant(&operation.tenant, at),
-        _ if turn::holds_its_tenant(state, operation) => state.free_tenant(&operation.tenant, at),
+        _ if queue::holds_its_tenant(state, operation) => state.free_tenant(&operation.tenant, at),
         _ => {}
     }
     Ok(())

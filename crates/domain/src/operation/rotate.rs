@@ -1,14 +1,15 @@
-//! A new password for a tenant, on the login that is not in use.
+//! The operation that rotates a tenant's password, using the inactive login.
 //!
 //! It is sealed before PostgreSQL hears of it, published once it lets somebody in, and the former one is retired when
 //! nobody holds it any more. Up to the publishing it can be taken back; from there it goes on to its end.
 
 use serde::{Deserialize, Serialize};
 
-use crate::credential::{self, Next};
+use crate::credential::{self, NextCredential};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::{
-    self, Goal, Kind, Opening, Operation, Priority, Step, Turn, Wait, Wanted, report, turn,
+    self, DesiredChange, Goal, Kind, NewOperation, Operation, Priority, SchedulingOptions, Step, Wait, queue,
+    report,
 };
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
@@ -28,12 +29,12 @@ pub struct Rotate {
     pub tenant: TenantId,
     pub operation: OperationId,
     pub etag: String,
-    pub next: Next,
+    pub next: NextCredential,
     /// Somebody has the present one who must not: nobody is waited for.
     pub leaked: bool,
     pub grace_ms: u64,
-    #[serde(default, skip_serializing_if = "Turn::is_plain")]
-    pub turn: Turn,
+    #[serde(default, skip_serializing_if = "SchedulingOptions::is_plain")]
+    pub turn: SchedulingOptions,
 }
 
 /// Opens the operation, or hastens the one that is at work when the credential has leaked. What was drawn for another
@@ -57,7 +58,7 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
         give_up_stuck(state, at, &order)?;
     }
     let tenant = state.tenant(&order.tenant)?;
-    let wanted = Some(Wanted::Credential(order.next));
+    let wanted = Some(DesiredChange::Credential(order.next));
     if operation::is_free(state, tenant, order.turn)? {
         state.edit_tenant(&order.tenant, at, |tenant| {
             hold(tenant, &order.operation, wanted.as_ref())
@@ -69,7 +70,7 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
             operation: before,
         });
     }
-    let opening = Opening {
+    let opening = NewOperation {
         id: order.operation.clone(),
         kind: Kind::Rotate,
         tenant: order.tenant,
@@ -96,13 +97,13 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
 pub(super) fn hold(
     tenant: &mut Tenant,
     operation: &OperationId,
-    wanted: Option<&Wanted>,
+    wanted: Option<&DesiredChange>,
 ) -> Result<(), Refusal> {
     if !matches!(tenant.status, Status::Active | Status::Suspended) {
         return Err(tenant.wrong_state("only an active or a suspended tenant has a credential to change"));
     }
     let credential = &tenant.credential;
-    let Some(Wanted::Credential(next)) = wanted else {
+    let Some(DesiredChange::Credential(next)) = wanted else {
         return Err(Refusal::Fenced("no credential was drawn".to_owned()));
     };
     if (next.version, next.slot) != (credential.version + 1, credential.active.other()) {
@@ -164,7 +165,7 @@ fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Ref
     let Some(mut stuck) = state.holder(&order.tenant).filter(is_stuck).cloned() else {
         return Ok(());
     };
-    stuck.reason = turn::IMPOSSIBLE.to_owned();
+    stuck.reason = queue::IMPOSSIBLE.to_owned();
     stuck.detail = format!(
         "the credential has leaked: {} changes it instead",
         order.operation
@@ -178,7 +179,7 @@ fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Ref
 /// The new password is the one in force, and everybody hears of it. What a restored registry has published already is
 /// not published again.
 pub(super) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
-    let Some(Wanted::Credential(next)) = operation.wanted.clone() else {
+    let Some(DesiredChange::Credential(next)) = operation.wanted.clone() else {
         return Ok(());
     };
     let tenant = state.tenant(&operation.tenant)?;

@@ -1,9 +1,9 @@
-//! Looking at one tenant's walls on demand.
+//! The operation that checks one tenant's isolation on demand.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{OperationId, Stamp, TenantId};
-use crate::operation::{self, Kind, Opening, Turn};
+use crate::operation::{self, Kind, NewOperation, SchedulingOptions};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::{Status, Tenant};
@@ -14,8 +14,8 @@ use crate::tenant::{Status, Tenant};
 pub struct Scan {
     pub tenant: TenantId,
     pub operation: OperationId,
-    #[serde(default, skip_serializing_if = "Turn::is_plain")]
-    pub turn: Turn,
+    #[serde(default, skip_serializing_if = "SchedulingOptions::is_plain")]
+    pub turn: SchedulingOptions,
 }
 
 /// Opens the operation. The tenant is served meanwhile, and no other operation begins on it.
@@ -26,7 +26,7 @@ pub fn scan(state: &mut State, at: Stamp, actor: &str, order: Scan) -> Result<Ch
     if operation::is_free(state, state.tenant(&order.tenant)?, order.turn)? {
         state.edit_tenant(&order.tenant, at, |tenant| hold(tenant, &order.operation))?;
     }
-    let opening = Opening {
+    let opening = NewOperation {
         id: order.operation,
         kind: Kind::Scan,
         tenant: order.tenant,

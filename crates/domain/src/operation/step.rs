@@ -1,17 +1,17 @@
-//! Steps: one goal each, which its addressee checks, makes true and proves.
+//! The steps of an operation. Each has one goal, which its assignee checks, achieves and verifies.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Stamp;
 use crate::operation::Kind;
-use crate::words::Name;
+use crate::values::Name;
 
 /// One step of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Step {
     pub goal: Goal,
-    pub addressee: Addressee,
+    pub addressee: StepAssignee,
     pub state: StepState,
     /// Number of the try at work. With the direction it names one try for ever: it is never used again.
     pub attempt: u32,
@@ -129,7 +129,7 @@ impl Goal {
 /// Who carries a step out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Addressee {
+pub enum StepAssignee {
     /// The state machine itself: done in the same change that reaches it.
     Registry,
     /// The agent of a member.
@@ -156,7 +156,7 @@ pub enum Direction {
 
 impl Step {
     /// A step that nobody has begun.
-    pub fn new(goal: Goal, addressee: Addressee) -> Step {
+    pub fn new(goal: Goal, addressee: StepAssignee) -> Step {
         Step {
             goal,
             addressee,
@@ -246,9 +246,9 @@ pub fn steps(kind: Kind, agent: &Name) -> Vec<Step> {
     };
     let addressee = |goal: Goal| match goal {
         Goal::Activate | Goal::Release | Goal::KeepDoors | Goal::PublishCredential | Goal::DrainClients => {
-            Addressee::Registry
+            StepAssignee::Registry
         }
-        _ => Addressee::Agent(agent.clone()),
+        _ => StepAssignee::Agent(agent.clone()),
     };
     goals
         .iter()

@@ -1,18 +1,18 @@
-//! Which alerts are to be raised and resolved now. Where nobody can tell, an alert stays as it is.
+//! Plans which alerts to raise and resolve. An alert whose condition is unknown stays as it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::alert::{self, Alert, Kind, OPEN_MAX, Raised, ReportAlerts};
-use crate::census::Census;
+use crate::alert::{self, Alert, Kind, OPEN_MAX, RaisedAlert, ReportAlerts};
 use crate::group::{Group, MemberStatus};
-use crate::health::proof::PROVED_MS;
-use crate::health::{MEASURED_MS, Terms, Unready, Vitals, XID_BAD, XID_WARNING};
+use crate::health::check_schedule::PROVED_MS;
+use crate::health::{AgeLimits, DatabaseMeasurements, MEASURED_MS, Unready, XID_BAD, XID_WARNING};
 use crate::ids::{AlertId, Stamp, TenantId};
 use crate::isolation::Severity;
 use crate::operation::Status as End;
-use crate::plan::{Sightings, rotation};
+use crate::plan::{AgentLiveness, rotation};
 use crate::state::State;
-use crate::words::Name;
+use crate::tenant::counts::TenantCounts;
+use crate::values::Name;
 
 /// An agent that is not heard for so long is worth waking somebody. It is counted by this leader's looks alone: of what was
 /// before, and of an agent that has just come, it knows nothing.
@@ -36,32 +36,32 @@ const REPORT_MAX: usize = 200;
 
 /// What the leader knows that is not in State.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
-    pub sightings: &'a Sightings,
-    pub vitals: &'a BTreeMap<TenantId, Vitals>,
+pub struct AlertInputs<'a> {
+    pub sightings: &'a AgentLiveness,
+    pub vitals: &'a BTreeMap<TenantId, DatabaseMeasurements>,
     /// Of the State that is looked at: while all is well no tenant is read.
-    pub census: &'a Census,
+    pub census: &'a TenantCounts,
 }
 
 /// What one look finds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Look {
-    pub wrong: BTreeMap<AlertId, Raised>,
+pub struct AlertEvaluation {
+    pub wrong: BTreeMap<AlertId, RaisedAlert>,
     /// Nobody can tell, or something worse explains it.
     pub unknown: BTreeSet<AlertId>,
 }
 
 /// What the looks before this one saw: the leader's memory.
 #[derive(Clone, Debug, Default)]
-pub struct Memory {
+pub struct AlertHistory {
     wrong_since: BTreeMap<AlertId, Stamp>,
     over_since: BTreeMap<AlertId, Stamp>,
     told: BTreeMap<AlertId, Stamp>,
 }
 
 /// Looks at everything.
-pub fn look(state: &State, seen: Seen<'_>, terms: Terms, now: Stamp) -> Look {
-    let mut look = Look::default();
+pub fn look(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Stamp) -> AlertEvaluation {
+    let mut look = AlertEvaluation::default();
     let explained = instances(&mut look, state, seen, now);
     findings(&mut look, state);
     not_ready(&mut look, seen.census, &explained, now);
@@ -75,7 +75,7 @@ pub fn look(state: &State, seen: Seen<'_>, terms: Terms, now: Stamp) -> Look {
     look
 }
 
-impl Look {
+impl AlertEvaluation {
     fn say(&mut self, kind: Kind, subject: &str, detail: String) {
         self.say_all(kind, subject, &[detail]);
     }
@@ -83,7 +83,7 @@ impl Look {
     /// All of these at once: how many, and which is the first.
     fn say_all(&mut self, kind: Kind, subject: &str, told: &[String]) {
         let first = told.first().map_or("", String::as_str);
-        let raised = Raised {
+        let raised = RaisedAlert {
             kind,
             subject: subject.to_owned(),
             count: told.len() as u32,
@@ -101,7 +101,12 @@ impl Look {
 }
 
 /// Agents and their PostgreSQL; the groups whose tenants' troubles are explained by them.
-fn instances<'a>(look: &mut Look, state: &'a State, seen: Seen<'_>, now: Stamp) -> BTreeSet<&'a Name> {
+fn instances<'a>(
+    look: &mut AlertEvaluation,
+    state: &'a State,
+    seen: AlertInputs<'_>,
+    now: Stamp,
+) -> BTreeSet<&'a Name> {
     let mut explained = BTreeSet::new();
     for (group, member) in state
         .groups
@@ -150,7 +155,7 @@ fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
     is_revoked && state.databases_in(&group.name) == 0
 }
 
-fn findings(look: &mut Look, state: &State) {
+fn findings(look: &mut AlertEvaluation, state: &State) {
     let mut open: BTreeMap<(&Name, Severity), Vec<String>> = BTreeMap::new();
     for finding in state.findings.values().filter(|finding| finding.is_open()) {
         let told = format!("{} {} {}", finding.id, finding.rule, finding.subject);
@@ -167,7 +172,7 @@ fn findings(look: &mut Look, state: &State) {
     }
 }
 
-fn not_ready(look: &mut Look, census: &Census, explained: &BTreeSet<&Name>, now: Stamp) {
+fn not_ready(look: &mut AlertEvaluation, census: &TenantCounts, explained: &BTreeSet<&Name>, now: Stamp) {
     let mut away: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
     for tenant in census.unready() {
         let is_long = |unready: &&Unready| now.millis_since(unready.since) >= NOT_READY_MS;
@@ -184,8 +189,8 @@ fn not_ready(look: &mut Look, census: &Census, explained: &BTreeSet<&Name>, now:
     }
 }
 
-fn transaction_ids(look: &mut Look, state: &State, seen: Seen<'_>, now: Stamp) {
-    let is_lately = |vitals: &Vitals| now.millis_since(vitals.at) <= MEASURED_MS;
+fn transaction_ids(look: &mut AlertEvaluation, state: &State, seen: AlertInputs<'_>, now: Stamp) {
+    let is_lately = |vitals: &DatabaseMeasurements| now.millis_since(vitals.at) <= MEASURED_MS;
     let old = seen
         .vitals
         .iter()
@@ -222,7 +227,7 @@ fn transaction_ids(look: &mut Look, state: &State, seen: Seen<'_>, now: Stamp) {
     }
 }
 
-fn stuck(look: &mut Look, state: &State) {
+fn stuck(look: &mut AlertEvaluation, state: &State) {
     let mut stuck: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
     for operation in state
         .begun_operations()
@@ -239,7 +244,7 @@ fn stuck(look: &mut Look, state: &State) {
     }
 }
 
-fn overdue(look: &mut Look, state: &State, census: &Census, terms: Terms, now: Stamp) {
+fn overdue(look: &mut AlertEvaluation, state: &State, census: &TenantCounts, terms: AgeLimits, now: Stamp) {
     // A tenth more than the schedule: what is at work on it is not late.
     let late = terms.credential_ms.saturating_add(terms.credential_ms / 10);
     let mut overdue: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
@@ -255,10 +260,15 @@ fn overdue(look: &mut Look, state: &State, census: &Census, terms: Terms, now: S
 }
 
 /// What of a look State does not know yet; none when it knows all.
-pub fn delta(state: &State, look: &Look, memory: &mut Memory, now: Stamp) -> Option<ReportAlerts> {
+pub fn delta(
+    state: &State,
+    look: &AlertEvaluation,
+    memory: &mut AlertHistory,
+    now: Stamp,
+) -> Option<ReportAlerts> {
     memory.wrong_since.retain(|id, _| look.wrong.contains_key(id));
     let open = |id: &AlertId| state.alerts.get(id).filter(|alert| alert.is_open());
-    let mut raised: Vec<(&AlertId, &Raised)> = Vec::new();
+    let mut raised: Vec<(&AlertId, &RaisedAlert)> = Vec::new();
     for (id, wrong) in &look.wrong {
         let since = *memory.wrong_since.entry(id.clone()).or_insert(now);
         let patience = match wrong.kind {
@@ -317,7 +327,7 @@ pub fn delta(state: &State, look: &Look, memory: &mut Memory, now: Stamp) -> Opt
     (!order.raised.is_empty() || !order.resolved.is_empty()).then_some(order)
 }
 
-impl Memory {
+impl AlertHistory {
     fn may_retell(&self, id: &AlertId, now: Stamp) -> bool {
         let told = self.told.get(id);
         told.is_none_or(|told| now.millis_since(*told) >= RETOLD_MS)

@@ -1,26 +1,26 @@
-//! What the leader's loops should propose, and what they wait for: functions of state, sightings and time.
+//! Planners for the leader's controllers: pure functions of State, agent heartbeats and time.
 
 pub mod alerts;
+pub mod cluster_version;
 pub mod operations;
-pub mod raise;
+pub mod queue;
 pub mod rotation;
-pub mod turns;
 
 use std::collections::BTreeMap;
 
 use crate::ids::{Stamp, TenantId};
 use crate::state::State;
-use crate::words::Name;
+use crate::values::Name;
 
 /// The leader's soft memory of heartbeats. Never in the log; gone with the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sightings {
-    pub agents: BTreeMap<Name, Sighting>,
+pub struct AgentLiveness {
+    pub agents: BTreeMap<Name, HeartbeatSample>,
 }
 
 /// One agent's last heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sighting {
+pub struct HeartbeatSample {
     pub seen: Stamp,
     pub lag_bytes: u64,
     pub connections: u32,
@@ -28,7 +28,7 @@ pub struct Sighting {
     pub audited: Option<Stamp>,
 }
 
-impl Sightings {
+impl AgentLiveness {
     /// Whether an agent was heard lately.
     pub fn hears(&self, agent: &Name, now: Stamp) -> bool {
         let sighting = self.agents.get(agent);

@@ -1,13 +1,14 @@
-//! Drives operations: which step goes to whom, which try took too long, and what each one waits for.
+//! Plans running operations: which step to dispatch, which attempt timed out, and what each waits for.
 
 use crate::credential;
 use crate::ids::{Epoch, OperationId, Stamp};
 use crate::operation::{
-    Addressee, Direction, Full, Goal, Operation, Status, Timeout, Wait, Wanted, is_drained, is_leaked,
+    DesiredChange, Direction, ExhaustedLimit, Goal, Operation, Status, StepAssignee, Timeout, Wait,
+    is_drained, is_leaked,
 };
-use crate::plan::{AGENT_SILENT_MS, Sightings, turns};
+use crate::plan::{AGENT_SILENT_MS, AgentLiveness, queue};
 use crate::state::State;
-use crate::words::Name;
+use crate::values::Name;
 
 /// An order for an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +23,7 @@ pub struct Order {
     pub timeout_ms: u64,
     pub not_before: Stamp,
     /// What the tenant is to be like, where that is not yet what it says itself.
-    pub wanted: Option<Wanted>,
+    pub wanted: Option<DesiredChange>,
     /// The tenant's password has leaked: nobody is waited for.
     pub leaked: bool,
     /// Its doors are changed, also when no session that is inside may stay.
@@ -31,7 +32,7 @@ pub struct Order {
 
 /// What the pilot should do about one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum OperationDecision {
     /// Its step is with an agent that is alive.
     AtWork { agent: Name },
     /// Nothing can be done but wait; this is why.
@@ -63,7 +64,7 @@ pub enum Reason {
         holder: OperationId,
     },
     /// As many are at work as may be.
-    Room(Full),
+    Room(ExhaustedLimit),
 }
 
 impl std::fmt::Display for Reason {
@@ -86,10 +87,10 @@ impl std::fmt::Display for Reason {
                 write!(f, "its grace: who holds the former credential is not known")
             }
             Reason::Tenant { holder } => write!(f, "its turn: {holder} holds its tenant"),
-            Reason::Room(Full::Server(server)) => {
+            Reason::Room(ExhaustedLimit::Server(server)) => {
                 write!(f, "its turn: server {server} has as many at work as it may")
             }
-            Reason::Room(Full::Region(region)) => {
+            Reason::Room(ExhaustedLimit::Region(region)) => {
                 write!(f, "its turn: region {region} has as many at work as it may")
             }
             Reason::Acknowledged { behind } => write!(f, "{behind} clients that hold the former credential"),
@@ -107,7 +108,7 @@ pub fn orders_for(state: &State, agent: &Name) -> Vec<Order> {
 
 fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
     let (step, direction) = operation.open_step()?;
-    if step.addressee != Addressee::Agent(agent.clone()) {
+    if step.addressee != StepAssignee::Agent(agent.clone()) {
         return None;
     }
     let tenant = state.tenants.get(&operation.tenant)?;
@@ -138,17 +139,22 @@ fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
 }
 
 /// Judges one operation.
-pub fn judge(state: &State, operation: &Operation, sightings: &Sightings, now: Stamp) -> Option<Verdict> {
+pub fn judge(
+    state: &State,
+    operation: &Operation,
+    sightings: &AgentLiveness,
+    now: Stamp,
+) -> Option<OperationDecision> {
     if operation.status == Status::Stuck {
-        return Some(Verdict::Wait(Reason::Person));
+        return Some(OperationDecision::Wait(Reason::Person));
     }
     if operation.status == Status::Queued {
-        return turns::reason(state, operation).map(Verdict::Wait);
+        return queue::reason(state, operation).map(OperationDecision::Wait);
     }
     let (step, direction) = operation.open_step()?;
     let started = step.started.unwrap_or(now);
     let overdue = || {
-        Some(Verdict::Timeout(Timeout {
+        Some(OperationDecision::Timeout(Timeout {
             operation: operation.id.clone(),
             step: operation.cursor as u32,
             attempt: step.attempt,
@@ -164,22 +170,22 @@ pub fn judge(state: &State, operation: &Operation, sightings: &Sightings, now: S
             .get(&operation.tenant)
             .map_or(0, |t| t.credential.version);
         let behind = credential::behind(state, &operation.tenant, version).count();
-        return Some(Verdict::Wait(Reason::Acknowledged { behind }));
+        return Some(OperationDecision::Wait(Reason::Acknowledged { behind }));
     }
     match &operation.wait {
         Some(Wait::Until(until)) if now < *until => {
-            return Some(Verdict::Wait(Reason::Pause { until: *until }));
+            return Some(OperationDecision::Wait(Reason::Pause { until: *until }));
         }
-        Some(Wait::Approval(of)) => return Some(Verdict::Wait(Reason::Approval(of.clone()))),
+        Some(Wait::Approval(of)) => return Some(OperationDecision::Wait(Reason::Approval(of.clone()))),
         Some(Wait::Until(_) | Wait::Acknowledged(_)) | None => {}
     }
-    let Addressee::Agent(agent) = &step.addressee else {
+    let StepAssignee::Agent(agent) = &step.addressee else {
         return None;
     };
     let silent_ms = sightings.agents.get(agent).map(|s| now.millis_since(s.seen));
     if silent_ms.is_none_or(|ms| ms > AGENT_SILENT_MS) {
         // An agent that is away is not slow: its step keeps its try until it is back.
-        return Some(Verdict::Wait(Reason::AgentSilent {
+        return Some(OperationDecision::Wait(Reason::AgentSilent {
             agent: agent.clone(),
             silent_ms,
         }));
@@ -187,18 +193,18 @@ pub fn judge(state: &State, operation: &Operation, sightings: &Sightings, now: S
     if now.millis_since(started) > step.timeout_ms {
         return overdue();
     }
-    Some(Verdict::AtWork { agent: agent.clone() })
+    Some(OperationDecision::AtWork { agent: agent.clone() })
 }
 
 /// What the pilot should propose now.
-pub fn plan(state: &State, sightings: &Sightings, now: Stamp) -> Vec<Timeout> {
+pub fn plan(state: &State, sightings: &AgentLiveness, now: Stamp) -> Vec<Timeout> {
     let verdicts = state
         .begun_operations()
         .filter_map(|o| judge(state, o, sightings, now));
     verdicts
         .filter_map(|verdict| match verdict {
-            Verdict::Timeout(timeout) => Some(timeout),
-            Verdict::AtWork { .. } | Verdict::Wait(_) => None,
+            OperationDecision::Timeout(timeout) => Some(timeout),
+            OperationDecision::AtWork { .. } | OperationDecision::Wait(_) => None,
         })
         .collect()
 }

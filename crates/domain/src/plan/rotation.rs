@@ -1,12 +1,12 @@
-//! Which credentials are due to be changed, by a schedule.
+//! Plans which credentials are due for scheduled rotation.
 
 use std::collections::BTreeMap;
 
-use crate::census::Census;
 use crate::ids::{Stamp, TenantId};
 use crate::operation::{Kind, Status as End};
-use crate::plan::Sightings;
+use crate::plan::AgentLiveness;
 use crate::state::State;
+use crate::tenant::counts::TenantCounts;
 use crate::tenant::{Status, Tenant};
 
 /// How old a credential may become.
@@ -23,7 +23,7 @@ const AGAIN_MS: u64 = 3_600_000;
 
 /// The active tenants whose credential is older than the schedule lets it be, the oldest first. The census is of this State:
 /// while it knows of none, no tenant is read.
-pub fn overdue<'a>(state: &'a State, census: &Census, now: Stamp, every_ms: u64) -> Vec<&'a Tenant> {
+pub fn overdue<'a>(state: &'a State, census: &TenantCounts, now: Stamp, every_ms: u64) -> Vec<&'a Tenant> {
     if every_ms == 0 || !census.has_credential_aged(now, every_ms) {
         return Vec::new();
     }
@@ -39,8 +39,8 @@ pub fn overdue<'a>(state: &'a State, census: &Census, now: Stamp, every_ms: u64)
 /// Whose credential is to be changed now: of those whose agent is heard.
 pub fn due(
     state: &State,
-    census: &Census,
-    sightings: &Sightings,
+    census: &TenantCounts,
+    sightings: &AgentLiveness,
     now: Stamp,
     schedule: Schedule,
 ) -> Vec<TenantId> {

@@ -1,6 +1,6 @@
-//! Exactly once: what was answered to a request id is remembered for a day of log time.
+//! Request deduplication: the result for each request id is kept for a day of log time.
 
-mod order;
+mod index;
 mod rows;
 mod stored;
 
@@ -13,8 +13,8 @@ use crate::command::Answer;
 use crate::digest::Hash;
 use crate::ids::{RequestId, Revision, Stamp};
 use crate::refusal::Refusal;
-use order::{Asked, ByOwner, ByTime};
-pub(crate) use rows::{AnswerRow, Recalling};
+use index::{ByOwner, ByTime, LookupKey};
+pub(crate) use rows::{AnswerRow, RequestsBuilder};
 
 /// How long an answer is remembered.
 pub const REMEMBER_MS: u64 = 24 * 3_600_000;
@@ -37,7 +37,7 @@ pub struct Key {
 /// What was answered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Remembered {
+pub struct SavedResult {
     pub hash: Hash,
     /// Refusals are rare, and take more room than answers.
     pub outcome: Result<Answer, Box<Refusal>>,
@@ -46,11 +46,11 @@ pub struct Remembered {
 
 /// One answer, with whom it was given to and when.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Answered {
+struct RequestRecord {
     principal: Arc<str>,
     id: RequestId,
     at: Stamp,
-    remembered: Remembered,
+    remembered: SavedResult,
 }
 
 /// The table of answers. Both orders share the answers themselves: a tree copies an element's neighbours with each
@@ -76,9 +76,9 @@ impl Eq for Requests {}
 
 impl Requests {
     /// The answer given before to this very request, if there is one. Another request under its id is refused.
-    pub fn recall(&self, principal: &str, key: &Key) -> Option<Result<&Remembered, Refusal>> {
+    pub fn recall(&self, principal: &str, key: &Key) -> Option<Result<&SavedResult, Refusal>> {
         let (principal, _) = self.counts.get_key_value(principal)?;
-        let asked: &dyn Asked = &(&**principal, key.id.as_str());
+        let asked: &dyn LookupKey = &(&**principal, key.id.as_str());
         let known = &self.answers.get(asked)?.0.remembered;
         Some(if known.hash == key.hash {
             Ok(known)
@@ -97,8 +97,8 @@ impl Requests {
     }
 
     /// Writes an answer down.
-    pub fn remember(&mut self, at: Stamp, principal: &str, key: &Key, remembered: Remembered) {
-        let answered = Arc::new(Answered {
+    pub fn remember(&mut self, at: Stamp, principal: &str, key: &Key, remembered: SavedResult) {
+        let answered = Arc::new(RequestRecord {
             principal: count(&mut self.counts, principal),
             id: key.id.clone(),
             at,

@@ -1,4 +1,4 @@
-//! The table as rows: each answer once, by principal and request id. The other order and the counts follow from them.
+//! The request table as rows, one for each result. The time index and the counts are derived from them.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -7,14 +7,14 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::order::{Asked, ByOwner, ByTime};
-use super::{Answered, Remembered, Requests};
+use super::index::{ByOwner, ByTime, LookupKey};
+use super::{RequestRecord, Requests, SavedResult};
 use crate::command::Answer;
 use crate::digest::Hash;
 use crate::ids::{RequestId, Revision, Stamp};
-use crate::packed::fill;
-use crate::pieces::Unfit;
 use crate::refusal::Refusal;
+use crate::state::packed::fill;
+use crate::state::pieces::InvalidPieces;
 
 /// Request id, when it was answered, the hash of what it asked, the answer, and its revision.
 #[derive(Serialize, Deserialize)]
@@ -30,18 +30,18 @@ impl Requests {
     /// Each principal with what it was answered.
     pub(crate) fn by_principal(&self) -> impl Iterator<Item = (&str, impl Iterator<Item = AnswerRow<'_>>)> {
         self.counts.keys().map(|principal| {
-            let first: &dyn Asked = &(&**principal, "");
+            let first: &dyn LookupKey = &(&**principal, "");
             let from = (Bound::Included(first), Bound::Unbounded);
-            let own = self.answers.range::<_, dyn Asked>(from);
+            let own = self.answers.range::<_, dyn LookupKey>(from);
             let own = own.take_while(move |ByOwner(answered)| answered.principal == *principal);
             (&**principal, own.map(|ByOwner(answered)| answered.row()))
         })
     }
 }
 
-impl Answered {
+impl RequestRecord {
     fn row(&self) -> AnswerRow<'_> {
-        let Remembered {
+        let SavedResult {
             hash,
             outcome,
             revision,
@@ -58,20 +58,20 @@ impl Answered {
 
 /// The table while its rows come.
 #[derive(Default)]
-pub(crate) struct Recalling {
+pub(crate) struct RequestsBuilder {
     answers: Vec<ByOwner>,
     counts: OrdMap<Arc<str>, u32>,
 }
 
-impl Recalling {
+impl RequestsBuilder {
     pub(crate) fn take(&mut self, principal: &str, rows: Vec<AnswerRow<'_>>) {
         for AnswerRow(id, at, hash, outcome, revision) in rows {
-            let remembered = Remembered {
+            let remembered = SavedResult {
                 hash,
                 outcome: outcome.into_owned(),
                 revision,
             };
-            self.answers.push(ByOwner(Arc::new(Answered {
+            self.answers.push(ByOwner(Arc::new(RequestRecord {
                 principal: super::count(&mut self.counts, principal),
                 id: id.into_owned(),
                 at,
@@ -80,10 +80,10 @@ impl Recalling {
         }
     }
 
-    pub(crate) fn end(self) -> Result<Requests, Unfit> {
-        let Recalling { answers, counts } = self;
+    pub(crate) fn end(self) -> Result<Requests, InvalidPieces> {
+        let RequestsBuilder { answers, counts } = self;
         if !answers.is_sorted_by(|one, next| one < next) {
-            return Err(Unfit("its answers are out of order"));
+            return Err(InvalidPieces("its answers are out of order"));
         }
         // Those of one stamp stay in the order of their owners.
         let mut times: Vec<(Stamp, usize)> = answers.iter().map(|answer| answer.0.at).zip(0..).collect();

@@ -1,4 +1,4 @@
-//! How the table is stored and hashed: both orders written out, as they were before they shared their answers.
+//! The stored and hashed format of the request table, which lists both indexes in full.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use serde::de::Error;
 use serde::ser::{SerializeMap, SerializeSeq, SerializeStruct};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::order::{ByOwner, ByTime, by_owner};
-use super::{Answered, Remembered, Requests};
+use super::index::{ByOwner, ByTime, by_owner};
+use super::{RequestRecord, Requests, SavedResult};
 use crate::ids::{RequestId, Stamp};
-use crate::packed;
+use crate::state::packed;
 
 impl Serialize for Requests {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
@@ -54,7 +54,7 @@ impl Serialize for Times<'_> {
 #[serde(deny_unknown_fields)]
 struct Stored<'a> {
     #[serde(borrow, deserialize_with = "packed::pairs")]
-    answers: Vec<(Owner<'a>, Remembered)>,
+    answers: Vec<(Owner<'a>, SavedResult)>,
     #[serde(borrow)]
     by_time: Vec<Time<'a>>,
     counts: OrdMap<Arc<str>, u32>,
@@ -100,7 +100,7 @@ impl<'de> Deserialize<'de> for Requests {
         }
         let mut answered = Vec::with_capacity(answers.len());
         for ((Owner(principal, id), remembered), at) in answers.into_iter().zip(times) {
-            answered.push(Arc::new(Answered {
+            answered.push(Arc::new(RequestRecord {
                 principal: shared(&principal)?.clone(),
                 id,
                 at: at.ok_or_else(|| D::Error::custom("an answer is remembered without its time"))?,
@@ -131,7 +131,7 @@ mod tests {
     #[derive(Serialize)]
     #[serde(rename = "Requests")]
     struct Released {
-        answers: OrdMap<Owner, Remembered>,
+        answers: OrdMap<Owner, SavedResult>,
         by_time: OrdSet<(Stamp, Arc<str>, RequestId)>,
         counts: OrdMap<Arc<str>, u32>,
     }
@@ -143,8 +143,8 @@ mod tests {
         }
     }
 
-    fn remembered(number: u64) -> Remembered {
-        Remembered {
+    fn remembered(number: u64) -> SavedResult {
+        SavedResult {
             hash: digest::of(&number),
             outcome: Ok(Answer::Done),
             revision: Revision(number),

@@ -1,7 +1,7 @@
-//! How far numbers leap, and that none comes so far that there is no room behind it. Nothing is changed here.
+//! Computes how far a restore bumps each number, and checks that none comes too close to its maximum.
 
+use crate::agent_record::{Statement, StatementBody};
 use crate::ids::Stamp;
-use crate::record::{Said, Statement};
 use crate::refusal::Refusal;
 use crate::restore::{LEAP_MIN, REVISIONS_PER_NODE};
 use crate::state::State;
@@ -32,9 +32,9 @@ pub(super) fn leap(state: &State, at: Stamp, heard: &[Statement]) -> Result<u64,
     }
     for heard in heard {
         match &heard.said {
-            Said::Group(hosting) => sum("epoch", hosting.group.epoch.0, leap)?,
-            Said::Hosts(hosted) => sum("placement number", hosted.placement.number.0, leap)?,
-            Said::Gone(_) => 0,
+            StatementBody::Group(hosting) => sum("epoch", hosting.group.epoch.0, leap)?,
+            StatementBody::Hosts(hosted) => sum("placement number", hosted.placement.number.0, leap)?,
+            StatementBody::Gone(_) => 0,
         };
     }
     Ok(leap)

@@ -1,27 +1,26 @@
-//! Writes down what was decided between the snapshot and what agents were told later: one revision and one audit
-//! record for each.
+//! Applies the restore's decisions to State, with one revision and one audit record for each.
 
 use std::collections::BTreeMap;
 
 use crate::access;
+use crate::agent_record::{HostedGroup, HostedTenant, Subject};
 use crate::apply::Applied;
-use crate::audit::{self, Record, Shown};
+use crate::audit::{self, Record, RecordFields};
 use crate::command::Answer;
-use crate::digest::{self, Hash, Memo};
+use crate::digest::{self, CachedDigest, Hash};
 use crate::event::Event;
 use crate::ids::{Epoch, PlacementNumber, Stamp, TenantId};
 use crate::operation::{Operation, Status as End};
 use crate::policy::{Role, Scope};
-use crate::record::{Hosted, Hosting, Subject};
 use crate::resolve;
-use crate::restore::clash::Dispute;
-use crate::restore::judge::{Draft, Fate, Take, Verdict, agent_principal};
+use crate::restore::conflict::RestoreConflict;
+use crate::restore::reconcile::{NewerData, PlannedMerge, RestoreDecision, RestoreOutcome, agent_principal};
 use crate::secret::Sealed;
 use crate::state::State;
 use crate::tenant::{Placement, Status, Tenant};
 
 /// What is drawn before: keys for the audit records of tenants that come back, and salts.
-pub(super) struct Drawn<'a> {
+pub(super) struct RandomInputs<'a> {
     pub keys: &'a BTreeMap<TenantId, Sealed>,
     pub seed: [u8; 16],
 }
@@ -31,14 +30,14 @@ pub(super) fn write(
     state: &mut State,
     at: Stamp,
     leap: u64,
-    drafts: Vec<Draft>,
-    drawn: &Drawn,
-) -> Vec<(Verdict, Applied)> {
+    drafts: Vec<PlannedMerge>,
+    drawn: &RandomInputs,
+) -> Vec<(RestoreDecision, Applied)> {
     // Who was given a password behind the snapshot was written down where nobody can read it.
     state.cluster.holders_since = Some(at);
     // Whoever takes newer claims gives the old ones up first: another may have got them.
     for draft in &drafts {
-        if let Take::Tenant(hosted) = &draft.take {
+        if let NewerData::Tenant(hosted) = &draft.take {
             release(state, &hosted.id);
         }
     }
@@ -46,18 +45,24 @@ pub(super) fn write(
     drafts.into_iter().map(write).collect()
 }
 
-fn one(state: &mut State, at: Stamp, leap: u64, draft: Draft, drawn: &Drawn) -> (Verdict, Applied) {
+fn one(
+    state: &mut State,
+    at: Stamp,
+    leap: u64,
+    draft: PlannedMerge,
+    drawn: &RandomInputs,
+) -> (RestoreDecision, Applied) {
     let before = object(state, &draft.verdict.subject);
     // Everything below is of the revision after this one.
     let verdict = draft.verdict;
     match (&verdict.subject, draft.take) {
-        (_, Take::Group(hosting)) => write_group(state, at, leap, *hosting, verdict.fate),
+        (_, NewerData::Group(hosting)) => write_group(state, at, leap, *hosting, verdict.fate),
         (Subject::Tenant(id), take) => {
-            if let Take::Tenant(hosted) = take {
+            if let NewerData::Tenant(hosted) = take {
                 take_over(state, at, leap, *hosted, draft.end.is_some(), drawn.keys);
             }
             end_operation(state, at, id, draft.end);
-            if verdict.fate == Fate::Fenced {
+            if verdict.fate == RestoreOutcome::Fenced {
                 fence(state, at, id, &verdict);
             }
         }
@@ -75,8 +80,8 @@ fn one(state: &mut State, at: Stamp, leap: u64, draft: Draft, drawn: &Drawn) -> 
     (verdict, applied)
 }
 
-fn write_group(state: &mut State, at: Stamp, leap: u64, hosting: Hosting, fate: Fate) {
-    let Hosting { mut group, region } = hosting;
+fn write_group(state: &mut State, at: Stamp, leap: u64, hosting: HostedGroup, fate: RestoreOutcome) {
+    let HostedGroup { mut group, region } = hosting;
     if !state.regions.contains_key(&region.name) {
         state.regions.insert(region.name.clone(), region);
     }
@@ -84,12 +89,12 @@ fn write_group(state: &mut State, at: Stamp, leap: u64, hosting: Hosting, fate: 
     let known = state.groups.get(&group.name).cloned();
     if let Some(known) = known {
         let epoch = group.epoch.max(known.epoch);
-        if fate == Fate::Fenced {
+        if fate == RestoreOutcome::Fenced {
             group = known;
         }
         group.epoch = epoch;
     }
-    group.fenced |= fate == Fate::Fenced;
+    group.fenced |= fate == RestoreOutcome::Fenced;
     group.modified = state.revision.next();
     let principal = agent_principal(state, &group.primary);
     if !state.principals.contains_key(&principal) {
@@ -114,7 +119,7 @@ fn take_over(
     state: &mut State,
     at: Stamp,
     leap: u64,
-    hosted: Hosted,
+    hosted: HostedTenant,
     ends: bool,
     keys: &BTreeMap<TenantId, Sealed>,
 ) {
@@ -152,7 +157,7 @@ fn take_over(
         operation: known.as_ref().and_then(|known| known.operation.clone()),
         unready: known.as_ref().and_then(|known| known.unready.clone()),
         dispute: (!lost.is_empty()).then(|| {
-            Box::new(Dispute {
+            Box::new(RestoreConflict {
                 clashes: Vec::new(),
                 claims: lost,
             })
@@ -178,7 +183,7 @@ fn take_over(
         created: hosted.created,
         updated: at,
         modified: state.revision.next(),
-        digest: Memo::default(),
+        digest: CachedDigest::default(),
     });
 }
 
@@ -209,7 +214,7 @@ fn end_operation(state: &mut State, at: Stamp, id: &TenantId, end: Option<End>) 
 }
 
 /// Nobody is sent to it until a person has decided.
-fn fence(state: &mut State, at: Stamp, id: &TenantId, verdict: &Verdict) {
+fn fence(state: &mut State, at: Stamp, id: &TenantId, verdict: &RestoreDecision) {
     // A tenant that is not there has nothing to fence.
     let _ = state.edit_tenant(id, at, |tenant| {
         let claims = tenant
@@ -217,7 +222,7 @@ fn fence(state: &mut State, at: Stamp, id: &TenantId, verdict: &Verdict) {
             .take()
             .map(|dispute| dispute.claims)
             .unwrap_or_default();
-        tenant.dispute = Some(Box::new(Dispute {
+        tenant.dispute = Some(Box::new(RestoreConflict {
             clashes: verdict.clashes.clone(),
             claims,
         }));
@@ -228,7 +233,7 @@ fn fence(state: &mut State, at: Stamp, id: &TenantId, verdict: &Verdict) {
     });
 }
 
-fn record(state: &mut State, at: Stamp, verdict: &Verdict, before: Hash, seed: [u8; 16]) -> Record {
+fn record(state: &mut State, at: Stamp, verdict: &RestoreDecision, before: Hash, seed: [u8; 16]) -> Record {
     let (shard, action) = match &verdict.subject {
         Subject::Tenant(id) => (id.to_string(), "tenant.restore"),
         Subject::Group(_) => ("fleet".to_owned(), "group.restore"),
@@ -238,7 +243,7 @@ fn record(state: &mut State, at: Stamp, verdict: &Verdict, before: Hash, seed: [
     salt.copy_from_slice(&drawn[..16]);
     let after = object(state, &verdict.subject);
     let mut head = state.heads.get(shard.as_str()).copied().unwrap_or_default();
-    let shown = Shown {
+    let shown = RecordFields {
         version: 0,
         shard: shard.clone(),
         sequence: 0,

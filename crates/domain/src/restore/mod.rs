@@ -1,36 +1,36 @@
-//! A State that begins anew in a new cluster: what a restore changes, so that nobody sees a number go back.
+//! Restores a State into a new cluster, so that no client sees a number decrease.
 //!
-//! Whatever happened behind the copy is unknown here, so every number leaps over it: revisions, epochs, placement
-//! numbers, node ids. Who comes back by itself is decided here, too: principals stay, nodes and open tokens do not.
+//! Changes made after the snapshot are unknown here, so every number is bumped past them: revisions, epochs, placement
+//! numbers and node ids. Principals are kept; nodes and unused join tokens are not.
 //!
 //! ```text
-//! snapshot's State + agents' records ─► judge ─► verdicts ─► leap ─► merge: one revision for each verdict
+//! snapshot's State + agents' records ─► reconcile ─► decisions ─► bump ─► merge: one revision for each decision
 //! ```
 
+mod agent_records;
 mod bounds;
-mod clash;
-mod heard;
-mod judge;
+mod conflict;
 mod merge;
+mod reconcile;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use clash::{Clash, Dispute};
-pub use judge::{Fate, Verdict};
+pub use conflict::{ConflictCause, RestoreConflict};
+pub use reconcile::{RestoreDecision, RestoreOutcome};
 
 use serde::{Deserialize, Serialize};
 
 use crate::access;
+use crate::agent_record::{Statement, StatementBody};
 use crate::apply::Applied;
-use crate::audit::{self, Shown};
+use crate::audit::{self, RecordFields};
 use crate::command::Answer;
 use crate::digest::{self, Hash};
 use crate::event::Event;
 use crate::ids::{Epoch, NodeId, PlacementNumber, Revision, Stamp, TenantId};
 use crate::operation;
 use crate::policy::{Role, Scope};
-use crate::record::{Said, Statement};
 use crate::refusal::Refusal;
 use crate::secret::Sealed;
 use crate::state::{Node, State};
@@ -39,7 +39,7 @@ use crate::tenant::Tenant;
 /// Revisions that were never given: a restore leapt over them. Both ends are among them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Leap {
+pub struct RevisionBump {
     pub from: Revision,
     pub to: Revision,
 }
@@ -71,20 +71,20 @@ pub struct Restore {
 
 /// What came of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoredState {
     /// The one node on the roll; its id was never used before.
     pub node: NodeId,
     /// The restore's own revision and record.
     pub applied: Applied,
     /// What agents' records changed, each at a revision of its own.
-    pub verdicts: Vec<(Verdict, Applied)>,
+    pub verdicts: Vec<(RestoreDecision, Applied)>,
     /// Tenants of the snapshot that no record speaks of, and no agent that should know them has told anything.
     pub unsaid: u64,
 }
 
 /// Makes the State the beginning of a new cluster. Operations go on where they are, and what was answered once is
 /// still answered alike.
-pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored, Refusal> {
+pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<RestoredState, Refusal> {
     if state.cluster.id.is_empty() {
         return Err(Refusal::Unauthenticated(
             "of a cluster that was not founded".to_owned(),
@@ -94,8 +94,8 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
         return Err(Refusal::AlreadyExists(format!("cluster {}", order.cluster_id)));
     }
     let told = order.heard.iter().filter_map(|heard| match &heard.said {
-        Said::Hosts(hosted) => Some(&hosted.id),
-        Said::Group(_) | Said::Gone(_) => None,
+        StatementBody::Hosts(hosted) => Some(&hosted.id),
+        StatementBody::Group(_) | StatementBody::Gone(_) => None,
     });
     if let Some(id) = told.into_iter().find(|id| !order.audit_keys.contains_key(*id)) {
         return Err(Refusal::field("audit_keys", format!("lacks one for {id}")));
@@ -104,11 +104,11 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     // Everything that could not be is found here, before anything is changed; below, no sum runs over.
     let leap = bounds::leap(state, at, &order.heard)?;
     let before = state.hash();
-    let (gone, drafts) = judge::judge(state, &order.heard);
-    let unsaid = judge::unsaid(state, &order.heard);
+    let (gone, drafts) = reconcile::judge(state, &order.heard);
+    let unsaid = reconcile::unsaid(state, &order.heard);
     let last = state.revision;
     let revision = Revision(last.0 + leap);
-    state.leaps.push(Leap {
+    state.leaps.push(RevisionBump {
         from: last.next(),
         to: Revision(revision.0 - 1),
     });
@@ -138,12 +138,12 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     for id in gone {
         state.tombstones.insert(id, at);
     }
-    let drawn = merge::Drawn {
+    let drawn = merge::RandomInputs {
         keys: &order.audit_keys,
         seed: order.seed,
     };
     let verdicts = merge::write(state, at, leap, drafts, &drawn);
-    Ok(Restored {
+    Ok(RestoredState {
         node,
         applied,
         verdicts,
@@ -204,7 +204,7 @@ fn record(
 ) -> audit::Record {
     let shard = "fleet".to_owned();
     let mut head = state.heads.get(shard.as_str()).copied().unwrap_or_default();
-    let shown = Shown {
+    let shown = RecordFields {
         version: 0,
         shard: shard.clone(),
         sequence: 0,

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Revision, Stamp};
 use crate::state::State;
-use crate::words::Name;
+use crate::values::Name;
 
 /// How a channel's resource name begins in audit records.
 pub(crate) const RESOURCE_PREFIX: &str = "schema/";

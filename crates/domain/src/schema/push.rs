@@ -10,7 +10,7 @@ use crate::ids::Stamp;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::{Status, Tenant};
-use crate::words::Name;
+use crate::values::Name;
 
 /// The most pushed channels.
 pub const CHANNELS_MAX: usize = 256;

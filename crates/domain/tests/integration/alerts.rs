@@ -1,56 +1,57 @@
-//! What somebody should know of: raised when it is the case, kept while nobody can tell, resolved when it is over.
+//! Alerts are raised when their condition holds, kept while it is unknown, and resolved when it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::alert::{
-    Acknowledge, Alert, Kind, NoteTold, OPEN_MAX, RESOLVED_MAX, Raised, ReportAlerts, TestAlert, id, untold,
+    Acknowledge, Alert, Kind, MarkDelivered, OPEN_MAX, RESOLVED_MAX, RaisedAlert, ReportAlerts, TestAlert,
+    id, untold,
 };
 use reeve_domain::audit::decode;
-use reeve_domain::census::Census;
-use reeve_domain::health::{Cause, ReportReadiness, Terms, Turned, Vitals};
+use reeve_domain::health::{AgeLimits, Cause, DatabaseMeasurements, ReadinessChange, ReportReadiness};
 use reeve_domain::ids::AlertId;
-use reeve_domain::isolation::{Found, Rule, Severity};
+use reeve_domain::isolation::{ObservedFinding, Rule, Severity};
 use reeve_domain::operation::{Outcome, Status as End};
-use reeve_domain::plan::Sightings;
-use reeve_domain::plan::alerts::{Look, Memory, Seen, delta, look};
+use reeve_domain::plan::AgentLiveness;
+use reeve_domain::plan::alerts::{AlertEvaluation, AlertHistory, AlertInputs, delta, look};
+use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::{Actor, Command, Epoch, Refusal, Revision, Stamp, TenantId};
 
-use crate::world::{ADMIN, World, name};
+use crate::fixture::{ADMIN, TestCluster, name};
 
-const TERMS: Terms = Terms { credential_ms: 0 };
+const TERMS: AgeLimits = AgeLimits { credential_ms: 0 };
 
 /// A leader that looks every now and then.
 struct Leader {
     /// Agents beat on, and their audits end.
     is_beaten: bool,
-    memory: Memory,
-    sightings: Sightings,
-    vitals: BTreeMap<TenantId, Vitals>,
-    terms: Terms,
+    memory: AlertHistory,
+    sightings: AgentLiveness,
+    vitals: BTreeMap<TenantId, DatabaseMeasurements>,
+    terms: AgeLimits,
 }
 
 impl Leader {
     fn new() -> Leader {
         Leader {
             is_beaten: false,
-            memory: Memory::default(),
-            sightings: Sightings::default(),
+            memory: AlertHistory::default(),
+            sightings: AgentLiveness::default(),
             vitals: BTreeMap::new(),
             terms: TERMS,
         }
     }
 
-    fn sees(&self, world: &World) -> Look {
-        let seen = Seen {
+    fn sees(&self, world: &TestCluster) -> AlertEvaluation {
+        let seen = AlertInputs {
             sightings: &self.sightings,
             vitals: &self.vitals,
-            census: &Census::of(&world.state),
+            census: &TenantCounts::of(&world.state),
         };
         look(&world.state, seen, self.terms, Stamp(world.now))
     }
 
     /// After so long; what it told, if it was news.
-    fn after(&mut self, world: &mut World, ms: u64) -> Option<ReportAlerts> {
+    fn after(&mut self, world: &mut TestCluster, ms: u64) -> Option<ReportAlerts> {
         world.now += ms;
         if self.is_beaten {
             self.hears(world);
@@ -65,7 +66,7 @@ impl Leader {
     }
 
     /// All agents beat, and their audits end; from now on.
-    fn hears(&mut self, world: &World) {
+    fn hears(&mut self, world: &TestCluster) {
         self.is_beaten = true;
         self.sightings = world.heard(&["vn-1", "eu-1"]);
         for sighting in self.sightings.agents.values_mut() {
@@ -74,22 +75,22 @@ impl Leader {
     }
 }
 
-fn open(world: &World) -> Vec<(Kind, String)> {
+fn open(world: &TestCluster) -> Vec<(Kind, String)> {
     let open = world.state.alerts.values().filter(|alert| alert.is_open());
     let mut open: Vec<_> = open.map(|alert| (alert.kind, alert.subject.clone())).collect();
     open.sort();
     open
 }
 
-fn the(world: &World, kind: Kind, subject: &str) -> Alert {
+fn the(world: &TestCluster, kind: Kind, subject: &str) -> Alert {
     world.state.alerts[&id(kind, subject)].clone()
 }
 
-fn turn(world: &mut World, serial: u64, cause: Option<Cause>) {
+fn turn(world: &mut TestCluster, serial: u64, cause: Option<Cause>) {
     let order = ReportReadiness {
         agent: name("vn-1"),
         epoch: Epoch(1),
-        turned: vec![Turned {
+        turned: vec![ReadinessChange {
             tenant: TenantId::from_random(serial),
             cause,
             detail: String::new(),
@@ -98,7 +99,7 @@ fn turn(world: &mut World, serial: u64, cause: Option<Cause>) {
     world.say(Command::ReportReadiness(order)).outcome.unwrap();
 }
 
-fn acknowledge(world: &mut World, alert: &AlertId, note: &str, undo: bool) -> Result<(), Refusal> {
+fn acknowledge(world: &mut TestCluster, alert: &AlertId, note: &str, undo: bool) -> Result<(), Refusal> {
     let order = Acknowledge {
         alert: alert.clone(),
         note: note.to_owned(),
@@ -108,8 +109,8 @@ fn acknowledge(world: &mut World, alert: &AlertId, note: &str, undo: bool) -> Re
     said.outcome.map(drop)
 }
 
-fn raised(serial: usize, kind: Kind) -> Raised {
-    Raised {
+fn raised(serial: usize, kind: Kind) -> RaisedAlert {
+    RaisedAlert {
         kind,
         subject: format!("g-{serial}"),
         count: 1,
@@ -119,7 +120,7 @@ fn raised(serial: usize, kind: Kind) -> Raised {
 
 #[test]
 fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_long() {
-    let mut world = World::hospital();
+    let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     leader.hears(&world);
     turn(&mut world, 1, Some(Cause::TurnedAway));
@@ -205,7 +206,7 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
 
 #[test]
 fn a_new_leader_that_has_heard_nothing_yet_neither_raises_nor_resolves() {
-    let mut world = World::hospital();
+    let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     leader.hears(&world);
     leader
@@ -248,17 +249,17 @@ fn a_new_leader_that_has_heard_nothing_yet_neither_raises_nor_resolves() {
     assert_eq!(open(&world), []);
 }
 
-fn aged(world: &World, xid_age: u64) -> Vitals {
-    Vitals {
+fn aged(world: &TestCluster, xid_age: u64) -> DatabaseMeasurements {
+    DatabaseMeasurements {
         at: Stamp(world.now),
         xid_age,
-        ..Vitals::default()
+        ..DatabaseMeasurements::default()
     }
 }
 
 #[test]
 fn an_agent_that_was_dismissed_is_missed_while_it_has_tenants() {
-    let mut world = World::with_regions(&["vn", "eu"]);
+    let mut world = TestCluster::with_regions(&["vn", "eu"]);
     world.create(1, "cho-ray", "vn", None);
     let mut leader = Leader::new();
     assert_eq!(leader.after(&mut world, 0), None, "they have just come");
@@ -276,7 +277,7 @@ fn an_agent_that_was_dismissed_is_missed_while_it_has_tenants() {
 
 #[test]
 fn an_instance_that_is_down_explains_its_tenants() {
-    let mut world = World::hospital();
+    let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     world.up("vn-1", false);
     turn(&mut world, 1, Some(Cause::Unreachable));
@@ -299,12 +300,12 @@ fn an_instance_that_is_down_explains_its_tenants() {
 
 #[test]
 fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
-    let quiet = World::hospital();
+    let quiet = TestCluster::hospital();
     let mut leader = Leader::new();
     leader.hears(&quiet);
     assert_eq!(leader.sees(&quiet).wrong, BTreeMap::new());
 
-    let kinds = |world: &World, leader: &Leader| -> Vec<Kind> {
+    let kinds = |world: &TestCluster, leader: &Leader| -> Vec<Kind> {
         let look = leader.sees(world);
         let mut kinds: Vec<Kind> = look.wrong.values().map(|raised| raised.kind).collect();
         kinds.sort();
@@ -314,8 +315,8 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
         (Rule::Grant, Kind::IsolationFindingCritical),
         (Rule::Unknown, Kind::IsolationFindingWarning),
     ] {
-        let mut world = World::hospital();
-        let found = Found {
+        let mut world = TestCluster::hospital();
+        let found = ObservedFinding {
             rule,
             tenant: None,
             subject: "something".into(),
@@ -330,7 +331,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
         assert_eq!(kinds(&world, &leader), [kind]);
     }
 
-    let mut world = World::hospital();
+    let mut world = TestCluster::hospital();
     world.now += 181_000;
     leader.hears(&world);
     let vn = name("vn-1");
@@ -358,7 +359,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     }
     leader.vitals.clear();
 
-    let mut world = World::hospital();
+    let mut world = TestCluster::hospital();
     leader.hears(&world);
     let operation = world.operation(9);
     world.delete(9, "cho-ray", "cho-ray").outcome.unwrap();
@@ -372,19 +373,19 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
 
     let summaries: BTreeSet<&str> = Kind::ALL.into_iter().map(Kind::summary).collect();
     assert_eq!(summaries.len(), Kind::ALL.len());
-    let mut world = World::hospital();
+    let mut world = TestCluster::hospital();
     world.now += 110_000;
     leader.hears(&world);
-    leader.terms = Terms {
+    leader.terms = AgeLimits {
         credential_ms: 200_000,
     };
     assert_eq!(kinds(&world, &leader), []);
     // Made 110 s ago and some milliseconds: a tenth more than the schedule is late, and no less.
-    leader.terms = Terms {
+    leader.terms = AgeLimits {
         credential_ms: 101_000,
     };
     assert_eq!(kinds(&world, &leader), []);
-    leader.terms = Terms {
+    leader.terms = AgeLimits {
         credential_ms: 99_000,
     };
     assert_eq!(
@@ -395,7 +396,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
 
 #[test]
 fn who_looks_after_an_alert_is_known_until_it_is_over() {
-    let mut world = World::hospital();
+    let mut world = TestCluster::hospital();
     let report = ReportAlerts {
         raised: vec![raised(1, Kind::PostgresDown)],
         resolved: Vec::new(),
@@ -455,9 +456,9 @@ fn who_looks_after_an_alert_is_known_until_it_is_over() {
 
 #[test]
 fn what_becomes_worse_is_told_again_and_nobody_looks_after_it_yet() {
-    let mut world = World::hospital();
-    let say = |world: &mut World, kind: Kind, count: u32, detail: &str| {
-        let raised = Raised {
+    let mut world = TestCluster::hospital();
+    let say = |world: &mut TestCluster, kind: Kind, count: u32, detail: &str| {
+        let raised = RaisedAlert {
             count,
             detail: detail.to_owned(),
             ..raised(1, kind)
@@ -494,7 +495,7 @@ fn what_becomes_worse_is_told_again_and_nobody_looks_after_it_yet() {
 
 #[test]
 fn a_test_arrives_as_any_other_does_and_is_over_by_itself() {
-    let mut world = World::hospital();
+    let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     let said = world.say(Command::TestAlert(TestAlert { note: "drill".into() }));
     let record = decode(&said.record.unwrap().canonical).unwrap();
@@ -521,19 +522,19 @@ fn a_test_arrives_as_any_other_does_and_is_over_by_itself() {
 
 #[test]
 fn a_webhook_is_told_of_each_turn_in_order_and_of_nothing_that_was_over_before() {
-    let mut world = World::hospital();
-    let say = |world: &mut World, raised: Vec<Raised>, resolved: Vec<AlertId>| {
+    let mut world = TestCluster::hospital();
+    let say = |world: &mut TestCluster, raised: Vec<RaisedAlert>, resolved: Vec<AlertId>| {
         world.say_as(
             Actor::Pilot,
             Command::ReportAlerts(ReportAlerts { raised, resolved }),
         );
     };
-    let tell = |world: &mut World, through: Revision| {
+    let tell = |world: &mut TestCluster, through: Revision| {
         world
-            .say_as(Actor::Pilot, Command::NoteTold(NoteTold { through }))
+            .say_as(Actor::Pilot, Command::NoteTold(MarkDelivered { through }))
             .outcome
     };
-    let subjects = |world: &World| -> Vec<String> {
+    let subjects = |world: &TestCluster| -> Vec<String> {
         untold(&world.state)
             .iter()
             .map(|alert| alert.subject.clone())
@@ -563,8 +564,8 @@ fn a_webhook_is_told_of_each_turn_in_order_and_of_nothing_that_was_over_before()
 
 #[test]
 fn there_are_only_so_many_and_the_worst_come_first() {
-    let mut world = World::hospital();
-    let many: Vec<Raised> = (0..OPEN_MAX - 1)
+    let mut world = TestCluster::hospital();
+    let many: Vec<RaisedAlert> = (0..OPEN_MAX - 1)
         .map(|serial| raised(serial, Kind::OperationStuck))
         .collect();
     for part in many.chunks(200) {
@@ -577,7 +578,7 @@ fn there_are_only_so_many_and_the_worst_come_first() {
             .outcome
             .unwrap();
     }
-    let mut look = Look::default();
+    let mut look = AlertEvaluation::default();
     for new in [
         raised(9_001, Kind::CredentialOverdue),
         raised(9_002, Kind::PostgresDown),
@@ -587,7 +588,7 @@ fn there_are_only_so_many_and_the_worst_come_first() {
     for known in &many {
         look.wrong.insert(known.id(), known.clone());
     }
-    let mut memory = Memory::default();
+    let mut memory = AlertHistory::default();
     let _ = delta(&world.state, &look, &mut memory, Stamp(world.now));
     let told = delta(&world.state, &look, &mut memory, Stamp(world.now + 15_000)).expect("one fits");
     assert_eq!(told.raised, [raised(9_002, Kind::PostgresDown)]);
@@ -604,7 +605,7 @@ fn there_are_only_so_many_and_the_worst_come_first() {
     for part in many.chunks(200) {
         let order = ReportAlerts {
             raised: Vec::new(),
-            resolved: part.iter().map(Raised::id).collect(),
+            resolved: part.iter().map(RaisedAlert::id).collect(),
         };
         world
             .say_as(Actor::Pilot, Command::ReportAlerts(order))
@@ -614,11 +615,11 @@ fn there_are_only_so_many_and_the_worst_come_first() {
     assert_eq!(world.state.alerts.len(), RESOLVED_MAX);
 
     // Whoever was told that they began is told that they are over, however many there are.
-    let begin = |world: &mut World, resolved: bool| {
+    let begin = |world: &mut TestCluster, resolved: bool| {
         for part in many.chunks(200) {
             let order = ReportAlerts {
                 raised: part.iter().filter(|_| !resolved).cloned().collect(),
-                resolved: part.iter().filter(|_| resolved).map(Raised::id).collect(),
+                resolved: part.iter().filter(|_| resolved).map(RaisedAlert::id).collect(),
             };
             world
                 .say_as(Actor::Pilot, Command::ReportAlerts(order))
@@ -628,14 +629,14 @@ fn there_are_only_so_many_and_the_worst_come_first() {
     };
     begin(&mut world, false);
     let through = world.state.revision;
-    world.say_as(Actor::Pilot, Command::NoteTold(NoteTold { through }));
+    world.say_as(Actor::Pilot, Command::NoteTold(MarkDelivered { through }));
     begin(&mut world, true);
     assert_eq!(untold(&world.state).len(), many.len());
 }
 
 #[test]
 fn each_group_is_told_of_by_its_oldest_transaction_id_that_was_measured_lately() {
-    let mut world = World::hospital();
+    let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     let [cho_ray, bach_mai, charite] = [1, 2, 3].map(TenantId::from_random);
     leader.vitals.insert(charite.clone(), aged(&world, 1_600_000_000));

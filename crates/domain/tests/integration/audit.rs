@@ -1,11 +1,11 @@
-//! Any tampering with the audit log shows.
+//! Any tampering with the audit log is detected.
 
 use reeve_domain::audit::{Record, Verifier, decode};
 
-use crate::world::{self, World};
+use crate::fixture::{self, TestCluster};
 
-fn records() -> (World, Vec<Record>) {
-    let mut world = World::with_regions(&["vn"]);
+fn records() -> (TestCluster, Vec<Record>) {
+    let mut world = TestCluster::with_regions(&["vn"]);
     world.create(1, "cho-ray", "vn", Some("cho-ray.ehr.vn"));
     let operation = world.operation(1);
     for _ in 0..6 {
@@ -21,7 +21,7 @@ fn records() -> (World, Vec<Record>) {
     (world, records)
 }
 
-fn verdict(world: &World, records: &[Record]) -> Result<(), String> {
+fn verdict(world: &TestCluster, records: &[Record]) -> Result<(), String> {
     let mut verifier = Verifier::new("t_000000000001");
     for record in records {
         verifier.check(record).map_err(|e| e.to_string())?;
@@ -38,7 +38,7 @@ fn an_untouched_chain_verifies_and_says_what_happened() {
     let first = decode(&records[0].canonical).unwrap();
     assert_eq!(
         (first.action.as_str(), first.actor.as_str()),
-        ("tenant.create", world::ADMIN)
+        ("tenant.create", fixture::ADMIN)
     );
     assert_ne!(first.before, first.after);
 }

@@ -1,21 +1,21 @@
 //! A group's PostgreSQL settings in the registry, and the list of protected settings.
 
-use reeve_domain::audit::{self, Shown};
+use reeve_domain::agent_record::{self, StatementBody};
+use reeve_domain::audit::{self, RecordFields};
 use reeve_domain::group::config::{SETTINGS_MAX, SettingState};
 use reeve_domain::group::protected::{SettingError, check_setting};
-use reeve_domain::record::{self, Said};
 use reeve_domain::{Applied, Command, Refusal, version};
 
-use crate::world::config::configure;
-use crate::world::{World, name};
+use crate::fixture::config::configure;
+use crate::fixture::{TestCluster, name};
 
-fn settings(world: &World) -> String {
+fn settings(world: &TestCluster) -> String {
     let settings = world.state.group_configs[&name("vn-1")].settings.iter();
     let pairs: Vec<String> = settings.map(|(name, s)| format!("{name}={}", s.value)).collect();
     pairs.join(" ")
 }
 
-fn audited(applied: &Applied) -> Shown {
+fn audited(applied: &Applied) -> RecordFields {
     audit::decode(&applied.record.as_ref().unwrap().canonical).unwrap()
 }
 
@@ -25,7 +25,7 @@ fn restart() -> Command {
 
 #[test]
 fn changes_are_stored_and_audited_and_repeating_one_changes_nothing() {
-    let mut world = World::with_regions(&["vn"]);
+    let mut world = TestCluster::with_regions(&["vn"]);
     let first = audited(&world.say(configure("vn-1", "jit=off work_mem=8MB")));
     let second = audited(&world.say(configure("vn-1", "jit work_mem=9MB")));
     assert_eq!(settings(&world), "work_mem=9MB");
@@ -52,7 +52,7 @@ fn changes_are_stored_and_audited_and_repeating_one_changes_nothing() {
 
 #[test]
 fn a_restart_is_refused_while_an_agent_is_too_old() {
-    let mut world = World::with_regions(&["vn"]);
+    let mut world = TestCluster::with_regions(&["vn"]);
     let refused = world.say(restart()).outcome.unwrap_err();
     assert!(refused.to_string().contains("upgrade agent vn-1"), "{refused}");
     world.report_config("vn-1", &[]);
@@ -66,9 +66,10 @@ fn a_restart_is_refused_while_an_agent_is_too_old() {
 
 #[test]
 fn settings_need_cluster_version_9_and_stay_out_of_signed_records() {
-    let mut world = World::with_regions(&["vn"]);
+    let mut world = TestCluster::with_regions(&["vn"]);
     world.report_config("vn-1", &[]);
-    let Some((_, Said::Group(hosting))) = record::of_group(&world.state, &world.state.groups[&name("vn-1")])
+    let Some((_, StatementBody::Group(hosting))) =
+        agent_record::of_group(&world.state, &world.state.groups[&name("vn-1")])
     else {
         panic!("no record of the group");
     };

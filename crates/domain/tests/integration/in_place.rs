@@ -1,9 +1,9 @@
-//! A change that is made in place, without a copy to fall back on, leaves nothing behind when it is refused.
+//! A command that changes State in place, without a copy, leaves no trace when it is refused.
 
 use reeve_domain::tenant::{LABELS_MAX, Update};
 use reeve_domain::{Command, Event, TenantId};
 
-use crate::world::World;
+use crate::fixture::TestCluster;
 
 fn update(tenant: &TenantId) -> Update {
     Update {
@@ -18,7 +18,7 @@ fn update(tenant: &TenantId) -> Update {
 
 #[test]
 fn a_refused_update_leaves_the_state_as_it_was() {
-    let mut world = World::with_regions(&["vn"]);
+    let mut world = TestCluster::with_regions(&["vn"]);
     world.create(1, "cho-ray", "vn", None);
     let tenant = world.state.find_tenant("cho-ray").unwrap().id.clone();
     let too_many = (0..=LABELS_MAX).map(|number| (format!("l{number}"), String::new()));
@@ -45,7 +45,7 @@ fn a_refused_update_leaves_the_state_as_it_was() {
 
 #[test]
 fn an_update_says_what_it_was_before_and_is_after() {
-    let mut world = World::with_regions(&["vn"]);
+    let mut world = TestCluster::with_regions(&["vn"]);
     world.create(1, "cho-ray", "vn", None);
     let tenant = world.state.find_tenant("cho-ray").unwrap().id.clone();
     let revision = world.state.revision;

@@ -1,18 +1,20 @@
-//! Findings open and close with what an agent tells, keep their ids, and keep tenants out; scans only look.
+//! Findings open and close with agents' reports, keep their ids and block tenants; scans are read-only.
 
-use reeve_domain::isolation::{self, CLOSED_MAX, Found, NOBODYS, OPEN_MAX, ReportFindings, Rule, Severity};
-use reeve_domain::operation::{Goal, Outcome, Scan, Status, Turn};
-use reeve_domain::words::Slug;
+use reeve_domain::isolation::{
+    self, CLOSED_MAX, NOBODYS, OPEN_MAX, ObservedFinding, ReportFindings, Rule, Severity,
+};
+use reeve_domain::operation::{Goal, Outcome, Scan, SchedulingOptions, Status};
+use reeve_domain::values::Slug;
 use reeve_domain::{Actor, Command, OperationId, Refusal, TenantId, resolve, tenant};
 
-use crate::world::{World, name};
+use crate::fixture::{TestCluster, name};
 
 fn id(serial: u64) -> TenantId {
     TenantId::from_random(serial)
 }
 
-fn found(rule: Rule, tenant: Option<u64>, subject: &str) -> Found {
-    Found {
+fn found(rule: Rule, tenant: Option<u64>, subject: &str) -> ObservedFinding {
+    ObservedFinding {
         rule,
         tenant: tenant.map(id),
         subject: subject.to_owned(),
@@ -21,8 +23,8 @@ fn found(rule: Rule, tenant: Option<u64>, subject: &str) -> Found {
 }
 
 /// Two hospitals that are served by one instance.
-fn two() -> World {
-    let mut world = World::with_regions(&["vn"]);
+fn two() -> TestCluster {
+    let mut world = TestCluster::with_regions(&["vn"]);
     for (serial, slug) in [(1, "cho-ray"), (2, "bach-mai")] {
         world.create(serial, slug, "vn", None);
         while world.report(&world.operation(serial), Outcome::Done).is_some() {}
@@ -31,16 +33,16 @@ fn two() -> World {
     world
 }
 
-fn say(world: &mut World, agent: &str, order: ReportFindings) -> reeve_domain::Applied {
+fn say(world: &mut TestCluster, agent: &str, order: ReportFindings) -> reeve_domain::Applied {
     let actor = Actor::Principal(format!("spiffe://hospital/agent/{agent}"));
     world.say_as(actor, Command::ReportFindings(order))
 }
 
-fn scan(world: &mut World, serial: u64, operation: u64) -> reeve_domain::Applied {
+fn scan(world: &mut TestCluster, serial: u64, operation: u64) -> reeve_domain::Applied {
     world.say(Command::ScanTenant(Scan {
         tenant: id(serial),
         operation: OperationId::from_random(operation),
-        turn: Turn::default(),
+        turn: SchedulingOptions::default(),
     }))
 }
 
@@ -91,7 +93,7 @@ fn a_report_that_comes_twice_or_late_changes_nothing() {
         &world.state,
         &name("vn-1"),
         vec![grant],
-        &isolation::Scope::default(),
+        &isolation::CheckCoverage::default(),
     )
     .unwrap();
     assert!(say(&mut world, "vn-1", order.clone()).record.is_some());
@@ -145,7 +147,7 @@ fn a_suspended_tenant_comes_back_only_behind_its_own_walls() {
         };
         assert!(world.say(command).outcome.is_ok());
     }
-    let resume = |world: &mut World, serial: u64| {
+    let resume = |world: &mut TestCluster, serial: u64| {
         let tenant = id(serial);
         world.say(Command::ResumeTenant {
             tenant,
@@ -220,10 +222,10 @@ fn who_came_while_the_agent_looked_is_not_taken_for_an_intruder() {
 fn who_has_more_findings_than_are_told_keeps_nobody_elses_open() {
     let mut world = two();
     let setting = |of, n| found(Rule::RoleSetting, Some(of), &format!("role {of}: setting {n}"));
-    let more = |of| Found::more(Rule::RoleSetting, Some(id(of)));
+    let more = |of| ObservedFinding::more(Rule::RoleSetting, Some(id(of)));
     let all = [setting(1, 1), setting(1, 2), setting(2, 1), more(1), more(2)];
     world.find("vn-1", all.to_vec()).unwrap();
-    let open = |world: &World, of| {
+    let open = |world: &TestCluster, of| {
         let all = world.state.findings.values();
         all.filter(|one| one.is_open() && one.tenant == Some(id(of)))
             .count()
@@ -244,7 +246,7 @@ fn who_has_more_findings_than_are_told_keeps_nobody_elses_open() {
 #[test]
 fn there_is_an_end_to_what_is_kept() {
     let mut world = two();
-    let many = |from: usize, to: usize| -> Vec<Found> {
+    let many = |from: usize, to: usize| -> Vec<ObservedFinding> {
         let one = |i: usize| found(Rule::Unknown, None, &format!("role {i}"));
         (from..to).map(one).collect()
     };
@@ -252,7 +254,7 @@ fn there_is_an_end_to_what_is_kept() {
         &world.state,
         &name("vn-1"),
         many(0, 2 * OPEN_MAX + 1),
-        &isolation::Scope::default(),
+        &isolation::CheckCoverage::default(),
     )
     .unwrap();
     let refused = say(&mut world, "vn-1", order);
@@ -298,7 +300,7 @@ fn there_is_an_end_to_what_is_kept() {
 #[test]
 fn a_scan_only_looks_and_the_tenant_is_served_meanwhile() {
     let mut world = two();
-    let serves = |world: &World| {
+    let serves = |world: &TestCluster| {
         let slug = Slug::parse("cho-ray").unwrap();
         let tenant = world.state.find_tenant(slug.as_str()).unwrap();
         resolve::of(&world.state, tenant).status == tenant::Status::Active

@@ -4,36 +4,24 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
+mod compatibility;
+mod operations;
+mod restore;
+mod tenants;
 // Fixtures.
+mod fixture;
+mod full_log;
 mod gold;
-mod life;
-mod world;
 
 // Tests.
 mod alerts;
 mod audit;
-mod census;
-mod claims;
-mod golden;
-mod golden_state;
 mod group_config;
-mod health;
 mod in_place;
 mod isolation;
-mod locale;
 mod model;
-mod pieces;
-mod place;
-mod records;
-mod replay;
-mod restore;
-mod retirement;
-mod rotation;
+mod scenarios;
 mod schemas;
-mod stories;
-mod turn_histories;
-mod turns;
-mod upgrade;
 
 /// Where `gold` finds its files, relative to this crate.
 const GOLDEN_DIR: &str = "tests/golden";

@@ -1,22 +1,22 @@
-//! Random commands against a small honest model, and the same log told twice, or from a snapshot at any index.
+//! Random commands against a simple model; the same log replayed twice, or from a snapshot at any index.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use reeve_domain::audit::Verifier;
-use reeve_domain::credential::{Next, Slot};
-use reeve_domain::isolation::{Found, Rule};
-use reeve_domain::operation::{Allow, Outcome, Retry, Rotate, Scan, Turn};
+use reeve_domain::credential::{NextCredential, Slot};
+use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::operation::{Outcome, Retry, Rotate, Scan, SchedulingOptions, SetAllowlist};
 use reeve_domain::resolve;
-use reeve_domain::words::{Claim, Slug};
+use reeve_domain::values::{Claim, Slug};
 use reeve_domain::{Command, Entry, OperationId, State, TenantId, apply};
 
-use crate::world::{World, name, sealed};
+use crate::fixture::{TestCluster, name, sealed};
 
 const SLUGS: [&str; 4] = ["cho-ray", "bach-mai", "viet-duc", "hue"];
 
 #[derive(Clone, Debug)]
-enum Act {
+enum ModelAction {
     Create { slug: usize, region: usize },
     Ask { slug: usize, request: u8, hash: u8 },
     Report { nth: usize, outcome: u8 },
@@ -35,31 +35,31 @@ enum Act {
     Wait { millis: u32 },
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = ModelAction> {
     let slug = 0..SLUGS.len();
     prop_oneof![
-        3 => (slug.clone(), 0..2usize).prop_map(|(slug, region)| Act::Create { slug, region }),
-        2 => (slug.clone(), 0..3u8, 0..2u8).prop_map(|(slug, request, hash)| Act::Ask { slug, request, hash }),
-        14 => (0..6usize, 0..8u8).prop_map(|(nth, outcome)| Act::Report { nth, outcome }),
-        3 => (0..20usize).prop_map(|back| Act::Repeat { back }),
-        1 => (0..6usize).prop_map(|nth| Act::Cancel { nth }),
-        1 => (0..6usize).prop_map(|nth| Act::Retry { nth }),
-        1 => slug.clone().prop_map(|slug| Act::Scan { slug }),
-        1 => slug.clone().prop_map(|slug| Act::Allow { slug }),
-        1 => slug.clone().prop_map(|slug| Act::Rotate { slug }),
-        1 => any::<bool>().prop_map(|found| Act::Audit { found }),
-        2 => slug.clone().prop_map(|slug| Act::Delete { slug }),
-        1 => slug.clone().prop_map(|slug| Act::Suspend { slug }),
-        1 => slug.prop_map(|slug| Act::Resume { slug }),
-        1 => (0..2usize, any::<bool>()).prop_map(|(region, on)| Act::Fence { region, on }),
-        1 => (0..6usize).prop_map(|nth| Act::Timeout { nth }),
-        1 => (1..50_000u32).prop_map(|millis| Act::Wait { millis }),
+        3 => (slug.clone(), 0..2usize).prop_map(|(slug, region)| ModelAction::Create { slug, region }),
+        2 => (slug.clone(), 0..3u8, 0..2u8).prop_map(|(slug, request, hash)| ModelAction::Ask { slug, request, hash }),
+        14 => (0..6usize, 0..8u8).prop_map(|(nth, outcome)| ModelAction::Report { nth, outcome }),
+        3 => (0..20usize).prop_map(|back| ModelAction::Repeat { back }),
+        1 => (0..6usize).prop_map(|nth| ModelAction::Cancel { nth }),
+        1 => (0..6usize).prop_map(|nth| ModelAction::Retry { nth }),
+        1 => slug.clone().prop_map(|slug| ModelAction::Scan { slug }),
+        1 => slug.clone().prop_map(|slug| ModelAction::Allow { slug }),
+        1 => slug.clone().prop_map(|slug| ModelAction::Rotate { slug }),
+        1 => any::<bool>().prop_map(|found| ModelAction::Audit { found }),
+        2 => slug.clone().prop_map(|slug| ModelAction::Delete { slug }),
+        1 => slug.clone().prop_map(|slug| ModelAction::Suspend { slug }),
+        1 => slug.prop_map(|slug| ModelAction::Resume { slug }),
+        1 => (0..2usize, any::<bool>()).prop_map(|(region, on)| ModelAction::Fence { region, on }),
+        1 => (0..6usize).prop_map(|nth| ModelAction::Timeout { nth }),
+        1 => (1..50_000u32).prop_map(|millis| ModelAction::Wait { millis }),
     ]
 }
 
 /// What the model knows of one tenant: how far its operation is, and which way it goes.
 #[derive(Clone, Debug, PartialEq)]
-enum Life {
+enum TenantPhase {
     /// Steps done of seven.
     Coming(u32),
     /// Steps left to undo, absence proof included.
@@ -69,13 +69,13 @@ enum Life {
     /// Offboarding: steps done of four.
     Leaving(u32),
     /// Waits for a person, on its way to where it was going.
-    Stuck(Box<Life>),
+    Stuck(Box<TenantPhase>),
     /// Its walls are looked at: looks done of two. It lives on meanwhile.
-    Scanned(Box<Life>, u32),
+    Scanned(Box<TenantPhase>, u32),
     /// Its doors are changed, or changed back; it lives on meanwhile.
-    Allowed(Box<Life>, bool),
+    Allowed(Box<TenantPhase>, bool),
     /// Its password is changed; it lives on meanwhile.
-    Rotated(Box<Life>, Rotation),
+    Rotated(Box<TenantPhase>, Rotation),
 }
 
 /// How far a change of a leaked password is.
@@ -89,7 +89,7 @@ enum Rotation {
 /// The honest model: a list of tenants by slug, and nothing clever.
 #[derive(Default)]
 struct Model {
-    tenants: BTreeMap<String, Life>,
+    tenants: BTreeMap<String, TenantPhase>,
     operations: BTreeMap<OperationId, String>,
     fenced: [bool; 2],
     /// Whether a critical finding of the instance of "vn" is open.
@@ -107,18 +107,20 @@ impl Model {
 
     fn succeed(&mut self, slug: &str) {
         let next = match self.tenants.get(slug) {
-            Some(Life::Coming(6)) => Some(Life::Active),
-            Some(Life::Scanned(life, 1) | Life::Allowed(life, _)) => Some(Life::clone(life)),
-            Some(Life::Scanned(life, n)) => Some(Life::Scanned(life.clone(), n + 1)),
-            Some(Life::Rotated(life, Rotation::Prepares)) => {
-                *self.passwords.entry(slug.to_owned()).or_insert(1) += 1;
-                Some(Life::Rotated(life.clone(), Rotation::Retires))
+            Some(TenantPhase::Coming(6)) => Some(TenantPhase::Active),
+            Some(TenantPhase::Scanned(life, 1) | TenantPhase::Allowed(life, _)) => {
+                Some(TenantPhase::clone(life))
             }
-            Some(Life::Rotated(life, _)) => Some(Life::clone(life)),
-            Some(Life::Coming(n)) => Some(Life::Coming(n + 1)),
-            Some(Life::Going(1)) | Some(Life::Leaving(3)) => None,
-            Some(Life::Going(n)) => Some(Life::Going(n - 1)),
-            Some(Life::Leaving(n)) => Some(Life::Leaving(n + 1)),
+            Some(TenantPhase::Scanned(life, n)) => Some(TenantPhase::Scanned(life.clone(), n + 1)),
+            Some(TenantPhase::Rotated(life, Rotation::Prepares)) => {
+                *self.passwords.entry(slug.to_owned()).or_insert(1) += 1;
+                Some(TenantPhase::Rotated(life.clone(), Rotation::Retires))
+            }
+            Some(TenantPhase::Rotated(life, _)) => Some(TenantPhase::clone(life)),
+            Some(TenantPhase::Coming(n)) => Some(TenantPhase::Coming(n + 1)),
+            Some(TenantPhase::Going(1)) | Some(TenantPhase::Leaving(3)) => None,
+            Some(TenantPhase::Going(n)) => Some(TenantPhase::Going(n - 1)),
+            Some(TenantPhase::Leaving(n)) => Some(TenantPhase::Leaving(n + 1)),
             other => other.cloned(),
         };
         match next {
@@ -132,20 +134,26 @@ impl Model {
 
     fn fail(&mut self, slug: &str) {
         let next = match self.tenants.get(slug) {
-            Some(Life::Coming(n)) => Life::Going(Model::to_undo(*n)),
-            Some(life @ (Life::Going(_) | Life::Leaving(_))) => Life::Stuck(Box::new(life.clone())),
-            Some(Life::Scanned(life, _)) => Life::clone(life),
-            Some(Life::Allowed(life, false)) => Life::Allowed(life.clone(), true),
-            Some(Life::Rotated(life, Rotation::Prepares)) => Life::Rotated(life.clone(), Rotation::TakesBack),
-            Some(life @ (Life::Allowed(_, true) | Life::Rotated(..))) => Life::Stuck(Box::new(life.clone())),
+            Some(TenantPhase::Coming(n)) => TenantPhase::Going(Model::to_undo(*n)),
+            Some(life @ (TenantPhase::Going(_) | TenantPhase::Leaving(_))) => {
+                TenantPhase::Stuck(Box::new(life.clone()))
+            }
+            Some(TenantPhase::Scanned(life, _)) => TenantPhase::clone(life),
+            Some(TenantPhase::Allowed(life, false)) => TenantPhase::Allowed(life.clone(), true),
+            Some(TenantPhase::Rotated(life, Rotation::Prepares)) => {
+                TenantPhase::Rotated(life.clone(), Rotation::TakesBack)
+            }
+            Some(life @ (TenantPhase::Allowed(_, true) | TenantPhase::Rotated(..))) => {
+                TenantPhase::Stuck(Box::new(life.clone()))
+            }
             other => panic!("nothing of {other:?} can fail"),
         };
         self.tenants.insert(slug.to_owned(), next);
     }
 }
 
-fn play(acts: &[Act]) -> World {
-    let mut world = World::with_regions(&["vn", "eu"]);
+fn play(acts: &[ModelAction]) -> TestCluster {
+    let mut world = TestCluster::with_regions(&["vn", "eu"]);
     let mut model = Model::default();
     let mut serial = 100;
     for act in acts {
@@ -157,22 +165,24 @@ fn play(acts: &[Act]) -> World {
     world
 }
 
-fn step(world: &mut World, model: &mut Model, act: &Act, serial: u64) {
+fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u64) {
     let open: Vec<OperationId> = world.state.open_operations().map(|o| o.id.clone()).collect();
     let pick = |nth: &usize| open.get(nth % open.len().max(1)).cloned();
     match act {
-        Act::Create { slug, region } => {
+        ModelAction::Create { slug, region } => {
             let said = world.create(serial, SLUGS[*slug], ["vn", "eu"][*region], None);
             let expected = !model.tenants.contains_key(SLUGS[*slug]) && !model.fenced[*region];
             assert_eq!(said.outcome.is_ok(), expected, "{:?}", said.outcome);
             if expected {
-                model.tenants.insert(SLUGS[*slug].to_owned(), Life::Coming(0));
+                model
+                    .tenants
+                    .insert(SLUGS[*slug].to_owned(), TenantPhase::Coming(0));
                 model
                     .operations
                     .insert(OperationId::from_random(serial), SLUGS[*slug].to_owned());
             }
         }
-        Act::Ask { slug, request, hash } => {
+        ModelAction::Ask { slug, request, hash } => {
             let order = world.order(serial, SLUGS[*slug], "vn", None);
             let said = world.ask(&format!("r{request}"), *hash, Command::CreateTenant(order));
             if let Some(known) = model.asked.get(request) {
@@ -187,13 +197,15 @@ fn step(world: &mut World, model: &mut Model, act: &Act, serial: u64) {
             }
             model.asked.insert(*request, *hash);
             if said.outcome.is_ok() {
-                model.tenants.insert(SLUGS[*slug].to_owned(), Life::Coming(0));
+                model
+                    .tenants
+                    .insert(SLUGS[*slug].to_owned(), TenantPhase::Coming(0));
                 model
                     .operations
                     .insert(OperationId::from_random(serial), SLUGS[*slug].to_owned());
             }
         }
-        Act::Report { nth, outcome } => {
+        ModelAction::Report { nth, outcome } => {
             let Some(operation) = pick(nth) else { return };
             let outcome = match outcome {
                 0 => Outcome::Failed,
@@ -210,7 +222,7 @@ fn step(world: &mut World, model: &mut Model, act: &Act, serial: u64) {
                 _ => model.succeed(&slug),
             }
         }
-        Act::Repeat { back } => {
+        ModelAction::Repeat { back } => {
             let reports: Vec<_> = world
                 .log
                 .iter()
@@ -226,30 +238,33 @@ fn step(world: &mut World, model: &mut Model, act: &Act, serial: u64) {
             let said = world.say_report(report);
             assert!(said.record.is_none(), "a report counted twice");
         }
-        Act::Cancel { nth } => {
+        ModelAction::Cancel { nth } => {
             let Some(operation) = pick(nth) else { return };
             let slug = model.operations[&operation].clone();
             let said = world.cancel(&operation);
             let next = match model.tenants.get(&slug) {
-                Some(Life::Coming(at)) => Life::Going(Model::to_undo(*at)),
+                Some(TenantPhase::Coming(at)) => TenantPhase::Going(Model::to_undo(*at)),
                 // Absence could not be proved: everything is undone once more before it is proved again.
-                Some(Life::Stuck(was)) if **was == Life::Going(1) => Life::Going(4),
-                Some(Life::Stuck(was))
-                    if !matches!(**was, Life::Leaving(_) | Life::Rotated(_, Rotation::Retires)) =>
+                Some(TenantPhase::Stuck(was)) if **was == TenantPhase::Going(1) => TenantPhase::Going(4),
+                Some(TenantPhase::Stuck(was))
+                    if !matches!(
+                        **was,
+                        TenantPhase::Leaving(_) | TenantPhase::Rotated(_, Rotation::Retires)
+                    ) =>
                 {
-                    Life::clone(was)
+                    TenantPhase::clone(was)
                 }
-                Some(Life::Allowed(life, false)) => Life::Allowed(life.clone(), true),
-                Some(Life::Scanned(life, _)) => Life::clone(life),
-                Some(Life::Rotated(life, Rotation::Prepares)) => {
-                    Life::Rotated(life.clone(), Rotation::TakesBack)
+                Some(TenantPhase::Allowed(life, false)) => TenantPhase::Allowed(life.clone(), true),
+                Some(TenantPhase::Scanned(life, _)) => TenantPhase::clone(life),
+                Some(TenantPhase::Rotated(life, Rotation::Prepares)) => {
+                    TenantPhase::Rotated(life.clone(), Rotation::TakesBack)
                 }
                 _ => return,
             };
             assert!(said.outcome.is_ok());
             model.tenants.insert(slug, next);
         }
-        Act::Retry { nth } => {
+        ModelAction::Retry { nth } => {
             let Some(operation) = pick(nth) else { return };
             let slug = model.operations[&operation].clone();
             let said = world.say(Command::RetryOperation(Retry {
@@ -257,14 +272,16 @@ fn step(world: &mut World, model: &mut Model, act: &Act, serial: u64) {
                 reason: String::new(),
             }));
             let next = match model.tenants.get(&slug) {
-                Some(Life::Stuck(was)) if **was == Life::Going(1) => Some(Life::Going(4)),
-                Some(Life::Stuck(was)) => Some(Life::clone(was)),
+                Some(TenantPhase::Stuck(was)) if **was == TenantPhase::Going(1) => {
+                    Some(TenantPhase::Going(4))
+                }
+                Some(TenantPhase::Stuck(was)) => Some(TenantPhase::clone(was)),
                 _ => None,
             };
             assert_eq!(said.outcome.is_ok(), next.is_some(), "{:?}", said.outcome);
             model.tenants.extend(next.map(|life| (slug, life)));
         }
-        Act::Scan { slug } => {
+        ModelAction::Scan { slug } => {
             let slug = SLUGS[*slug];
             let tenant = world
                 .state
@@ -274,39 +291,39 @@ fn step(world: &mut World, model: &mut Model, act: &Act, serial: u64) {
             let said = world.say(Command::ScanTenant(Scan {
                 tenant,
                 operation: operation.clone(),
-                turn: Turn::default(),
+                turn: SchedulingOptions::default(),
             }));
             let life = model.tenants.get(slug).cloned();
-            let free = life.filter(|life| matches!(life, Life::Active | Life::Suspended));
+            let free = life.filter(|life| matches!(life, TenantPhase::Active | TenantPhase::Suspended));
             assert_eq!(said.outcome.is_ok(), free.is_some(), "{:?}", said.outcome);
             if let Some(life) = free {
-                let scanned = Life::Scanned(Box::new(life), 0);
+                let scanned = TenantPhase::Scanned(Box::new(life), 0);
                 model.tenants.insert(slug.to_owned(), scanned);
                 model.operations.insert(operation, slug.to_owned());
             }
         }
-        Act::Allow { slug } => {
+        ModelAction::Allow { slug } => {
             let slug = SLUGS[*slug];
             let known = world.state.find_tenant(slug).map(|t| t.id.clone());
             let operation = OperationId::from_random(serial);
-            let said = world.say(Command::SetAllowlist(Allow {
+            let said = world.say(Command::SetAllowlist(SetAllowlist {
                 tenant: known.unwrap_or_else(|_| TenantId::from_random(0)),
                 operation: operation.clone(),
                 etag: String::new(),
                 allowlist: vec![],
-                turn: Turn::default(),
+                turn: SchedulingOptions::default(),
                 ends_all: false,
             }));
             let life = model.tenants.get(slug).cloned();
-            let free = life.filter(|life| matches!(life, Life::Active | Life::Suspended));
+            let free = life.filter(|life| matches!(life, TenantPhase::Active | TenantPhase::Suspended));
             assert_eq!(said.outcome.is_ok(), free.is_some(), "{:?}", said.outcome);
             if let Some(life) = free {
-                let allowed = Life::Allowed(Box::new(life), false);
+                let allowed = TenantPhase::Allowed(Box::new(life), false);
                 model.tenants.insert(slug.to_owned(), allowed);
                 model.operations.insert(operation, slug.to_owned());
             }
         }
-        Act::Rotate { slug } => {
+        ModelAction::Rotate { slug } => {
             let slug = SLUGS[*slug];
             let known = world.state.find_tenant(slug).cloned();
             let operation = OperationId::from_random(serial);
@@ -317,32 +334,32 @@ fn step(world: &mut World, model: &mut Model, act: &Act, serial: u64) {
                     .map_or_else(|_| TenantId::from_random(0), |t| t.id.clone()),
                 operation: operation.clone(),
                 etag: String::new(),
-                next: Next {
+                next: NextCredential {
                     version: credential.map_or(2, |c| c.version + 1),
                     slot: credential.map_or(Slot::B, |c| c.active.other()),
                     sealed: sealed("next"),
                 },
                 leaked: true,
                 grace_ms: 1_000,
-                turn: Turn::default(),
+                turn: SchedulingOptions::default(),
             }));
             let free = match model.tenants.get(slug).cloned() {
                 // A leak waits for no person: the change that does gives way.
-                Some(Life::Stuck(was)) => match *was {
-                    Life::Rotated(life, _) => Some(*life),
+                Some(TenantPhase::Stuck(was)) => match *was {
+                    TenantPhase::Rotated(life, _) => Some(*life),
                     _ => None,
                 },
-                life => life.filter(|life| matches!(life, Life::Active | Life::Suspended)),
+                life => life.filter(|life| matches!(life, TenantPhase::Active | TenantPhase::Suspended)),
             };
             assert_eq!(said.outcome.is_ok(), free.is_some(), "{:?}", said.outcome);
             if let Some(life) = free {
-                let rotated = Life::Rotated(Box::new(life), Rotation::Prepares);
+                let rotated = TenantPhase::Rotated(Box::new(life), Rotation::Prepares);
                 model.tenants.insert(slug.to_owned(), rotated);
                 model.operations.insert(operation, slug.to_owned());
             }
         }
-        Act::Audit { found } => {
-            let open = Found {
+        ModelAction::Audit { found } => {
+            let open = ObservedFinding {
                 rule: Rule::Hba,
                 tenant: None,
                 subject: "an open door".into(),
@@ -352,21 +369,36 @@ fn step(world: &mut World, model: &mut Model, act: &Act, serial: u64) {
             assert_eq!(told.is_some(), model.barred != *found);
             model.barred = *found;
         }
-        Act::Delete { slug } => {
+        ModelAction::Delete { slug } => {
             let slug = SLUGS[*slug];
             let said = world.delete(serial, slug, slug);
-            let expected = matches!(model.tenants.get(slug), Some(Life::Active | Life::Suspended));
+            let expected = matches!(
+                model.tenants.get(slug),
+                Some(TenantPhase::Active | TenantPhase::Suspended)
+            );
             assert_eq!(said.outcome.is_ok(), expected, "{:?}", said.outcome);
             if expected {
-                model.tenants.insert(slug.to_owned(), Life::Leaving(0));
+                model.tenants.insert(slug.to_owned(), TenantPhase::Leaving(0));
                 model
                     .operations
                     .insert(OperationId::from_random(serial), slug.to_owned());
             }
         }
-        Act::Suspend { slug } => set(world, model, SLUGS[*slug], Life::Active, Life::Suspended),
-        Act::Resume { slug } => set(world, model, SLUGS[*slug], Life::Suspended, Life::Active),
-        Act::Fence { region, on } => {
+        ModelAction::Suspend { slug } => set(
+            world,
+            model,
+            SLUGS[*slug],
+            TenantPhase::Active,
+            TenantPhase::Suspended,
+        ),
+        ModelAction::Resume { slug } => set(
+            world,
+            model,
+            SLUGS[*slug],
+            TenantPhase::Suspended,
+            TenantPhase::Active,
+        ),
+        ModelAction::Fence { region, on } => {
             let group = name(["vn-1", "eu-1"][*region]);
             world.say(match on {
                 true => Command::FenceGroup { group },
@@ -374,7 +406,7 @@ fn step(world: &mut World, model: &mut Model, act: &Act, serial: u64) {
             });
             model.fenced[*region] = *on;
         }
-        Act::Timeout { nth } => {
+        ModelAction::Timeout { nth } => {
             let Some(operation) = pick(nth) else { return };
             // The last try is left alone: the model does not count tries.
             let tries = world.state.operations[&operation]
@@ -384,21 +416,21 @@ fn step(world: &mut World, model: &mut Model, act: &Act, serial: u64) {
                 world.timeout(&operation);
             }
         }
-        Act::Wait { millis } => world.now += u64::from(*millis),
+        ModelAction::Wait { millis } => world.now += u64::from(*millis),
     }
 }
 
-fn set(world: &mut World, model: &mut Model, slug: &str, from: Life, to: Life) {
+fn set(world: &mut TestCluster, model: &mut Model, slug: &str, from: TenantPhase, to: TenantPhase) {
     let Ok(tenant) = world.state.find_tenant(slug).map(|t| t.id.clone()) else {
         return;
     };
     let etag = String::new();
     let said = world.say(match to {
-        Life::Suspended => Command::SuspendTenant { tenant, etag },
+        TenantPhase::Suspended => Command::SuspendTenant { tenant, etag },
         _ => Command::ResumeTenant { tenant, etag },
     });
     let placed = &world.state.find_tenant(slug).unwrap().placement.group;
-    let barred = to == Life::Active && model.barred && placed == &name("vn-1");
+    let barred = to == TenantPhase::Active && model.barred && placed == &name("vn-1");
     let expected = model.tenants.get(slug) == Some(&from) && !barred;
     assert_eq!(said.outcome.is_ok(), expected, "{:?}", said.outcome);
     if expected {
@@ -406,15 +438,19 @@ fn set(world: &mut World, model: &mut Model, slug: &str, from: Life, to: Life) {
     }
 }
 
-fn is_active(life: &Life) -> bool {
+fn is_active(life: &TenantPhase) -> bool {
     match life {
-        Life::Scanned(life, _) | Life::Allowed(life, _) | Life::Rotated(life, _) => **life == Life::Active,
-        Life::Stuck(was) if matches!(**was, Life::Allowed(..) | Life::Rotated(..)) => is_active(was),
-        life => *life == Life::Active,
+        TenantPhase::Scanned(life, _) | TenantPhase::Allowed(life, _) | TenantPhase::Rotated(life, _) => {
+            **life == TenantPhase::Active
+        }
+        TenantPhase::Stuck(was) if matches!(**was, TenantPhase::Allowed(..) | TenantPhase::Rotated(..)) => {
+            is_active(was)
+        }
+        life => *life == TenantPhase::Active,
     }
 }
 
-fn compare(world: &World, model: &Model) {
+fn compare(world: &TestCluster, model: &Model) {
     let state = &world.state;
     let live: Vec<&str> = state
         .claims
@@ -436,7 +472,7 @@ fn compare(world: &World, model: &Model) {
             "{slug} {life:?}"
         );
         let tenant = state.tenant(&answer.tenant).unwrap();
-        let held = !matches!(life, Life::Active | Life::Suspended);
+        let held = !matches!(life, TenantPhase::Active | TenantPhase::Suspended);
         assert_eq!(tenant.operation.is_some(), held, "{slug} {life:?}");
         let password = model.passwords.get(slug).copied().unwrap_or(1);
         assert_eq!(tenant.credential.version, password, "{slug} {life:?}");
@@ -448,7 +484,7 @@ fn compare(world: &World, model: &Model) {
 }
 
 /// One record for each change, in a chain that verifies.
-fn check_audit(world: &World) {
+fn check_audit(world: &TestCluster) {
     let mut verifiers: BTreeMap<String, Verifier> = BTreeMap::new();
     let mut revision = 0;
     for applied in &world.applied {
@@ -505,7 +541,7 @@ proptest! {
 
 #[test]
 fn a_state_that_differs_in_one_field_has_another_hash() {
-    let mut world = World::with_regions(&["vn"]);
+    let mut world = TestCluster::with_regions(&["vn"]);
     world.create(1, "cho-ray", "vn", None);
     let mut other = world.state.clone();
     let mut tenant = other.tenants[&TenantId::from_random(1)].clone();
@@ -516,7 +552,7 @@ fn a_state_that_differs_in_one_field_has_another_hash() {
 
 #[test]
 fn an_unknown_field_or_command_is_an_error() {
-    let mut world = World::with_regions(&["vn"]);
+    let mut world = TestCluster::with_regions(&["vn"]);
     world.create(1, "cho-ray", "vn", None);
     let entry = world.log.last().unwrap();
     let bytes = rmp_serde::to_vec_named(entry).unwrap();

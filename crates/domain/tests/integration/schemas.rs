@@ -1,21 +1,21 @@
 //! Pushed schema channels: pushing again, chunk storage, placement, and the cluster version.
 
+use reeve_domain::agent_record::{self, StatementBody};
 use reeve_domain::group::ReportMember;
 use reeve_domain::operation::{Outcome, Report};
-use reeve_domain::record::{self, Said};
 use reeve_domain::schema::{self, CHUNK_BYTES_MAX, Chunk, Push, STORED_BYTES_MAX, UNUSED_KEEP_MS, Upload};
 use reeve_domain::tenant::Create;
 use reeve_domain::{Command, Refusal, TenantId, digest, version};
 
-use crate::world::schema::{file, migrations, push_of, upload};
-use crate::world::{World, name};
+use crate::fixture::schema::{file, migrations, push_of, upload};
+use crate::fixture::{TestCluster, name};
 
 fn contents(list: &[schema::Migration]) -> String {
     let checksums: Vec<&str> = list.iter().map(|one| one.file.checksum.as_str()).collect();
     checksums.join(" ")
 }
 
-fn stored_chunks(world: &World) -> String {
+fn stored_chunks(world: &TestCluster) -> String {
     let chunks = world.state.schema_chunks.values();
     let mut texts: Vec<_> = chunks
         .map(|stored| String::from_utf8_lossy(stored.chunk.bytes()))
@@ -25,14 +25,14 @@ fn stored_chunks(world: &World) -> String {
 }
 
 /// Channel `ehr` has versions a, c and e.
-fn pushed_world() -> World {
-    let mut world = World::with_regions(&["vn"]);
+fn pushed_world() -> TestCluster {
+    let mut world = TestCluster::with_regions(&["vn"]);
     world.report_folders("vn-1", &[]);
     world.push("a c e", push_of("a c e")).unwrap();
     world
 }
 
-fn create(world: &mut World, channel: &str, target: u32) -> Result<String, Refusal> {
+fn create(world: &mut TestCluster, channel: &str, target: u32) -> Result<String, Refusal> {
     let order = Create {
         channel: name(channel),
         target,
@@ -141,7 +141,7 @@ fn pushing_again_appends_new_versions_and_refuses_conflicts() {
 
 #[test]
 fn a_first_push_must_reach_the_version_that_tenants_have_from_a_folder() {
-    let mut world = World::with_regions(&["vn"]);
+    let mut world = TestCluster::with_regions(&["vn"]);
     world.report_folders("vn-1", &[("ehr", 3)]);
     create(&mut world, "ehr", 0).unwrap();
     while let Some(report) = world.report_of(&world.operation(1), Outcome::Done) {
@@ -309,7 +309,7 @@ fn a_tenant_is_placed_where_its_schema_can_be_applied() {
         ),
     ];
     for (first, second, channel, target, expected) in cases {
-        let mut world = World::with_regions(&["vn"]);
+        let mut world = TestCluster::with_regions(&["vn"]);
         world.enrol("vn-2", "vn");
         world.up("vn-2", true);
         world.push("a c e", push_of("a c e")).unwrap();
@@ -341,7 +341,7 @@ fn a_pushed_channel_wins_over_an_unusable_folder() {
 
 #[test]
 fn schemas_need_cluster_version_9_and_stay_out_of_signed_records() {
-    let mut world = World::with_regions(&["vn"]);
+    let mut world = TestCluster::with_regions(&["vn"]);
     world.state.cluster.version = version::SCHEMAS - 1;
     let refused = [
         world.say(upload("a")),
@@ -355,7 +355,9 @@ fn schemas_need_cluster_version_9_and_stay_out_of_signed_records() {
         ));
     }
     let state = pushed_world().state;
-    let Some((_, Said::Group(hosting))) = record::of_group(&state, &state.groups[&name("vn-1")]) else {
+    let Some((_, StatementBody::Group(hosting))) =
+        agent_record::of_group(&state, &state.groups[&name("vn-1")])
+    else {
         panic!("no record of the group");
     };
     assert_eq!(hosting.group.members[0].facts.schemas, None);
@@ -364,7 +366,7 @@ fn schemas_need_cluster_version_9_and_stay_out_of_signed_records() {
 #[test]
 fn a_long_migration_error_is_kept_whole_since_version_9() {
     for (cluster_version, kept) in [(version::SCHEMAS - 1, 400), (version::SCHEMAS, 1_500)] {
-        let mut world = World::with_regions(&["vn"]);
+        let mut world = TestCluster::with_regions(&["vn"]);
         world.state.cluster.version = cluster_version;
         create(&mut world, "ehr", 0).unwrap();
         let report = world.report_of(&world.operation(1), Outcome::Failed).unwrap();

@@ -1,4 +1,4 @@
-//! What a fleet shall be.
+//! Configures a fleet before it is started.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,18 +8,19 @@ use reeve_bootstrap::{IdentityFiles, renew_admin};
 use reeve_client::grpc::Api;
 use toml::Table;
 
-use super::recipe::Recipe;
+use super::node_template::NodeTemplate;
 use super::{Fleet, supervise};
-use crate::ledger::Ledger;
-use crate::plan::Plan;
-use crate::{Binaries, os, schemas};
+use crate::port_plan::PortPlan;
+use crate::system::os;
+use crate::system::pid_file::PidFile;
+use crate::{Binaries, schemas};
 
 /// Hears of each stage that was reached, and how long it took.
-pub(super) type OnStage = Box<dyn Fn(&str, Duration) + Send + Sync>;
+pub(super) type StageCallback = Box<dyn Fn(&str, Duration) + Send + Sync>;
 
 /// Who is started again when it dies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Restart {
+pub enum RestartPolicy {
     #[default]
     Nobody,
     Agents,
@@ -38,10 +39,10 @@ pub struct Builder {
     node_env: Vec<(Option<u64>, String, String)>,
     pub(super) agent_settings: Table,
     pub(super) agent_env: Vec<(String, String)>,
-    pub(super) on_stage: OnStage,
+    pub(super) on_stage: StageCallback,
     dir: Option<PathBuf>,
     binaries: Option<Binaries>,
-    restart: Restart,
+    restart: RestartPolicy,
     direct: bool,
 }
 
@@ -61,7 +62,7 @@ impl Builder {
             on_stage: Box::new(|_, _| {}),
             dir: None,
             binaries: None,
-            restart: Restart::default(),
+            restart: RestartPolicy::default(),
             direct: false,
         }
     }
@@ -149,7 +150,7 @@ impl Builder {
         self
     }
 
-    pub fn restart(mut self, restart: Restart) -> Builder {
+    pub fn restart(mut self, restart: RestartPolicy) -> Builder {
         self.restart = restart;
         self
     }
@@ -171,17 +172,17 @@ impl Builder {
         if os::is_root() {
             os::ensure_reachable(&dir)?;
         }
-        let ledger = std::sync::Arc::new(Ledger::open(&dir, self.dir.is_none())?);
-        let kept = Plan::load(&dir)?;
+        let ledger = std::sync::Arc::new(PidFile::open(&dir, self.dir.is_none())?);
+        let kept = PortPlan::load(&dir)?;
         let is_new = kept.is_none();
-        let drawn = || Plan::draw(&self.cluster, self.nodes, self.spares, &self.regions);
+        let drawn = || PortPlan::draw(&self.cluster, self.nodes, self.spares, &self.regions);
         let mut plan = kept.map_or_else(drawn, Ok)?;
         if self.direct {
             plan = plan.direct();
         }
         plan.wait_ports().await?;
         let hops = plan.open_hops().await?;
-        let recipe = Recipe {
+        let recipe = NodeTemplate {
             program: binaries.registry.clone(),
             settings: crate::config::for_development(&self.node_settings),
             env: std::mem::take(&mut self.node_env),

@@ -1,8 +1,8 @@
 //! A running fleet and the handles to its parts.
 
 mod builder;
-mod grow;
-mod recipe;
+mod membership;
+mod node_template;
 mod start;
 mod supervise;
 
@@ -20,15 +20,15 @@ use reeve_client::{Credentials, JoinToken, KeyRequest, grpc::Api, join};
 use tokio::task::JoinHandle;
 use tonic::Request;
 
-pub use self::builder::{Builder, Restart};
+pub use self::builder::{Builder, RestartPolicy};
 use crate::agent::Agent;
-use crate::hop::Hops;
-use crate::leak;
-use crate::ledger::Ledger;
+use crate::fault_proxy::FaultProxies;
+use crate::leak_scan;
 use crate::node::Node;
-use crate::plan::Plan;
+use crate::poll::until;
+use crate::port_plan::PortPlan;
 use crate::postgres::Postgres;
-use crate::ready::until;
+use crate::system::pid_file::PidFile;
 
 const LEADER_PATIENCE: Duration = Duration::from_secs(60);
 /// The longest that a registry honours: on a slow machine a leader may have to be found first.
@@ -37,15 +37,15 @@ const WRITE_PATIENCE: Duration = Duration::from_secs(30);
 /// Registry nodes, agents and PostgreSQL instances that live as long as this value.
 pub struct Fleet {
     dir: PathBuf,
-    plan: Plan,
-    hops: Hops,
+    plan: PortPlan,
+    hops: FaultProxies,
     nodes: Vec<Arc<Node>>,
     agents: Vec<Arc<Agent>>,
     admin: Credentials,
     api: Api,
     supervisor: Option<JoinHandle<()>>,
-    ledger: Arc<Ledger>,
-    recipe: recipe::Recipe,
+    ledger: Arc<PidFile>,
+    recipe: node_template::NodeTemplate,
 }
 
 impl Fleet {
@@ -63,12 +63,12 @@ impl Fleet {
         &self.plan.cluster
     }
 
-    pub(crate) fn ledger(&self) -> &Arc<Ledger> {
+    pub(crate) fn ledger(&self) -> &Arc<PidFile> {
         &self.ledger
     }
 
     /// All links.
-    pub fn hops(&self) -> &Hops {
+    pub fn hops(&self) -> &FaultProxies {
         &self.hops
     }
 
@@ -215,14 +215,14 @@ impl Fleet {
     }
 
     /// Searches the log and the folder of every program, and of every PostgreSQL, for secrets in clear.
-    pub fn leaks(&self) -> leak::Search {
+    pub fn leaks(&self) -> leak_scan::ScanResult {
         let nodes = self.nodes.iter().map(|node| (node.log(), node.config()));
         let agents = self.agents.iter().map(|agent| (agent.log(), agent.config()));
         let places = nodes
             .chain(agents)
             .flat_map(|(log, config)| [Some(log), config.parent()]);
         let root_key = fs::read_to_string(self.dir.join("root.key")).unwrap_or_default();
-        leak::search(
+        leak_scan::search(
             places.flatten().map(Path::to_owned),
             root_key.split_whitespace().next(),
         )
@@ -246,7 +246,7 @@ impl Drop for Fleet {
         for error in nodes.chain(agents).filter_map(Result::err) {
             tracing::warn!(%error, "a process could not be ended");
         }
-        leak::report(|| self.leaks());
+        leak_scan::report(|| self.leaks());
         // A test that failed leaves its logs to whoever looks into it; REEVE_KEEP asks for them anyhow.
         let is_kept = std::thread::panicking() || std::env::var_os("REEVE_KEEP").is_some();
         if is_kept {

@@ -1,4 +1,4 @@
-//! The way up: first node, then everybody else at once, each by a token of its own.
+//! Starts the first node, then all other nodes and agents concurrently, each with its own join token.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,15 +10,16 @@ use reeve_bootstrap::{InitOptions, Region, cluster_init};
 use reeve_client::v1::read_level::Level;
 use reeve_client::v1::{GetClusterRequest, ListGroupsRequest, ReadLevel, Role, member, node};
 
-use super::recipe::{Recipe, dial, doors, peers};
+use super::node_template::{NodeTemplate, dial, doors, peers};
 use super::{Builder, Fleet};
+use crate::Binaries;
 use crate::agent::Agent;
 use crate::config::AgentConfig;
-use crate::ledger::Ledger;
 use crate::node::Node;
-use crate::plan::{AgentPlan, Plan, local};
-use crate::ready::until;
-use crate::{Binaries, os};
+use crate::poll::until;
+use crate::port_plan::{AgentPorts, PortPlan, local};
+use crate::system::os;
+use crate::system::pid_file::PidFile;
 
 pub(super) const ADMIN: &str = "admin";
 /// Far beyond what any stage needs on a loaded machine; a program that dies is noticed at once.
@@ -26,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Builder {
     /// Makes the cluster, and what the other nodes must be given by hand.
-    pub(super) fn found(&self, recipe: &Recipe, plan: &Plan, dir: &Path) -> Result<()> {
+    pub(super) fn found(&self, recipe: &NodeTemplate, plan: &PortPlan, dir: &Path) -> Result<()> {
         let first = plan.nodes.first().context("a fleet without nodes")?;
         let region = |name: &String| Region {
             name: name.clone(),
@@ -50,12 +51,12 @@ impl Builder {
 
     pub(super) fn make_agents(
         &self,
-        plan: &Plan,
+        plan: &PortPlan,
         dir: &Path,
         binaries: &Binaries,
-        ledger: &Arc<Ledger>,
+        ledger: &Arc<PidFile>,
     ) -> Result<Vec<Arc<Agent>>> {
-        let make = |agent: &AgentPlan| {
+        let make = |agent: &AgentPorts| {
             let config = self.agent_config(agent, dir);
             let log = dir.join(format!("agent-{}.log", agent.name));
             let made = Agent::new(&agent.region, &config, &binaries.agent, log, ledger.clone())?;
@@ -67,7 +68,7 @@ impl Builder {
         plan.agents.iter().map(make).collect()
     }
 
-    fn agent_config(&self, agent: &AgentPlan, dir: &Path) -> AgentConfig {
+    fn agent_config(&self, agent: &AgentPorts, dir: &Path) -> AgentConfig {
         AgentConfig {
             name: agent.name.clone(),
             dir: dir.join(&agent.name),

@@ -1,4 +1,4 @@
-//! Starts again who died, as a service manager would.
+//! Restarts processes that exit, as a service manager would.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,20 +6,24 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
-use super::Restart;
+use super::RestartPolicy;
 use crate::agent::Agent;
 use crate::node::Node;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-pub(super) fn start(restart: Restart, nodes: &[Arc<Node>], agents: &[Arc<Agent>]) -> Option<JoinHandle<()>> {
-    let nodes = if restart == Restart::Everybody {
+pub(super) fn start(
+    restart: RestartPolicy,
+    nodes: &[Arc<Node>],
+    agents: &[Arc<Agent>],
+) -> Option<JoinHandle<()>> {
+    let nodes = if restart == RestartPolicy::Everybody {
         nodes.to_vec()
     } else {
         Vec::new()
     };
     let agents = agents.to_vec();
-    (restart != Restart::Nobody).then(|| tokio::spawn(run(nodes, agents)))
+    (restart != RestartPolicy::Nobody).then(|| tokio::spawn(run(nodes, agents)))
 }
 
 async fn run(nodes: Vec<Arc<Node>>, agents: Vec<Arc<Agent>>) {

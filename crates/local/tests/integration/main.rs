@@ -1,4 +1,4 @@
 //! Integration tests of the local fleet.
 
 mod nodes;
-mod stopping;
+mod shutdown;

@@ -1,11 +1,11 @@
-//! A registry of three real nodes, hurt through the harness's own handles.
+//! A three-node fleet survives injected faults, restarts and membership changes.
 
 use std::fs::OpenOptions;
 use std::io::Write;
 
 use anyhow::{Result, ensure};
 use reeve_client::v1::Role;
-use reeve_local::{Fleet, Mode};
+use reeve_local::{Fleet, ProxyMode};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_live_through_what_is_done_to_them() -> Result<()> {
@@ -20,7 +20,7 @@ async fn three_nodes_live_through_what_is_done_to_them() -> Result<()> {
     fleet.wait_whole().await?;
 
     // A leader whose links are cut is no leader to the others.
-    fleet.hops().set_around(&format!("n{second}"), Mode::Cut);
+    fleet.hops().set_around(&format!("n{second}"), ProxyMode::Cut);
     let others = fleet.nodes().iter().filter(|node| node.id() != second);
     for node in others {
         reeve_local::until("another leader", std::time::Duration::from_secs(60), async || {

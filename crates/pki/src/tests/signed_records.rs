@@ -1,7 +1,7 @@
 //! A record verifies only if a node of this cluster signed it and it is unchanged.
 
-use reeve_domain::record::{FORMAT, NUMBER_MAX, Said, Statement};
-use reeve_domain::words::Name;
+use reeve_domain::agent_record::{FORMAT, NUMBER_MAX, Statement, StatementBody};
+use reeve_domain::values::Name;
 use reeve_domain::{Revision, Stamp, TenantId};
 
 use super::super::signed_record::{Error, RecordExport, RecordVerifier, SignedRecord, sign};
@@ -16,7 +16,7 @@ fn statement(at: SystemTime) -> Statement {
         agent: Name::parse("vn-1").unwrap(),
         revision: Revision(7),
         at: Stamp(at.as_millis() as u64),
-        said: Said::Gone(TenantId::from_random(1)),
+        said: StatementBody::Gone(TenantId::from_random(1)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What one revision after the other left behind, packed together: the store is asked to keep few, larger values.
+//! Packs consecutive revisions into blocks, so that the store holds fewer, larger values.
 
 use std::io::Cursor;
 

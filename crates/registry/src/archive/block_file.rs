@@ -1,4 +1,4 @@
-//! The file that blocks are appended to. Each is written once; the store keeps where it lies.
+//! The append-only file of blocks. Each is written once, and the store records its extent.
 //!
 //! ```text
 //! append ─► write behind the end ─► fdatasync ─► only now an extent, for the store

@@ -1,5 +1,6 @@
-//! Reads what the archive holds as an auditor would: each revision is in a block that opens, each record follows the
-//! one before it, and both indexes lead to it. sled was seen to drop entries in silence when a bit of its file flips.
+//! Verifies the archive: every block decrypts, every audit chain links up, and both indexes are complete.
+//!
+//! sled was seen to drop entries silently when a bit of its file flips.
 //!
 //! What is gone is missing from then on and fetched from a peer; an index entry is made again from its block.
 
@@ -14,7 +15,7 @@ const BLOCKS_AT_ONCE: usize = 8;
 
 /// Where a check stands. It begins with the default, and goes on until it is done.
 #[derive(Clone, Debug, Default)]
-pub struct Reading {
+pub struct CheckCursor {
     next: u64,
     /// The last record of each shard, as far as the revisions were read without a hole. Each step works on a copy, and
     /// there is a shard for each tenant.
@@ -25,15 +26,15 @@ pub struct Reading {
 
 /// What a step found.
 #[derive(Debug, Default)]
-pub(super) struct Found {
-    pub(super) reading: Reading,
+pub(super) struct CheckOutcome {
+    pub(super) reading: CheckCursor,
     /// Revisions that are missing, and nobody knew.
     pub(super) missing: Vec<(u64, u64)>,
     /// What is damaged, and where in the block file when it is there.
     pub(super) damages: Vec<(Option<u64>, String)>,
 }
 
-impl Found {
+impl CheckOutcome {
     fn tell(&mut self, what: String) {
         self.damages.push((None, what));
     }
@@ -49,10 +50,10 @@ impl Found {
 
 impl Store {
     /// Reads a few blocks on.
-    pub(super) fn check(&self, reading: Reading) -> Result<Found, ArchiveError> {
-        let mut found = Found {
+    pub(super) fn check(&self, reading: CheckCursor) -> Result<CheckOutcome, ArchiveError> {
+        let mut found = CheckOutcome {
             reading,
-            ..Found::default()
+            ..CheckOutcome::default()
         };
         for _ in 0..BLOCKS_AT_ONCE {
             let at = self.real(found.reading.next.max(1));
@@ -71,7 +72,7 @@ impl Store {
         Ok(found)
     }
 
-    fn check_block(&self, at: u64, found: &mut Found) -> Result<(), ArchiveError> {
+    fn check_block(&self, at: u64, found: &mut CheckOutcome) -> Result<(), ArchiveError> {
         let read = match self.block(at) {
             Err(ArchiveError::Damaged { what, offset }) => {
                 found.lost(
@@ -109,7 +110,7 @@ impl Store {
         Ok(())
     }
 
-    fn check_change(&self, change: &Change, found: &mut Found) -> Result<(), ArchiveError> {
+    fn check_change(&self, change: &Change, found: &mut CheckOutcome) -> Result<(), ArchiveError> {
         let revision = change.revision.0;
         if let Some(record) = &change.record {
             let before = found.reading.chains.get(&record.shard);

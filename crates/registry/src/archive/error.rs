@@ -1,4 +1,4 @@
-//! Why the archive cannot answer.
+//! The archive's errors.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Where each audit record lies: the revision of a shard's sequence.
+//! The audit index: maps a shard and sequence number to the revision that holds the record.
 //!
 //! ```text
 //! note ─► memory ─ write_down, a shard at a time ─► `pages`: (shard, sequence / 64) → 64 revisions at the most
@@ -19,14 +19,14 @@ const PAGE: u64 = 64;
 const REVISION_BYTES: usize = 8;
 
 /// Revisions by sequence.
-type Noted = BTreeMap<u64, u64>;
+type RevisionsBySequence = BTreeMap<u64, u64>;
 
 /// One thread writes, and any may read.
 pub(super) struct AuditIndex {
     singles: Tree,
     pages: Tree,
     /// By shard: what is not in a page yet.
-    noted: Mutex<HashMap<String, Noted>>,
+    noted: Mutex<HashMap<String, RevisionsBySequence>>,
 }
 
 impl AuditIndex {
@@ -52,7 +52,10 @@ impl AuditIndex {
             others.insert(sequence, revision);
             return false;
         }
-        noted.insert(shard.to_owned(), Noted::from([(sequence, revision)]));
+        noted.insert(
+            shard.to_owned(),
+            RevisionsBySequence::from([(sequence, revision)]),
+        );
         true
     }
 
@@ -111,7 +114,12 @@ impl AuditIndex {
     /// The earliest revision that is in no page yet.
     #[cfg(test)]
     pub(super) fn first_noted(&self) -> Option<u64> {
-        self.noted.lock().values().flat_map(Noted::values).min().copied()
+        self.noted
+            .lock()
+            .values()
+            .flat_map(RevisionsBySequence::values)
+            .min()
+            .copied()
     }
 
     /// How many single entries and pages sled has.

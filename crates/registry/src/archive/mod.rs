@@ -1,33 +1,32 @@
-//! What State does not keep for ever: every audit record, every ended operation, every event.
+//! Stores the history that State does not retain: every audit record, finished operation and event.
 //!
 //! ```text
-//! apply ─► write (a queue, its own thread) ─► store (file + sled, sealed) flush_durable before each snapshot
-//! doors ─► records, operation, events ◄──────────┘ ▲
-//!                                       gaps ──────┴── fill (from peers, in the background)
+//! apply ─► write (a queue, its own thread) ─► store (file + sled, encrypted)   flush_durable before each snapshot
+//! api ───► records, operation, events ◄──────────┘ ▲
+//!                                       gaps ──────┴── backfill (from peers, in the background)
 //! ```
-//! All of it follows from the log, so the store never holds the only copy of an acknowledged change. What is
-//! missing is known as a gap and fetched from a peer; a hole is never served. A `check` reads all of it after each
-//! opening and now and then, and finds the holes that nobody knew of.
+//! All of it follows from the log, so the store never holds the only copy of an acknowledged change. A missing range is
+//! recorded as a gap and fetched from a peer; a read across a gap fails. A `check` reads the whole archive after each
+//! open and periodically, and finds gaps that were not recorded.
 //!
-//! To open the store reads all that was written since it was last opened: a node does not wait for a large one.
+//! Opening the store reads everything written since it was last opened, so a node does not wait for a large one.
 
+pub mod backfill;
 mod backlog;
 mod block;
 mod block_file;
 mod check;
-mod early;
+mod coverage;
 mod error;
 mod gaps;
 mod index;
-mod known;
-mod mark;
+mod locate_damage;
 mod open;
+mod startup_buffer;
 mod store;
-mod suspect;
+mod watermark;
 mod worker;
 
-#[cfg(test)]
-mod golden;
 #[cfg(test)]
 mod tests;
 
@@ -44,12 +43,12 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-pub use check::Reading;
+pub use check::CheckCursor;
 pub use error::ArchiveError;
 pub use store::Cipher;
 
 use store::Store;
-use worker::{Job, Jobs, Worker};
+use worker::{Job, JobSender, Worker};
 
 use reeve_consensus::damage::{DamageList, chain};
 
@@ -84,15 +83,15 @@ impl Change {
 }
 
 /// What watchers were told of one revision.
-pub type Told = (Revision, Arc<[Event]>);
+pub type RevisionEvents = (Revision, Arc<[Event]>);
 
-type Heads = Box<dyn Fn() -> Arc<State> + Send + Sync>;
+type StateSource = Box<dyn Fn() -> Arc<State> + Send + Sync>;
 
 /// A cloneable handle.
 #[derive(Clone)]
 pub struct Archive {
     shared: Arc<Shared>,
-    jobs: Arc<Jobs>,
+    jobs: Arc<JobSender>,
 }
 
 struct Shared {
@@ -113,7 +112,7 @@ struct Shared {
     /// The cluster version of the newest State that was reached.
     version: AtomicU32,
     /// The published State, whose heads say what must be here.
-    heads: RwLock<Option<Heads>>,
+    heads: RwLock<Option<StateSource>>,
     missing: Notify,
     /// A hole was met that nobody knew of.
     doubted: Notify,
@@ -221,7 +220,7 @@ impl Archive {
     ) -> Result<Archive, ArchiveError> {
         let (queue, inbox) = sync_channel(QUEUE_MAX);
         let thread = worker::spawn(shared.clone(), inbox, work)?;
-        let jobs = Arc::new(Jobs::new(queue, thread));
+        let jobs = Arc::new(JobSender::new(queue, thread));
         Ok(Archive { shared, jobs })
     }
 
@@ -312,7 +311,7 @@ impl Archive {
     }
 
     /// The events of the revisions after one, in order. Fewer than `limit` means that there are no more.
-    pub fn events(&self, after: Revision, limit: usize) -> Result<Vec<Told>, ArchiveError> {
+    pub fn events(&self, after: Revision, limit: usize) -> Result<Vec<RevisionEvents>, ArchiveError> {
         let changes = self.changes(after.next(), limit)?;
         Ok(changes
             .into_iter()
@@ -386,7 +385,7 @@ impl Archive {
     }
 
     /// Reads on where a check stands; what it finds to be gone is missing from then on, and fetched.
-    pub fn check(&self, reading: Reading) -> Result<Reading, ArchiveError> {
+    pub fn check(&self, reading: CheckCursor) -> Result<CheckCursor, ArchiveError> {
         let (done, wait) = sync_channel(1);
         self.jobs.ask(Job::Check(reading, done))?;
         wait.recv().map_err(|_| ArchiveError::Stopped)?

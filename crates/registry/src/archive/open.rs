@@ -1,4 +1,4 @@
-//! Opening with suspicion: a store that panics, lies or ends too early is set aside, never repaired in place.
+//! Opens the store. One that panics, is inconsistent or ends too early is quarantined, never repaired.
 
 use std::fs;
 use std::io;
@@ -12,8 +12,8 @@ use reeve_storage::files;
 use tracing::warn;
 
 use super::ArchiveError;
+use super::locate_damage::{odd_file, place};
 use super::store::{Cipher, Store};
-use super::suspect::{odd_file, place};
 use reeve_consensus::damage::{DamageList, DataDirPart, chain};
 
 /// Archives that were set aside and are kept for inspection; older ones go, or they would fill the disk.

@@ -11,11 +11,11 @@ use reeve_domain::Revision;
 use reeve_storage::files;
 use tracing::{error, info};
 
-use super::check::Reading;
-use super::early::Early;
+use super::check::CheckCursor;
+use super::locate_damage::{odd_file, place};
 use super::open::{guarded, open, set_aside};
+use super::startup_buffer::StartupBuffer;
 use super::store::Store;
-use super::suspect::{odd_file, place};
 use super::{ArchiveError, Change, Shared};
 use reeve_consensus::damage::{DataDirPart, chain};
 use reeve_consensus::mutant::Mutant;
@@ -35,31 +35,31 @@ pub(super) enum Job {
     Flush(SyncSender<Result<(), ArchiveError>>),
     Settle(SyncSender<()>),
     /// Reads a few blocks on.
-    Check(Reading, SyncSender<Result<Reading, ArchiveError>>),
+    Check(CheckCursor, SyncSender<Result<CheckCursor, ArchiveError>>),
     /// This store panicked, or says itself that it is broken.
     Replace(Arc<Store>, String),
 }
 
 /// The way to the thread.
-pub(super) struct Jobs {
+pub(super) struct JobSender {
     queue: SyncSender<Job>,
     // Behind the queue: when that is gone, the thread is woken once more, and ends.
-    bell: Bell,
+    bell: Unparker,
 }
 
-struct Bell(Thread);
+struct Unparker(Thread);
 
-impl Drop for Bell {
+impl Drop for Unparker {
     fn drop(&mut self) {
         self.0.unpark();
     }
 }
 
-impl Jobs {
-    pub(super) fn new(queue: SyncSender<Job>, thread: Thread) -> Jobs {
-        Jobs {
+impl JobSender {
+    pub(super) fn new(queue: SyncSender<Job>, thread: Thread) -> JobSender {
+        JobSender {
             queue,
-            bell: Bell(thread),
+            bell: Unparker(thread),
         }
     }
 
@@ -109,7 +109,7 @@ pub(super) struct Worker {
 impl Worker {
     /// Opens the store, and does what has come meanwhile. That is taken off the queue: a node that votes must go on applying.
     pub(super) fn open(mut self) -> Result<Worker, ArchiveError> {
-        let (mut early, shared) = (Early::default(), &self.shared);
+        let (mut early, shared) = (StartupBuffer::default(), &self.shared);
         // The State is read first: callers wait for that, and both need the disk and the processor.
         while shared.heads.read().is_none() && !early.keeps_waiting() {
             early.take(&self.inbox)?;
@@ -121,7 +121,7 @@ impl Worker {
             }
             opening.join().unwrap_or_else(|panic| resume_unwind(panic))
         })?;
-        let Early { jobs, changes } = early;
+        let StartupBuffer { jobs, changes } = early;
         for job in jobs {
             if !self.take(job) {
                 self.write().unwrap_or_else(told);
@@ -248,7 +248,7 @@ impl Worker {
     }
 
     /// Reads on. What it finds to be gone is missing from now on, before anybody can ask for it again.
-    fn check(&self, reading: Reading) -> Result<Reading, ArchiveError> {
+    fn check(&self, reading: CheckCursor) -> Result<CheckCursor, ArchiveError> {
         let found = self.on_store(|store| store.check(reading.clone()))?;
         for (offset, what) in found.damages {
             let place = place(&self.shared.dir, offset);
@@ -331,7 +331,7 @@ mod tests {
     use super::*;
 
     /// What a thread hears that would linger for a minute, once it does.
-    fn heard(tell: impl FnOnce(Jobs)) -> Option<Job> {
+    fn heard(tell: impl FnOnce(JobSender)) -> Option<Job> {
         let (queue, inbox) = sync_channel(1);
         let (begins, begun) = sync_channel(0);
         let thread = thread::spawn(move || {
@@ -339,7 +339,7 @@ mod tests {
             linger(&inbox, Instant::now() + Duration::from_secs(60))
         });
         begun.recv().unwrap();
-        tell(Jobs::new(queue, thread.thread().clone()));
+        tell(JobSender::new(queue, thread.thread().clone()));
         thread.join().unwrap()
     }
 

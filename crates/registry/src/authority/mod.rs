@@ -1,10 +1,10 @@
-//! Seals secrets, draws them, and signs certificates.
+//! Generates and encrypts secrets, and signs certificates.
 //!
 //! Any node seals and opens under the cluster's root key. Only the leader signs: it opens the issuing key for
 //! one signature and forgets it. Deliberately absent: the root CA's key, which no node ever has.
 
 pub mod credential;
-mod personal;
+mod personal_data;
 pub mod renew;
 mod sign;
 
@@ -23,10 +23,10 @@ use reeve_pki::{SpiffeId, Usage};
 use reeve_storage::envelope;
 use zeroize::Zeroizing;
 
-pub use sign::{IssueOrder, WantedUsage};
+pub use sign::{RequestedUsage, SigningRequest};
 
-use crate::asks::{AskError, Question, Reply, ask_leader};
-use crate::vault::{self, KeyProvider};
+use crate::keys::{self, KeyProvider};
+use crate::node::peer_rpc::{LeaderRequest, LeaderResponse, PeerRpcError, ask_leader};
 use reeve_consensus::Consensus;
 
 /// Where the issuing CA's key is sealed to.
@@ -47,7 +47,7 @@ pub struct Authority {
 pub enum IssueError {
     /// The leader could not be asked; ask again.
     #[error("no leader signed")]
-    Unanswered(#[source] AskError),
+    Unanswered(#[source] PeerRpcError),
     /// This node does not lead, or not any more; ask again.
     #[error("leadership is not confirmed: {0}")]
     NotLeader(String),
@@ -66,23 +66,23 @@ impl Authority {
     }
 
     /// Seals a secret to its place.
-    pub fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, vault::Error> {
+    pub fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, keys::Error> {
         self.root.seal(aad, plain)
     }
 
     /// Opens a secret at its place; it is wiped when dropped.
-    pub fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, vault::Error> {
+    pub fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, keys::Error> {
         self.root.open(sealed, aad)
     }
 
     /// 256 random bits as 43 characters that need no quoting anywhere.
-    pub fn new_password(&self) -> Result<Zeroizing<String>, vault::Error> {
+    pub fn new_password(&self) -> Result<Zeroizing<String>, keys::Error> {
         let key = new_key()?;
         Ok(Zeroizing::new(URL_SAFE_NO_PAD.encode(key.as_slice())))
     }
 
     /// A new 256-bit key, sealed to its place.
-    pub fn new_key_sealed(&self, aad: &str) -> Result<Sealed, vault::Error> {
+    pub fn new_key_sealed(&self, aad: &str) -> Result<Sealed, keys::Error> {
         seal_new_key(self.root.as_ref(), aad)
     }
 
@@ -103,14 +103,14 @@ impl Authority {
         principal: &SpiffeId,
         usage: Usage,
     ) -> Result<String, IssueError> {
-        let order = IssueOrder::new(csr_pem, principal, usage);
+        let order = SigningRequest::new(csr_pem, principal, usage);
         if self.consensus.is_leader() {
             return self.sign(&order).await;
         }
-        match ask_leader(&self.consensus, &Question::Issue(order)).await {
-            Ok(Reply::Issued(chain)) => Ok(chain),
-            Ok(_) => Err(IssueError::Unanswered(AskError::Garbled)),
-            Err(AskError::Refused(why)) => Err(IssueError::Refused(why)),
+        match ask_leader(&self.consensus, &LeaderRequest::Issue(order)).await {
+            Ok(LeaderResponse::Issued(chain)) => Ok(chain),
+            Ok(_) => Err(IssueError::Unanswered(PeerRpcError::Garbled)),
+            Err(PeerRpcError::Refused(why)) => Err(IssueError::Refused(why)),
             Err(error) => Err(IssueError::Unanswered(error)),
         }
     }
@@ -128,18 +128,18 @@ pub fn issue_alone(
     sign::issue(
         root,
         state,
-        &IssueOrder::new(csr_pem, principal, usage),
+        &SigningRequest::new(csr_pem, principal, usage),
         |_| ttl,
         SystemTime::now(),
     )
 }
 
 /// A new 256-bit key under a provider, sealed to its place.
-pub fn seal_new_key(root: &dyn KeyProvider, aad: &str) -> Result<Sealed, vault::Error> {
+pub fn seal_new_key(root: &dyn KeyProvider, aad: &str) -> Result<Sealed, keys::Error> {
     root.seal(aad, new_key()?.as_slice())
 }
 
-fn new_key() -> Result<Zeroizing<[u8; 32]>, vault::Error> {
+fn new_key() -> Result<Zeroizing<[u8; 32]>, keys::Error> {
     let mut key = Zeroizing::new([0; 32]);
     rand::fill(key.as_mut_slice()).map_err(|_| envelope::Error::NoRandomness)?;
     Ok(key)

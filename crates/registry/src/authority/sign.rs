@@ -1,4 +1,4 @@
-//! Signing on the leader.
+//! Signs certificates on the leader.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::{Authority, ISSUING_KEY, IssueError};
-use crate::vault::KeyProvider;
+use crate::keys::KeyProvider;
 use reeve_consensus::ReadConsistency;
 
 /// A leader that cannot confirm itself for so long is none.
@@ -18,29 +18,29 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// What is to be signed, on its way to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct IssueOrder {
+pub struct SigningRequest {
     csr_pem: String,
     principal: String,
-    usage: WantedUsage,
+    usage: RequestedUsage,
 }
 
 /// What the certificate is for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum WantedUsage {
+pub enum RequestedUsage {
     Node { hosts: Vec<String> },
     Client,
     Postgres { hosts: Vec<String> },
 }
 
-impl IssueOrder {
-    pub(super) fn new(csr_pem: &str, principal: &SpiffeId, usage: Usage) -> IssueOrder {
+impl SigningRequest {
+    pub(super) fn new(csr_pem: &str, principal: &SpiffeId, usage: Usage) -> SigningRequest {
         let usage = match usage {
-            Usage::Node { hosts } => WantedUsage::Node { hosts },
-            Usage::Client => WantedUsage::Client,
-            Usage::Postgres { hosts } => WantedUsage::Postgres { hosts },
+            Usage::Node { hosts } => RequestedUsage::Node { hosts },
+            Usage::Client => RequestedUsage::Client,
+            Usage::Postgres { hosts } => RequestedUsage::Postgres { hosts },
         };
-        IssueOrder {
+        SigningRequest {
             csr_pem: csr_pem.to_owned(),
             principal: principal.to_string(),
             usage,
@@ -49,16 +49,16 @@ impl IssueOrder {
 
     fn usage(&self) -> Usage {
         match self.usage.clone() {
-            WantedUsage::Node { hosts } => Usage::Node { hosts },
-            WantedUsage::Client => Usage::Client,
-            WantedUsage::Postgres { hosts } => Usage::Postgres { hosts },
+            RequestedUsage::Node { hosts } => Usage::Node { hosts },
+            RequestedUsage::Client => Usage::Client,
+            RequestedUsage::Postgres { hosts } => Usage::Postgres { hosts },
         }
     }
 }
 
 impl Authority {
     /// Signs, once leadership is confirmed and the State is no older than the question.
-    pub async fn sign(&self, order: &IssueOrder) -> Result<String, IssueError> {
+    pub async fn sign(&self, order: &SigningRequest) -> Result<String, IssueError> {
         let read = self
             .consensus
             .read(ReadConsistency::Linearizable, Instant::now() + PATIENCE)
@@ -79,7 +79,7 @@ impl Authority {
 pub(super) fn issue(
     root: &dyn KeyProvider,
     state: &State,
-    order: &IssueOrder,
+    order: &SigningRequest,
     ttl: impl Fn(&Kind) -> Duration,
     now: SystemTime,
 ) -> Result<String, IssueError> {
@@ -111,11 +111,11 @@ pub(super) fn issue(
 }
 
 /// Only a principal in good standing gets a certificate, and only of its own kind.
-fn may_hold(state: &State, id: &SpiffeId, usage: &WantedUsage) -> Result<(), IssueError> {
+fn may_hold(state: &State, id: &SpiffeId, usage: &RequestedUsage) -> Result<(), IssueError> {
     let fits = match usage {
-        WantedUsage::Node { .. } => matches!(id.kind(), Kind::Node(_)),
-        WantedUsage::Postgres { .. } => matches!(id.kind(), Kind::Agent(_)),
-        WantedUsage::Client => !matches!(id.kind(), Kind::Node(_)),
+        RequestedUsage::Node { .. } => matches!(id.kind(), Kind::Node(_)),
+        RequestedUsage::Postgres { .. } => matches!(id.kind(), Kind::Agent(_)),
+        RequestedUsage::Client => !matches!(id.kind(), Kind::Node(_)),
     };
     if !fits {
         return Err(IssueError::Refused(format!(

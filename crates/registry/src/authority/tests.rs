@@ -5,17 +5,17 @@ use reeve_domain::policy::{Role, Scope};
 use reeve_domain::{Stamp, State};
 use reeve_pki::{Certificate, Credentials, KeyRequest, SpiffeId, Usage, ca};
 
-use super::sign::{IssueOrder, first_block, issue};
+use super::sign::{SigningRequest, first_block, issue};
 use super::{ISSUING_KEY, IssueError, renew};
 use crate::config::Identity;
-use crate::vault::{KeyProvider, RootKey};
+use crate::keys::{KeyProvider, RootKey};
 
-struct Founded {
+struct TestCluster {
     root: RootKey,
     state: State,
 }
 
-fn founded() -> Founded {
+fn founded() -> TestCluster {
     let now = SystemTime::now();
     let root = RootKey::new(&[9; 32]);
     let authority = ca::root("hospital", now).unwrap();
@@ -38,14 +38,14 @@ fn founded() -> Founded {
             Scope::Fleet,
         );
     }
-    Founded { root, state }
+    TestCluster { root, state }
 }
 
-impl Founded {
+impl TestCluster {
     fn issue(&self, id: &str, usage: Usage) -> Result<(String, KeyRequest), IssueError> {
         let request = KeyRequest::generate().unwrap();
         let id = SpiffeId::parse(id).unwrap();
-        let order = IssueOrder::new(&request.csr_pem, &id, usage);
+        let order = SigningRequest::new(&request.csr_pem, &id, usage);
         issue(
             &self.root,
             &self.state,

@@ -1,4 +1,4 @@
-//! Reads a backup and believes nothing of it: every block, State against its hash, every audit chain to its head.
+//! Verifies a backup: every block, State against its hash, and every audit chain up to its head.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -7,19 +7,19 @@ use std::path::Path;
 
 use reeve_domain::audit::{Head, Verifier};
 use reeve_domain::{Revision, State};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::frame::{Frame, FrameReader, Kind};
-use super::save::{Foot, KEY_PLACE, KeyFrame};
+use super::frame::{Frame, FrameKind, FrameReader};
+use super::save::{Footer, KEY_PLACE, KeyFrame};
 use super::{BackupError, FORMAT, Header};
 use crate::archive::Change;
-use crate::vault::KeyProvider;
+use crate::keys::KeyProvider;
 
 /// What was found to be right.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Report {
+pub struct VerifyReport {
     pub bytes: u64,
     pub blocks: u64,
     /// SHA-256 over the file up to its last block, which holds it.
@@ -27,12 +27,12 @@ pub struct Report {
     /// Which root key opens it.
     pub root_key: String,
     /// Nothing but structure and sums was checked when there is none: the root key was not given.
-    pub inside: Option<Inside>,
+    pub inside: Option<BackupContents>,
 }
 
 /// What is in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Inside {
+pub struct BackupContents {
     #[serde(flatten)]
     pub header: Header,
     pub shards: u64,
@@ -44,9 +44,9 @@ pub fn check(
     from: impl Read,
     root: Option<&dyn KeyProvider>,
     take: &mut dyn FnMut(Change) -> Result<(), BackupError>,
-) -> Result<(Report, Option<State>), BackupError> {
+) -> Result<(VerifyReport, Option<State>), BackupError> {
     let mut frames = FrameReader::begin(from)?;
-    let first = frames.next()?.filter(|frame| frame.kind == Kind::Key);
+    let first = frames.next()?.filter(|frame| frame.kind == FrameKind::Key);
     let first = first.ok_or_else(|| BackupError::NoSnapshot("it does not begin with a key".to_owned()))?;
     let key = key_frame(&first)?;
     let root_key = key.key.parts().kid.to_owned();
@@ -61,7 +61,7 @@ pub fn check(
         }
     };
     let sum = frames.sum().unwrap_or_default();
-    let report = Report {
+    let report = VerifyReport {
         bytes: frames.bytes(),
         blocks: frames.frames(),
         sum: hex::encode(sum),
@@ -80,17 +80,17 @@ pub fn open(path: &Path) -> Result<BufReader<File>, BackupError> {
 fn key_frame(frame: &Frame) -> Result<KeyFrame, BackupError> {
     /// What every format begins with, whatever follows.
     #[derive(Deserialize)]
-    struct Any {
+    struct FormatPrefix {
         format: u32,
     }
-    let any: Any = unpack(frame, &frame.body)?;
+    let any: FormatPrefix = unpack(frame, &frame.body)?;
     if any.format != FORMAT {
         return Err(BackupError::Format { found: any.format });
     }
     unpack(frame, &frame.body)
 }
 
-fn sealer(root: &dyn KeyProvider, frame: &KeyFrame) -> Result<Sealer, BackupError> {
+fn sealer(root: &dyn KeyProvider, frame: &KeyFrame) -> Result<EnvelopeKey, BackupError> {
     let wrong = || BackupError::WrongKey {
         sealed: frame.key.parts().kid.to_owned(),
         given: root.kid().to_owned(),
@@ -100,7 +100,7 @@ fn sealer(root: &dyn KeyProvider, frame: &KeyFrame) -> Result<Sealer, BackupErro
     }
     let key = root.open(&frame.key, KEY_PLACE).map_err(|_| wrong())?;
     let key: [u8; 32] = key.as_slice().try_into().map_err(|_| wrong())?;
-    Ok(Sealer::new(&Zeroizing::new(key)))
+    Ok(EnvelopeKey::new(&Zeroizing::new(key)))
 }
 
 fn unpack<'a, T: Deserialize<'a>>(frame: &Frame, plain: &'a [u8]) -> Result<T, BackupError> {
@@ -109,22 +109,22 @@ fn unpack<'a, T: Deserialize<'a>>(frame: &Frame, plain: &'a [u8]) -> Result<T, B
 
 fn look_inside<R: Read>(
     frames: &mut FrameReader<R>,
-    sealer: &Sealer,
+    sealer: &EnvelopeKey,
     take: &mut dyn FnMut(Change) -> Result<(), BackupError>,
-) -> Result<(Inside, State), BackupError> {
+) -> Result<(BackupContents, State), BackupError> {
     let open = |frame: &Frame| {
         let opened = sealer.open(&frame.kind.place(frame.number), &frame.body);
         opened.map_err(|_| frame.damaged("it does not open under its key"))
     };
     let odd = |why: &str| BackupError::Odd(why.to_owned());
 
-    let header = frames.next()?.filter(|frame| frame.kind == Kind::Header);
+    let header = frames.next()?.filter(|frame| frame.kind == FrameKind::Header);
     let header = header.ok_or_else(|| odd("it has no header"))?;
     let header: Header = unpack(&header, &open(&header)?)?;
 
     let mut state = Vec::new();
     let mut next = frames.next()?;
-    while let Some(frame) = next.take_if(|frame| frame.kind == Kind::State) {
+    while let Some(frame) = next.take_if(|frame| frame.kind == FrameKind::State) {
         state.append(&mut open(&frame)?);
         next = frames.next()?;
     }
@@ -134,8 +134,8 @@ fn look_inside<R: Read>(
     let state: State = decoded.map_err(|error| BackupError::Odd(format!("State: {error}")))?;
     fits(&header, &state)?;
 
-    let mut chains = Chains::new(&state);
-    while let Some(frame) = next.take_if(|frame| frame.kind == Kind::Changes) {
+    let mut chains = ChainVerifier::new(&state);
+    while let Some(frame) = next.take_if(|frame| frame.kind == FrameKind::Changes) {
         let plain = open(&frame)?;
         let mut rest = plain.as_slice();
         while !rest.is_empty() {
@@ -146,14 +146,14 @@ fn look_inside<R: Read>(
         }
         next = frames.next()?;
     }
-    let foot = next.filter(|frame| frame.kind == Kind::Foot);
+    let foot = next.filter(|frame| frame.kind == FrameKind::Foot);
     let foot = foot.ok_or_else(|| odd("it has no foot"))?;
-    let foot: Foot = unpack(&foot, &open(&foot)?)?;
+    let foot: Footer = unpack(&foot, &open(&foot)?)?;
     if frames.next()?.is_some() {
         return Err(odd("blocks follow its foot"));
     }
     let inside = chains.end(&header)?;
-    let counted = Foot {
+    let counted = Footer {
         state_bytes,
         changes: header.changes,
         records: inside.records,
@@ -182,7 +182,7 @@ fn fits(header: &Header, state: &State) -> Result<(), BackupError> {
 }
 
 /// The archive as it goes by: no revision is missing, and each shard's chain leads to the head that State has.
-struct Chains {
+struct ChainVerifier {
     next: Revision,
     leaps: BTreeMap<Revision, Revision>,
     shards: BTreeMap<String, Verifier>,
@@ -191,9 +191,9 @@ struct Chains {
     records: u64,
 }
 
-impl Chains {
-    fn new(state: &State) -> Chains {
-        let mut chains = Chains {
+impl ChainVerifier {
+    fn new(state: &State) -> ChainVerifier {
+        let mut chains = ChainVerifier {
             next: Revision(1),
             leaps: state.leaps.iter().map(|leap| (leap.from, leap.to)).collect(),
             shards: BTreeMap::new(),
@@ -242,7 +242,7 @@ impl Chains {
         Ok(())
     }
 
-    fn end(self, header: &Header) -> Result<Inside, BackupError> {
+    fn end(self, header: &Header) -> Result<BackupContents, BackupError> {
         if self.next != self.last.next() {
             let why = format!(
                 "its archive ends before revision {}, State is at {}",
@@ -259,7 +259,7 @@ impl Chains {
         for (shard, verifier) in self.shards {
             verifier.finish(&self.heads.get(&shard).copied().unwrap_or_default())?;
         }
-        Ok(Inside {
+        Ok(BackupContents {
             header: header.clone(),
             shards,
             records: self.records,

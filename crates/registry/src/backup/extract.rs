@@ -1,4 +1,4 @@
-//! A backup from the folder of one node that is stopped, when nobody else is left.
+//! Makes a backup from the data directory of one stopped node, when no other node is left.
 //!
 //! The folder is read from a copy: opening a log or a store may mend it, and it may be the last one there is.
 
@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::save::header;
-use super::{BackupError, Copy, Header, save};
+use super::{BackupError, BackupSource, Header, save};
 use crate::archive::{Archive, Change, LIMIT_MAX};
+use crate::keys::{RootKey, open_or_make};
 use crate::node::ArchiveCipher;
-use crate::vault::{RootKey, open_or_make};
 use reeve_consensus::{MissingEntries, SurvivingNode, read_survivor};
 
 /// What was found in a survivor's folder.
-pub struct Extracted {
+pub struct ExtractReport {
     pub header: Header,
     /// How far its node once held the log, when all of the folder was rolled back since.
     pub rolled_back_from: Option<u64>,
@@ -25,7 +25,7 @@ pub struct Extracted {
 }
 
 /// Writes a backup of everything that a survivor's folder holds, also what it does not know to be committed.
-pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<Extracted, BackupError> {
+pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<ExtractReport, BackupError> {
     let root = RootKey::read(root_key)?;
     let survivor = SurvivingNode::take(data_dir)?;
     if !data_dir.join("node.key").exists() {
@@ -34,12 +34,12 @@ pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<Extracte
             "it is not there: nothing here can be opened",
         ));
     }
-    let work = Work::begin(file)?;
+    let work = ScratchDir::begin(file)?;
     copy_folder(data_dir, work.path())?;
     let written = write(&survivor, &root, work.path(), file);
     drop(work);
     let (header, missing) = written?;
-    Ok(Extracted {
+    Ok(ExtractReport {
         header,
         rolled_back_from: survivor.rolled_back_from,
         missing,
@@ -75,7 +75,7 @@ fn write(
     let draft = folder.join("snapshot.part");
     let to = fs::File::create(&draft).map_err(|error| BackupError::file(&draft, error))?;
     let mut to = io::BufWriter::with_capacity(1 << 20, to);
-    let copy = Copy {
+    let copy = BackupSource {
         state: &state,
         changes: &mut |from| Ok(archive.changes(from, LIMIT_MAX)?),
         said: &mut |_| {},
@@ -88,15 +88,15 @@ fn write(
 }
 
 /// A folder beside the file, which goes away with this.
-struct Work(PathBuf);
+struct ScratchDir(PathBuf);
 
-impl Work {
-    fn begin(file: &Path) -> Result<Work, BackupError> {
+impl ScratchDir {
+    fn begin(file: &Path) -> Result<ScratchDir, BackupError> {
         let path = file.with_extension("work");
         fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
         // Not one that is there already: it may be somebody's.
         fs::create_dir(&path).map_err(|error| BackupError::file(&path, error))?;
-        Ok(Work(path))
+        Ok(ScratchDir(path))
     }
 
     fn path(&self) -> &Path {
@@ -104,7 +104,7 @@ impl Work {
     }
 }
 
-impl Drop for Work {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             tracing::warn!(%error, path = %self.0.display(), "a copy of the folder is left over; remove it");

@@ -12,7 +12,7 @@ const BODY_MAX: usize = 64 << 20;
 
 /// What a frame holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FrameKind {
     Key,
     Header,
     State,
@@ -21,26 +21,26 @@ pub(super) enum Kind {
     Sum,
 }
 
-impl Kind {
+impl FrameKind {
     pub(super) fn byte(self) -> u8 {
         match self {
-            Kind::Key => b'K',
-            Kind::Header => b'H',
-            Kind::State => b'S',
-            Kind::Changes => b'C',
-            Kind::Foot => b'F',
-            Kind::Sum => b'Z',
+            FrameKind::Key => b'K',
+            FrameKind::Header => b'H',
+            FrameKind::State => b'S',
+            FrameKind::Changes => b'C',
+            FrameKind::Foot => b'F',
+            FrameKind::Sum => b'Z',
         }
     }
 
-    fn of(byte: u8) -> Option<Kind> {
+    fn of(byte: u8) -> Option<FrameKind> {
         let all = [
-            Kind::Key,
-            Kind::Header,
-            Kind::State,
-            Kind::Changes,
-            Kind::Foot,
-            Kind::Sum,
+            FrameKind::Key,
+            FrameKind::Header,
+            FrameKind::State,
+            FrameKind::Changes,
+            FrameKind::Foot,
+            FrameKind::Sum,
         ];
         all.into_iter().find(|kind| kind.byte() == byte)
     }
@@ -57,7 +57,7 @@ fn sum_of(number: u64, head: &[u8; 5], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(sum, head), body)
 }
 
-fn head_of(kind: Kind, length: u32) -> [u8; 5] {
+fn head_of(kind: FrameKind, length: u32) -> [u8; 5] {
     let [a, b, c, d] = length.to_be_bytes();
     [kind.byte(), a, b, c, d]
 }
@@ -84,7 +84,7 @@ impl<W: Write> FrameWriter<W> {
         self.number
     }
 
-    pub(super) fn put(&mut self, kind: Kind, body: &[u8]) -> io::Result<()> {
+    pub(super) fn put(&mut self, kind: FrameKind, body: &[u8]) -> io::Result<()> {
         let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= BODY_MAX);
         let length = length.ok_or_else(|| io::Error::other("a block is too long"))?;
         let head = head_of(kind, length);
@@ -100,7 +100,7 @@ impl<W: Write> FrameWriter<W> {
     /// Ends the file; gives back its sum.
     pub(super) fn end(mut self) -> io::Result<[u8; 32]> {
         let sum: [u8; 32] = self.sum.clone().finalize().into();
-        self.put(Kind::Sum, &sum)?;
+        self.put(FrameKind::Sum, &sum)?;
         self.to.flush()?;
         Ok(sum)
     }
@@ -108,7 +108,7 @@ impl<W: Write> FrameWriter<W> {
 
 /// One frame, where it was found.
 pub(super) struct Frame {
-    pub(super) kind: Kind,
+    pub(super) kind: FrameKind,
     pub(super) number: u64,
     /// Its first byte in the file.
     pub(super) at: u64,
@@ -194,7 +194,8 @@ impl<R: Read> FrameReader<R> {
         self.take(&mut sum)?;
         let [byte, a, b, c, d] = head;
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
-        let kind = Kind::of(byte).ok_or_else(|| self.damaged(format!("it is of no known kind ({byte})")))?;
+        let kind =
+            FrameKind::of(byte).ok_or_else(|| self.damaged(format!("it is of no known kind ({byte})")))?;
         if length > BODY_MAX {
             return Err(self.damaged(format!("it claims to be {length} bytes long")));
         }
@@ -209,7 +210,7 @@ impl<R: Read> FrameReader<R> {
             at: self.at,
             body,
         };
-        if kind == Kind::Sum {
+        if kind == FrameKind::Sum {
             self.end(&frame)?;
             self.at += (head.len() + sum.len() + length) as u64;
             return Ok(None);

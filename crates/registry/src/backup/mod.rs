@@ -10,16 +10,16 @@
 //! Header, state, changes and foot are sealed under a key drawn for this one file, which the root key wraps: without
 //! the root key a copy says nothing but how long it is. The sum is SHA-256 over all before it.
 
+mod agent_records;
 mod check;
+mod chunk_writer;
 mod extract;
 mod frame;
 pub mod offline;
-mod pieces;
-mod records;
 mod restore;
 mod save;
 pub mod schedule;
-pub mod shelf;
+pub mod store;
 
 #[cfg(test)]
 mod tests;
@@ -27,19 +27,19 @@ mod tests;
 use std::io;
 use std::path::PathBuf;
 
-use reeve_domain::audit::Break;
+use reeve_domain::audit::ChainBreak;
 use reeve_storage::envelope;
 use serde::{Deserialize, Serialize};
 
-pub use check::{Report, check, open};
+pub use agent_records::RejectedRecord;
+pub use check::{VerifyReport, check, open};
+pub use chunk_writer::ChunkWriter;
 pub use extract::extract;
-pub use pieces::Pieces;
-pub use records::Refused;
-pub use restore::{Made, Order, restore};
-pub use save::{Copy, header, save};
+pub use restore::{RestoreOptions, RestoreReport, restore};
+pub use save::{BackupSource, header, save};
 
 use crate::archive::ArchiveError;
-use crate::vault;
+use crate::keys;
 
 /// The layout that is written today.
 pub const FORMAT: u32 = 1;
@@ -89,7 +89,7 @@ pub enum BackupError {
     Odd(String),
     /// An audit chain in it is not whole.
     #[error("an audit chain in it is broken: {0}; use another copy")]
-    Chain(#[from] Break),
+    Chain(#[from] ChainBreak),
     /// A file or folder failed.
     #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: String },
@@ -98,7 +98,7 @@ pub enum BackupError {
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     #[error(transparent)]
-    Vault(#[from] vault::Error),
+    Vault(#[from] keys::Error),
 }
 
 impl From<envelope::Error> for BackupError {

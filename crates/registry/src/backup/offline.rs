@@ -1,5 +1,6 @@
-//! What is done with files and folders while no node runs. `reeve` starts these as a program of its own: it links
-//! neither log nor archive.
+//! The backup commands that work on files while no node runs.
+//!
+//! `reeve` runs them as a separate program, because it links neither the log nor the archive.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,26 +9,26 @@ use clap::{Args, Subcommand};
 use reeve_storage::store::{Location, error_chain};
 use serde_json::{Value, json};
 
-use super::shelf::ShelfError;
-use super::shelf::source::Source;
-use super::{BackupError, Header, Order, Report, check, extract, open, restore};
+use super::store::BackupStoreError;
+use super::store::lookup::StoredBackup;
+use super::{BackupError, Header, RestoreOptions, VerifyReport, check, extract, open, restore};
 use crate::config;
-use crate::vault::{KeyProvider, RootKey};
+use crate::keys::{KeyProvider, RootKey};
 
 /// Work on backups without a node.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Verb {
+pub enum OfflineCommand {
     /// Check a snapshot: all of it with the root key, structure and sums without.
     Verify {
         #[command(flatten)]
-        from: Origin,
+        from: SnapshotSource,
         #[arg(long, value_name = "FILE")]
         root_key: Option<PathBuf>,
     },
     /// Make the first node of a new cluster from a snapshot.
     Restore {
         #[command(flatten)]
-        from: Origin,
+        from: SnapshotSource,
         #[arg(long, value_name = "FILE")]
         root_key: PathBuf,
         /// A folder that is not there yet.
@@ -57,7 +58,7 @@ pub enum Verb {
 
 /// Where a snapshot is.
 #[derive(Clone, Debug, Args)]
-pub struct Origin {
+pub struct SnapshotSource {
     /// A file, or `s3://bucket/prefix/name`, or `s3://bucket/prefix` for the newest below it.
     #[arg(long, value_name = "FILE|URL")]
     file: PathBuf,
@@ -77,10 +78,10 @@ pub enum Error {
     Settings(String),
 }
 
-impl From<ShelfError> for Error {
-    fn from(error: ShelfError) -> Error {
+impl From<BackupStoreError> for Error {
+    fn from(error: BackupStoreError) -> Error {
         match error {
-            ShelfError::Backup(error) => Error::Backup(error),
+            BackupStoreError::Backup(error) => Error::Backup(error),
             other => {
                 let diagnosis = other.diagnosis();
                 Error::Store {
@@ -92,28 +93,28 @@ impl From<ShelfError> for Error {
     }
 }
 
-impl From<crate::vault::Error> for Error {
-    fn from(error: crate::vault::Error) -> Error {
+impl From<crate::keys::Error> for Error {
+    fn from(error: crate::keys::Error) -> Error {
         Error::Backup(error.into())
     }
 }
 
-impl Origin {
+impl SnapshotSource {
     /// What it names in a store; none when it is a file of this machine.
-    async fn source(&self) -> Result<Option<Source>, Error> {
+    async fn source(&self) -> Result<Option<StoredBackup>, Error> {
         let Some(url) = self.file.to_str().filter(|text| Location::is_url(text)) else {
             return Ok(None);
         };
         let settings = config::load_backup(self.settings.as_deref(), reeve_config::environment());
         let settings = settings.map_err(|error| Error::Settings(error_chain(&error)))?.s3;
-        Ok(Some(Source::find(url, &settings).await?))
+        Ok(Some(StoredBackup::find(url, &settings).await?))
     }
 }
 
 /// Does it; the result is one object of JSON.
-pub async fn run(verb: Verb) -> Result<Value, Error> {
+pub async fn run(verb: OfflineCommand) -> Result<Value, Error> {
     match verb {
-        Verb::Verify { from, root_key } => {
+        OfflineCommand::Verify { from, root_key } => {
             let root = root_key.map(|path| RootKey::read(&path)).transpose()?;
             let root = root.map(|root| Arc::new(root) as Arc<dyn KeyProvider>);
             match from.source().await? {
@@ -128,7 +129,7 @@ pub async fn run(verb: Verb) -> Result<Value, Error> {
                 }
             }
         }
-        Verb::Restore {
+        OfflineCommand::Restore {
             from,
             root_key,
             out,
@@ -139,10 +140,10 @@ pub async fn run(verb: Verb) -> Result<Value, Error> {
         } => {
             let source = from.source().await?;
             let fetched = match &source {
-                Some(source) => Some(Fetched::get(source, &out).await?),
+                Some(source) => Some(DownloadedFile::get(source, &out).await?),
                 None => None,
             };
-            let order = Order {
+            let order = RestoreOptions {
                 file: fetched.as_ref().map_or(from.file, |fetched| fetched.0.clone()),
                 sum: source.as_ref().and_then(|source| source.sum().map(str::to_owned)),
                 root_key,
@@ -158,7 +159,7 @@ pub async fn run(verb: Verb) -> Result<Value, Error> {
             }
             Ok(made)
         }
-        Verb::Extract {
+        OfflineCommand::Extract {
             data_dir,
             root_key,
             file,
@@ -173,23 +174,23 @@ pub async fn run(verb: Verb) -> Result<Value, Error> {
 }
 
 /// A copy beside the folder that is made, sealed as it is; it goes away with this.
-struct Fetched(PathBuf);
+struct DownloadedFile(PathBuf);
 
-impl Fetched {
-    async fn get(source: &Source, out: &Path) -> Result<Fetched, Error> {
+impl DownloadedFile {
+    async fn get(source: &StoredBackup, out: &Path) -> Result<DownloadedFile, Error> {
         let mut file = out.as_os_str().to_owned();
         file.push(".snapshot");
         let file = PathBuf::from(file);
         if file.exists() {
             return Err(BackupError::file(&file, "it is there already; move it away").into());
         }
-        let fetched = Fetched(file);
+        let fetched = DownloadedFile(file);
         source.fetch(&fetched.0).await?;
         Ok(fetched)
     }
 }
 
-impl Drop for Fetched {
+impl Drop for DownloadedFile {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.0) {
             tracing::warn!(%error, path = %self.0.display(), "a copy of the snapshot is left over; remove it");
@@ -197,7 +198,7 @@ impl Drop for Fetched {
     }
 }
 
-fn told(report: &Report) -> Value {
+fn told(report: &VerifyReport) -> Value {
     let inside = report.inside.as_ref().map(|inside| {
         let mut object = about(&inside.header);
         object["shards"] = inside.shards.into();

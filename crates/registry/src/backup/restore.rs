@@ -10,26 +10,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use reeve_domain::restore::{self as anew, Restored, Verdict};
+use reeve_domain::restore as anew;
+use reeve_domain::restore::{RestoreDecision, RestoredState};
 use reeve_domain::{Stamp, State};
 use reeve_pki::{KeyRequest, Kind, SpiffeId, Usage};
 use reeve_storage::files;
 use serde::Serialize;
 
-use super::records::{Refused, Testimony, audit_keys, testimony};
-use super::shelf::source::is_meant;
+use super::agent_records::{AgentRecords, RejectedRecord, audit_keys, testimony};
+use super::store::lookup::is_meant;
 use super::{BackupError, Header, check, open};
 use crate::archive::{Archive, Change};
 use crate::authority::issue_alone;
+use crate::keys::{KeyProvider, RootKey, open_or_make};
 use crate::node::ArchiveCipher;
-use crate::vault::{KeyProvider, RootKey, open_or_make};
 use reeve_consensus::mutant::Mutant;
 use reeve_consensus::plant;
 use reeve_consensus::release;
 
 /// What is to be made.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct RestoreOptions {
     pub file: PathBuf,
     /// What the sum of the file must be, when somebody knows.
     pub sum: Option<String>,
@@ -46,7 +47,7 @@ pub struct Order {
 
 /// What was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Made {
+pub struct RestoreReport {
     pub cluster: String,
     /// The new one.
     pub cluster_id: String,
@@ -63,23 +64,23 @@ pub struct Made {
     pub open_operations: u64,
     pub admin: String,
     /// What agents' records said, when some were given.
-    pub heard: Option<Heard>,
+    pub heard: Option<MergeReport>,
 }
 
 /// What came of agents' records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Heard {
+pub struct MergeReport {
     pub files: u64,
     pub records: u64,
-    pub verdicts: Vec<Told>,
-    pub refused: Vec<Refused>,
+    pub verdicts: Vec<MergeVerdict>,
+    pub refused: Vec<RejectedRecord>,
     /// Tenants of the backup that no record speaks of, and no agent that should know them was heard.
     pub unsaid: u64,
 }
 
 /// What became of one tenant or group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Told {
+pub struct MergeVerdict {
     pub subject: String,
     pub name: String,
     pub fate: String,
@@ -87,10 +88,10 @@ pub struct Told {
     pub sources: Vec<String>,
 }
 
-impl Told {
-    fn of(verdict: &Verdict) -> Told {
+impl MergeVerdict {
+    fn of(verdict: &RestoreDecision) -> MergeVerdict {
         let source = |(agent, revision): &(_, _)| format!("agent {agent} at revision {revision}");
-        Told {
+        MergeVerdict {
             subject: verdict.subject.to_string(),
             name: verdict.name.clone(),
             fate: verdict.fate.word().to_owned(),
@@ -101,7 +102,7 @@ impl Told {
 }
 
 /// Makes it. What is left after a failure is good for nothing.
-pub async fn restore(order: &Order) -> Result<Made, BackupError> {
+pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupError> {
     if order.out.exists() {
         return Err(BackupError::file(
             &order.out,
@@ -121,7 +122,7 @@ pub async fn restore(order: &Order) -> Result<Made, BackupError> {
     let admin = admin.map_err(|error| BackupError::Odd(format!("admin {:?}: {error}", order.admin)))?;
     let testimony = match &order.records {
         Some(folder) => testimony(folder, &state)?,
-        None => Testimony::default(),
+        None => AgentRecords::default(),
     };
     let restored = begin_anew(&mut state, &header, &report.sum, &admin, order, &root, &testimony)?;
 
@@ -162,7 +163,7 @@ pub async fn restore(order: &Order) -> Result<Made, BackupError> {
     )?;
     let key = std::fs::read(&order.root_key).map_err(|error| BackupError::file(&order.root_key, error))?;
     files::write(&order.out.join("root.key"), &key)?;
-    Ok(Made {
+    Ok(RestoreReport {
         cluster: header.cluster,
         cluster_id: state.cluster.id.clone(),
         node_id,
@@ -174,13 +175,13 @@ pub async fn restore(order: &Order) -> Result<Made, BackupError> {
         records: inside.records + 1 + restored.verdicts.len() as u64,
         open_operations: (state.open.len() + state.queued.len()) as u64,
         admin: admin.to_string(),
-        heard: order.records.as_ref().map(|_| Heard {
+        heard: order.records.as_ref().map(|_| MergeReport {
             files: testimony.files,
             records: testimony.statements.len() as u64,
             verdicts: restored
                 .verdicts
                 .iter()
-                .map(|(verdict, _)| Told::of(verdict))
+                .map(|(verdict, _)| MergeVerdict::of(verdict))
                 .collect(),
             refused: testimony.refused,
             unsaid: restored.unsaid,
@@ -193,10 +194,10 @@ fn begin_anew(
     header: &Header,
     sum: &str,
     admin: &SpiffeId,
-    order: &Order,
+    order: &RestoreOptions,
     root: &RootKey,
-    testimony: &Testimony,
-) -> Result<Restored, BackupError> {
+    testimony: &AgentRecords,
+) -> Result<RestoredState, BackupError> {
     let (before, leaps) = (state.revision, state.leaps.clone());
     let anew = anew::Restore {
         cluster_id: uuid::Uuid::new_v4().to_string(),
@@ -232,10 +233,10 @@ fn begin_anew(
 /// All that the backup holds, and the restore itself, on the disk.
 fn fill_archive(
     data_dir: &Path,
-    sealer: &reeve_storage::envelope::Sealer,
+    sealer: &reeve_storage::envelope::EnvelopeKey,
     state: &State,
-    restored: &Restored,
-    order: &Order,
+    restored: &RestoredState,
+    order: &RestoreOptions,
     root: &RootKey,
 ) -> Result<(), BackupError> {
     let cipher = Arc::new(ArchiveCipher::new(sealer.clone()));

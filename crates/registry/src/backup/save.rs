@@ -7,14 +7,14 @@ use aws_lc_rs::rand;
 use reeve_domain::entry::FORMAT as ENTRY_FORMAT;
 use reeve_domain::secret::Sealed;
 use reeve_domain::{Revision, State};
-use reeve_storage::envelope::{self, Sealer};
+use reeve_storage::envelope::{self, EnvelopeKey};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::frame::{FrameWriter, Kind};
+use super::frame::{FrameKind, FrameWriter};
 use super::{BackupError, FORMAT, Header};
 use crate::archive::Change;
-use crate::vault::KeyProvider;
+use crate::keys::KeyProvider;
 
 /// Where the key of one file is sealed to.
 pub(super) const KEY_PLACE: &str = "backup_key";
@@ -32,14 +32,14 @@ pub(super) struct KeyFrame {
 /// How much is in it: a file that was cut between two blocks is found out.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Foot {
+pub(super) struct Footer {
     pub(super) state_bytes: u64,
     pub(super) changes: u64,
     pub(super) records: u64,
 }
 
 /// What is to be copied.
-pub struct Copy<'a> {
+pub struct BackupSource<'a> {
     pub state: &'a State,
     /// Gives the changes from a revision on, in order; none when there are none.
     pub changes: &'a mut dyn FnMut(Revision) -> Result<Vec<Change>, BackupError>,
@@ -72,39 +72,43 @@ pub fn save(
     to: impl Write,
     root: &dyn KeyProvider,
     header: &Header,
-    copy: Copy<'_>,
+    copy: BackupSource<'_>,
 ) -> Result<[u8; 32], BackupError> {
     let mut key = Zeroizing::new([0; 32]);
     rand::fill(key.as_mut_slice()).map_err(|_| envelope::Error::NoRandomness)?;
-    let mut out = Sealing {
+    let mut out = EncryptingWriter {
         frames: FrameWriter::begin(to)?,
-        sealer: Sealer::new(&key),
+        sealer: EnvelopeKey::new(&key),
     };
     let frame = KeyFrame {
         format: FORMAT,
         key: root.seal(KEY_PLACE, key.as_slice())?,
     };
-    out.frames.put(Kind::Key, &pack(&frame)?)?;
-    out.put(Kind::Header, &pack(header)?)?;
+    out.frames.put(FrameKind::Key, &pack(&frame)?)?;
+    out.put(FrameKind::Header, &pack(header)?)?;
 
-    let mut blocks = Blocks {
+    let mut blocks = BlockWriter {
         out: &mut out,
         block: Vec::new(),
         bytes: 0,
     };
     rmp_serde::encode::write_named(&mut blocks, copy.state).map_err(io::Error::other)?;
     blocks.flush_block()?;
-    let mut foot = Foot {
+    let mut foot = Footer {
         state_bytes: blocks.bytes,
         changes: 0,
         records: 0,
     };
     put_changes(&mut out, copy, &mut foot)?;
-    out.put(Kind::Foot, &pack(&foot)?)?;
+    out.put(FrameKind::Foot, &pack(&foot)?)?;
     Ok(out.frames.end()?)
 }
 
-fn put_changes<W: Write>(out: &mut Sealing<W>, copy: Copy<'_>, foot: &mut Foot) -> Result<(), BackupError> {
+fn put_changes<W: Write>(
+    out: &mut EncryptingWriter<W>,
+    copy: BackupSource<'_>,
+    foot: &mut Footer,
+) -> Result<(), BackupError> {
     let last = copy.state.revision;
     let mut next = Revision(1);
     let mut block = Vec::new();
@@ -119,7 +123,7 @@ fn put_changes<W: Write>(out: &mut Sealing<W>, copy: Copy<'_>, foot: &mut Foot) 
             foot.changes += 1;
             foot.records += u64::from(change.record.is_some());
             if block.len() >= BLOCK_BYTES {
-                out.put(Kind::Changes, &block)?;
+                out.put(FrameKind::Changes, &block)?;
                 block.clear();
             }
         }
@@ -127,7 +131,7 @@ fn put_changes<W: Write>(out: &mut Sealing<W>, copy: Copy<'_>, foot: &mut Foot) 
         (copy.said)(foot.changes);
     }
     if !block.is_empty() {
-        out.put(Kind::Changes, &block)?;
+        out.put(FrameKind::Changes, &block)?;
     }
     Ok(())
 }
@@ -137,36 +141,38 @@ pub(super) fn pack<T: Serialize>(value: &T) -> Result<Vec<u8>, BackupError> {
 }
 
 /// Frames whose bodies are sealed.
-struct Sealing<W> {
+struct EncryptingWriter<W> {
     frames: FrameWriter<W>,
-    sealer: Sealer,
+    sealer: EnvelopeKey,
 }
 
-impl<W: Write> Sealing<W> {
-    fn put(&mut self, kind: Kind, plain: &[u8]) -> Result<(), BackupError> {
+impl<W: Write> EncryptingWriter<W> {
+    fn put(&mut self, kind: FrameKind, plain: &[u8]) -> Result<(), BackupError> {
         let sealed = self.sealer.seal(&kind.place(self.frames.number()), plain)?;
         Ok(self.frames.put(kind, &sealed)?)
     }
 }
 
 /// Cuts what is written into blocks.
-struct Blocks<'a, W> {
-    out: &'a mut Sealing<W>,
+struct BlockWriter<'a, W> {
+    out: &'a mut EncryptingWriter<W>,
     block: Vec<u8>,
     bytes: u64,
 }
 
-impl<W: Write> Blocks<'_, W> {
+impl<W: Write> BlockWriter<'_, W> {
     fn flush_block(&mut self) -> io::Result<()> {
         if !self.block.is_empty() {
-            self.out.put(Kind::State, &self.block).map_err(io::Error::other)?;
+            self.out
+                .put(FrameKind::State, &self.block)
+                .map_err(io::Error::other)?;
             self.block.clear();
         }
         Ok(())
     }
 }
 
-impl<W: Write> Write for Blocks<'_, W> {
+impl<W: Write> Write for BlockWriter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(BLOCK_BYTES - self.block.len());
         self.block.extend_from_slice(&bytes[..taken]);

@@ -1,24 +1,25 @@
-//! Scheduled backups: the leader's alone, so that there is one at a time. What was kept says when the next is due, so
-//! a new leader goes on where the last one ended.
+//! Takes scheduled backups, on the leader only, so that one runs at a time.
+//!
+//! The stored backups determine when the next is due, so a new leader continues the schedule.
 
 use std::time::{Duration, SystemTime};
 
 use reeve_domain::Command;
 use reeve_domain::Revision;
-use reeve_domain::command::Witness;
+use reeve_domain::command::AuditOnly;
 use reeve_storage::store::{Reason, StoreError, error_chain};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
-use super::shelf::diagnosis::{Cause, Diagnosis};
-use super::shelf::{Kept, Shelf, ShelfError, Slot};
-use super::{Copy, header};
+use super::store::diagnosis::{Cause, Diagnosis};
+use super::store::{BackupStore, BackupStoreError, Slot, SlotOutcome};
+use super::{BackupSource, header};
 use crate::archive::LIMIT_MAX;
 use crate::config::Backup;
+use crate::node::context::NodeContext;
 use crate::policy::{self, SNAPSHOT_KEEP};
-use crate::rooms::Rooms;
-use crate::telemetry::BackupTrouble;
+use crate::telemetry::BackupFailure;
 
 /// Between two looks at what is due, at the most.
 const LOOK_MAX: Duration = Duration::from_secs(30);
@@ -32,23 +33,23 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Why there is no new backup.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum ScheduleError {
     #[error(transparent)]
-    Shelf(#[from] ShelfError),
+    Shelf(#[from] BackupStoreError),
     #[error("it was not written down: {0}")]
     Unsaid(String),
     #[error("it took longer than {} s", .0.as_secs())]
     Late(Duration),
 }
 
-impl Failure {
-    fn trouble(&self) -> BackupTrouble {
+impl ScheduleError {
+    fn trouble(&self) -> BackupFailure {
         let diagnosis = match self {
-            Failure::Shelf(error) => error.diagnosis(),
-            Failure::Unsaid(_) => Diagnosis::new(Cause::Registry, self.to_string()),
-            Failure::Late(_) => Diagnosis::new(Cause::Deadline, self.to_string()),
+            ScheduleError::Shelf(error) => error.diagnosis(),
+            ScheduleError::Unsaid(_) => Diagnosis::new(Cause::Registry, self.to_string()),
+            ScheduleError::Late(_) => Diagnosis::new(Cause::Deadline, self.to_string()),
         };
-        BackupTrouble {
+        BackupFailure {
             reason: diagnosis.cause.label(),
             what: diagnosis.what,
             fix: diagnosis.cause.fix(),
@@ -57,7 +58,7 @@ impl Failure {
 }
 
 /// Runs until told to stop; without a schedule, not at all.
-pub async fn run(rooms: Rooms, settings: Backup, stop: CancellationToken) {
+pub async fn run(rooms: NodeContext, settings: Backup, stop: CancellationToken) {
     let every = Duration::from_millis(settings.every_ms);
     rooms.metrics.backup_every_seconds.set(every.as_secs() as i64);
     if every.is_zero() {
@@ -73,7 +74,7 @@ pub async fn run(rooms: Rooms, settings: Backup, stop: CancellationToken) {
         let Some(done) = stop.run_until_cancelled(round).await else {
             return;
         };
-        match done.unwrap_or(Err(Failure::Late(deadline))) {
+        match done.unwrap_or(Err(ScheduleError::Late(deadline))) {
             Ok(()) => {
                 failed = 0;
                 rooms.metrics.backup(None);
@@ -101,19 +102,19 @@ fn pause(look: Duration, failed: u32) -> Duration {
     look * failed.clamp(1, PAUSE_MAX)
 }
 
-async fn round(rooms: &Rooms, settings: &Backup) -> Result<(), Failure> {
+async fn round(rooms: &NodeContext, settings: &Backup) -> Result<(), ScheduleError> {
     let state = rooms.consensus.published().state.clone();
     if state.cluster.id.is_empty() {
         return Ok(());
     }
-    let shelf = Shelf::open(
+    let shelf = BackupStore::open(
         &settings.url,
         &settings.s3,
         &state.cluster.name,
         &state.cluster.id,
     )?;
     let seen = shelf.look().await?;
-    has_come(seen.newest(), now_ms()).map_err(ShelfError::from)?;
+    has_come(seen.newest(), now_ms()).map_err(BackupStoreError::from)?;
     tell(rooms, seen.newest());
     if !rooms.consensus.is_leader() {
         return Ok(());
@@ -132,7 +133,7 @@ async fn round(rooms: &Rooms, settings: &Backup) -> Result<(), Failure> {
         debug!("leadership is not confirmed; no backup now");
         return Ok(());
     };
-    let witness = Witness {
+    let witness = AuditOnly {
         action: SNAPSHOT_KEEP.to_owned(),
         resource: "cluster".to_owned(),
         tenant: None,
@@ -140,16 +141,16 @@ async fn round(rooms: &Rooms, settings: &Backup) -> Result<(), Failure> {
         validity: None,
     };
     let said = policy::propose(rooms, permit, Command::Witness(witness), PATIENCE).await;
-    let said = said.map_err(|error| Failure::Unsaid(error.to_string()))?;
+    let said = said.map_err(|error| ScheduleError::Unsaid(error.to_string()))?;
     said.outcome
-        .map_err(|refusal| Failure::Unsaid(refusal.to_string()))?;
+        .map_err(|refusal| ScheduleError::Unsaid(refusal.to_string()))?;
 
     let state = rooms.consensus.published().state.clone();
     let header = header(&state, rooms.node_id.0, SystemTime::now());
     let archive = rooms.archive.clone();
     let kept = shelf
         .keep(rooms.authority.root(), header, slot, move |save| {
-            save(Copy {
+            save(BackupSource {
                 state: &state,
                 changes: &mut |from: Revision| Ok(archive.changes(from, LIMIT_MAX)?),
                 said: &mut |_| {},
@@ -165,14 +166,14 @@ async fn round(rooms: &Rooms, settings: &Backup) -> Result<(), Failure> {
         0
     });
     match kept {
-        Kept::Ours(name) => info!(
+        SlotOutcome::Ours(name) => info!(
             name,
             kept = seen.kept(),
             gone,
             swept,
             "a backup was kept and read back"
         ),
-        Kept::Theirs => info!(slot = slot.0, "another node kept the backup of this time"),
+        SlotOutcome::Theirs => info!(slot = slot.0, "another node kept the backup of this time"),
     }
     Ok(())
 }
@@ -192,7 +193,7 @@ fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
 }
 
 /// The time of a slot stands for all that was there before it.
-fn tell(rooms: &Rooms, newest: Option<Slot>) {
+fn tell(rooms: &NodeContext, newest: Option<Slot>) {
     let newest = newest.map_or(0, |slot| slot.0);
     rooms.metrics.backup_last_success.set((newest / 1_000) as i64);
 }

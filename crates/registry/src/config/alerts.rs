@@ -1,4 +1,4 @@
-//! Who is told of alerts.
+//! Settings of the alert webhook.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Copies of the registry that the leader makes by itself, and how their store is reached.
+//! Settings of scheduled backups and their store.
 
 use reeve_storage::store::{Location, S3Settings};
 use serde::{Deserialize, Serialize};

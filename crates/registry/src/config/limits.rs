@@ -1,4 +1,4 @@
-//! How much of everything a node takes at once, and how fast callers may come. docs/limits.md explains each.
+//! Limits on a node's connections, calls and rates. docs/limits.md explains each.
 
 use std::num::NonZeroU32;
 use std::time::Duration;

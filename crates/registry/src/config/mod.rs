@@ -1,4 +1,4 @@
-//! A node's settings, shaped like the program.
+//! A node's configuration.
 //!
 //! ```text
 //! defaults ◄ file (TOML) ◄ REEVE_REGISTRY_… (`__` between levels) ◄ --set key=value
@@ -259,7 +259,7 @@ impl Default for Runtime {
 impl Config {
     /// Holds every field to what it must be; nothing is looked up on disk.
     pub fn validate(&self) -> Result<(), Error> {
-        if reeve_domain::words::Name::parse(&self.cluster).is_err() {
+        if reeve_domain::values::Name::parse(&self.cluster).is_err() {
             return Err(Error::field(
                 "cluster",
                 "must be the cluster's name: 1 to 63 of a-z, 0-9 and '-'",

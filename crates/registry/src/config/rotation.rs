@@ -1,4 +1,4 @@
-//! How old tenants' credentials may become.
+//! Settings of scheduled credential rotation.
 
 use reeve_domain::operation::GRACE_MS;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Tells a webhook of each alert that is raised or resolved: the leader's alone, in the order in which it happened.
+//! Posts each raised or resolved alert to a webhook, in order, from the leader only.
 //!
 //! ```text
 //! leadership confirmed ─► State (what was not told) ─► a POST for each ─► 2xx? ─► NoteTold ─► State
@@ -16,7 +16,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use reeve_domain::alert::{self, Alert, NoteTold};
+use reeve_domain::alert::{self, Alert, MarkDelivered};
 use reeve_domain::ids::AlertId;
 use reeve_domain::{Command, Revision, State};
 use reeve_storage::http_client::{self, RequestError};
@@ -29,7 +29,7 @@ use url::Url;
 use zeroize::Zeroizing;
 
 use crate::config::Alerts;
-use crate::{Rooms, policy};
+use crate::{NodeContext, policy};
 
 /// Between two looks at what is to be told.
 const EVERY: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ const REFUSALS_MAX: u32 = 10;
 
 /// Why the webhook was not told.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum DeliveryError {
     #[error("alerts.token_file: {0}")]
     Token(io::Error),
     #[error("alerts.token_file holds what no header can: a token is one line of visible ASCII")]
@@ -63,12 +63,12 @@ enum Failure {
 }
 
 /// Runs until told to stop; without a webhook, not at all.
-pub async fn run(rooms: Rooms, settings: Alerts, stop: CancellationToken) {
+pub async fn run(rooms: NodeContext, settings: Alerts, stop: CancellationToken) {
     if settings.webhook.is_empty() {
         return;
     }
     let mut failed = 0;
-    let mut unwanted = Unwanted::default();
+    let mut unwanted = DeliveryProgress::default();
     loop {
         let round = round(&rooms, &settings, &mut unwanted);
         let Some(done) = stop.run_until_cancelled(round).await else {
@@ -100,13 +100,17 @@ fn pause(failed: u32) -> Duration {
 }
 
 /// Tells what turned next; how many.
-async fn round(rooms: &Rooms, settings: &Alerts, unwanted: &mut Unwanted) -> Result<usize, Failure> {
+async fn round(
+    rooms: &NodeContext,
+    settings: &Alerts,
+    unwanted: &mut DeliveryProgress,
+) -> Result<usize, DeliveryError> {
     let published = rooms.consensus.published();
     if !rooms.consensus.is_leader() || alert::untold(&published.state).is_empty() {
         return Ok(0);
     }
     let permit = policy::for_pilot(&rooms.consensus).await;
-    let permit = permit.map_err(|error| Failure::NoLeader(error.to_string()))?;
+    let permit = permit.map_err(|error| DeliveryError::NoLeader(error.to_string()))?;
     // Read behind the confirmation: all that an earlier leader has told is in it.
     let published = rooms.consensus.published();
     let state = &published.state;
@@ -115,45 +119,45 @@ async fn round(rooms: &Rooms, settings: &Alerts, unwanted: &mut Unwanted) -> Res
     };
     for alert in &next {
         if !rooms.consensus.is_leader() {
-            return Err(Failure::NoLeader("another node leads".to_owned()));
+            return Err(DeliveryError::NoLeader("another node leads".to_owned()));
         }
         if unwanted.is_settled(alert) {
             continue;
         }
         match post(settings, payload::body(state, alert, settings)).await {
             Ok(()) => unwanted.was_taken(alert),
-            Err(Failure::Refused(status)) if unwanted.was_refused(alert, status) => {
+            Err(DeliveryError::Refused(status)) if unwanted.was_refused(alert, status) => {
                 rooms.metrics.alert_delivery("left_out");
                 warn!(alert = %alert.id, %status, "the webhook refuses this alert for good; the next ones are told");
             }
             Err(failure) => return Err(failure),
         }
     }
-    let told = Command::NoteTold(NoteTold { through });
+    let told = Command::NoteTold(MarkDelivered { through });
     let committed = policy::propose(rooms, permit, told, PATIENCE).await;
-    let committed = committed.map_err(|error| Failure::Unsaid(error.to_string()))?;
+    let committed = committed.map_err(|error| DeliveryError::Unsaid(error.to_string()))?;
     committed
         .outcome
-        .map_err(|refusal| Failure::Unsaid(refusal.to_string()))?;
+        .map_err(|refusal| DeliveryError::Unsaid(refusal.to_string()))?;
     Ok(next.len())
 }
 
 /// What became of messages of one turn, of which none counts as told before all are.
 #[derive(Debug, Default)]
-struct Unwanted {
+struct DeliveryProgress {
     turned: Revision,
     taken: BTreeSet<AlertId>,
     /// How often each was refused for what it says.
     refused: BTreeMap<AlertId, u32>,
 }
 
-impl Unwanted {
+impl DeliveryProgress {
     /// Whether this message need not be sent any more: it was taken, or refused often enough.
     fn is_settled(&mut self, alert: &Alert) -> bool {
         if self.turned != alert.turned {
-            *self = Unwanted {
+            *self = DeliveryProgress {
                 turned: alert.turned,
-                ..Unwanted::default()
+                ..DeliveryProgress::default()
             };
         }
         let refused = self.refused.get(&alert.id);
@@ -192,13 +196,13 @@ fn next(state: &State) -> Option<(Revision, Vec<&Alert>)> {
 }
 
 /// Sends one message; only a 2xx says that it arrived.
-async fn post(settings: &Alerts, body: Bytes) -> Result<(), Failure> {
-    let url =
-        Url::parse(&settings.webhook).map_err(|error| Failure::Settings(format!("webhook: {error}")))?;
+async fn post(settings: &Alerts, body: Bytes) -> Result<(), DeliveryError> {
+    let url = Url::parse(&settings.webhook)
+        .map_err(|error| DeliveryError::Settings(format!("webhook: {error}")))?;
     let timeout = Duration::from_millis(settings.patience_ms);
-    let failed = |error: reqwest::Error| Failure::Request(RequestError::new(&url, &error));
+    let failed = |error: reqwest::Error| DeliveryError::Request(RequestError::new(&url, &error));
     let client = http_client::builder(&url, &settings.ca_file, timeout)
-        .map_err(|why| Failure::Settings(format!("ca_file: {why}")))?
+        .map_err(|why| DeliveryError::Settings(format!("ca_file: {why}")))?
         .build()
         .map_err(failed)?;
     let mut request = client.post(url.clone()).header(CONTENT_TYPE, "application/json");
@@ -208,27 +212,27 @@ async fn post(settings: &Alerts, body: Bytes) -> Result<(), Failure> {
     let status = request.body(body).send().await.map_err(failed)?.status();
     match status.is_success() {
         true => Ok(()),
-        false => Err(Failure::Refused(status)),
+        false => Err(DeliveryError::Refused(status)),
     }
 }
 
-fn authorization(settings: &Alerts) -> Result<Option<HeaderValue>, Failure> {
+fn authorization(settings: &Alerts) -> Result<Option<HeaderValue>, DeliveryError> {
     if settings.token_file.as_os_str().is_empty() {
         return Ok(None);
     }
     let length = std::fs::metadata(&settings.token_file)
-        .map_err(Failure::Token)?
+        .map_err(DeliveryError::Token)?
         .len();
     if length > TOKEN_BYTES_MAX {
-        return Err(Failure::OddToken);
+        return Err(DeliveryError::OddToken);
     }
     let token = std::fs::read_to_string(&settings.token_file).map(Zeroizing::new);
-    let token = token.map_err(Failure::Token)?;
+    let token = token.map_err(DeliveryError::Token)?;
     if token.trim().is_empty() {
-        return Err(Failure::OddToken);
+        return Err(DeliveryError::OddToken);
     }
     let line = Zeroizing::new(format!("Bearer {}", token.trim()));
-    let mut header = HeaderValue::from_str(&line).map_err(|_| Failure::OddToken)?;
+    let mut header = HeaderValue::from_str(&line).map_err(|_| DeliveryError::OddToken)?;
     header.set_sensitive(true);
     Ok(Some(header))
 }

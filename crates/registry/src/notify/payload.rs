@@ -14,7 +14,7 @@ use crate::config::Alerts;
 /// When what is still the case ends, as Alertmanager writes it.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-type Words = BTreeMap<&'static str, String>;
+type LabelMap = BTreeMap<&'static str, String>;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -24,20 +24,20 @@ struct Message {
     truncated_alerts: u32,
     status: &'static str,
     receiver: &'static str,
-    group_labels: Words,
-    common_labels: Words,
-    common_annotations: Words,
+    group_labels: LabelMap,
+    common_labels: LabelMap,
+    common_annotations: LabelMap,
     #[serde(rename = "externalURL")]
     external_url: &'static str,
-    alerts: [Told; 1],
+    alerts: [PayloadAlert; 1],
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Told {
+struct PayloadAlert {
     status: &'static str,
-    labels: Words,
-    annotations: Words,
+    labels: LabelMap,
+    annotations: LabelMap,
     starts_at: String,
     ends_at: String,
     #[serde(rename = "generatorURL")]
@@ -49,13 +49,13 @@ struct Told {
 /// over, whatever else goes on.
 pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
     let kind = alert.kind.name();
-    let labels = Words::from([
+    let labels = LabelMap::from([
         ("alertname", kind.to_owned()),
         ("cluster", state.cluster.name.clone()),
         ("severity", alert.kind.severity().word().to_owned()),
         ("subject", alert.subject.clone()),
     ]);
-    let annotations = Words::from([
+    let annotations = LabelMap::from([
         ("summary", alert.kind.summary().to_owned()),
         ("description", alert.detail.clone()),
         ("runbook_url", settings.runbook(kind)),
@@ -65,7 +65,7 @@ pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
         .map(|(name, value)| format!("{name}={value:?}"))
         .collect();
     let over = alert.resolved.map(|at| time::timestamp(at).to_string());
-    let told = Told {
+    let told = PayloadAlert {
         status: status(alert.is_open()),
         labels: labels.clone(),
         annotations: annotations.clone(),

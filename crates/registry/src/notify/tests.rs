@@ -1,4 +1,4 @@
-//! What a webhook gets to read, and when it counts as told.
+//! What a webhook receives, and when a notification counts as delivered.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use parking_lot::Mutex;
-use reeve_domain::alert::{Kind, Raised, ReportAlerts};
+use reeve_domain::alert::{Kind, RaisedAlert, ReportAlerts};
 use reeve_domain::{Revision, Stamp};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -23,8 +23,8 @@ fn with(alerts: usize) -> State {
     state
 }
 
-fn raised(serial: usize) -> Raised {
-    Raised {
+fn raised(serial: usize) -> RaisedAlert {
+    RaisedAlert {
         kind: Kind::TenantsNotReady,
         subject: format!("vn-{serial}"),
         count: 1,
@@ -32,7 +32,7 @@ fn raised(serial: usize) -> Raised {
     }
 }
 
-fn report(state: &mut State, raised: Vec<Raised>, resolved: Vec<reeve_domain::ids::AlertId>) {
+fn report(state: &mut State, raised: Vec<RaisedAlert>, resolved: Vec<reeve_domain::ids::AlertId>) {
     let order = ReportAlerts { raised, resolved };
     alert::report(state, Stamp(1_790_000_000_000), order).unwrap();
     state.revision = state.revision.next();
@@ -103,7 +103,7 @@ fn each_turn_is_told_in_its_order_and_what_is_told_once_is_told_to_its_end() {
     report(&mut state, Vec::new(), vec![raised(0).id()]);
     let (before, none) = next(&state).unwrap();
     assert_eq!((before, none.len()), (Revision(1), 0));
-    alert::note_told(&mut state, NoteTold { through: before }).unwrap();
+    alert::note_told(&mut state, MarkDelivered { through: before }).unwrap();
     report(&mut state, Vec::new(), vec![raised(1).id(), raised(2).id()]);
     let mut told = Vec::new();
     while let Some((through, turned)) = next(&state) {
@@ -113,7 +113,7 @@ fn each_turn_is_told_in_its_order_and_what_is_told_once_is_told_to_its_end() {
                 .map(|alert| alert.subject.clone())
                 .collect::<Vec<_>>(),
         );
-        alert::note_told(&mut state, NoteTold { through }).unwrap();
+        alert::note_told(&mut state, MarkDelivered { through }).unwrap();
     }
     let mut together = told.pop().unwrap();
     together.sort();
@@ -126,7 +126,7 @@ fn what_is_refused_for_what_it_says_is_left_out_in_the_end_and_nothing_else_is()
     let mut state = with(0);
     report(&mut state, vec![raised(0), raised(1), raised(2)], Vec::new());
     let [first, second, third] = [0, 1, 2].map(|serial| &state.alerts[&raised(serial).id()]);
-    let mut unwanted = Unwanted::default();
+    let mut unwanted = DeliveryProgress::default();
     let bad = StatusCode::BAD_REQUEST;
     // Three that turned together: one is taken, two are refused, each time anew.
     for time in 1..=REFUSALS_MAX {
@@ -194,14 +194,17 @@ async fn only_a_success_says_that_it_was_told() {
     let say = || post(&settings, Bytes::from_static(b"{\"a\":1}"));
     assert!(matches!(
         say().await,
-        Err(Failure::Refused(StatusCode::INTERNAL_SERVER_ERROR))
+        Err(DeliveryError::Refused(StatusCode::INTERNAL_SERVER_ERROR))
     ));
     // A redirect could lead the token anywhere.
-    assert!(matches!(say().await, Err(Failure::Refused(StatusCode::FOUND))));
+    assert!(matches!(
+        say().await,
+        Err(DeliveryError::Refused(StatusCode::FOUND))
+    ));
     say().await.unwrap();
     let failure = say().await.expect_err("it says nothing at all");
     assert!(
-        matches!(failure, Failure::Request(RequestError::Timeout { .. })),
+        matches!(failure, DeliveryError::Request(RequestError::Timeout { .. })),
         "{failure}"
     );
     for request in heard.lock().iter() {
@@ -246,8 +249,8 @@ fn pauses_grow_and_end() {
 
 #[tokio::test]
 async fn whoever_shows_a_certificate_that_nobody_vouches_for_is_told_nothing() {
-    let options = reeve_bucket::Options::default();
-    let server = reeve_bucket::Server::start(options).await.unwrap();
+    let options = reeve_support::s3::Options::default();
+    let server = reeve_support::s3::Server::start(options).await.unwrap();
     let settings = Alerts {
         webhook: format!("{}/hook", server.endpoint()),
         ..Alerts::default()
@@ -261,5 +264,5 @@ async fn whoever_shows_a_certificate_that_nobody_vouches_for_is_told_nothing() {
     };
     // It is a store of backups and no webhook, and says so.
     let failure = post(&trusting, Bytes::new()).await.unwrap_err();
-    assert!(matches!(failure, Failure::Refused(_)), "{failure}");
+    assert!(matches!(failure, DeliveryError::Refused(_)), "{failure}");
 }

@@ -1,4 +1,4 @@
-//! Who asks, as its connection proved it.
+//! The caller's identity, as its connection authenticated it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use reeve_domain::Stamp;
 use reeve_domain::digest::Hash;
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 use reeve_pki::{Kind, Peer, SpiffeId};
 
 /// One caller. Without an identity it may only show a join token.

@@ -1,4 +1,4 @@
-//! Says who may do what, and is the only door to a proposal.
+//! Authorization: decides who may do what. Every proposal passes through it.
 //!
 //! ```text
 //! rpc ─► action ─► standing (who, which role) ─► Permit (which tenant) ─► propose ─► consensus
@@ -7,21 +7,21 @@
 //! Deliberately absent: another way to make a `Permit`. It has no public field and no other constructor.
 
 mod caller;
-mod gate;
+mod leader_check;
 mod permit;
 mod propose;
-mod table;
+mod rpc_actions;
 
 #[cfg(test)]
 mod tests;
 
 pub use caller::Caller;
-pub use gate::{Gate, read_caller, write_caller};
+pub use leader_check::{LeaderCheck, read_caller, write_caller};
 pub use permit::{
-    Denied, Permit, Standing, decide, for_joiner, for_pilot, for_root_key, for_step, for_strike, standing,
+    Denied, Permit, RoleGrant, decide, for_joiner, for_pilot, for_root_key, for_step, for_strike, standing,
 };
 pub use propose::{Intent, propose, propose_in_turn, rehearse};
-pub use table::{action, is_change};
+pub use rpc_actions::{action, is_change};
 
 /// What may be witnessed: written down before it happens.
 pub const CREDENTIAL_READ: &str = "credential.read";

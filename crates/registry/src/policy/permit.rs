@@ -1,4 +1,4 @@
-//! The proof that policy said yes.
+//! `Permit`, the proof that a caller was authorized for an action.
 
 use reeve_domain::access::Principal;
 use reeve_domain::operation::Report;
@@ -48,7 +48,7 @@ pub enum Denied {
 
 /// A known caller whose role holds the action; which tenant is still open.
 #[derive(Clone, Debug)]
-pub struct Standing<'a> {
+pub struct RoleGrant<'a> {
     principal: &'a Principal,
     policy_rev: u64,
     action: Action,
@@ -56,7 +56,7 @@ pub struct Standing<'a> {
 }
 
 /// Looks the caller up and asks the role's table. It says nothing about any tenant yet.
-pub fn standing<'a>(state: &'a State, caller: &'a Caller, action: Action) -> Result<Standing<'a>, Denied> {
+pub fn standing<'a>(state: &'a State, caller: &'a Caller, action: Action) -> Result<RoleGrant<'a>, Denied> {
     if caller.id().is_empty() {
         return Err(Denied::NoIdentity);
     }
@@ -72,7 +72,7 @@ pub fn standing<'a>(state: &'a State, caller: &'a Caller, action: Action) -> Res
             action,
         });
     }
-    Ok(Standing {
+    Ok(RoleGrant {
         principal,
         policy_rev: state.policy_rev,
         action,
@@ -80,7 +80,7 @@ pub fn standing<'a>(state: &'a State, caller: &'a Caller, action: Action) -> Res
     })
 }
 
-impl<'a> Standing<'a> {
+impl<'a> RoleGrant<'a> {
     /// Who it is.
     pub fn principal(&self) -> &'a Principal {
         self.principal

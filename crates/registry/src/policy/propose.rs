@@ -1,4 +1,4 @@
-//! The one way into the log: an entry that says who asked, what was true then, and how to write it down.
+//! The only way to propose: builds a log entry with the actor, its authorization and its audit details.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use reeve_domain::request::Key;
 use reeve_domain::{Applied, Command, Entry, Stamp, State, apply};
 use tokio::time::Instant;
 
-use crate::policy::{Permit, gate};
-use crate::rooms::Rooms;
+use crate::node::context::NodeContext;
+use crate::policy::{Permit, leader_check};
 use reeve_consensus::{Committed, ForwardedProposal, RemovalPermit, Unavailable};
 
 /// What is to be proposed, beside who may.
@@ -59,7 +59,7 @@ impl From<Command> for Intent {
 
 /// Proposes, and answers what the state machine made of it. A permit is for one proposal.
 pub async fn propose(
-    rooms: &Rooms,
+    rooms: &NodeContext,
     permit: Permit,
     intent: impl Into<Intent>,
     patience: Duration,
@@ -69,7 +69,7 @@ pub async fn propose(
 
 /// The same for a node that leaves, in its turn.
 pub async fn propose_in_turn(
-    rooms: &Rooms,
+    rooms: &NodeContext,
     permit: Permit,
     intent: Intent,
     patience: Duration,
@@ -79,7 +79,7 @@ pub async fn propose_in_turn(
 }
 
 async fn say(
-    rooms: &Rooms,
+    rooms: &NodeContext,
     permit: Permit,
     intent: Intent,
     patience: Duration,
@@ -91,12 +91,12 @@ async fn say(
         command: reeve_consensus::release::rehearsed(intent.command),
         ..intent
     };
-    if !gate::covers(&permit, &intent.command) {
+    if !leader_check::covers(&permit, &intent.command) {
         return Err(Unavailable::Broken(
             "a permit was shown for another command".to_owned(),
         ));
     }
-    let caller = gate::pack(&permit)?;
+    let caller = leader_check::pack(&permit)?;
     let published = rooms.consensus.published();
     let source = permit.caller.as_ref().map(|caller| caller.address);
     let personal = source.and_then(|source| {

@@ -1,4 +1,4 @@
-//! What the tables say, and what nobody can talk the gate into.
+//! Tests of the action tables, and of proposals that the leader must reject.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -6,12 +6,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use reeve_domain::access::{self, MintToken};
 use reeve_domain::audit::Seed;
-use reeve_domain::command::Witness;
+use reeve_domain::command::AuditOnly;
 use reeve_domain::entry::FORMAT;
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::ids::TokenId;
 use reeve_domain::policy::{Action, Role, Scope, allows};
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Refusal, Stamp, State, TenantId};
 use reeve_pki::{ConnectionHandle, Peer, SpiffeId};
 use reeve_proto::Rpc;
@@ -213,7 +213,7 @@ fn proposal(permit: &Permit, command: Command) -> ForwardedProposal {
         command,
     };
     ForwardedProposal {
-        caller: gate::pack(permit).unwrap(),
+        caller: leader_check::pack(permit).unwrap(),
         entry,
     }
 }
@@ -223,7 +223,7 @@ fn permit(state: &State, role: Role, action: Action) -> Permit {
 }
 
 fn credential_read(tenant: &TenantId) -> Command {
-    Command::Witness(Witness {
+    Command::Witness(AuditOnly {
         action: CREDENTIAL_READ.into(),
         resource: format!("tenant/{tenant}"),
         tenant: Some(tenant.clone()),
@@ -242,10 +242,10 @@ fn fence() -> Command {
 fn the_gate_decides_by_the_command_and_not_by_what_it_is_called() {
     let state = state();
     let harmless = permit(&state, Role::Service, Action::KnowSelf);
-    let smuggled = Gate.admit(&state, &proposal(&harmless, fence()));
+    let smuggled = LeaderCheck.admit(&state, &proposal(&harmless, fence()));
     assert_eq!(smuggled, Err(Refusal::PrincipalRevoked(id(Role::Service).into())));
     let operator = permit(&state, Role::Operator, Action::ChangeGroup);
-    assert_eq!(Gate.admit(&state, &proposal(&operator, fence())), Ok(()));
+    assert_eq!(LeaderCheck.admit(&state, &proposal(&operator, fence())), Ok(()));
 }
 
 #[test]
@@ -254,13 +254,13 @@ fn the_gate_holds_a_proposal_to_the_caller_that_was_seen() {
     let operator = permit(&state, Role::Operator, Action::ChangeGroup);
     let mut posed = proposal(&operator, fence());
     posed.entry.actor = Actor::Principal(id(Role::Admin).into());
-    assert!(Gate.admit(&state, &posed).is_err());
+    assert!(LeaderCheck.admit(&state, &posed).is_err());
     let mut unseen = proposal(&operator, fence());
     unseen.caller.clear();
-    assert!(Gate.admit(&state, &unseen).is_err());
+    assert!(LeaderCheck.admit(&state, &unseen).is_err());
     let mut swapped = proposal(&operator, fence());
     swapped.entry.seed.certificate = Some([8; 32]);
-    assert!(Gate.admit(&state, &swapped).is_err());
+    assert!(LeaderCheck.admit(&state, &swapped).is_err());
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn pilot_founder_and_joiner_propose_their_own_commands_only() {
         for command in [fence(), credential_read(&TenantId::from_random(1))] {
             let mut posed = proposal(&joiner, command);
             posed.entry.actor = actor.clone();
-            assert!(Gate.admit(&state, &posed).is_err(), "{actor:?}");
+            assert!(LeaderCheck.admit(&state, &posed).is_err(), "{actor:?}");
         }
     }
 }
@@ -282,7 +282,7 @@ fn what_was_revoked_on_the_way_is_turned_away_by_the_leader() {
     let operator = permit(&before, Role::Operator, Action::ChangeGroup);
     let mut after = before.clone();
     access::revoke(&mut after, id(Role::Operator)).unwrap();
-    let refused = Gate.admit(&after, &proposal(&operator, fence()));
+    let refused = LeaderCheck.admit(&after, &proposal(&operator, fence()));
     assert_eq!(refused, Err(Refusal::PrincipalRevoked(id(Role::Operator).into())));
 }
 
@@ -302,7 +302,7 @@ fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
             former: None,
         })
     };
-    let record = Command::Witness(Witness {
+    let record = Command::Witness(AuditOnly {
         action: super::ADMIN_RECOVER.into(),
         resource: "principal/ann".into(),
         tenant: None,
@@ -320,7 +320,7 @@ fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
         ),
     ] {
         let commands = [mint(Role::Admin), record.clone(), mint(Role::Service)];
-        let admitted = commands.map(|command| Gate.admit(&state, &proposal(&permit, command)).is_ok());
+        let admitted = commands.map(|command| LeaderCheck.admit(&state, &proposal(&permit, command)).is_ok());
         assert_eq!(admitted, expected, "{permit:?}");
     }
 }
@@ -335,10 +335,21 @@ fn an_agent_speaks_for_itself_alone() {
             facts: Facts::default(),
         })
     };
-    assert_eq!(Gate.admit(&state, &proposal(&agent, report("vn-1"))), Ok(()));
-    assert!(Gate.admit(&state, &proposal(&agent, report("vn-2"))).is_err());
+    assert_eq!(
+        LeaderCheck.admit(&state, &proposal(&agent, report("vn-1"))),
+        Ok(())
+    );
+    assert!(
+        LeaderCheck
+            .admit(&state, &proposal(&agent, report("vn-2")))
+            .is_err()
+    );
     let admin = permit(&state, Role::Admin, Action::ChangeCluster);
-    assert!(Gate.admit(&state, &proposal(&admin, report("vn-1"))).is_err());
+    assert!(
+        LeaderCheck
+            .admit(&state, &proposal(&admin, report("vn-1")))
+            .is_err()
+    );
 }
 
 #[test]
@@ -367,16 +378,16 @@ fn a_node_gives_up_its_own_place_and_lets_in_its_successor_alone() {
         (invite(Role::Node, None), false),
         (invite(Role::Admin, Some(1)), false),
     ] {
-        assert_eq!(gate::covers(&node, &command), may, "{command:?}");
-        let admitted = Gate.admit(&state, &proposal(&node, command.clone()));
+        assert_eq!(leader_check::covers(&node, &command), may, "{command:?}");
+        let admitted = LeaderCheck.admit(&state, &proposal(&node, command.clone()));
         assert_eq!(admitted.is_ok(), may, "{command:?}");
     }
     let service = permit(&state, Role::Service, Action::KnowSelf);
-    assert!(!gate::covers(&service, &strike(1)));
-    assert!(Gate.admit(&state, &proposal(&service, strike(1))).is_err());
+    assert!(!leader_check::covers(&service, &strike(1)));
+    assert!(LeaderCheck.admit(&state, &proposal(&service, strike(1))).is_err());
     let admin = permit(&state, Role::Admin, Action::ChangeCluster);
-    assert!(gate::covers(&admin, &strike(2)));
-    assert_eq!(Gate.admit(&state, &proposal(&admin, strike(2))), Ok(()));
+    assert!(leader_check::covers(&admin, &strike(2)));
+    assert_eq!(LeaderCheck.admit(&state, &proposal(&admin, strike(2))), Ok(()));
 }
 
 #[test]
@@ -387,13 +398,13 @@ fn a_permit_is_for_one_action_and_one_tenant() {
     access::admit(&mut state, Stamp(2), id(Role::Service), Role::Service, scope);
     let service = caller(id(Role::Service));
     let permit = decide(&state, &service, Action::ReadCredential, Some(&own)).unwrap();
-    assert!(gate::covers(&permit, &credential_read(&own)));
-    assert!(!gate::covers(&permit, &credential_read(&other)));
-    assert!(!gate::covers(&permit, &fence()));
+    assert!(leader_check::covers(&permit, &credential_read(&own)));
+    assert!(!leader_check::covers(&permit, &credential_read(&other)));
+    assert!(!leader_check::covers(&permit, &fence()));
 
     let posed = proposal(&permit, credential_read(&other));
     assert!(matches!(
-        Gate.admit(&state, &posed),
+        LeaderCheck.admit(&state, &posed),
         Err(Refusal::TenantNotFound(_))
     ));
     assert!(matches!(

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use reeve_domain::access::MintToken;
-use reeve_domain::command::Witness;
+use reeve_domain::command::AuditOnly;
 use reeve_domain::ids::TokenId;
 use reeve_domain::policy::Role;
 use reeve_domain::secret::Sealed;
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 use reeve_domain::{Command, Stamp};
 use reeve_pki::{JoinToken, token};
 use reeve_storage::files;
@@ -28,9 +28,9 @@ use tracing::warn;
 use zeroize::Zeroizing;
 
 use crate::config::Config;
+use crate::keys::KeyProvider;
 use crate::policy::{self, ADMIN_RECOVER, Caller};
-use crate::vault::KeyProvider;
-use crate::{Rooms, pilot};
+use crate::{NodeContext, controllers};
 use reeve_consensus::ReadConsistency;
 
 const REQUEST: &str = "admin-token.request";
@@ -77,7 +77,7 @@ pub async fn create(config: &Config, name: &str, out: &Path, timeout: Duration) 
         id: TokenId::parse(token.id())?,
         secret_hash: token.secret_hash(),
         name,
-        expires: pilot::wall().plus_millis(timeout.as_secs() * 1_000),
+        expires: controllers::wall().plus_millis(timeout.as_secs() * 1_000),
     };
     submit(&config.data_dir, &root, &request)?;
     let outcome = tokio::time::timeout(timeout, wait_for_outcome(&config.data_dir, &request.id)).await;
@@ -137,7 +137,7 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Answers requests for as long as the node runs.
-pub async fn serve(rooms: Rooms, data_dir: PathBuf, stop: CancellationToken) {
+pub async fn serve(rooms: NodeContext, data_dir: PathBuf, stop: CancellationToken) {
     let serving = async {
         loop {
             sleep(NODE_POLL).await;
@@ -154,8 +154,8 @@ pub async fn serve(rooms: Rooms, data_dir: PathBuf, stop: CancellationToken) {
     stop.run_until_cancelled(serving).await;
 }
 
-async fn answer(rooms: &Rooms, data_dir: &Path) -> anyhow::Result<()> {
-    let request = take_request(data_dir, rooms.authority.root().as_ref(), pilot::wall())?;
+async fn answer(rooms: &NodeContext, data_dir: &Path) -> anyhow::Result<()> {
+    let request = take_request(data_dir, rooms.authority.root().as_ref(), controllers::wall())?;
     let minted = mint(rooms, &request).await;
     if minted.is_ok() {
         warn!(name = %request.name, "an admin token was created with the root key");
@@ -184,7 +184,7 @@ fn take_request(data_dir: &Path, root: &dyn KeyProvider, now: Stamp) -> anyhow::
     Ok(request)
 }
 
-async fn mint(rooms: &Rooms, request: &Request) -> anyhow::Result<()> {
+async fn mint(rooms: &NodeContext, request: &Request) -> anyhow::Result<()> {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     let view = rooms
         .consensus
@@ -213,7 +213,7 @@ async fn mint(rooms: &Rooms, request: &Request) -> anyhow::Result<()> {
             .outcome?;
         Ok(())
     };
-    propose(Command::Witness(Witness {
+    propose(Command::Witness(AuditOnly {
         action: ADMIN_RECOVER.to_owned(),
         resource: format!("principal/{principal}"),
         tenant: None,
@@ -237,7 +237,7 @@ async fn mint(rooms: &Rooms, request: &Request) -> anyhow::Result<()> {
         propose(Command::MintToken(order.clone())).await?;
         let published = rooms.consensus.published();
         let token = published.state.tokens.get(&request.id);
-        if token.is_some_and(|token| token.expires > pilot::wall()) {
+        if token.is_some_and(|token| token.expires > controllers::wall()) {
             return Ok(());
         }
         sleep(NODE_POLL).await;
@@ -248,7 +248,7 @@ async fn mint(rooms: &Rooms, request: &Request) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::vault::{RootKey, open_or_make};
+    use crate::keys::{RootKey, open_or_make};
 
     #[test]
     fn only_a_recent_request_made_with_the_root_key_is_accepted() {

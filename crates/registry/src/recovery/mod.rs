@@ -7,13 +7,13 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, ensure};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 use crate::config::Config;
-use crate::vault::{RootKey, open_or_make};
+use crate::keys::{RootKey, open_or_make};
 
 /// Reads the root key and opens the node's data key with it, which fails for any other root key.
-fn unlock(config: &Config) -> anyhow::Result<(RootKey, Sealer)> {
+fn unlock(config: &Config) -> anyhow::Result<(RootKey, EnvelopeKey)> {
     let data_dir = &config.data_dir;
     let data_key = fs::metadata(data_dir.join("node.key")).with_context(|| {
         format!(

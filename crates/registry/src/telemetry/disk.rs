@@ -1,4 +1,4 @@
-//! Looks at the disk of the data folder: what is free, what each part takes, when the newest snapshot was written.
+//! Measures the data directory: free space, the size of each part, and the time of the newest snapshot.
 
 use std::fs;
 use std::io;
@@ -40,7 +40,7 @@ pub(super) fn look(metrics: &Metrics, data_dir: &Path) -> io::Result<()> {
 
     let mut rows = Vec::new();
     for (part, folder) in PARTS {
-        let found = Found::below(&data_dir.join(folder))?;
+        let found = DirUsage::below(&data_dir.join(folder))?;
         rows.push(([("part", part.to_owned())], found.bytes as i64));
         if part == "snapshots" {
             metrics.raft_last_snapshot.set(found.newest.map_or(0, seconds));
@@ -52,15 +52,15 @@ pub(super) fn look(metrics: &Metrics, data_dir: &Path) -> io::Result<()> {
 
 /// The files of a folder. They come and go meanwhile: one that is gone counts for nothing.
 #[derive(Default)]
-struct Found {
+struct DirUsage {
     bytes: u64,
     /// When the newest whole file was written; a draft is none.
     newest: Option<SystemTime>,
 }
 
-impl Found {
-    fn below(folder: &Path) -> io::Result<Found> {
-        let mut found = Found::default();
+impl DirUsage {
+    fn below(folder: &Path) -> io::Result<DirUsage> {
+        let mut found = DirUsage::default();
         let mut open = vec![folder.to_owned()];
         while let Some(folder) = open.pop() {
             let Some(entries) = unless_gone(fs::read_dir(&folder))? else {

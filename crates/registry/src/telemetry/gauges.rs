@@ -1,25 +1,24 @@
-//! Keeps what follows from State and from the group's status true: leadership, lag, counts by state, ends of
-//! certificates.
+//! Updates the gauges derived from State and Raft status: leadership, lag, counts and certificate expiry.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use reeve_domain::census::Census;
 use reeve_domain::group::MemberStatus;
 use reeve_domain::isolation::{Rule, Severity};
 use reeve_domain::operation::Operation;
-use reeve_domain::plan::Sightings;
-use reeve_domain::words::Name;
+use reeve_domain::plan::AgentLiveness;
+use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::values::Name;
 use reeve_domain::{Revision, Stamp, State, alert, operation};
 use reeve_pki::{Certificate, Credentials};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::table::Labels;
+use super::gauge_table::Labels;
 use super::{Metrics, seconds};
-use crate::http::STALENESS_MAX;
-use crate::{Rooms, pilot};
+use crate::node::probes::STALENESS_MAX;
+use crate::{NodeContext, controllers};
 use reeve_consensus::damage::DataDirPart;
 use reeve_consensus::threads;
 use reeve_consensus::{NodeRole, RaftStatus};
@@ -33,14 +32,14 @@ const OPERATION_STATES: [&str; 5] = ["running", "undoing", "done", "undone", "st
 type Rows<const N: usize> = BTreeMap<Labels<N>, i64>;
 
 /// Looks once a second.
-pub(super) async fn run(rooms: Rooms, credentials: Credentials) {
-    let (mut seen, mut census) = (Seen::default(), Census::default());
+pub(super) async fn run(rooms: NodeContext, credentials: Credentials) {
+    let (mut seen, mut census) = (LastSample::default(), TenantCounts::default());
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let published = rooms.consensus.published();
-        let now = pilot::now(&published.state);
+        let now = controllers::now(&published.state);
         seen.group(&rooms, &rooms.consensus.status(), now);
         count(&rooms, &published.state, now, seen.leads_since);
         seen.endings(&rooms.metrics, &published.state);
@@ -64,15 +63,15 @@ pub(super) async fn run(rooms: Rooms, credentials: Credentials) {
 
 /// What the last look saw.
 #[derive(Default)]
-struct Seen {
+struct LastSample {
     /// The last term that had a leader.
     led_term: u64,
     leads_since: Option<Stamp>,
     revision: Option<Revision>,
 }
 
-impl Seen {
-    fn group(&mut self, rooms: &Rooms, status: &RaftStatus, now: Stamp) {
+impl LastSample {
+    fn group(&mut self, rooms: &NodeContext, status: &RaftStatus, now: Stamp) {
         let (metrics, me) = (&rooms.metrics, rooms.node_id.0);
         // A node keeps the name of a leader that is gone until it hears of another: only a quorum's word counts.
         let heard = rooms
@@ -132,7 +131,7 @@ impl Seen {
 }
 
 /// When damage was last found in each part.
-fn damage(rooms: &Rooms) -> Rows<1> {
+fn damage(rooms: &NodeContext) -> Rows<1> {
     let lists = [rooms.archive.damages(), rooms.consensus.damages()];
     let parts = DataDirPart::ALL.map(|part| {
         let last = lists.iter().filter_map(|list| list.last(part)).max();
@@ -178,7 +177,7 @@ fn offsets(clocks: BTreeMap<u64, i64>) -> Rows<1> {
 }
 
 /// Now and then it reads every tenant, for which no call shall wait.
-fn count_tenants(metrics: &Metrics, state: &State, mut census: Census) -> Census {
+fn count_tenants(metrics: &Metrics, state: &State, mut census: TenantCounts) -> TenantCounts {
     census.take(state);
     let mut rows = by_region(state, &TENANT_STATES);
     for (status, home, count) in census.counts() {
@@ -191,7 +190,7 @@ fn count_tenants(metrics: &Metrics, state: &State, mut census: Census) -> Census
     census
 }
 
-fn count(rooms: &Rooms, state: &State, now: Stamp, leads_since: Option<Stamp>) {
+fn count(rooms: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stamp>) {
     let metrics = &rooms.metrics;
     metrics.agents.show(agents(state));
     metrics.isolation_findings.show(findings(state));
@@ -326,14 +325,14 @@ fn status_of(operation: &Operation) -> &'static str {
 }
 
 /// When each agent was last heard. A new leader has heard nobody: it counts silence from its own beginning.
-fn heartbeats(state: &State, heard: &Sightings, since: Stamp) -> Rows<1> {
+fn heartbeats(state: &State, heard: &AgentLiveness, since: Stamp) -> Rows<1> {
     last_times(state, since, |agent| {
         heard.agents.get(agent).map(|sighting| sighting.seen)
     })
 }
 
 /// When each agent's audit last came to the end of a round, likewise.
-fn audits(state: &State, heard: &Sightings, since: Stamp) -> Rows<1> {
+fn audits(state: &State, heard: &AgentLiveness, since: Stamp) -> Rows<1> {
     last_times(state, since, |agent| heard.agents.get(agent)?.audited)
 }
 
@@ -346,7 +345,7 @@ fn last_times(state: &State, since: Stamp, last: impl Fn(&Name) -> Option<Stamp>
     row.collect()
 }
 
-fn certificates(rooms: &Rooms, state: &State, credentials: &Credentials) {
+fn certificates(rooms: &NodeContext, state: &State, credentials: &Credentials) {
     let ends = [
         ("node", Some(credentials.not_after())),
         ("issuer", end_of(&state.cluster.issuing_chain_pem)),
@@ -419,7 +418,7 @@ mod tests {
     #[test]
     fn an_agent_that_a_new_leader_has_not_heard_counts_from_the_leaders_beginning() {
         let mut state = State::default();
-        let name = |text: &str| reeve_domain::words::Name::parse(text).unwrap();
+        let name = |text: &str| reeve_domain::values::Name::parse(text).unwrap();
         state.regions.insert(
             name("vn"),
             reeve_domain::group::Region {
@@ -430,13 +429,13 @@ mod tests {
         for agent in ["old", "silent", "heard"] {
             reeve_domain::group::enrol(&mut state, &name(agent), &name("vn"), &name(agent)).unwrap();
         }
-        let sighting = |seen| reeve_domain::plan::Sighting {
+        let sighting = |seen| reeve_domain::plan::HeartbeatSample {
             seen: Stamp(seen),
             lag_bytes: 0,
             connections: 0,
             audited: None,
         };
-        let heard = Sightings {
+        let heard = AgentLiveness {
             agents: [(name("old"), sighting(3_000)), (name("heard"), sighting(60_000))].into(),
         };
         let row = |agent: &str, at| ([("agent", agent.to_owned())], at);

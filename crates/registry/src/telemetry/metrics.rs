@@ -11,8 +11,8 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
-use crate::telemetry::recent::Recent;
-use crate::telemetry::table::{Labels, Table};
+use crate::telemetry::flush_latency::RecentFlushes;
+use crate::telemetry::gauge_table::{GaugeTable, Labels};
 use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
 /// From 0.1 ms to 10 s; an alert's limit is an edge, so that a quantile beyond it is told from one before it.
@@ -47,7 +47,7 @@ pub struct RpcCall {
 
 /// Why no backup can be kept, and what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BackupTrouble {
+pub struct BackupFailure {
     /// A stable word.
     pub reason: &'static str,
     pub what: String,
@@ -55,7 +55,7 @@ pub struct BackupTrouble {
 }
 
 /// One label and its value.
-type Word = [(&'static str, &'static str); 1];
+type SingleLabel = [(&'static str, &'static str); 1];
 
 /// A node's metrics. Recording is lock-free where calls pass; gauges are set by the watchers of the node.
 pub struct Metrics {
@@ -68,58 +68,58 @@ pub struct Metrics {
     pub raft_leader_changes: Counter,
     pub raft_commit_index: Gauge,
     pub raft_applied_index: Gauge,
-    pub raft_clock_offset_seconds: Table<1>,
-    pub raft_peer_lag_entries: Table<1>,
-    pub raft_peer_silent_seconds: Table<1>,
+    pub raft_clock_offset_seconds: GaugeTable<1>,
+    pub raft_peer_lag_entries: GaugeTable<1>,
+    pub raft_peer_silent_seconds: GaugeTable<1>,
     raft_peer_rtt_seconds: Family<Labels<1>, Histogram>,
     raft_peer_send_failures: Family<Labels<1>, Counter>,
-    raft_proposals: Family<Word, Counter>,
+    raft_proposals: Family<SingleLabel, Counter>,
     raft_proposal_seconds: Histogram,
     raft_log_fsync_seconds: Histogram,
     /// Not shown to Prometheus, which has the histogram.
-    pub flushes: Recent,
-    raft_snapshot_seconds: Family<Word, Histogram>,
+    pub flushes: RecentFlushes,
+    raft_snapshot_seconds: Family<SingleLabel, Histogram>,
     pub raft_last_snapshot: Gauge,
     pub raft_snapshot_owed: Gauge,
     pub data_disk_free_bytes: Gauge,
-    pub data_damage_last: Table<1>,
+    pub data_damage_last: GaugeTable<1>,
     pub data_scrub_last: Gauge,
     pub disk_full: Gauge,
     pub disk_slow: Gauge,
     pub data_disk_total_bytes: Gauge,
-    pub store_bytes: Table<1>,
+    pub store_bytes: GaugeTable<1>,
     pub state_revision: Gauge,
     pub state_checksum: Gauge,
     pub state_differed_last: Gauge,
-    pub tenants: Table<2>,
-    pub agents: Table<2>,
-    pub isolation_findings: Table<3>,
-    pub agent_last_audit: Table<1>,
+    pub tenants: GaugeTable<2>,
+    pub agents: GaugeTable<2>,
+    pub isolation_findings: GaugeTable<3>,
+    pub agent_last_audit: GaugeTable<1>,
     pub credential_oldest: Gauge,
     pub rotation_every_seconds: Gauge,
-    pub agent_last_heartbeat: Table<1>,
-    pub operations: Table<2>,
+    pub agent_last_heartbeat: GaugeTable<1>,
+    pub operations: GaugeTable<2>,
     operation_seconds: Family<[(&'static str, &'static str); 2], Histogram>,
-    pub operation_oldest_running_seconds: Table<1>,
+    pub operation_oldest_running_seconds: GaugeTable<1>,
     pub watch_streams: Gauge,
-    watch_resyncs: Family<Word, Counter>,
+    watch_resyncs: Family<SingleLabel, Counter>,
     pub audit_records: Counter,
     pub audit_chain_ok: Gauge,
     pub audit_last_verify: Gauge,
     pub audit_verified_revision: Gauge,
-    pub certificate_not_after: Table<1>,
-    pub alerts: Table<2>,
+    pub certificate_not_after: GaugeTable<1>,
+    pub alerts: GaugeTable<2>,
     pub alerts_untold: Gauge,
-    alert_deliveries: Family<Word, Counter>,
+    alert_deliveries: Family<SingleLabel, Counter>,
     pub backup_every_seconds: Gauge,
     pub backup_last_success: Gauge,
     pub backup_failures: Counter,
-    backup_failing: Table<1>,
+    backup_failing: GaugeTable<1>,
     /// Not shown to Prometheus, which has the reason alone.
-    backup_trouble: Mutex<Option<BackupTrouble>>,
+    backup_trouble: Mutex<Option<BackupFailure>>,
     calls: Family<RpcCall, Histogram>,
-    auth_failures: Family<Word, Counter>,
-    ratelimit_rejections: Family<Word, Counter>,
+    auth_failures: Family<SingleLabel, Counter>,
+    ratelimit_rejections: Family<SingleLabel, Counter>,
 }
 
 impl Metrics {
@@ -193,7 +193,7 @@ impl Metrics {
                 "from handing a flush of the log over to its end",
                 Histogram::new(DISK_SECONDS),
             ),
-            flushes: Recent::default(),
+            flushes: RecentFlushes::default(),
             raft_snapshot_seconds: with(
                 to,
                 "raft_snapshot_duration_seconds",
@@ -374,7 +374,7 @@ impl Metrics {
     }
 
     /// Says why no backup can be kept here, or that it can.
-    pub fn backup(&self, trouble: Option<BackupTrouble>) {
+    pub fn backup(&self, trouble: Option<BackupFailure>) {
         let rows = trouble
             .iter()
             .map(|trouble| ([("reason", trouble.reason.to_owned())], 1));
@@ -383,7 +383,7 @@ impl Metrics {
     }
 
     /// Why no backup can be kept here; none when it can.
-    pub fn backup_trouble(&self) -> Option<BackupTrouble> {
+    pub fn backup_trouble(&self) -> Option<BackupFailure> {
         self.backup_trouble.lock().clone()
     }
 
@@ -473,8 +473,8 @@ fn each(
     name: &str,
     help: &str,
     (label, values): (&'static str, &[&'static str]),
-) -> Family<Word, Counter> {
-    let counters: Family<Word, Counter> = add(to, name, help);
+) -> Family<SingleLabel, Counter> {
+    let counters: Family<SingleLabel, Counter> = add(to, name, help);
     for value in values {
         counters.get_or_create_owned(&[(label, *value)]);
     }

@@ -6,14 +6,14 @@
 //! disk, checksum, chains (now and then) ─────────────┘
 //! ```
 
-mod chains;
-mod checksum;
+mod audit_chains;
 mod disk;
+mod flush_latency;
+mod gauge_table;
 mod gauges;
 mod logs;
 mod metrics;
-mod recent;
-mod table;
+mod state_checksum;
 
 #[cfg(test)]
 mod tests;
@@ -26,13 +26,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use logs::init;
-pub use metrics::{BackupTrouble, Metrics, RpcCall};
+pub use metrics::{BackupFailure, Metrics, RpcCall};
 
-use crate::Rooms;
+use crate::NodeContext;
 
 /// Starts everything that keeps the gauges true; it ends with the token.
 pub fn spawn(
-    rooms: &Rooms,
+    rooms: &NodeContext,
     credentials: Credentials,
     data_dir: PathBuf,
     tasks: &TaskTracker,
@@ -41,8 +41,8 @@ pub fn spawn(
     let stop = || stop.clone();
     tasks.spawn(stop().run_until_cancelled_owned(gauges::run(rooms.clone(), credentials)));
     tasks.spawn(stop().run_until_cancelled_owned(disk::run(rooms.metrics.clone(), data_dir)));
-    tasks.spawn(stop().run_until_cancelled_owned(checksum::run(rooms.clone())));
-    tasks.spawn(stop().run_until_cancelled_owned(chains::run(rooms.clone())));
+    tasks.spawn(stop().run_until_cancelled_owned(state_checksum::run(rooms.clone())));
+    tasks.spawn(stop().run_until_cancelled_owned(audit_chains::run(rooms.clone())));
 }
 
 /// Whole seconds since 1970, as Prometheus tells time.

@@ -9,7 +9,7 @@ use reeve_domain::Revision;
 use reeve_domain::alert::Kind;
 use reeve_local::docs;
 
-use super::{BackupTrouble, Metrics, disk};
+use super::{BackupFailure, Metrics, disk};
 use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
 #[test]
@@ -181,7 +181,7 @@ fn page() -> String {
         .operation_oldest_running_seconds
         .show(one("kind", "onboard"));
     metrics.certificate_not_after.show(one("role", "node"));
-    metrics.backup(Some(BackupTrouble {
+    metrics.backup(Some(BackupFailure {
         reason: "no_bucket",
         what: "there is no such bucket".to_owned(),
         fix: "make it",

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use super::listing::{Entry, check_limits};
 use super::{MANIFEST, PRISMA_LOCK};
-use crate::names::{leading_digits, number_and_title, without_suffix};
 use crate::sections::Markers;
+use crate::version_number::{leading_digits, number_and_title, without_suffix};
 use crate::{Error, Layout, flyway};
 
 /// How far above the folder a project file is looked for.

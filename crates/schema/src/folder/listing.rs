@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::limits::{FILE_BYTES_MAX, FILES_MAX, FOLDER_BYTES_MAX};
 use crate::migration::check_size;
-use crate::names::without_suffix;
+use crate::version_number::without_suffix;
 use crate::{Error, File};
 
 /// Stops the walk of a folder that was named by mistake, such as a whole project.

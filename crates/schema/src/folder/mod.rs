@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use self::listing::{Entry, check_limits, list, unreadable};
 use crate::error::Problems;
 use crate::flyway::Settings;
-use crate::names::{natural_key, without_suffix};
+use crate::version_number::{natural_key, without_suffix};
 use crate::{Error, File, Kind, Layout, Migration};
 
 const MANIFEST: &str = "versions.toml";

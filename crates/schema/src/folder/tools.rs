@@ -7,7 +7,7 @@ use super::{PRISMA_LOCK, Plan, Planned};
 use crate::error::Problems;
 use crate::flyway::{self, Prefix};
 use crate::migration::misnamed;
-use crate::names::{Version, leading_digits, without_suffix};
+use crate::version_number::{Version, leading_digits, without_suffix};
 use crate::{Error, Kind, Layout};
 
 const CODE_EXTENSIONS: &[&str] = &[

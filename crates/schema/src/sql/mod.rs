@@ -1,15 +1,15 @@
 //! Turns SQL text into the statements that the agent sends one by one.
 
+mod keywords;
 mod lexer;
 mod refusals;
 mod split;
 mod transactions;
-mod words;
 
+use self::keywords::KeywordMatcher;
 use self::lexer::{Class, Lexer};
 use self::split::Splitter;
 use self::transactions::Transactions;
-use self::words::Words;
 use crate::Error;
 use crate::error::Problems;
 use crate::file::newlines;
@@ -141,7 +141,7 @@ fn parse_section(path: &str, section: &Section<'_>) -> Result<Script, Error> {
 }
 
 /// `None` also for a malformed statement, which PostgreSQL then reports.
-fn extension(words: Words<'_>) -> Option<Extension> {
+fn extension(words: KeywordMatcher<'_>) -> Option<Extension> {
     let (name, rest) = words
         .after(&["create", "extension"])?
         .skip(&["if", "not", "exists"])
@@ -169,14 +169,14 @@ fn extension(words: Words<'_>) -> Option<Extension> {
     Some(extension)
 }
 
-fn is_optional(words: Words<'_>) -> bool {
-    let schema = words.after(&["create", "schema"]).and_then(Words::value);
+fn is_optional(words: KeywordMatcher<'_>) -> bool {
+    let schema = words.after(&["create", "schema"]).and_then(KeywordMatcher::value);
     words.setting("transaction_timeout").is_some()
         || words.starts(&["comment", "on", "extension"])
         || schema.is_some_and(|(name, rest)| name == "public" && rest.0.is_empty())
 }
 
-fn sets_standard_strings(words: Words<'_>) -> Option<bool> {
+fn sets_standard_strings(words: KeywordMatcher<'_>) -> Option<bool> {
     const NAME: &str = "standard_conforming_strings";
     if words
         .after_any(&["reset", "discard"])

@@ -2,8 +2,8 @@
 //!
 //! A statement is refused only when that is certain. PostgreSQL's privileges stop the rest when the file runs.
 
+use super::keywords::KeywordMatcher;
 use super::split::RawStatement;
-use super::words::Words;
 use crate::Error;
 use crate::error::clip;
 
@@ -73,7 +73,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>) -> Result<(), Erro
             advice,
         );
     }
-    let schema = words.after(&["create", "schema"]).and_then(Words::value);
+    let schema = words.after(&["create", "schema"]).and_then(KeywordMatcher::value);
     if schema.is_some_and(|(name, _)| name == "_reeve") {
         return refuse(
             "names the schema that Reeve creates in each tenant's database",
@@ -120,7 +120,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>) -> Result<(), Erro
 }
 
 /// PostgreSQL reads `FROM stdout` as `FROM stdin`.
-pub(super) fn is_copy_in(words: Words<'_>) -> bool {
+pub(super) fn is_copy_in(words: KeywordMatcher<'_>) -> bool {
     words
         .after(&["copy"])
         .and_then(|rest| rest.find(&["from"])?.after_any(&["stdin", "stdout"]))
@@ -128,7 +128,7 @@ pub(super) fn is_copy_in(words: Words<'_>) -> bool {
 }
 
 /// Dropping, if it exists, an object of this database that no migration can have made.
-fn is_harmless_drop(words: Words<'_>) -> bool {
+fn is_harmless_drop(words: KeywordMatcher<'_>) -> bool {
     words.after(&["drop"]).is_some_and(|rest| {
         rest.has(&["if", "exists"])
             && rest
@@ -138,9 +138,9 @@ fn is_harmless_drop(words: Words<'_>) -> bool {
 }
 
 /// The clause that names a role other than the tenant's own, and that role.
-fn foreign_role(words: Words<'_>) -> Option<(&'static str, String)> {
-    let own = |clause, list: Option<Words<'_>>| Some((clause, roles(list?).next()?));
-    let grantee = |clause, list: Option<Words<'_>>| {
+fn foreign_role(words: KeywordMatcher<'_>) -> Option<(&'static str, String)> {
+    let own = |clause, list: Option<KeywordMatcher<'_>>| Some((clause, roles(list?).next()?));
+    let grantee = |clause, list: Option<KeywordMatcher<'_>>| {
         Some((
             clause,
             roles(list?).find(|role| role != "public" && !role.starts_with("pg_"))?,
@@ -186,7 +186,7 @@ fn foreign_role(words: Words<'_>) -> Option<(&'static str, String)> {
 }
 
 /// The names in a list of roles, without the keywords for the current one.
-fn roles(list: Words<'_>) -> impl Iterator<Item = String> {
+fn roles(list: KeywordMatcher<'_>) -> impl Iterator<Item = String> {
     let mut rest = Some(list);
     std::iter::from_fn(move || {
         loop {
@@ -203,7 +203,7 @@ fn roles(list: Words<'_>) -> impl Iterator<Item = String> {
     })
 }
 
-fn lets_everyone_create(words: Words<'_>) -> bool {
+fn lets_everyone_create(words: KeywordMatcher<'_>) -> bool {
     let grant = match words.after(&["alter", "default", "privileges"]) {
         Some(rest) if !rest.has(&["revoke"]) => rest.find(&["grant"]),
         _ => words.after(&["grant"]),

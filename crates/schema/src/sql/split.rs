@@ -2,8 +2,8 @@
 
 use memchr::memchr;
 
+use super::keywords::KeywordMatcher;
 use super::lexer::{Class, Lexer, Token};
-use super::words::Words;
 use crate::Error;
 use crate::error::clip;
 use crate::file::newlines;
@@ -21,8 +21,8 @@ pub(super) struct RawStatement<'a> {
 }
 
 impl RawStatement<'_> {
-    pub(super) fn words(&self) -> Words<'_> {
-        Words(&self.outer)
+    pub(super) fn words(&self) -> KeywordMatcher<'_> {
+        KeywordMatcher(&self.outer)
     }
 }
 
@@ -74,7 +74,9 @@ impl<'a> Splitter<'a> {
                     let follows = |text| previous.is_some_and(|previous| previous.is(text));
                     if blocks == 0 {
                         blocks = usize::from(
-                            token.is("atomic") && follows("begin") && Words(&outer).creates_routine(),
+                            token.is("atomic")
+                                && follows("begin")
+                                && KeywordMatcher(&outer).creates_routine(),
                         );
                     } else if follows(".") || follows("as") {
                         // A column may be called "end" or "case" here.

@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
+use super::keywords::KeywordMatcher;
 use super::lexer::{Class, Lexer};
 use super::split::RawStatement;
-use super::words::Words;
 use super::{Script, Statement};
 use crate::Error;
 
@@ -159,7 +159,7 @@ fn is_never_in_transaction(statement: &RawStatement<'_>) -> bool {
 }
 
 /// Whether the body of a DO block or procedure has a COMMIT or ROLLBACK statement.
-fn body_commits(words: Words<'_>) -> bool {
+fn body_commits(words: KeywordMatcher<'_>) -> bool {
     words
         .0
         .iter()

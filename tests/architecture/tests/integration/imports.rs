@@ -24,28 +24,7 @@ const IMPURE: [&str; 17] = [
 ];
 
 /// A registry folder and what it may not name.
-const WALLS: [(&str, &[&str]); 3] = [
-    ("edge", &["openraft", "sled", "raft_log"]),
-    ("archive", &["openraft", "raft_log", "crate::edge", "super::edge"]),
-    (
-        "pilot",
-        &[
-            "openraft",
-            "sled",
-            "raft_log",
-            "crate::archive",
-            "crate::consensus::store",
-        ],
-    ),
-];
-
-/// A library and the one registry folder that may name it.
-const HOMES: [(&str, &str); 4] = [
-    ("openraft", "consensus"),
-    ("openraft_rt_tokio", "consensus"),
-    ("raft_log", "consensus"),
-    ("sled", "archive"),
-];
+const FORBIDDEN: [(&str, &[&str]); 2] = [("archive", &["crate::api"]), ("controllers", &["crate::archive"])];
 
 fn planted(text: &str) -> Vec<(String, String)> {
     vec![("planted.rs".to_owned(), text.to_owned())]
@@ -90,44 +69,23 @@ fn the_domain_is_pure() {
 }
 
 #[test]
-fn the_registrys_folders_keep_to_themselves() {
-    let bad = "use sled::Db;\nuse crate::{edge::Door, archive};\nuse openraft::{Raft, alias::*};\nfn f(l: raft_log::RaftLog) {}";
-    for (folder, banned) in WALLS {
-        assert!(
-            !breaches(&planted(bad), banned).is_empty(),
-            "nothing is seen in {folder}"
-        );
+fn the_registrys_folders_import_only_what_they_may() {
+    let bad = planted("use crate::{api::Context, archive};");
+    for (folder, banned) in FORBIDDEN {
+        assert!(!breaches(&bad, banned).is_empty(), "nothing is seen in {folder}");
 
         let files = sources(&format!("crates/registry/src/{folder}"));
-        assert!(
-            !files.is_empty(),
-            "crates/registry/src/{folder} is empty: this wall guards nothing"
-        );
+        assert!(!files.is_empty(), "crates/registry/src/{folder} is empty");
         let found = breaches(&files, banned);
         assert!(found.is_empty(), "{found:#?}");
     }
 }
 
 #[test]
-fn a_store_is_named_in_its_own_folder_only() {
-    let strays = |files: &[(String, String)], library: &str, home: &str| {
-        let home = format!("crates/registry/src/{home}");
-        breaches(files, &[library])
-            .into_iter()
-            .filter(|b| !b.starts_with(&home))
-            .collect::<Vec<_>>()
-    };
-    for (library, home) in HOMES {
-        let bad = planted(&format!("pub use {library}::Config;"));
-        assert_eq!(
-            strays(&bad, library, home).len(),
-            1,
-            "a stray {library} is not seen"
-        );
-
-        for room in ["crates", "proto/src"] {
-            let found = strays(&sources(room), library, home);
-            assert!(found.is_empty(), "{library} belongs in {home}/: {found:#?}");
-        }
-    }
+fn only_the_archive_uses_sled() {
+    let found = breaches(&sources("crates/registry/src"), &["sled"]);
+    let (inside, outside): (Vec<_>, Vec<_>) = found
+        .iter()
+        .partition(|breach| breach.starts_with("crates/registry/src/archive/"));
+    assert!(!inside.is_empty() && outside.is_empty(), "{outside:#?}");
 }

@@ -1,9 +1,9 @@
-//! Every node gets a new certificate while it runs, and everybody shakes hands anew.
+//! Renews every running node's certificate and forces new TLS handshakes.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use reeve_local::{Fleet, Mode, until};
+use reeve_local::{Fleet, ProxyMode, until};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// So long that every connection sees it.
@@ -20,7 +20,7 @@ pub async fn rotate(fleet: &Fleet) -> Result<()> {
         .await?;
         // With the old one a connection could live on for days.
         for other in fleet.nodes().iter().filter(|other| other.id() != node.id()) {
-            fleet.hops().set_between(node.id(), other.id(), Mode::Cut);
+            fleet.hops().set_between(node.id(), other.id(), ProxyMode::Cut);
         }
         tokio::time::sleep(BREAK).await;
         fleet.hops().heal();

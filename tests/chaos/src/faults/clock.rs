@@ -1,5 +1,4 @@
-//! Clocks that jump by an hour, by Debian's libfaketime in front of the C library. Timers go on by the true clock:
-//! a jump of the time of day is no jump of the machine's own counter.
+//! Moves nodes' wall clocks by an hour with libfaketime. The monotonic clock and timers are unaffected.
 //!
 //! A jump may be everybody's, two hours ahead, with one node an hour before or behind the others; or one node's alone.
 
@@ -7,10 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use reeve_local::{Builder, Mode};
+use reeve_local::{Builder, ProxyMode};
 use tempfile::TempDir;
 
-use crate::world::{SPARES, Who, World};
+use crate::chaos_fleet::{ChaosFleet, NodeRole, SPARES};
 
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const LIBRARY_ARM: &str = "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1";
@@ -76,7 +75,7 @@ impl Clocks {
 
 /// One node's clock is wrong, and everybody else's is right. All its connections are made anew meanwhile, so that every
 /// certificate is judged by it, and its own by the others. False when this world's clocks cannot be set.
-pub async fn alone(world: &mut World, who: Who, jump: Jump, long: Duration) -> Result<bool> {
+pub async fn alone(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Duration) -> Result<bool> {
     let id = world.id(who).await?;
     let Some(clocks) = &world.clocks else {
         return Ok(false);
@@ -97,20 +96,20 @@ pub async fn alone(world: &mut World, who: Who, jump: Jump, long: Duration) -> R
 }
 
 /// All clocks are right again, as soon as the library looks.
-pub fn clocks_right(world: &World) -> Result<()> {
+pub fn clocks_right(world: &ChaosFleet) -> Result<()> {
     let clocks = world.clocks.as_ref().context("its clocks are gone")?;
     world.others(0).iter().try_for_each(|id| clocks.set(*id, 0))
 }
 
 /// Whoever had a connection with this node dials anew.
-pub async fn break_connections(world: &World, id: u64) {
-    world.fleet.hops().set_around(&format!("n{id}"), Mode::Cut);
+pub async fn break_connections(world: &ChaosFleet, id: u64) {
+    world.fleet.hops().set_around(&format!("n{id}"), ProxyMode::Cut);
     tokio::time::sleep(BREAK).await;
     world.fleet.hops().heal();
 }
 
 /// False when this world's clocks cannot be set.
-pub async fn strike(world: &mut World, who: Who, jump: Jump, long: Duration) -> Result<bool> {
+pub async fn strike(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Duration) -> Result<bool> {
     let Some(clocks) = &world.clocks else {
         return Ok(false);
     };

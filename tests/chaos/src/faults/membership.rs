@@ -1,11 +1,11 @@
-//! A node joins and another one leaves for ever, while everybody works.
+//! Adds one node and removes another under load.
 
 use anyhow::Result;
 
-use crate::world::{Who, World};
+use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 /// Adds a node, and removes one when that has a vote. False when no further node was planned for.
-pub async fn replace(world: &mut World, who: Who) -> Result<bool> {
+pub async fn replace(world: &mut ChaosFleet, who: NodeRole) -> Result<bool> {
     if !world.fleet.can_grow() {
         return Ok(false);
     }

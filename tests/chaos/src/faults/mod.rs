@@ -1,67 +1,54 @@
-//! What is done to a fleet: one file for each kind of blow, each with the recovery that follows it.
+//! The faults that can be injected into a fleet, one per file, each with its recovery.
 //!
-//! A story strikes with what it needs; `strike` does any of them for a while, for plays that draw them at random.
+//! A scenario calls the faults that it needs. `strike` injects any of them for a while, for runs that pick at random.
 
-pub mod agent_killed;
-pub mod bit_flips;
 pub mod certificates;
 pub mod clock;
 pub mod disk;
-pub mod disk_stall;
-pub mod follower_frozen;
-pub mod handles;
-pub mod kill;
-pub mod leader_killed;
-pub mod links;
 pub mod membership;
-pub mod memory;
-pub mod packets;
-pub mod partition;
-pub mod pause;
-pub mod read_only;
-pub mod restart;
-pub mod slow;
+pub mod network;
+pub mod node;
 pub mod upgrade;
 
 use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::world::Who::{self, Follower, Leader};
-use crate::world::World;
+use crate::chaos_fleet::ChaosFleet;
+use crate::chaos_fleet::NodeRole::{self, Follower, Leader};
 
 /// One fault of a registry. Each is mended before `strike` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    Kill(kill::Crowd),
+    Kill(node::kill::KillTarget),
     /// Everybody, and whoever led comes back with the one that knows the least.
     RiseWithoutWitness,
-    Pause(Who),
+    Pause(NodeRole),
     /// From the other nodes, both ways; clients still reach it.
-    Cut(Who),
+    Cut(NodeRole),
     /// From everybody.
-    Isolate(Who),
-    HearsNobody(Who),
-    ReachesNobody(Who),
+    Isolate(NodeRole),
+    HearsNobody(NodeRole),
+    ReachesNobody(NodeRole),
     Bridge,
-    Flap(Who),
+    Flap(NodeRole),
     SlowEverybody,
     StutterEverybody,
     /// Some packets of every link, by the kernel.
     LosePackets,
     /// Every packet to a node and from it, and the node with them.
-    LoseHost(Who),
-    HalfOpen(Who),
-    Freeze(Who),
-    FillDisk(Who),
-    StallDisk(Who),
-    NoHandles(Who),
-    Clock(Who, clock::Jump),
+    LoseHost(NodeRole),
+    HalfOpen(NodeRole),
+    Freeze(NodeRole),
+    FillDisk(NodeRole),
+    StallDisk(NodeRole),
+    NoHandles(NodeRole),
+    Clock(NodeRole, clock::Jump),
     /// One node's clock is wrong, and everybody else's is right.
-    ClockAlone(Who, clock::Jump),
+    ClockAlone(NodeRole, clock::Jump),
     /// A node gets a tenth of the time that it wants.
-    Slow(Who),
-    Replace(Who),
+    Slow(NodeRole),
+    Replace(NodeRole),
     RollingRestart,
     RotateCertificates,
     /// In a file of a node that does not run. It goes on, or comes back as a new one.
@@ -72,10 +59,10 @@ pub enum Fault {
 
 /// What keeps its promises on any fleet; the others need clocks, disks, root or much time.
 pub const PLAIN: [Fault; 16] = [
-    Fault::Kill(kill::Crowd::Leader),
-    Fault::Kill(kill::Crowd::Follower),
-    Fault::Kill(kill::Crowd::Majority),
-    Fault::Kill(kill::Crowd::All),
+    Fault::Kill(node::kill::KillTarget::Leader),
+    Fault::Kill(node::kill::KillTarget::Follower),
+    Fault::Kill(node::kill::KillTarget::Majority),
+    Fault::Kill(node::kill::KillTarget::All),
     Fault::Pause(Leader),
     Fault::Pause(Follower),
     Fault::Cut(Leader),
@@ -126,33 +113,33 @@ pub const FURTHER: [Fault; 31] = [
 ];
 
 /// Does it for so long, or for as long as it takes. False when this world lacks what it needs.
-pub async fn strike(world: &mut World, fault: Fault, long: Duration) -> Result<bool> {
+pub async fn strike(world: &mut ChaosFleet, fault: Fault, long: Duration) -> Result<bool> {
     match fault {
-        Fault::Kill(crowd) => kill::strike(world, crowd, long).await?,
-        Fault::RiseWithoutWitness => kill::all_to_rise_without_a_witness(world, long).await?,
-        Fault::Pause(who) => pause::strike(world, who, long).await?,
-        Fault::Cut(who) => partition::cut(world, who, long).await?,
-        Fault::Isolate(who) => partition::isolate(world, who, long).await?,
-        Fault::HearsNobody(who) => partition::hears_nobody(world, who, long).await?,
-        Fault::ReachesNobody(who) => partition::reaches_nobody(world, who, long).await?,
-        Fault::Bridge => partition::bridge(world, long).await?,
-        Fault::Flap(who) => partition::flap(world, who, long).await?,
-        Fault::SlowEverybody => links::slow(world, long).await,
-        Fault::StutterEverybody => links::stutter(world, long).await,
-        Fault::LosePackets => return packets::some(world, long).await,
-        Fault::LoseHost(who) => return packets::host(world, who, long).await,
-        Fault::HalfOpen(who) => links::half_open(world, who, long).await?,
-        Fault::Freeze(who) => links::freeze(world, who, long).await?,
-        Fault::FillDisk(who) => return disk::strike(world, who, long).await,
-        Fault::StallDisk(who) => disk_stall::strike(world, who, long).await?,
-        Fault::NoHandles(who) => handles::strike(world, who, long).await?,
-        Fault::Slow(who) => slow::strike(world, who, long).await?,
+        Fault::Kill(crowd) => node::kill::strike(world, crowd, long).await?,
+        Fault::RiseWithoutWitness => node::kill::all_to_rise_without_a_witness(world, long).await?,
+        Fault::Pause(who) => node::pause::strike(world, who, long).await?,
+        Fault::Cut(who) => network::partition::cut(world, who, long).await?,
+        Fault::Isolate(who) => network::partition::isolate(world, who, long).await?,
+        Fault::HearsNobody(who) => network::partition::hears_nobody(world, who, long).await?,
+        Fault::ReachesNobody(who) => network::partition::reaches_nobody(world, who, long).await?,
+        Fault::Bridge => network::partition::bridge(world, long).await?,
+        Fault::Flap(who) => network::partition::flap(world, who, long).await?,
+        Fault::SlowEverybody => network::degraded::slow(world, long).await,
+        Fault::StutterEverybody => network::degraded::stutter(world, long).await,
+        Fault::LosePackets => return network::packet_loss::some(world, long).await,
+        Fault::LoseHost(who) => return network::packet_loss::host(world, who, long).await,
+        Fault::HalfOpen(who) => network::degraded::half_open(world, who, long).await?,
+        Fault::Freeze(who) => network::degraded::freeze(world, who, long).await?,
+        Fault::FillDisk(who) => return disk::full::strike(world, who, long).await,
+        Fault::StallDisk(who) => disk::stall::strike(world, who, long).await?,
+        Fault::NoHandles(who) => node::file_descriptors::strike(world, who, long).await?,
+        Fault::Slow(who) => node::slow::strike(world, who, long).await?,
         Fault::ClockAlone(who, jump) => return clock::alone(world, who, jump, long).await,
         Fault::Clock(who, jump) => return clock::strike(world, who, jump, long).await,
         Fault::Replace(who) => return membership::replace(world, who).await,
-        Fault::RollingRestart => restart::rolling(&world.fleet).await?,
+        Fault::RollingRestart => node::restart::rolling(&world.fleet).await?,
         Fault::RotateCertificates => certificates::rotate(&world.fleet).await?,
-        Fault::FlipBit => return bit_flips::strike(world).await,
+        Fault::FlipBit => return disk::bit_flips::strike(world).await,
         Fault::Upgrade => return upgrade::rolling(&world.fleet).await,
     }
     Ok(true)

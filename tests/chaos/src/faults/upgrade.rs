@@ -1,9 +1,9 @@
-//! One node after the other restarts as the next release, the leader too, and the version rises with the last of them.
+//! Restarts each node in turn as the next release; the cluster version rises after the last.
 
 use anyhow::Result;
 use reeve_local::Fleet;
 
-use crate::release::{NEW, change, cluster, raised};
+use crate::mixed_version::{NEW, change, cluster, raised};
 
 /// False when that has been done already.
 pub async fn rolling(fleet: &Fleet) -> Result<bool> {

@@ -1,4 +1,4 @@
-//! What the registry acknowledged is there, on every node, once and as the last acknowledged wish left it.
+//! Every acknowledged command is applied exactly once on every node, and the last one determines the state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,25 +11,25 @@ use reeve_client::v1::{GetClusterRequest, ListOperationsRequest, ListTenantsRequ
 use reeve_local::{Fleet, until};
 
 use super::Mutant;
-use crate::history::{History, Wanted};
+use crate::history::{History, TenantAction};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What each node says, and a hash of all it knows.
 #[derive(Clone, Debug)]
-pub struct Seen {
-    pub nodes: Vec<View>,
+pub struct Observation {
+    pub nodes: Vec<NodeView>,
 }
 
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct NodeView {
     /// Tenant ids and states by slug; more than one would be one too many.
     pub tenants: BTreeMap<String, Vec<(String, State)>>,
     pub operations: Vec<String>,
     pub state_hash: String,
 }
 
-pub const MUTANTS: &[Mutant<Seen>] = &[
+pub const MUTANTS: &[Mutant<Observation>] = &[
     ("an acknowledged tenant is gone from one node", |seen| {
         seen.nodes[0].tenants.pop_first();
     }),
@@ -53,21 +53,21 @@ pub const MUTANTS: &[Mutant<Seen>] = &[
 ];
 
 /// Asks every node for everything, each at the freshest level.
-pub async fn observe(fleet: &Fleet) -> Result<Seen> {
+pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     let hashes = agreed(fleet).await?;
     let mut nodes = Vec::new();
     for (node, state_hash) in fleet.nodes().iter().zip(hashes) {
         let api = node.api();
-        nodes.push(View {
+        nodes.push(NodeView {
             tenants: tenants(&api).await?,
             operations: operations(&api).await?,
             state_hash,
         });
     }
-    Ok(Seen { nodes })
+    Ok(Observation { nodes })
 }
 
-pub fn judge(history: &History, seen: &Seen) -> Result<()> {
+pub fn judge(history: &History, seen: &Observation) -> Result<()> {
     for (n, view) in seen.nodes.iter().enumerate() {
         judge_view(history, view).with_context(|| format!("as node {} sees it", n + 1))?;
     }
@@ -79,7 +79,7 @@ pub fn judge(history: &History, seen: &Seen) -> Result<()> {
     Ok(())
 }
 
-fn judge_view(history: &History, view: &View) -> Result<()> {
+fn judge_view(history: &History, view: &NodeView) -> Result<()> {
     for (call, tenant, operation) in history.acked() {
         if !operation.is_empty() {
             ensure!(
@@ -95,8 +95,8 @@ fn judge_view(history: &History, view: &View) -> Result<()> {
             .unwrap_or_default();
         let wish = history.last_wish(&call.slug);
         match (wish, found) {
-            (Some(Wanted::Delete), []) => {}
-            (Some(Wanted::Delete), _) => bail!("{} was deleted and is there", call.slug),
+            (Some(TenantAction::Delete), []) => {}
+            (Some(TenantAction::Delete), _) => bail!("{} was deleted and is there", call.slug),
             (_, []) => bail!("{} was acknowledged and is gone", call.slug),
             (_, [(id, state)]) => {
                 ensure!(
@@ -106,7 +106,7 @@ fn judge_view(history: &History, view: &View) -> Result<()> {
                 );
                 let is_suspended = *state == State::Suspended;
                 ensure!(
-                    is_suspended == (wish == Some(Wanted::Suspend)),
+                    is_suspended == (wish == Some(TenantAction::Suspend)),
                     "{} is {state:?}",
                     call.slug
                 );
@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn an_honest_registry_passes_and_every_mutant_is_noticed() {
         let (tenant, operation) = ("t_0123456789ab".to_owned(), "op_0123456789abcdef".to_owned());
-        let view = View {
+        let view = NodeView {
             tenants: [("a".to_owned(), vec![(tenant.clone(), State::Active)])].into(),
             operations: vec![operation.clone()],
             state_hash: "00".into(),
@@ -205,15 +205,15 @@ mod tests {
             },
         };
         let calls = vec![
-            call(Wanted::Create, &operation),
-            call(Wanted::Suspend, ""),
-            call(Wanted::Resume, ""),
+            call(TenantAction::Create, &operation),
+            call(TenantAction::Suspend, ""),
+            call(TenantAction::Resume, ""),
         ];
         let history = History {
             calls,
             ..History::default()
         };
-        let seen = Seen { nodes: vec![view; 3] };
+        let seen = Observation { nodes: vec![view; 3] };
         super::super::hold("acked_commands_survive", &history, &seen, judge, MUTANTS).unwrap();
     }
 }

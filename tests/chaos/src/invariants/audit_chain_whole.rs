@@ -1,4 +1,4 @@
-//! Every acknowledged change has exactly one record, every chain is whole, and every node keeps the same.
+//! Every acknowledged change has exactly one audit record, and every chain is intact and equal on all nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The heads, and every record up to them as each node serves it.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct Observation {
     pub heads: BTreeMap<String, Head>,
     pub nodes: Vec<Shards>,
 }
@@ -25,7 +25,7 @@ pub struct Seen {
 /// Records in order, by shard.
 pub type Shards = BTreeMap<String, Vec<Record>>;
 
-pub const MUTANTS: &[Mutant<Seen>] = &[
+pub const MUTANTS: &[Mutant<Observation>] = &[
     ("one byte of a record was flipped", |seen| {
         if let Some(record) = longest(seen).and_then(|records| records.last_mut()) {
             let middle = record.canonical.len() / 2;
@@ -63,7 +63,7 @@ pub const MUTANTS: &[Mutant<Seen>] = &[
     }),
 ];
 
-fn longest(seen: &mut Seen) -> Option<&mut Vec<Record>> {
+fn longest(seen: &mut Observation) -> Option<&mut Vec<Record>> {
     seen.nodes
         .first_mut()?
         .values_mut()
@@ -80,7 +80,7 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
 }
 
 /// Learns the heads, then reads everything up to them from every node.
-pub async fn observe(fleet: &Fleet) -> Result<Seen> {
+pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     let listed = fleet
         .api()
         .audit()
@@ -112,7 +112,7 @@ pub async fn observe(fleet: &Fleet) -> Result<Seen> {
         }
         nodes.push(shards);
     }
-    Ok(Seen { heads, nodes })
+    Ok(Observation { heads, nodes })
 }
 
 /// Follows the shard as far as it was when its head was learnt.
@@ -135,7 +135,7 @@ async fn read(api: &Api, shard: &str, last: u64) -> Result<Vec<Record>> {
     Ok(records)
 }
 
-pub fn judge(history: &History, seen: &Seen) -> Result<()> {
+pub fn judge(history: &History, seen: &Observation) -> Result<()> {
     for (n, shards) in seen.nodes.iter().enumerate() {
         judge_node(history, &seen.heads, shards).with_context(|| format!("as node {} keeps it", n + 1))?;
     }

@@ -1,14 +1,14 @@
-//! The promises of this slice, one file each: what is observed, how it is judged, and what it must not miss.
+//! The invariants, one per file: what each observes, how it is checked, and the mutants it must detect.
 
 pub mod acked_commands_survive;
 pub mod audit_chain_whole;
 pub mod no_role_crosses;
 pub mod nodes_agree;
 pub mod operations_end;
+pub mod reads_report_staleness;
 pub mod resolve_never_names_a_fenced_host;
-pub mod revisions_name_one_change;
-pub mod stamps_go_forward;
-pub mod views_say_their_age;
+pub mod revisions_unique_and_ordered;
+pub mod timestamps_monotonic;
 
 use anyhow::{Result, ensure};
 

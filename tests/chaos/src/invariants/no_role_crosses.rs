@@ -10,8 +10,8 @@ use sqlx::Connection;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 
 use super::Mutant;
-use crate::history::{History, Wanted};
-use crate::workload::domain;
+use crate::history::{History, TenantAction};
+use crate::workloads::tenant_lifecycle::domain;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Tenants that try each other's doors; all of them would be a square of connections.
@@ -21,8 +21,8 @@ const REFUSED: &str = "28000";
 
 /// Every try to cross, and every right that would allow one.
 #[derive(Clone, Debug)]
-pub struct Seen {
-    pub tries: Vec<Try>,
+pub struct Observation {
+    pub tries: Vec<LoginAttempt>,
     /// Rows in a tenant's database that carry another's mark.
     pub strangers: i64,
     /// Grants and memberships between tenants, as PostgreSQL's own catalogues tell them.
@@ -31,13 +31,13 @@ pub struct Seen {
 
 /// A connection with one tenant's password to a database: an SQLSTATE, or empty when it was let in.
 #[derive(Clone, Debug)]
-pub struct Try {
+pub struct LoginAttempt {
     pub from: String,
     pub to: String,
     pub code: String,
 }
 
-pub const MUTANTS: &[Mutant<Seen>] = &[
+pub const MUTANTS: &[Mutant<Observation>] = &[
     ("one tenant was let into another's database", |seen| {
         if let Some(tried) = seen.tries.iter_mut().find(|tried| tried.from != tried.to) {
             tried.code.clear();
@@ -66,14 +66,19 @@ pub const MUTANTS: &[Mutant<Seen>] = &[
 ];
 
 /// Lets every tenant try every other's door.
-pub async fn observe(fleet: &Fleet, history: &History) -> Result<Seen> {
+pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
     let service = fleet
         .service_client(&format!("crossing-{:08x}", rand::random::<u32>()), &[])
         .await?;
     let mut slugs: Vec<&str> = history.acked().map(|(call, ..)| call.slug.as_str()).collect();
     slugs.sort_unstable();
     slugs.dedup();
-    slugs.retain(|slug| matches!(history.last_wish(slug), Some(Wanted::Create | Wanted::Resume)));
+    slugs.retain(|slug| {
+        matches!(
+            history.last_wish(slug),
+            Some(TenantAction::Create | TenantAction::Resume)
+        )
+    });
     slugs.truncate(TENANTS_MAX);
 
     let mut held = Vec::new();
@@ -104,7 +109,7 @@ pub async fn observe(fleet: &Fleet, history: &History) -> Result<Seen> {
     for (from, own, credential) in &held {
         for (to, other, _) in &held {
             let code = knock(own, credential, other).await?;
-            tries.push(Try {
+            tries.push(LoginAttempt {
                 from: from.clone(),
                 to: to.clone(),
                 code,
@@ -116,7 +121,7 @@ pub async fn observe(fleet: &Fleet, history: &History) -> Result<Seen> {
         let found = agent.postgres().ask("postgres", RIGHTS).await?;
         rights.extend(found.lines().map(str::to_owned));
     }
-    Ok(Seen {
+    Ok(Observation {
         tries,
         strangers,
         rights,
@@ -156,7 +161,7 @@ async fn knock(own: &Resolution, credential: &GetCredentialResponse, other: &Res
     }
 }
 
-pub fn judge(_history: &History, seen: &Seen) -> Result<()> {
+pub fn judge(_history: &History, seen: &Observation) -> Result<()> {
     ensure!(
         seen.tries.iter().any(|tried| tried.from != tried.to),
         "nobody tried to cross"
@@ -191,12 +196,12 @@ mod tests {
 
     #[test]
     fn honest_walls_pass_and_every_mutant_is_noticed() {
-        let tried = |from: &str, to: &str, code: &str| Try {
+        let tried = |from: &str, to: &str, code: &str| LoginAttempt {
             from: from.into(),
             to: to.into(),
             code: code.into(),
         };
-        let seen = Seen {
+        let seen = Observation {
             tries: vec![
                 tried("a", "a", ""),
                 tried("a", "b", REFUSED),

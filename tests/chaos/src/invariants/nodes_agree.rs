@@ -1,4 +1,4 @@
-//! When all is healed, every node comes to the same entry of the log and to the same hash of its State.
+//! After all faults are healed, every node reaches the same log entry and the same state hash.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use reeve_client::v1::GetClusterRequest;
 use reeve_local::{Fleet, until};
 
-use crate::broken::Broken;
+use crate::violation::Violation;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 /// What a node finds in its folder that was stopped because its State was not the others'.
@@ -34,9 +34,10 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
             .windows(2)
             .any(|pair| pair[0].0 == pair[1].0 && pair[0].1 != pair[1].1);
         if apart {
-            return Ok(Some(Err(
-                Broken(format!("one entry, and two States: {seen:?}")).into()
-            )));
+            return Ok(Some(Err(Violation(format!(
+                "one entry, and two States: {seen:?}"
+            ))
+            .into())));
         }
         Ok(seen.windows(2).all(|pair| pair[0] == pair[1]).then_some(Ok(())))
     })
@@ -45,7 +46,7 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
 
 /// Whether the nodes' own comparison has stopped one of them.
 pub fn strayed(fleet: &Fleet) -> Option<anyhow::Error> {
-    let condemned = |id: u64| Broken(format!("node {id} was stopped: its State was not the others'"));
+    let condemned = |id: u64| Violation(format!("node {id} was stopped: its State was not the others'"));
     let mut nodes = fleet.nodes().iter();
     let odd = nodes.find(|node| node.data_dir().join(CONDEMNED).exists())?;
     Some(condemned(odd.id()).into())

@@ -1,4 +1,4 @@
-//! Every operation ends done or undone, or says which person it waits for; and what it ended leaves no orphan.
+//! Every operation completes, rolls back or reports what it waits for, and leaves no orphans.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +15,8 @@ const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Operations, and what PostgreSQL holds beside what the registry knows.
 #[derive(Clone, Debug)]
-pub struct Seen {
-    pub operations: Vec<Ended>,
+pub struct Observation {
+    pub operations: Vec<OperationStatus>,
     /// Tenants on the roll.
     pub tenants: BTreeSet<String>,
     /// Databases and roles in PostgreSQL, by the tenant they belong to.
@@ -24,13 +24,13 @@ pub struct Seen {
 }
 
 #[derive(Clone, Debug)]
-pub struct Ended {
+pub struct OperationStatus {
     pub id: String,
     pub state: State,
     pub waits_for: String,
 }
 
-pub const MUTANTS: &[Mutant<Seen>] = &[
+pub const MUTANTS: &[Mutant<Observation>] = &[
     ("an operation still runs", |seen| set_last(seen, State::Running)),
     ("an operation is stuck and says nothing", |seen| {
         set_last(seen, State::Stuck)
@@ -46,9 +46,9 @@ pub const MUTANTS: &[Mutant<Seen>] = &[
     }),
 ];
 
-fn set_last(seen: &mut Seen, state: State) {
+fn set_last(seen: &mut Observation, state: State) {
     if let Some(last) = seen.operations.last_mut() {
-        *last = Ended {
+        *last = OperationStatus {
             id: last.id.clone(),
             state,
             waits_for: String::new(),
@@ -57,7 +57,7 @@ fn set_last(seen: &mut Seen, state: State) {
 }
 
 /// Waits until nothing runs any more, then looks.
-pub async fn observe(fleet: &Fleet) -> Result<Seen> {
+pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     let operations = until("all operations to end", PATIENCE, async || {
         let asked = ListOperationsRequest {
             page_size: 1000,
@@ -73,7 +73,7 @@ pub async fn observe(fleet: &Fleet) -> Result<Seen> {
         Ok(listed.iter().all(tenants::has_ended).then_some(listed))
     })
     .await?;
-    let ended = |operation: &reeve_client::v1::Operation| Ended {
+    let ended = |operation: &reeve_client::v1::Operation| OperationStatus {
         id: operation.id.clone(),
         state: operation.state(),
         waits_for: format!("{}{}", operation.waits_for, operation.detail),
@@ -94,7 +94,7 @@ pub async fn observe(fleet: &Fleet) -> Result<Seen> {
         let found = agent.postgres().ask("postgres", THINGS).await?;
         things.extend(found.lines().map(str::to_owned));
     }
-    Ok(Seen {
+    Ok(Observation {
         operations: operations.iter().map(ended).collect(),
         tenants: listed.into_iter().map(|tenant| tenant.id).collect(),
         things,
@@ -106,7 +106,7 @@ const THINGS: &str = "SELECT DISTINCT substr(name, 1, 14) FROM (
     SELECT datname::text AS name FROM pg_database UNION ALL SELECT rolname::text FROM pg_roles
 ) AS named WHERE name ~ '^t_[0-9a-f]{12}'";
 
-pub fn judge(history: &History, seen: &Seen) -> Result<()> {
+pub fn judge(history: &History, seen: &Observation) -> Result<()> {
     for (call, _, operation) in history.acked().filter(|(_, _, operation)| !operation.is_empty()) {
         let found = seen.operations.iter().find(|ended| ended.id == operation);
         let ended = found.with_context(|| format!("{operation} of {} is not known", call.slug))?;
@@ -142,13 +142,13 @@ pub fn judge(history: &History, seen: &Seen) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Call, Outcome, Wanted};
+    use crate::history::{Call, Outcome, TenantAction};
 
     #[test]
     fn an_honest_end_passes_and_every_mutant_is_noticed() {
         let (tenant, operation) = ("t_0123456789ab".to_owned(), "op_0123456789abcdef".to_owned());
-        let seen = Seen {
-            operations: vec![Ended {
+        let seen = Observation {
+            operations: vec![OperationStatus {
                 id: operation.clone(),
                 state: State::Done,
                 waits_for: String::new(),
@@ -157,7 +157,7 @@ mod tests {
             things: [tenant.clone()].into(),
         };
         let call = Call {
-            wanted: Wanted::Create,
+            wanted: TenantAction::Create,
             slug: "a".into(),
             request_id: "r".into(),
             outcome: Outcome::Acked { tenant, operation },

@@ -1,9 +1,9 @@
-//! No answer names a host whose fence its own revision includes; a linearizable one names none at all.
+//! No resolve returns a host that is fenced at its revision; a linearizable one returns no fenced host.
 
 use anyhow::{Result, ensure};
 
 use super::Mutant;
-use crate::history::{Answer, Fence, History, Level};
+use crate::history::{Fence, History, Level, ResolveRecord};
 
 /// What is read is the history itself.
 pub const MUTANTS: &[Mutant<History>] = &[
@@ -32,7 +32,7 @@ pub const MUTANTS: &[Mutant<History>] = &[
 fn plant(history: &mut History, level: Level, asked: u64, revision: u64, fence: &Fence) {
     let hosts = vec!["127.0.0.1:5432".to_owned()];
     let revision = Some(revision);
-    history.answers.push(Answer {
+    history.answers.push(ResolveRecord {
         node: 1,
         level,
         asked,
@@ -85,7 +85,7 @@ mod tests {
 
     /// Asked before, behind and after one fence, by nodes that are late to different degrees.
     fn honest() -> History {
-        let answer = |level, asked, revision, hosts: &[&str]| Answer {
+        let answer = |level, asked, revision, hosts: &[&str]| ResolveRecord {
             node: 1,
             level,
             asked,

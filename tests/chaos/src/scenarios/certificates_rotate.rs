@@ -1,20 +1,19 @@
-//! Every node's certificate is renewed while services call, and all connections between nodes are made anew with it:
-//! not one call fails.
+//! Every node's certificate is renewed and all peer connections are reopened: no client call fails.
 
 use anyhow::{Result, ensure};
 use reeve_local::Fleet;
 
-use crate::callers::Callers;
+use crate::chaos_fleet::registry;
 use crate::faults::certificates;
 use crate::invariants::nodes_agree;
-use crate::world::registry;
+use crate::workloads::availability::AvailabilityWorkload;
 
 const CALLERS: usize = 3;
 
 pub async fn play() -> Result<()> {
     let fleet = registry().start().await?;
     let before = chains(&fleet)?;
-    let mut callers = Callers::begin(&fleet, vec![fleet.addresses(); CALLERS]).await?;
+    let mut callers = AvailabilityWorkload::begin(&fleet, vec![fleet.addresses(); CALLERS]).await?;
     callers.progress().await?;
     for _ in 0..2 {
         certificates::rotate(&fleet).await?;

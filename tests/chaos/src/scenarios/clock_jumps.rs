@@ -1,19 +1,20 @@
-//! The clock of the leader, then of a follower, is an hour ahead or behind, and comes back: the roll's own clock never
-//! runs back, requests are remembered, answers are as from one copy.
+//! The leader's clock, then a follower's, jumps by an hour and returns.
+//!
+//! The state machine's clock never goes back, request ids are still deduplicated, and responses stay linearizable.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 
+use crate::chaos_fleet::NodeRole::{Follower, Leader};
+use crate::chaos_fleet::{ChaosFleet, registry};
 use crate::faults::Fault;
 use crate::faults::clock::HOUR_S;
 use crate::faults::clock::Jump::{Ahead, Back};
-use crate::invariants::{audit_chain_whole, stamps_go_forward};
-use crate::world::Who::{Follower, Leader};
-use crate::world::{World, registry};
+use crate::invariants::{audit_chain_whole, timestamps_monotonic};
 
 pub async fn play() -> Result<()> {
-    let mut world = World::with_clocks(registry(), 21).await?;
+    let mut world = ChaosFleet::with_clocks(registry(), 21).await?;
     let faults = [
         Fault::Clock(Leader, Ahead),
         Fault::Clock(Leader, Back),
@@ -21,7 +22,7 @@ pub async fn play() -> Result<()> {
         Fault::Clock(Follower, Back),
     ];
     super::on(&mut world, 21, &faults).await?;
-    let newest_ms = stamps_go_forward::judge(&audit_chain_whole::observe(&world.fleet).await?)?;
+    let newest_ms = timestamps_monotonic::judge(&audit_chain_whole::observe(&world.fleet).await?)?;
     // All nodes were two hours ahead of this process for a while; otherwise no clock was moved.
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
     let ahead_ms = newest_ms.saturating_sub(now_ms);

@@ -1,5 +1,4 @@
-//! A thousand clients raise one number at once, each only if nobody else did meanwhile: it has been raised exactly as
-//! often as they were told.
+//! A thousand clients increment one counter by compare-and-set: it matches the acknowledged increments.
 
 use std::sync::Arc;
 
@@ -8,10 +7,10 @@ use futures::future::join_all;
 use reeve_client::v1::read_level::{Level, Linearizable};
 use reeve_client::v1::{GetTenantRequest, ReadLevel, Tenant, UpdateTenantRequest};
 use reeve_client::{Error, grpc::Api};
-use reeve_local::{hand, tenants};
+use reeve_local::{fake_agent, tenants};
 use tonic::{Request, Status};
 
-use crate::world::registry;
+use crate::chaos_fleet::registry;
 
 const CLIENTS: usize = 1_000;
 const REGION: &str = "vn";
@@ -23,7 +22,7 @@ const TURNS: u64 = 3;
 
 pub async fn play() -> Result<()> {
     let fleet = registry().start().await?;
-    let _hands = hand::region(&fleet, REGION, 1).await?;
+    let _hands = fake_agent::region(&fleet, REGION, 1).await?;
     let order = tenants::order("hot", "hot.example", REGION, "ehr");
     let made = tenants::create(fleet.api(), order).await?;
     tenants::ended(fleet.api(), &made.id, PATIENCE).await?;
@@ -51,13 +50,13 @@ pub async fn play() -> Result<()> {
 
 /// How often it won, and how often it does not know.
 #[derive(Default)]
-struct Raised {
+struct IncrementCounts {
     told: u64,
     unknown: u64,
 }
 
-async fn raise(api: Api, tenant: Arc<str>) -> Result<Raised> {
-    let mut raised = Raised::default();
+async fn raise(api: Api, tenant: Arc<str>) -> Result<IncrementCounts> {
+    let mut raised = IncrementCounts::default();
     for _ in 0..TURNS {
         let (value, etag) = match get(&api, &tenant).await {
             Ok(seen) => seen,

@@ -1,13 +1,13 @@
-//! A flood of calls costs its caller and nobody else: the leader leads on, and others' changes are acknowledged.
+//! A flood of calls slows only its sender: the leader stays, and other clients' changes are acknowledged.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use reeve_chaos::broken::{Broken, is_broken};
-use reeve_chaos::flood::Flood;
 use reeve_chaos::invariants::nodes_agree;
-use reeve_chaos::memory::resident_bytes;
+use reeve_chaos::probes::memory::resident_bytes;
+use reeve_chaos::violation::{Violation, is_broken};
+use reeve_chaos::workloads::flood::Flood;
 use reeve_client::grpc::Api;
 use reeve_client::v1::{GetClusterRequest, GetClusterResponse, Role};
 use reeve_local::{Builder, Fleet, until};
@@ -80,7 +80,7 @@ async fn play(fleet: &Fleet) -> Result<()> {
 
     if (before.term, before.leader_id) != (after.term, after.leader_id) {
         let (was, is) = ((before.term, before.leader_id), (after.term, after.leader_id));
-        bail!(Broken(format!("(term, leader) was {was:?} and became {is:?}")));
+        bail!(Violation(format!("(term, leader) was {was:?} and became {is:?}")));
     }
     in_time.context("the writer waits without end")??;
     ensure!(

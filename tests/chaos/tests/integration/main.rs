@@ -1,25 +1,17 @@
 //! Fault injection against real processes.
 
-// Fixtures.
-mod held;
-
-// Tests.
-mod bucket;
-mod compare;
-mod corruption;
 mod disk;
-mod disk_full;
-mod first_tenants;
-mod flood;
-mod kill_matrix;
-mod linear;
-mod many_watchers;
-mod once;
-mod power_cut;
-mod promises;
-mod recovering;
-mod rotation;
-mod scenarios;
-mod two_commands;
-mod upgrade;
+mod operations;
 mod watch;
+mod demo_and_dev;
+mod divergence;
+mod end_to_end;
+mod flood;
+mod idempotency;
+mod invariants;
+mod isolated_restart;
+mod linearizability;
+mod power_cut;
+mod s3_backups;
+mod scenarios;
+mod upgrade;

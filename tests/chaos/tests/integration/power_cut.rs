@@ -1,4 +1,4 @@
-//! Everything dies at once, nodes, agents and PostgreSQL, and comes back from its folders.
+//! All nodes, agents and PostgreSQL instances are killed at once and recover from their data folders.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use reeve_chaos::cluster::{self, REGIONS};
 use reeve_chaos::history::Recorder;
 use reeve_chaos::invariants::{acked_commands_survive, audit_chain_whole, operations_end};
-use reeve_chaos::workload::{Story, domain};
+use reeve_chaos::workloads::tenant_lifecycle::{TenantLifecycle, domain};
 use reeve_client::Access;
 use reeve_local::Fleet;
 
@@ -20,9 +20,9 @@ async fn what_was_acknowledged_is_there_after_a_power_cut() -> Result<()> {
     let recorder = Recorder::default();
     let fleet = start().await?;
     let stories: Vec<_> = (0..REGIONS.len())
-        .map(|n| Story::new(fleet.api(), &recorder, "cut", n))
+        .map(|n| TenantLifecycle::new(fleet.api(), &recorder, "cut", n))
         .collect();
-    try_join_all(stories.iter().map(Story::create)).await?;
+    try_join_all(stories.iter().map(TenantLifecycle::create)).await?;
     let slugs: Vec<String> = stories.iter().map(|story| story.slug.clone()).collect();
     for slug in &slugs {
         let sql = "INSERT INTO note (hospital, text) VALUES ($1, $2)";

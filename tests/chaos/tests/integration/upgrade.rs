@@ -1,25 +1,26 @@
-//! A registry is upgraded node by node, and nothing is lost on the way: what is new waits until every node can follow,
-//! and a node that cannot follow stops instead of guessing.
+//! A rolling upgrade loses nothing, and new commands wait until every node supports them.
+//!
+//! A node that does not support the cluster version stops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use reeve_chaos::chaos_fleet::registry;
 use reeve_chaos::invariants::audit_chain_whole;
-use reeve_chaos::metrics::metric;
-use reeve_chaos::registers::Registers;
-use reeve_chaos::release::{
+use reeve_chaos::mixed_version::{
     NEW, OLD, PROGRAM, RELEASE, change, cluster, gives_up, old, raised, raises, refuses_new, same_everywhere,
     watch,
 };
-use reeve_chaos::steady::{Steady, create_region};
-use reeve_chaos::storm::Played;
-use reeve_chaos::world::registry;
+use reeve_chaos::nemesis::RunHistory;
+use reeve_chaos::probes::metrics::metric;
+use reeve_chaos::workloads::registers::Registers;
+use reeve_chaos::workloads::steady::{SteadyWorkload, create_region};
 use reeve_client::v1::{ErrorReason, Role, TransferLeaderRequest};
 use reeve_client::{Error, grpc::reason, request_id};
 use reeve_domain::version::OLDEST;
-use reeve_local::{Fleet, Mode, until};
+use reeve_local::{Fleet, ProxyMode, until};
 use reeve_pki::KeyRequest;
 
 const REGISTERS: usize = 3;
@@ -39,7 +40,7 @@ async fn an_upgrade_node_by_node_costs_nothing_and_what_is_new_waits_for_the_las
     let old_left = Arc::new(AtomicUsize::new(3));
     let mut players = registers.play(6, 11, &is_over);
     let mut watching = watch(&fleet, &old_left, &is_over);
-    let steady = Steady::begin(&fleet)?;
+    let steady = SteadyWorkload::begin(&fleet)?;
 
     for id in 1..=3 {
         if id == 3 {
@@ -69,7 +70,7 @@ async fn an_upgrade_node_by_node_costs_nothing_and_what_is_new_waits_for_the_las
     while let Some(rose_early) = watching.join_next().await {
         ensure!(!rose_early?, "the version rose while an old node was left");
     }
-    let played = Played {
+    let played = RunHistory {
         seen: registers.end(&fleet).await?,
         glances: registers.glances(),
     };
@@ -84,7 +85,7 @@ async fn an_upgrade_node_by_node_costs_nothing_and_what_is_new_waits_for_the_las
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn until_the_version_rises_the_way_back_is_open() -> Result<()> {
     let fleet = old().start().await?;
-    let steady = Steady::begin(&fleet)?;
+    let steady = SteadyWorkload::begin(&fleet)?;
     for (id, release) in [(1, NEW), (2, NEW), (2, OLD), (1, OLD)] {
         change(&fleet, id, release).await?;
         ensure!(cluster(fleet.node(id)?).await?.cluster_version == OLD);
@@ -253,8 +254,8 @@ async fn a_read_that_misses_what_was_acknowledged_is_found() -> Result<()> {
     // It shows when a read comes between an acknowledgement and what this node hears of it: one of them hears late.
     let leader = fleet.leader().await?.id();
     let late = leader % 3 + 1;
-    fleet.hops().set_between(leader, late, Mode::Delay(BETWEEN));
-    let steady = Steady::begin_apart(&fleet)?;
+    fleet.hops().set_between(leader, late, ProxyMode::Delay(BETWEEN));
+    let steady = SteadyWorkload::begin_apart(&fleet)?;
     until("a reader to notice", 3 * PATIENCE, async || {
         Ok((steady.has_failed() || steady.acknowledged() > ENOUGH).then_some(()))
     })

@@ -1,4 +1,4 @@
-//! The peer: an etcd of three nodes on the same disk, mutual TLS between all, certificates of our own making.
+//! Runs a three-node etcd on the same disk with mutual TLS, and puts load on it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

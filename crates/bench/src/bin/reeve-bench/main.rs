@@ -1,25 +1,20 @@
-//! `make bench`: a registry and an etcd of three nodes each, on this machine, measured in turns.
+//! `make bench`: measures a registry and an etcd of three nodes each on this machine, in alternating rounds.
 //!
-//! ```text
-//! Registry (ours) ─┐                 ┌─► rounds: empty · resolve · write      etcd, ours, etcd, ours, …
-//! Etcd (the peer) ─┴─► both stay up ─┼─► watch
-//!                                    └─► kills: the leader, over and over ─┬─► Summary ─► draw (SVG)
-//! scale: many tenants, in a registry of their own ───────────────────────────┘
-//! profile: perf on the nodes, in a registry of their own ─► CPU shares, folded stacks
-//! train: a little of every load, before the registry is built for the last time
-//! ```
+//! `rounds`, `watchers` and `leader_kills` use both clusters. `scale`, `profile` and `pgo_training` each start a
+//! registry of
+//! their own.
 
-mod copies;
-mod draw;
 mod etcd;
-mod kills;
+mod leader_kills;
 mod perf;
+mod pgo_training;
 mod plan;
+mod plot_files;
 mod profile;
 mod registry;
 mod rounds;
 mod scale;
-mod train;
+mod tenant_copies;
 mod watchers;
 
 use std::path::{Path, PathBuf};
@@ -148,12 +143,12 @@ async fn interrupted() -> Result<()> {
 
 async fn run(args: &Args) -> Result<()> {
     if let (Some(summary), Some(to)) = (&args.plot, &args.to) {
-        return draw::run(summary, to);
+        return plot_files::run(summary, to);
     }
     let bin_dir = args.bin_dir.as_ref().context("--bin-dir is missing")?;
     let program = bin_dir.join("reeve-registry");
     if args.train {
-        return train::run(&Plan::of(args, String::new()), &program).await;
+        return pgo_training::run(&Plan::of(args, String::new()), &program).await;
     }
     let out = args.out.as_ref().context("--out is missing")?;
     let plan = Plan::of(args, etcd::version(&args.etcd)?);
@@ -212,7 +207,7 @@ async fn beside_etcd(args: &Args, plan: &Plan, program: PathBuf) -> Result<Vec<(
         rows.extend(watchers::run(plan, &registry, &etcd).await?);
     }
     if wanted(Part::Kills) {
-        rows.extend(kills::run(plan, &registry, &etcd).await?);
+        rows.extend(leader_kills::run(plan, &registry, &etcd).await?);
     }
     registry.shutdown().await?;
     Ok(rows)
@@ -230,10 +225,10 @@ fn keep(summary: &Summary, out: &Path) -> Result<()> {
     std::fs::create_dir_all(dir).with_context(at)?;
     std::fs::write(out.with_extension("md"), summary.markdown()).with_context(at)?;
     let rounds = serde_json::to_string_pretty(&summary.rounds())?;
-    std::fs::write(out.with_file_name(draw::ROUNDS), rounds).with_context(at)?;
+    std::fs::write(out.with_file_name(plot_files::ROUNDS), rounds).with_context(at)?;
     std::fs::write(out, serde_json::to_string_pretty(summary)?).with_context(at)?;
     println!("{}\n\n{}", summary.table(), out.display());
-    draw::run(out, dir)
+    plot_files::run(out, dir)
 }
 
 /// Progress goes beside the results.

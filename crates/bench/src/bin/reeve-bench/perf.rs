@@ -1,4 +1,4 @@
-//! Linux' profiler, as a program beside us.
+//! Runs Linux's `perf` to record the nodes' stacks.
 
 use std::path::PathBuf;
 use std::process::Output;

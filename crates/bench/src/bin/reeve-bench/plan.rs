@@ -1,4 +1,4 @@
-//! How much is measured, for how long.
+//! The sizes and durations of a run's loads.
 
 use std::num::NonZeroU32;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the nodes do while they are busy: one load after the other, and nobody else on the machine.
+//! Records a CPU profile of the nodes under each load in turn.
 
 use std::path::Path;
 
@@ -14,15 +14,15 @@ use crate::registry::Registry;
 use crate::say;
 
 /// In the order in which they are put: a column of the table, and the end of a file's name.
-const LOADS: [(What, &str, &str); 3] = [
-    (What::Write, "write", "write"),
+const LOADS: [(Workload, &str, &str); 3] = [
+    (Workload::Write, "write", "write"),
     (
-        What::Resolve(resolve::Level::Bounded),
+        Workload::Resolve(resolve::Level::Bounded),
         "resolve, bounded",
         "resolve-bounded",
     ),
     (
-        What::Resolve(resolve::Level::Linearizable),
+        Workload::Resolve(resolve::Level::Linearizable),
         "resolve, linearizable",
         "resolve-linearizable",
     ),
@@ -31,7 +31,7 @@ const LOADS: [(What, &str, &str); 3] = [
 const ATTEMPTS_MAX: usize = 3;
 
 #[derive(Clone, Copy)]
-enum What {
+enum Workload {
     Write,
     Resolve(resolve::Level),
 }
@@ -70,7 +70,13 @@ pub async fn run(plan: &Plan, program: &Path, to: &Path, call_graph: &str) -> Re
 }
 
 /// perf gives up now and then on a busy machine, without a word; the load is put anew then.
-async fn recorded(perf: &Perf, plan: &Plan, registry: &Registry, what: What, file: &str) -> Result<Stacks> {
+async fn recorded(
+    perf: &Perf,
+    plan: &Plan,
+    registry: &Registry,
+    what: Workload,
+    file: &str,
+) -> Result<Stacks> {
     for attempt in 1..ATTEMPTS_MAX {
         match once(perf, plan, registry, what, file, attempt).await {
             Ok(stacks) => return Ok(stacks),
@@ -85,7 +91,7 @@ async fn once(
     perf: &Perf,
     plan: &Plan,
     registry: &Registry,
-    what: What,
+    what: Workload,
     file: &str,
     attempt: usize,
 ) -> Result<Stacks> {
@@ -106,14 +112,14 @@ async fn once(
 }
 
 /// What one principal has changed is remembered, and bounded: each attempt has its own.
-async fn loaded(plan: &Plan, registry: &Registry, what: What, attempt: usize) -> Result<Tally> {
+async fn loaded(plan: &Plan, registry: &Registry, what: Workload, attempt: usize) -> Result<Tally> {
     Ok(match what {
-        What::Write => {
+        Workload::Write => {
             let writer = registry.target_as(&format!("profiled-{attempt}")).await?;
             let channels = writer.channels(CONNECTIONS)?;
             write::measure(&channels, registry.changes.clone(), &plan.profiled_writing()).await
         }
-        What::Resolve(level) => {
+        Workload::Resolve(level) => {
             let channels = registry.target().await?.channels(CONNECTIONS)?;
             resolve::measure(
                 &channels,

@@ -1,4 +1,4 @@
-//! Ours: three nodes as `cluster init` makes them, and tenants whose databases are only on the roll.
+//! Runs a three-node registry whose tenants have fake agents and no databases.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use reeve_client::v1::{ResolveRequest, Role, Tenant};
 use reeve_client::{Credentials, grpc::reason, v1};
 use reeve_load::target::Target;
 use reeve_load::{resolve, write};
-use reeve_local::{Binaries, Fleet, Node, hand, tenants, until};
+use reeve_local::{Binaries, Fleet, Node, fake_agent, tenants, until};
 use tokio::task::JoinSet;
 use toml::Table;
 
@@ -37,7 +37,7 @@ pub struct Registry {
 impl Registry {
     pub async fn start(program: PathBuf, count: usize) -> Result<Registry> {
         let fleet = fleet(&program, "bench").await?;
-        let hands = hand::region(&fleet, REGION, HANDS).await?;
+        let hands = fake_agent::region(&fleet, REGION, HANDS).await?;
         onboard(&fleet, count).await?;
         let target = Target::new(fleet.addresses(), fleet.admin().clone())?;
         let tenants = target.tenants().await?;

@@ -1,4 +1,4 @@
-//! The rounds: everything once, the peer and ours in turns, and again.
+//! Measures resolves and writes in rounds that alternate between Reeve and etcd.
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ use crate::say;
 
 /// What the rounds have brought.
 #[derive(Default)]
-struct Book {
+struct RoundSamples {
     per_second: Samples,
     median_ms: Samples,
     p99_ms: Samples,
@@ -25,7 +25,7 @@ struct Book {
     failed: Samples,
 }
 
-impl Book {
+impl RoundSamples {
     /// Makes one measurement and enters it, with what it cost these processes; one without any good call ends everything.
     async fn enter(
         &mut self,
@@ -57,7 +57,7 @@ impl Book {
     }
 
     /// Enters all turns of a round as one measurement.
-    fn sum_up(&mut self, series: &str, turns: &Book) {
+    fn sum_up(&mut self, series: &str, turns: &RoundSamples) {
         let mean = |samples: &Samples| {
             let all = samples.of(series);
             all.iter().sum::<f64>() / all.len() as f64
@@ -104,7 +104,7 @@ fn putting(in_flight: usize) -> String {
 }
 
 pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&'static str, Row)>> {
-    let mut book = Book::default();
+    let mut book = RoundSamples::default();
     for round in 1..=plan.rounds {
         say(&format!("round {round} of {}", plan.rounds));
         read(&mut book, plan, registry, etcd).await?;
@@ -125,7 +125,7 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
 
 /// Ours stands between the two that it is compared with. The empty call and a resolve differ by less than a shared machine
 /// does from one five seconds to the next, so those two take turns.
-async fn read(book: &mut Book, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
+async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
     let (load, (turn, count), pids) = (plan.reading(), plan.reading_in_turns(), registry.pids());
     let levels = [
         (resolve::Level::Bounded, BOUNDED, SERIALIZABLE_GET),
@@ -139,7 +139,7 @@ async fn read(book: &mut Book, plan: &Plan, registry: &Registry, etcd: &Etcd) ->
         let channels = registry.target().await?.channels(CONNECTIONS)?;
         let resolves = |load| resolve::measure(&channels, registry.claims.clone(), level, load);
         book.enter(ours, &pids, resolves(&load)).await?;
-        let (mut turns, (resolving, nothing)) = (Book::default(), in_turns(ours));
+        let (mut turns, (resolving, nothing)) = (RoundSamples::default(), in_turns(ours));
         for _ in 0..count {
             turns.enter(&resolving, &pids, resolves(&turn)).await?;
             turns
@@ -154,7 +154,12 @@ async fn read(book: &mut Book, plan: &Plan, registry: &Registry, etcd: &Etcd) ->
 
 /// Each at the same part of what it reaches right before: a minute later a shared machine may be a third slower, and 70 % are
 /// then more than all.
-async fn read_by_the_clock(book: &mut Book, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
+async fn read_by_the_clock(
+    book: &mut RoundSamples,
+    plan: &Plan,
+    registry: &Registry,
+    etcd: &Etcd,
+) -> Result<()> {
     let clients = etcd.clients(CONNECTIONS).await?;
     let reached = etcd::get(&clients, &etcd.keys, true, &plan.reading()).await;
     let load = plan.open_loop(reached.per_second(), None);
@@ -171,7 +176,7 @@ async fn read_by_the_clock(book: &mut Book, plan: &Plan, registry: &Registry, et
 
 /// Likewise, of what the round has just reached: a registry has no room to remember more writes.
 async fn write_by_the_clock(
-    book: &mut Book,
+    book: &mut RoundSamples,
     plan: &Plan,
     registry: &Registry,
     etcd: &Etcd,
@@ -195,7 +200,7 @@ fn in_turns(ours: &str) -> (String, String) {
 }
 
 async fn rows(
-    book: &Book,
+    book: &RoundSamples,
     plan: &Plan,
     registry: &Registry,
     etcd: &Etcd,
@@ -245,7 +250,7 @@ async fn rows(
     Ok(rows)
 }
 
-fn latencies(book: &Book, settings: impl Fn(usize) -> Settings) -> Result<Vec<(&'static str, Row)>> {
+fn latencies(book: &RoundSamples, settings: impl Fn(usize) -> Settings) -> Result<Vec<(&'static str, Row)>> {
     let keys = [
         ["write_1_p50_ms", "write_1_p99_ms"],
         ["write_16_p50_ms", "write_16_p99_ms"],
@@ -263,7 +268,7 @@ fn latencies(book: &Book, settings: impl Fn(usize) -> Settings) -> Result<Vec<(&
     Ok(rows)
 }
 
-fn open_rows(book: &Book, plan: &Plan) -> Result<Vec<(&'static str, Row)>> {
+fn open_rows(book: &RoundSamples, plan: &Plan) -> Result<Vec<(&'static str, Row)>> {
     let keys = [
         [
             "open_loop_resolve_70_p50_ms",

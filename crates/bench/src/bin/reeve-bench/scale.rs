@@ -1,4 +1,4 @@
-//! Many tenants: what each takes in memory, how soon a node is back, and whether anybody waits for a snapshot.
+//! Measures a registry with many tenants: memory, restart time, listing, snapshots and catch-up.
 //!
 //! ```text
 //! a registry of its own ─► load (API, hands) ─► lists ─► all restarted ─► writes without and with snapshots ─► one away ─► all restarted
@@ -10,8 +10,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use reeve_bench::memory;
-use reeve_bench::pairing::Pairing;
+use reeve_bench::pairing::Comparison;
+use reeve_bench::process_stats;
 use reeve_bench::summary::{Row, Settings, Unit};
 use reeve_client::v1::read_level::Level;
 use reeve_client::v1::{
@@ -23,11 +23,11 @@ use reeve_load::driver::Load;
 use reeve_load::tally::Tally;
 use reeve_load::target::Target;
 use reeve_load::{resolve, write};
-use reeve_local::{Fleet, Node, hand, http, tenants, until};
+use reeve_local::{Fleet, Node, fake_agent, http, tenants, until};
 
 use crate::plan::{CONNECTIONS, NODES, Plan};
 use crate::registry::{self, REGION, wait_whole};
-use crate::{copies, say};
+use crate::{say, tenant_copies};
 
 /// Databases that one group may hold.
 const GROUP_MAX: usize = 2_000;
@@ -67,10 +67,10 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     let later = if plan.is_copied { NODES as u64 - 1 } else { 0 };
     let mut fleet = registry::growing(program, "scale", later).await?;
     let empty = resident(&fleet)?;
-    let hands = hand::region(&fleet, REGION, count.div_ceil(GROUP_MAX) + 1).await?;
+    let hands = fake_agent::region(&fleet, REGION, count.div_ceil(GROUP_MAX) + 1).await?;
 
     let few = FEW.min(count);
-    let mut onboarded = Onboarded::default();
+    let mut onboarded = OnboardingTimes::default();
     load(&fleet, 0, few, &mut onboarded).await?;
     let began = Instant::now();
     if plan.is_copied {
@@ -125,10 +125,10 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
         let ms = onboarded.waited.quantile_ms(part);
         Row::alone(ms, Unit::Milliseconds, operated.clone())
     };
-    let longest = Pairing::of(&[stall.with.max_ms()], &[stall.without.max_ms()])?;
+    let longest = Comparison::of(&[stall.with.max_ms()], &[stall.without.max_ms()])?;
     let beside = |ours: f64, peer: f64, unit| {
         anyhow::Ok(Row::paired(
-            Pairing::of(&[ours], &[peer])?,
+            Comparison::of(&[ours], &[peer])?,
             unit,
             settings.clone(),
         ))
@@ -181,7 +181,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
 /// What the largest node holds in memory, in bytes.
 fn resident(fleet: &Fleet) -> Result<f64> {
     let pids = fleet.nodes().iter().filter_map(|node| node.pid());
-    let all: Vec<u64> = pids.map(memory::resident).collect::<Result<_>>()?;
+    let all: Vec<u64> = pids.map(process_stats::resident).collect::<Result<_>>()?;
     all.into_iter()
         .max()
         .map(|most| most as f64)
@@ -198,7 +198,7 @@ pub fn domain(number: usize) -> String {
 
 /// Gives the first node copies; the others join, and are sent its snapshot.
 async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
-    copies::add(fleet, from, to).await?;
+    tenant_copies::add(fleet, from, to).await?;
     wait_whole(fleet).await?;
     while fleet.can_grow() {
         let began = Instant::now();
@@ -214,20 +214,20 @@ async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
 
 /// Onboardings that came to their end.
 #[derive(Default)]
-struct Onboarded {
+struct OnboardingTimes {
     spent: Duration,
     /// How long each waited for its turn.
     waited: Tally,
 }
 
-impl Onboarded {
+impl OnboardingTimes {
     fn per_second(&self) -> f64 {
         self.waited.count() as f64 / self.spent.as_secs_f64()
     }
 }
 
 /// Brings the tenants of these numbers in, each to its end.
-async fn load(fleet: &Fleet, from: usize, to: usize, onboarded: &mut Onboarded) -> Result<()> {
+async fn load(fleet: &Fleet, from: usize, to: usize, onboarded: &mut OnboardingTimes) -> Result<()> {
     for begin in (from..to).step_by(PER_PRINCIPAL) {
         let loader = fleet
             .enroll(Role::Operator, &format!("loader-{begin}"), &[])
@@ -295,14 +295,14 @@ async fn resolves(fleet: &Fleet, plan: &Plan, counts: [usize; 2]) -> Result<[f64
     Ok(means)
 }
 
-struct Listed {
+struct ListingTimes {
     first: Vec<Tenant>,
     first_page: Duration,
     last_page: Duration,
     all: Duration,
 }
 
-async fn list(fleet: &Fleet, count: usize) -> Result<Listed> {
+async fn list(fleet: &Fleet, count: usize) -> Result<ListingTimes> {
     let began = Instant::now();
     let (mut pages, mut seen, mut first, mut page_token) = (Vec::new(), 0, Vec::new(), String::new());
     loop {
@@ -324,7 +324,7 @@ async fn list(fleet: &Fleet, count: usize) -> Result<Listed> {
         }
     }
     ensure!(seen == count, "{seen} of {count} tenants are listed");
-    Ok(Listed {
+    Ok(ListingTimes {
         first,
         first_page: pages.first().copied().unwrap_or_default(),
         last_page: pages.last().copied().unwrap_or_default(),
@@ -332,7 +332,7 @@ async fn list(fleet: &Fleet, count: usize) -> Result<Listed> {
     })
 }
 
-struct Stall {
+struct SnapshotStall {
     without: Tally,
     with: Tally,
     /// The mean of those that were written meanwhile.
@@ -340,7 +340,7 @@ struct Stall {
 }
 
 /// The same writes by the clock, first while no snapshot is built, then while every node builds one after the other.
-async fn stall(fleet: &Fleet, plan: &Plan, tenants: &[Tenant]) -> Result<Stall> {
+async fn stall(fleet: &Fleet, plan: &Plan, tenants: &[Tenant]) -> Result<SnapshotStall> {
     restart_and_settle(fleet, NEVER).await?;
     let without = writes(fleet, plan, "calm", tenants).await?;
     restart_and_settle(fleet, OFTEN).await?;
@@ -357,7 +357,7 @@ async fn stall(fleet: &Fleet, plan: &Plan, tenants: &[Tenant]) -> Result<Stall> 
         without.max_ms(),
         with.max_ms()
     ));
-    Ok(Stall {
+    Ok(SnapshotStall {
         without,
         with,
         snapshot_s: (after.0 - before.0) / made,
@@ -391,7 +391,7 @@ async fn snapshots(fleet: &Fleet) -> Result<(f64, f64)> {
 async fn snapshots_of(node: &Node, work: &str) -> Result<(f64, f64)> {
     let page = http::get(node.http(), "/metrics").await?;
     let of = |name| {
-        memory::metric(
+        process_stats::metric(
             &page,
             &format!("reeve_raft_snapshot_duration_seconds_{name}"),
             work,
@@ -508,7 +508,7 @@ async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> 
     for node in fleet.nodes() {
         until("a node to read its files again", PATIENCE, async || {
             let page = http::get(node.http(), "/metrics").await?;
-            let last = memory::gauge(&page, "reeve_data_scrub_last_timestamp_seconds");
+            let last = process_stats::gauge(&page, "reeve_data_scrub_last_timestamp_seconds");
             Ok((last > 0.0).then_some(()))
         })
         .await?;

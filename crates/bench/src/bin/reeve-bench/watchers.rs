@@ -1,4 +1,4 @@
-//! A thousand watchers, and ten thousand, of either cluster, and how long after an acknowledgement each has heard.
+//! Measures the delay from a write to its delivery at 1,000 and 10,000 watchers of each cluster.
 
 use anyhow::{Result, ensure};
 use etcd_client::{Client, WatchOptions, WatchStream, Watcher};
@@ -6,7 +6,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use reeve_bench::pairing::{Samples, no_finer_than};
 use reeve_bench::summary::{Row, Settings, Unit};
 use reeve_load::tally::Tally;
-use reeve_load::watch::{self, Heard, Watched};
+use reeve_load::watch::{self, WatchLatencies, WatcherEvent};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
 
 /// From the acknowledgement, and from the call.
 async fn so_many(watchers: usize, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<[Row; 2]> {
-    let mut book = Book::default();
+    let mut book = WatchSamples::default();
     for round in 1..=plan.rounds {
         say(&format!("{watchers} watchers, round {round} of {}", plan.rounds));
         book.enter("etcd", &of_etcd(watchers, plan, etcd).await?)?;
@@ -64,14 +64,14 @@ async fn so_many(watchers: usize, plan: &Plan, registry: &Registry, etcd: &Etcd)
 
 /// The p99 of each round.
 #[derive(Default)]
-struct Book {
+struct WatchSamples {
     heard: Samples,
     from_call: Samples,
     failed: Samples,
 }
 
-impl Book {
-    fn enter(&mut self, who: &str, watched: &Watched) -> Result<()> {
+impl WatchSamples {
+    fn enter(&mut self, who: &str, watched: &WatchLatencies) -> Result<()> {
         let errors = watched.heard.errors();
         ensure!(watched.heard.count() > 0, "{who}: no watcher heard: {errors:?}");
         let p99 = |tally: &Tally| no_finer_than(RESOLUTION_MS, tally.quantile_ms(0.99));
@@ -86,7 +86,7 @@ impl Book {
     }
 }
 
-async fn of_etcd(watchers: usize, plan: &Plan, etcd: &Etcd) -> Result<Watched> {
+async fn of_etcd(watchers: usize, plan: &Plan, etcd: &Etcd) -> Result<WatchLatencies> {
     let watching = plan.watching(watchers);
     let clients = etcd.clients(watcher_connections(watchers)).await?;
     let (tell, hear) = mpsc::unbounded_channel();
@@ -121,21 +121,21 @@ async fn open(clients: &[Client], count: usize) -> Result<Vec<(Watcher, WatchStr
 }
 
 /// The watcher is held while the stream is: dropping it would cancel the watch.
-async fn listen(_watcher: Watcher, mut stream: WatchStream, tell: mpsc::UnboundedSender<Heard>) {
+async fn listen(_watcher: Watcher, mut stream: WatchStream, tell: mpsc::UnboundedSender<WatcherEvent>) {
     loop {
         let heard = match stream.message().await {
             Ok(Some(heard)) => heard,
             Ok(None) => break,
             Err(error) => {
                 // Nobody listens when the run is over.
-                let _ = tell.send(Heard::Ended(reason_of(&error)));
+                let _ = tell.send(WatcherEvent::Ended(reason_of(&error)));
                 return;
             }
         };
         let at = Instant::now();
         for kv in heard.events().iter().filter_map(|event| event.kv()) {
             let revision = kv.mod_revision() as u64;
-            if tell.send(Heard::Change { revision, at }).is_err() {
+            if tell.send(WatcherEvent::Change { revision, at }).is_err() {
                 return;
             }
         }

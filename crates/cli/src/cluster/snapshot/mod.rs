@@ -1,9 +1,9 @@
-//! `reeve cluster snapshot` and `reeve cluster recover`: copies of the registry itself, and beginning anew from one.
+//! `reeve cluster snapshot` and `reeve cluster recover`: back up and restore the registry itself.
 //!
-//! Saving asks a node. Everything else needs no node, and is done by `reeve-registry snapshot …`, which stands beside
-//! this program: this one links neither log nor archive.
+//! Saving calls a node. The other commands work offline by running `reeve-registry snapshot …`, installed next to this
+//! program, which links neither the Raft log nor the archive.
 
-mod heard;
+mod merged_records;
 mod offline;
 pub mod recover;
 mod restore;
@@ -13,7 +13,7 @@ mod verify;
 
 use clap::Subcommand;
 
-use crate::fail::Failure;
+use crate::failure::Failure;
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]

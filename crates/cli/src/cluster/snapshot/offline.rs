@@ -1,4 +1,4 @@
-//! Runs `reeve-registry snapshot …` and reads what it says.
+//! Runs `reeve-registry snapshot …` and parses its JSON output.
 
 use std::ffi::OsStr;
 use std::process::Command;
@@ -6,16 +6,16 @@ use std::process::Command;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::fail::Failure;
-use crate::show::{Page, Show, bytes, pairs};
+use crate::failure::Failure;
+use crate::output::{Page, Show, bytes, pairs};
 
 /// One object of JSON that the program printed.
 #[derive(Serialize)]
 #[serde(transparent)]
-pub(super) struct Told(pub(super) Map<String, Value>);
+pub(super) struct JsonOutput(pub(super) Map<String, Value>);
 
 /// Runs it; `what` says what was not done if it fails.
-pub(super) fn ask<A: AsRef<OsStr>>(args: &[A], what: impl Into<String>) -> Result<Told, Failure> {
+pub(super) fn ask<A: AsRef<OsStr>>(args: &[A], what: impl Into<String>) -> Result<JsonOutput, Failure> {
     let what = what.into();
     let program = reeve_local::registry_program()?;
     let ran = Command::new(&program).arg("snapshot").args(args).output();
@@ -31,10 +31,10 @@ pub(super) fn ask<A: AsRef<OsStr>>(args: &[A], what: impl Into<String>) -> Resul
             format!("{} said something else: {error}", program.display()),
         )
     };
-    object.map(Told).map_err(garbled)
+    object.map(JsonOutput).map_err(garbled)
 }
 
-impl Told {
+impl JsonOutput {
     pub(super) fn text(&self, key: &str) -> String {
         match self.0.get(key) {
             Some(Value::String(text)) => text.clone(),
@@ -56,8 +56,8 @@ impl Told {
     }
 
     /// What is nested below a key.
-    pub(super) fn below(&self, key: &str) -> Option<Told> {
-        self.0.get(key)?.as_object().cloned().map(Told)
+    pub(super) fn below(&self, key: &str) -> Option<JsonOutput> {
+        self.0.get(key)?.as_object().cloned().map(JsonOutput)
     }
 
     /// A time in milliseconds since 1970, for people.
@@ -67,7 +67,7 @@ impl Told {
     }
 }
 
-impl Show for Told {
+impl Show for JsonOutput {
     fn page(&self) -> Page {
         let inside = self.below("inside");
         let inside = inside.as_ref().unwrap_or(self);
@@ -88,7 +88,7 @@ impl Show for Told {
     }
 }
 
-fn one_of(told: &Told, name: &str, id: &str) -> String {
+fn one_of(told: &JsonOutput, name: &str, id: &str) -> String {
     let (name, id) = (told.text(name), told.text(id));
     match (name.is_empty(), id.is_empty()) {
         (true, _) => id,

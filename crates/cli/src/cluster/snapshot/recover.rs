@@ -1,4 +1,4 @@
-//! `reeve cluster recover`: one node's folder is all that is left.
+//! `reeve cluster recover`: creates a new cluster from the data folder of one surviving node.
 
 use std::ffi::OsString;
 use std::fs;
@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::offline::{self, Told};
-use super::restore::{self, Place, must_be_new};
-use super::source::Origin;
-use crate::confirm::{Stake, confirmed};
-use crate::fail::Failure;
+use super::offline::{self, JsonOutput};
+use super::restore::{self, NewClusterArgs, must_be_new};
+use super::source::SourceArgs;
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
 use crate::session::Session;
-use crate::trial::Trial;
 
 /// What may still hold what one folder lacks.
 const OTHERS: &str =
@@ -32,7 +32,7 @@ pub struct Recover {
     #[arg(long, value_name = "CLUSTER/ID")]
     confirm: Option<String>,
     #[command(flatten)]
-    place: Place,
+    place: NewClusterArgs,
 }
 
 pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
@@ -71,21 +71,21 @@ pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
             args.data_dir.display()
         ));
     }
-    restore::from(&Origin::file(&file), args.place, session)
+    restore::from(&SourceArgs::file(&file), args.place, session)
 }
 
 /// Tells what the folder lacks although it once had it for good. Whoever goes on without it says so.
-fn agree(args: &Recover, told: &Told, missing: &Told, session: &Session) -> Result<(), Failure> {
+fn agree(args: &Recover, told: &JsonOutput, missing: &JsonOutput, session: &Session) -> Result<(), Failure> {
     let data_dir = args.data_dir.display();
     let (what, warning) = lost(told.number("revision"), missing);
     session.complain(&format!("{data_dir} {what}; {OTHERS}"));
     let word = format!("{}/{}", told.text("cluster"), told.text("node"));
-    let stake = Stake {
+    let stake = Confirmation {
         word: &word,
         stays: format!("nothing was recovered from {data_dir}"),
         warning,
     };
-    let given = confirmed(args.confirm.clone(), &stake, Trial::default())?;
+    let given = confirmed(args.confirm.clone(), &stake, DryRunArgs::default())?;
     if given != word {
         let failure = Failure::usage(stake.stays, format!("--confirm says {given}"));
         return Err(failure.fix(format!("add --confirm {word}")));
@@ -94,7 +94,7 @@ fn agree(args: &Recover, told: &Told, missing: &Told, session: &Session) -> Resu
 }
 
 /// What is missing behind a revision, and what it means to go on without it.
-fn lost(revision: u64, missing: &Told) -> (String, String) {
+fn lost(revision: u64, missing: &JsonOutput) -> (String, String) {
     let from = missing.number("from");
     if missing.text("to").is_empty() {
         let what = format!(

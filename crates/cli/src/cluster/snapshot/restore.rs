@@ -1,4 +1,4 @@
-//! `reeve cluster snapshot restore`: the first node of a new cluster, from a copy of an old one.
+//! `reeve cluster snapshot restore`: creates the first node of a new cluster from a snapshot.
 
 use std::ffi::OsString;
 use std::fs;
@@ -9,13 +9,13 @@ use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses, NodeConfig};
 use serde::Serialize;
 
 use super::super::init::listen;
-use super::heard;
-use super::offline::{self, Told};
-use super::source::Origin;
-use crate::context;
-use crate::fail::Failure;
+use super::merged_records;
+use super::offline::{self, JsonOutput};
+use super::source::SourceArgs;
+use crate::context_file;
+use crate::failure::Failure;
+use crate::output::{Page, Show, pairs};
 use crate::session::Session;
-use crate::show::{Page, Show, pairs};
 
 /// Make the first node of a new cluster from a snapshot, in a file or in a bucket; nothing is started
 #[derive(Debug, Args)]
@@ -25,14 +25,14 @@ use crate::show::{Page, Show, pairs};
 )]
 pub struct Restore {
     #[command(flatten)]
-    from: Origin,
+    from: SourceArgs,
     #[command(flatten)]
-    place: Place,
+    place: NewClusterArgs,
 }
 
 /// Where the new cluster begins.
 #[derive(Debug, Args)]
-pub struct Place {
+pub struct NewClusterArgs {
     /// The old cluster's root.key
     #[arg(long, value_name = "FILE")]
     pub root_key: PathBuf,
@@ -63,14 +63,14 @@ pub struct Place {
 }
 
 #[derive(Serialize)]
-struct Made {
+struct RestoreResult {
     #[serde(flatten)]
-    told: Told,
+    told: JsonOutput,
     config: PathBuf,
     admin_cert: PathBuf,
 }
 
-impl Show for Made {
+impl Show for RestoreResult {
     fn page(&self) -> Page {
         let told = &self.told;
         let made = pairs([
@@ -99,7 +99,7 @@ impl Show for Made {
             ("admin", self.admin_cert.display().to_string()),
         ]);
         match told.below("heard") {
-            Some(heard) => made.and(heard::page_of(&heard)),
+            Some(heard) => made.and(merged_records::page_of(&heard)),
             None => made,
         }
     }
@@ -110,7 +110,7 @@ pub fn run(args: Restore, session: &Session) -> Result<(), Failure> {
 }
 
 /// The new cluster appears under its name when it is whole.
-pub(super) fn from(source: &Origin, place: Place, session: &Session) -> Result<(), Failure> {
+pub(super) fn from(source: &SourceArgs, place: NewClusterArgs, session: &Session) -> Result<(), Failure> {
     let dir = std::path::absolute(&place.dir).map_err(anyhow::Error::from)?;
     must_be_new(&dir)?;
     let mut part = dir.clone().into_os_string();
@@ -130,14 +130,14 @@ pub(super) fn from(source: &Origin, place: Place, session: &Session) -> Result<(
     let [cert, key, ca] = ["admin.crt", "admin.key", "root.crt"].map(|name| dir.join("admin").join(name));
     if !place.no_context {
         let name = told.text("cluster");
-        context::write(&name, &[place.api], &ca, &cert, &key)?;
+        context_file::write(&name, &[place.api], &ca, &cert, &key)?;
         session.say(&format!("{name} is the current context"));
     }
     session.say(&format!(
         "start it with: reeve-registry --config {}",
         config.display()
     ));
-    session.print(&Made {
+    session.print(&RestoreResult {
         told,
         config,
         admin_cert: cert,
@@ -153,7 +153,7 @@ pub(super) fn must_be_new(path: &Path) -> Result<(), Failure> {
     Err(failure.fix("name another one, or move it away"))
 }
 
-fn make(source: &Origin, place: &Place, part: &Path, what: &str) -> Result<Told, Failure> {
+fn make(source: &SourceArgs, place: &NewClusterArgs, part: &Path, what: &str) -> Result<JsonOutput, Failure> {
     let mut asked: Vec<OsString> = vec!["restore".into()];
     asked.extend(source.asked());
     asked.extend([
@@ -174,11 +174,11 @@ fn make(source: &Origin, place: &Place, part: &Path, what: &str) -> Result<Told,
     offline::ask(&asked, what)
 }
 
-fn node_of(told: &Told) -> String {
+fn node_of(told: &JsonOutput) -> String {
     format!("n{}", told.number("node_id"))
 }
 
-fn config(told: &Told, place: &Place, dir: &Path) -> NodeConfig {
+fn config(told: &JsonOutput, place: &NewClusterArgs, dir: &Path) -> NodeConfig {
     let node_dir = dir.join(node_of(told));
     NodeConfig {
         cluster: told.text("cluster"),

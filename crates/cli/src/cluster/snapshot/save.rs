@@ -1,4 +1,4 @@
-//! `reeve cluster snapshot save`: one sealed file with State and the whole audit log.
+//! `reeve cluster snapshot save`: writes the registry's state and audit log to one encrypted file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read, Write};
@@ -13,9 +13,9 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use super::restore::must_be_new;
-use crate::fail::{Exit, Failure};
+use crate::failure::{Exit, Failure};
+use crate::output::{Page, Show, bytes, pairs};
 use crate::session::Session;
-use crate::show::{Page, Show, bytes, pairs};
 
 /// A node that dies, or whose archive has a hole, is left for another; the file is begun anew.
 const ATTEMPTS_MAX: u32 = 5;
@@ -34,7 +34,7 @@ pub struct Save {
 }
 
 #[derive(Serialize)]
-struct Saved {
+struct SaveResult {
     file: PathBuf,
     cluster: String,
     cluster_id: String,
@@ -46,7 +46,7 @@ struct Saved {
     sha256: String,
 }
 
-impl Show for Saved {
+impl Show for SaveResult {
     fn page(&self) -> Page {
         pairs([
             ("file", self.file.display().to_string()),
@@ -84,7 +84,7 @@ pub async fn run(args: Save, session: &Session) -> Result<(), Failure> {
     session.print(&saved?)
 }
 
-async fn receive(part: &Path, file: &Path, session: &Session) -> Result<Saved, Failure> {
+async fn receive(part: &Path, file: &Path, session: &Session) -> Result<SaveResult, Failure> {
     let wrote =
         |error: io::Error| Failure::error(format!("{} was not written", file.display()), error.to_string());
     let cut = |why: &str| Failure::new(Exit::Unavailable, "the snapshot came in part", why);
@@ -119,7 +119,7 @@ async fn receive(part: &Path, file: &Path, session: &Session) -> Result<Saved, F
         return Err(Failure::error(format!("{} was not written", file.display()), why));
     }
     reeve_storage::files::rename(part, file).map_err(wrote)?;
-    Ok(Saved {
+    Ok(SaveResult {
         file: file.to_owned(),
         cluster: about.cluster,
         cluster_id: about.cluster_id,

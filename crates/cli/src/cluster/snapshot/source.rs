@@ -1,4 +1,4 @@
-//! Where a snapshot is: a file of this machine, or a bucket.
+//! Arguments that locate a snapshot: a local file or an S3 bucket.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 #[derive(Debug, Args)]
-pub struct Origin {
+pub struct SourceArgs {
     /// A file that `reeve cluster snapshot save` wrote; or s3://bucket/prefix/NAME, or s3://bucket/prefix for the newest
     /// backup below it
     #[arg(value_name = "SOURCE")]
@@ -17,10 +17,10 @@ pub struct Origin {
     settings: Option<PathBuf>,
 }
 
-impl Origin {
+impl SourceArgs {
     /// A file of this machine.
-    pub(super) fn file(file: &Path) -> Origin {
-        Origin {
+    pub(super) fn file(file: &Path) -> SourceArgs {
+        SourceArgs {
             source: file.to_owned(),
             settings: None,
         }

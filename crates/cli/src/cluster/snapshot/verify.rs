@@ -1,4 +1,4 @@
-//! `reeve cluster snapshot verify`: believes nothing of a file.
+//! `reeve cluster snapshot verify`: checks the integrity of a snapshot offline.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::offline;
-use super::source::Origin;
-use crate::fail::Failure;
+use super::source::SourceArgs;
+use crate::failure::Failure;
 use crate::session::Session;
 
 /// Check a snapshot, in a file or in a bucket: every block, State, every audit chain; no registry is asked
@@ -17,7 +17,7 @@ use crate::session::Session;
 )]
 pub struct Verify {
     #[command(flatten)]
-    from: Origin,
+    from: SourceArgs,
     /// The cluster's root.key
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,

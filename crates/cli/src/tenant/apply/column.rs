@@ -114,21 +114,21 @@ pub(super) fn trim(text: &str) -> &str {
 
 /// Where a tenant is in its file: a row as a spreadsheet numbers it, or a line of YAML.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place {
+pub(super) enum Position {
     Row(u64),
     Line(u64),
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for Position {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Place::Row(number) => write!(f, "row {number}"),
-            Place::Line(number) => write!(f, "line {number}"),
+            Position::Row(number) => write!(f, "row {number}"),
+            Position::Line(number) => write!(f, "line {number}"),
         }
     }
 }
 
 pub(super) struct Row {
-    pub place: Place,
+    pub place: Position,
     pub cells: Vec<(Column, Cell)>,
 }

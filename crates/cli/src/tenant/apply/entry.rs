@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_client::v1::{claim::Kind, tenant::Class};
 use reeve_domain::tenant::Setting;
-use reeve_domain::words::{Cidr, Claim, Name, Slug};
+use reeve_domain::values::{Cidr, Claim, Name, Slug};
 
-use super::column::{Cell, Column, Place, Row, trim};
+use super::column::{Cell, Column, Position, Row, trim};
 use super::file::File;
 use super::problems::Problems;
-use super::{sheet, yaml};
-use crate::claim;
+use super::{spreadsheet, yaml};
+use crate::args::claim;
 use crate::tenant::{create::label, setting};
 
 const TENANTS_MAX: usize = 5_000;
@@ -39,10 +39,10 @@ pub(super) struct Entry {
 }
 
 /// The file's valid entries. What is wrong with the others is added to `problems`.
-pub(super) fn all(file: &File, problems: &mut Problems) -> Result<Vec<(Place, Entry)>, String> {
+pub(super) fn all(file: &File, problems: &mut Problems) -> Result<Vec<(Position, Entry)>, String> {
     let rows = match file.is_yaml {
         true => yaml::rows(&file.text, problems)?,
-        false => sheet::rows(&file.text, problems)?,
+        false => spreadsheet::rows(&file.text, problems)?,
     };
     match rows.len() {
         0 => return Err("it lists no tenant".to_owned()),
@@ -54,7 +54,7 @@ pub(super) fn all(file: &File, problems: &mut Problems) -> Result<Vec<(Place, En
         _ => {}
     }
     let mut entries = Vec::new();
-    let mut first_use: BTreeMap<Claim, Place> = BTreeMap::new();
+    let mut first_use: BTreeMap<Claim, Position> = BTreeMap::new();
     let mut setting_types = BTreeMap::new();
     for Row { place, cells } in rows {
         let known_problems = problems.count();

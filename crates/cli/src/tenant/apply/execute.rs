@@ -8,10 +8,10 @@ use reeve_client::v1::{self, ErrorReason};
 
 use super::plan::{AT_ONCE, Action, Step, is_about_row, row_message};
 use super::report::{Outcome, Report};
-use crate::fail::{Exit, Failure};
+use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::tenant::{self, edit::Edit};
-use crate::wait::{self, Goal};
+use crate::wait::{self, ExpectedOutcome};
 
 const AGAIN: &str = "run the same command again; it does only what is left";
 /// How long one call waits for an operation.
@@ -150,7 +150,7 @@ async fn finish(session: &Session, id: &str) -> Result<(), Failure> {
             let response = session.api()?.operations().wait_operation(request).await?;
             let operation = response.into_inner().operation.unwrap_or_default();
             if wait::has_ended(&operation) {
-                return wait::verdict(&operation, Goal::Done);
+                return wait::verdict(&operation, ExpectedOutcome::Done);
             }
         }
     };

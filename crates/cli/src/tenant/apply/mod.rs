@@ -1,7 +1,7 @@
 //! `reeve tenant apply`: creates and updates the tenants that a CSV or YAML file lists.
 //!
 //! ```text
-//! file ─► sheet | yaml ─► entries ─► plan (checked against the registry) ─► execute ─► report
+//! file ─► spreadsheet or yaml ─► entries ─► plan (checked against the registry) ─► execute ─► report
 //! ```
 //! Each run compares the file with the registry, so a second run does only what is left.
 
@@ -12,17 +12,17 @@ mod file;
 mod plan;
 mod problems;
 mod report;
-mod sheet;
+mod spreadsheet;
 mod yaml;
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::fail::Failure;
+use crate::args::dry_run::DryRunArgs;
+use crate::args::scheduling::PriorityArgs;
+use crate::failure::Failure;
 use crate::session::Session;
-use crate::trial::Trial;
-use crate::turn::Order;
 use problems::Problems;
 use report::Report;
 
@@ -54,9 +54,9 @@ pub struct Apply {
     #[arg(long, default_value = super::create::DEFAULT_CHANNEL, value_name = "NAME")]
     channel: String,
     #[command(flatten)]
-    trial: Trial,
+    trial: DryRunArgs,
     #[command(flatten)]
-    order: Order,
+    order: PriorityArgs,
 }
 
 pub async fn run(args: Apply, session: &Session) -> Result<(), Failure> {

@@ -4,25 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant::Class, tenant::State};
-use reeve_domain::words::Claim;
+use reeve_domain::values::Claim;
 use reeve_proto::convert;
 
 use super::Apply;
-use super::column::Place;
+use super::column::Position;
 use super::entry::Entry;
 use super::problems::Problems;
-use crate::fail::{Exit, Failure};
+use crate::args::claim;
+use crate::failure::{Exit, Failure};
+use crate::output::plain;
 use crate::session::Session;
-use crate::show::plain;
 use crate::tenant::edit::{Edit, claims_of};
-use crate::{claim, group, schema, tenant};
+use crate::{group, schema, tenant};
 
 /// Rows that are checked or carried out at the same time; as many operations as one server runs by default.
 pub(super) const AT_ONCE: usize = 8;
 
 /// What is to be done for one row.
 pub(super) struct Step {
-    pub place: Place,
+    pub place: Position,
     pub entry: Entry,
     pub action: Action,
     /// The changes in words.
@@ -42,7 +43,7 @@ pub(super) enum Action {
 pub(super) async fn make(
     session: &Session,
     args: &Apply,
-    entries: Vec<(Place, Entry)>,
+    entries: Vec<(Position, Entry)>,
     problems: &mut Problems,
 ) -> Result<Vec<Step>, Failure> {
     if entries.is_empty() {
@@ -72,7 +73,7 @@ pub(super) async fn make(
 
 /// The claims that a row wants and another tenant has. Each is a problem unless that tenant's own row gives it up.
 fn moving_claims(
-    entries: &[(Place, Entry)],
+    entries: &[(Position, Entry)],
     tenants: &[v1::Tenant],
     problems: &mut Problems,
 ) -> BTreeSet<Claim> {
@@ -86,7 +87,7 @@ fn moving_claims(
             let Some(holder) = holders.get(claim).filter(|holder| ***holder != entry.slug) else {
                 continue;
             };
-            let gives_up = |(_, other): &(Place, Entry)| other.slug == **holder && other.drops(claim);
+            let gives_up = |(_, other): &(Position, Entry)| other.slug == **holder && other.drops(claim);
             if !entries.iter().any(gives_up) {
                 problems.add(
                     *place,
@@ -102,7 +103,7 @@ fn moving_claims(
 async fn step(
     session: &Session,
     args: &Apply,
-    place: Place,
+    place: Position,
     entry: Entry,
     existing: Option<&v1::Tenant>,
     moving: &BTreeSet<Claim>,

@@ -1,17 +1,17 @@
 //! Collects what is wrong with a tenant list, so that one run reports all of it.
 
-use super::column::Place;
-use crate::fail::Failure;
+use super::column::Position;
+use crate::failure::Failure;
 
 /// Messages that are printed, and rows that are named for each.
 const MESSAGES_MAX: usize = 50;
 const PLACES_MAX: usize = 5;
 
 #[derive(Debug, Default)]
-pub(super) struct Problems(Vec<(Place, String)>);
+pub(super) struct Problems(Vec<(Position, String)>);
 
 impl Problems {
-    pub fn add(&mut self, place: Place, message: impl Into<String>) {
+    pub fn add(&mut self, place: Position, message: impl Into<String>) {
         self.0.push((place, message.into()));
     }
 

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::plan::{Action, Step};
-use crate::show::{Page, Show, col, lines, table, wrap};
+use crate::output::{Page, Show, col, lines, table, wrap};
 
 #[derive(Default, Serialize)]
 pub(super) struct Report {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use serde_saphyr::Spanned;
 
-use super::column::{Cell, Column, Place, Row};
+use super::column::{Cell, Column, Position, Row};
 use super::problems::Problems;
 
 pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, String> {
@@ -24,7 +24,7 @@ pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, Stri
     };
     let Document(tenants) = serde_saphyr::from_str_with_options(text, options).map_err(|e| e.to_string())?;
     let row = |tenant: Spanned<Tenant>| {
-        let place = Place::Line(tenant.referenced.line());
+        let place = Position::Line(tenant.referenced.line());
         for problem in tenant.value.problems {
             problems.add(place, problem);
         }

@@ -1,4 +1,4 @@
-//! The time a call has in all, as gRPC writes it.
+//! Reads and writes a call's deadline in the `grpc-timeout` header.
 
 use std::time::{Duration, Instant};
 

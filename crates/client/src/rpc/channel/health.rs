@@ -1,4 +1,4 @@
-//! What we remember of one node, and how long a failing one is left alone.
+//! Tracks each node's failures and how long to back off from it.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Whether a second node is asked while the first one thinks. Pure: the time comes in.
+//! Decides when to send a slow call to a second node as well. The caller passes in the time.
 //!
 //! A node that hangs keeps whoever asks it for as long as it is waited for. Two answers to everything would double the
 //! load just when nodes are slow. So the second is asked only after what is slow by the standard of recent answers, only

@@ -1,4 +1,4 @@
-//! What may be done with a call that failed half-way, read from the API's own description.
+//! Reads from the proto descriptors whether each RPC may be retried or hedged.
 
 use std::{collections::HashMap, sync::LazyLock, time::Duration};
 
@@ -12,8 +12,8 @@ use prost_types::{FileDescriptorSet, MethodDescriptorProto};
 /// One RPC's shape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Method {
-    pub(crate) shape: Shape,
-    repeat: Repeat,
+    pub(crate) shape: StreamKind,
+    repeat: RetryPolicy,
     /// How long one node may take before the next is asked; none for calls that wait on purpose.
     pub(crate) patience: Option<Duration>,
     /// Whether a second node may be asked while the first one thinks.
@@ -21,7 +21,7 @@ pub(crate) struct Method {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum StreamKind {
     Unary,
     ServerStream,
     /// The caller's messages pass by once and cannot be sent again.
@@ -29,7 +29,7 @@ pub(crate) enum Shape {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Repeat {
+enum RetryPolicy {
     /// A read, or a change that is idempotent by itself.
     Always,
     /// A change; the field with this number makes it safe, if it is filled.
@@ -54,8 +54,8 @@ static METHODS: LazyLock<HashMap<String, Method>> = LazyLock::new(|| {
 impl Method {
     /// An unknown method is passed through once, as it comes.
     const UNKNOWN: Method = Method {
-        shape: Shape::ClientStream,
-        repeat: Repeat::Never,
+        shape: StreamKind::ClientStream,
+        repeat: RetryPolicy::Never,
         patience: None,
         is_hedged: false,
     };
@@ -67,9 +67,9 @@ impl Method {
     /// Whether this request may be sent again although an earlier try may have arrived.
     pub(crate) fn may_repeat(&self, frame: &[u8]) -> bool {
         match self.repeat {
-            Repeat::Always => true,
-            Repeat::WithRequestId(field) => has_text(frame, field),
-            Repeat::Never => false,
+            RetryPolicy::Always => true,
+            RetryPolicy::WithRequestId(field) => has_text(frame, field),
+            RetryPolicy::Never => false,
         }
     }
 }
@@ -120,14 +120,14 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
         "Renew",
     ]);
     let repeat = match request_id {
-        Some(field) => Repeat::WithRequestId(field),
-        None if harmless => Repeat::Always,
-        None => Repeat::Never,
+        Some(field) => RetryPolicy::WithRequestId(field),
+        None if harmless => RetryPolicy::Always,
+        None => RetryPolicy::Never,
     };
     let shape = match (method.client_streaming(), method.server_streaming()) {
-        (true, _) => Shape::ClientStream,
-        (false, true) => Shape::ServerStream,
-        (false, false) => Shape::Unary,
+        (true, _) => StreamKind::ClientStream,
+        (false, true) => StreamKind::ServerStream,
+        (false, false) => StreamKind::Unary,
     };
     let is_read = begins(&["Get", "List", "Resolve", "Batch", "Who"]);
     let patience = match name.starts_with("Wait") {
@@ -200,11 +200,11 @@ mod tests {
     fn shapes_follow_the_description() {
         assert_eq!(
             Method::of("/reeve.v1.ResolverService/Watch").shape,
-            Shape::ServerStream
+            StreamKind::ServerStream
         );
         assert_eq!(
             Method::of("/reeve.v1.AgentService/Session").shape,
-            Shape::ClientStream
+            StreamKind::ClientStream
         );
         assert_eq!(
             Method::of("/reeve.v1.OperationService/WaitOperation").patience,

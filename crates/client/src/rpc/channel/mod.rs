@@ -1,4 +1,4 @@
-//! One gRPC service over all nodes: asks one, and the next when that one is dead, frozen or not ready.
+//! A gRPC channel over all nodes that fails over when a node is down, frozen or not ready.
 //!
 //! ```text
 //! generated client ─► Failover ─┬─► node 1   lazy channel, health
@@ -38,12 +38,10 @@ use tonic::{
 };
 use tower::{Service, ServiceExt};
 
-use self::{
-    deadline::Deadline,
-    health::Health,
-    hedge::Hedge,
-    method::{Method, Shape},
-};
+use self::deadline::Deadline;
+use self::health::Health;
+use self::hedge::Hedge;
+use self::method::{Method, StreamKind};
 use crate::{Error, trace::debug};
 
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -80,7 +78,7 @@ struct Node {
 pub struct AnsweredBy(usize);
 
 /// What one call asks of whichever node.
-struct Question<'a> {
+struct BufferedRequest<'a> {
     head: &'a Parts,
     body: &'a Bytes,
     method: Method,
@@ -89,10 +87,10 @@ struct Question<'a> {
 
 /// What a node said that did not do what it was asked.
 #[derive(Clone)]
-struct Refusal(Status);
+struct NodeError(Status);
 
 /// How one try ended when it did not succeed.
-struct Failed {
+struct FailedAttempt {
     status: Status,
     /// The node cannot have seen the request.
     unsent: bool,
@@ -193,7 +191,7 @@ impl Nodes {
             return Err(Status::unavailable("this fleet has no registry"));
         }
         let method = Method::of(request.uri().path());
-        if method.shape == Shape::ClientStream {
+        if method.shape == StreamKind::ClientStream {
             return self.carry_once(request, &method).await;
         }
         let (head, body) = request.into_parts();
@@ -204,7 +202,7 @@ impl Nodes {
             .to_bytes();
         let may_repeat = method.may_repeat(&body);
         let deadline = Deadline::of(&head.headers, Instant::now());
-        let question = Question {
+        let question = BufferedRequest {
             head: &head,
             body: &body,
             method,
@@ -240,8 +238,8 @@ impl Nodes {
         &self,
         one: usize,
         two: usize,
-        question: &Question<'_>,
-    ) -> Result<Response<Body>, Failed> {
+        question: &BufferedRequest<'_>,
+    ) -> Result<Response<Body>, FailedAttempt> {
         let begun = Instant::now();
         let alone = self.hedge.lock().begins();
         let mut first = pin!(self.try_node(one, question));
@@ -272,7 +270,11 @@ impl Nodes {
     }
 
     /// One try at one node; an answer of UNAVAILABLE counts as a failure like a dead connection.
-    async fn try_node(&self, node: usize, question: &Question<'_>) -> Result<Response<Body>, Failed> {
+    async fn try_node(
+        &self,
+        node: usize,
+        question: &BufferedRequest<'_>,
+    ) -> Result<Response<Body>, FailedAttempt> {
         let (head, body, method) = (question.head, question.body, question.method);
         let (shape, left) = (method.shape, question.deadline.left(Instant::now()));
         let patience = method.patience.unwrap_or(left).min(left);
@@ -280,13 +282,13 @@ impl Nodes {
         *request.uri_mut() = head.uri.clone();
         *request.method_mut() = head.method.clone();
         *request.headers_mut() = head.headers.clone();
-        if shape == Shape::Unary {
+        if shape == StreamKind::Unary {
             deadline::announce(request.headers_mut(), patience);
         }
         let answered = async {
             let response = self.ask(node, request).await?;
             match shape {
-                Shape::Unary => whole(response).await,
+                StreamKind::Unary => whole(response).await,
                 _ => turned_away(response.headers()).map_or(Ok(response), Err),
             }
         };
@@ -309,17 +311,21 @@ impl Nodes {
             .map_err(|failed| failed.status)
     }
 
-    async fn ask(&self, node: usize, request: Request<Body>) -> Result<Response<Body>, Failed> {
+    async fn ask(&self, node: usize, request: Request<Body>) -> Result<Response<Body>, FailedAttempt> {
         let mut channel = self.list[node].channel.clone();
         let ready = channel.ready().await.map_err(|e| failed_transport(&e))?;
         ready.call(request).await.map_err(|e| failed_transport(&e))
     }
 
-    fn judge(&self, node: usize, result: Result<Response<Body>, Failed>) -> Result<Response<Body>, Failed> {
+    fn judge(
+        &self,
+        node: usize,
+        result: Result<Response<Body>, FailedAttempt>,
+    ) -> Result<Response<Body>, FailedAttempt> {
         match result {
             Ok(mut response) => {
                 self.succeeded(node);
-                if let Some(Refusal(status)) = response.extensions().get() {
+                if let Some(NodeError(status)) = response.extensions().get() {
                     self.listen(status);
                 }
                 response.extensions_mut().insert(AnsweredBy(node));
@@ -360,12 +366,12 @@ impl Service<Request<Body>> for Failover {
 }
 
 /// Waits for the last byte, so that a node that dies in the middle of its answer is noticed here.
-async fn whole(response: Response<Body>) -> Result<Response<Body>, Failed> {
+async fn whole(response: Response<Body>) -> Result<Response<Body>, FailedAttempt> {
     let (mut head, body) = response.into_parts();
     let body = Limited::new(body, RESPONSE_BYTES_MAX)
         .collect()
         .await
-        .map_err(|error| Failed {
+        .map_err(|error| FailedAttempt {
             status: Status::from_error(error),
             unsent: false,
         })?;
@@ -374,25 +380,25 @@ async fn whole(response: Response<Body>) -> Result<Response<Body>, Failed> {
         .or_else(|| Status::from_header_map(body.trailers()?))
         .filter(|status| status.code() != Code::Ok);
     if let Some(status) = status {
-        head.extensions.insert(Refusal(status));
+        head.extensions.insert(NodeError(status));
     }
     refused.map_or(Ok(Response::from_parts(head, Body::new(body))), Err)
 }
 
 fn is_good(answer: &Response<Body>) -> bool {
-    answer.extensions().get::<Refusal>().is_none()
+    answer.extensions().get::<NodeError>().is_none()
 }
 
 /// The node's own word that another should be asked.
-fn turned_away(headers: &tonic::codegen::http::HeaderMap) -> Option<Failed> {
+fn turned_away(headers: &tonic::codegen::http::HeaderMap) -> Option<FailedAttempt> {
     let status = Status::from_header_map(headers)?;
-    (status.code() == Code::Unavailable).then_some(Failed {
+    (status.code() == Code::Unavailable).then_some(FailedAttempt {
         status,
         unsent: false,
     })
 }
 
-fn failed_transport(error: &tonic::transport::Error) -> Failed {
+fn failed_transport(error: &tonic::transport::Error) -> FailedAttempt {
     let mut story = error.to_string();
     let mut unsent = false;
     let mut source = std::error::Error::source(error);
@@ -405,14 +411,14 @@ fn failed_transport(error: &tonic::transport::Error) -> Failed {
         }
         source = cause.source();
     }
-    Failed {
+    FailedAttempt {
         status: Status::unavailable(story),
         unsent,
     }
 }
 
-fn frozen() -> Failed {
-    Failed {
+fn frozen() -> FailedAttempt {
+    FailedAttempt {
         status: Status::deadline_exceeded("the node did not answer in time"),
         unsent: false,
     }

@@ -1,11 +1,11 @@
-//! Real gRPC servers over real TLS, whose answers a test writes.
+//! gRPC servers over TLS whose responses a test scripts.
 
 #![allow(dead_code, reason = "each test file uses its own part of this")]
 
-pub mod crowd;
-pub mod house;
+pub mod load;
 pub mod polls;
 pub mod postgres;
+pub mod two_tenants;
 
 use std::{
     collections::BTreeMap,
@@ -38,9 +38,9 @@ use tonic::{
 };
 
 pub type BoxStream = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
-pub type Answering = Pin<Box<dyn Future<Output = Result<BoxStream, Status>> + Send>>;
+pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<BoxStream, Status>> + Send>>;
 /// Path and message in, messages out.
-pub type Handler = Arc<dyn Fn(&str, Bytes) -> Answering + Send + Sync>;
+pub type Handler = Arc<dyn Fn(&str, Bytes) -> HandlerFuture + Send + Sync>;
 
 pub struct Cluster {
     pub root: Authority,
@@ -85,7 +85,7 @@ impl Cluster {
         let credentials = self.credentials(&format!("node/{number}"), &Usage::Node { hosts });
         let config = server_config(&credentials, ClientAuth::Optional).unwrap();
         let calls = Arc::new(AtomicUsize::new(0));
-        let service = Scripted {
+        let service = ScriptedService {
             handler,
             calls: calls.clone(),
         };
@@ -178,12 +178,12 @@ pub fn frame(message: &impl Message) -> Bytes {
 }
 
 #[derive(Clone)]
-struct Scripted {
+struct ScriptedService {
     handler: Handler,
     calls: Arc<AtomicUsize>,
 }
 
-impl tower::Service<Request<Body>> for Scripted {
+impl tower::Service<Request<Body>> for ScriptedService {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;

@@ -1,4 +1,4 @@
-//! What a service is bound to: all of it is listed, tonic is in one module of it, and data that will grow can grow.
+//! Checks the public API: it matches the listing, confines tonic to `grpc`, and its types can be extended.
 
 mod walk;
 
@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, env, fs, path::Path};
 
 use prost::Message;
 use prost_types::FileDescriptorSet;
-use walk::{Shown, named, shown, sources, spelled_out, words};
+use walk::{PublicItem, named, shown, sources, spelled_out, words};
 
 const LISTED: &str = include_str!("../../surface/api.txt");
 /// Public data that callers make themselves, and therefore cannot be kept open: settings, and what a verifier says.
@@ -27,12 +27,12 @@ fn folder() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn all() -> Vec<Shown> {
+fn all() -> Vec<PublicItem> {
     shown(&sources(&folder().join("src")))
 }
 
 /// What those types can do, of all that is shown: who changes it changes this crate.
-fn lent(all: &[Shown]) -> Vec<Shown> {
+fn lent(all: &[PublicItem]) -> Vec<PublicItem> {
     let of = |(lender, place): (&str, &str)| {
         let from = format!("pub use {lender}::");
         let lines = all.iter().filter(|one| one.text.starts_with(&from));
@@ -50,14 +50,14 @@ fn lent(all: &[Shown]) -> Vec<Shown> {
 }
 
 /// The names that a `pub use` exports, without their paths. Empty for a glob and for any other item.
-fn exports(one: &Shown) -> Vec<&str> {
+fn exports(one: &PublicItem) -> Vec<&str> {
     let paths = one.text.split_once("pub use ").map(|(_, paths)| paths);
     let paths = paths.filter(|paths| !paths.contains('*')).unwrap_or_default();
     paths.split(',').filter_map(|path| words(path).last()).collect()
 }
 
 /// An item's lines in the listing. A `pub use` has one per name, so that moving a private module changes none.
-fn lines(one: &Shown) -> Vec<String> {
+fn lines(one: &PublicItem) -> Vec<String> {
     let names = exports(one);
     match one.text.split_once("pub use ") {
         Some((attributes, _)) if !names.is_empty() => {
@@ -69,7 +69,7 @@ fn lines(one: &Shown) -> Vec<String> {
 }
 
 /// The old and the new name, if the item is a deprecated alias.
-fn alias(one: &Shown) -> Option<(&str, &str)> {
+fn alias(one: &PublicItem) -> Option<(&str, &str)> {
     let (attributes, names) = one.text.split_once("pub type ")?;
     names
         .split_once(" = ")
@@ -160,7 +160,7 @@ fn tonic_is_seen_in_one_module() {
 
     let sources = sources(&folder().join("src"));
     let all = all();
-    let odd = |one: &&Shown| words(&one.text).any(|word| is_tonics(&sources[&one.file], word));
+    let odd = |one: &&PublicItem| words(&one.text).any(|word| is_tonics(&sources[&one.file], word));
     let grpc = all.iter().filter(|one| one.of == "reeve_client::grpc");
     // `services!` generates the methods of `grpc::Api`.
     let in_grpc: BTreeSet<&str> = grpc.flat_map(exports).chain(["services!"]).collect();
@@ -195,12 +195,13 @@ fn no_client_and_no_server_comes_with_the_messages() {
 #[test]
 fn public_data_can_grow() {
     let all = all();
-    let is_data = |one: &&Shown| {
+    let is_data = |one: &&PublicItem| {
         ["pub enum ", "{ pub ", "(pub "]
             .iter()
             .any(|sign| one.text.contains(sign))
     };
-    let is_open = |one: &&Shown| one.text.contains("#[non_exhaustive]") || CLOSED.contains(&one.of.as_str());
+    let is_open =
+        |one: &&PublicItem| one.text.contains("#[non_exhaustive]") || CLOSED.contains(&one.of.as_str());
     let (open, closed): (Vec<_>, Vec<_>) = all.iter().filter(is_data).partition(is_open);
     assert!(open.len() > 10, "{open:#?}");
     assert!(closed.is_empty(), "not open, and not listed: {closed:#?}");

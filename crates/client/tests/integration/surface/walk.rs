@@ -1,5 +1,6 @@
-//! What a crate shows, read off its source. An honest look and no proof: it knows no types, and what a macro makes is
-//! listed as the call that makes it.
+//! Lists a crate's public items by scanning its source.
+//!
+//! It resolves no types, and lists what a macro generates as the macro's call.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +10,7 @@ use std::{
 
 /// One thing that a caller may stand on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Shown {
+pub struct PublicItem {
     /// Whose it is: a type, a function, a module.
     pub of: String,
     /// As it is written, in one line and without what is inside.
@@ -45,7 +46,7 @@ pub fn sources(folder: &Path) -> BTreeMap<String, String> {
 }
 
 /// All that is public and can be reached from `lib.rs`.
-pub fn shown(sources: &BTreeMap<String, String>) -> Vec<Shown> {
+pub fn shown(sources: &BTreeMap<String, String>) -> Vec<PublicItem> {
     let mut all = Vec::new();
     let mut names = BTreeSet::new();
     modules("lib.rs", "reeve_client", sources, &mut names, &mut all);
@@ -56,7 +57,7 @@ pub fn shown(sources: &BTreeMap<String, String>) -> Vec<Shown> {
 }
 
 /// What has these names, and what it can do, wherever that is written.
-pub fn named(names: &BTreeSet<String>, sources: &BTreeMap<String, String>) -> Vec<Shown> {
+pub fn named(names: &BTreeSet<String>, sources: &BTreeMap<String, String>) -> Vec<PublicItem> {
     let everything = sources.values().flat_map(|text| items(text));
     let hidden = everything.filter_map(|item| name(&item.head));
     let hidden: BTreeSet<String> = hidden.filter(|name| !names.contains(name)).collect();
@@ -64,7 +65,7 @@ pub fn named(names: &BTreeSet<String>, sources: &BTreeMap<String, String>) -> Ve
     for (file, text) in sources {
         for item in items(text) {
             let found = of_item(&item, names, &hidden).into_iter();
-            all.extend(found.map(|(of, text)| Shown {
+            all.extend(found.map(|(of, text)| PublicItem {
                 of,
                 text,
                 file: file.clone(),
@@ -95,7 +96,7 @@ fn modules(
     path: &str,
     sources: &BTreeMap<String, String>,
     names: &mut BTreeSet<String>,
-    all: &mut Vec<Shown>,
+    all: &mut Vec<PublicItem>,
 ) {
     for item in items(&sources[file]) {
         let is_hidden = item.attributes.contains("doc(hidden)");
@@ -113,7 +114,7 @@ fn modules(
             names.extend(name(head));
             continue;
         }
-        all.push(Shown {
+        all.push(PublicItem {
             of: path.to_owned(),
             text: format!(
                 "{}{}",

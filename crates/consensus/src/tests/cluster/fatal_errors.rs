@@ -24,7 +24,7 @@ use crate::tests::storage::log_store::{append_all, begin_to_append, copy, entry}
 use crate::tests::storage::snapshots::snapshot_at;
 use crate::types::{SnapshotMeta, log_id};
 use crate::{AppliedSink, Fatal, NotDurable};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 /// Small enough that a few records need another file of the log.
 const CHUNK_BYTES: usize = 700;
@@ -79,7 +79,8 @@ async fn a_snapshot_waits_for_room_and_ends_the_node_when_its_disk_failed() {
         let (folder, ended) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())));
         let heard = ended.clone();
         let fatal = Fatal::new(move |why| heard.lock().push(why.to_owned()));
-        let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+        let store =
+            SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
         snapshot_at(&store, 10);
         let told = format!("{refusal:?}");
         let sink = Arc::new(FailingSink(Mutex::new(Some(refusal))));
@@ -130,7 +131,7 @@ async fn a_log_that_finds_no_place_for_another_file_says_so_itself() {
         let (folder, ended) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(String::new())));
         let heard = ended.clone();
         let fatal = Fatal::new(move |why| *heard.lock() = why.to_owned());
-        let sealer = Sealer::new(&[1; 32]);
+        let sealer = EnvelopeKey::new(&[1; 32]);
         let mut log = LogStore::open_in_chunks(folder.path(), sealer, fatal, CHUNK_BYTES).unwrap();
         append_all(&mut log, (1..60).map(entry).collect()).await;
         std::fs::remove_dir_all(folder.path().join("wal")).unwrap();
@@ -156,7 +157,7 @@ async fn a_log_whose_writer_has_ended_ends_the_node() {
     let folder = tempfile::tempdir().unwrap();
     let (told, heard) = channel();
     let fatal = Fatal::new(move |why| drop(told.send(why.to_owned())));
-    let sealer = Sealer::new(&[1; 32]);
+    let sealer = EnvelopeKey::new(&[1; 32]);
     let mut log = LogStore::open_in_chunks(folder.path(), sealer, fatal, CHUNK_BYTES).unwrap();
     append_all(&mut log, (1..60).map(entry).collect()).await;
     let oldest = tail_check::chunks(&folder.path().join("wal")).unwrap().remove(0);
@@ -199,7 +200,7 @@ fn a_snapshot_that_found_no_file_handle_is_taken_in_later() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(1, 1, 9)),
         ..Default::default()
@@ -220,7 +221,7 @@ fn a_snapshot_that_found_no_file_handle_is_taken_in_later() {
 #[test]
 fn an_old_snapshot_that_stays_keeps_no_new_one_out() {
     let folder = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     // No file, so nobody removes it as one.
     std::fs::create_dir(folder.path().join("snapshot-0")).unwrap();
     for index in [10, 20, 30] {

@@ -16,16 +16,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use reeve_domain::audit::Seed;
-use reeve_domain::command::Found;
+use reeve_domain::command::BootstrapCluster;
 use reeve_domain::entry::FORMAT;
 use reeve_domain::group::Region;
 use reeve_domain::request::Key;
 use reeve_domain::secret::{Parts, Sealed};
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 use reeve_domain::{
     Actor, Answer, Applied, Command, Entry, NodeId, Refusal, RequestId, Revision, Stamp, State,
 };
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -195,7 +195,7 @@ pub(super) fn entry(actor: Actor, request: Option<&str>, command: Command) -> Fo
 
 /// The command that founds a cluster of one node.
 pub(super) fn founding(peer_address: &str) -> Command {
-    Command::Found(Found {
+    Command::Found(BootstrapCluster {
         cluster: name("test"),
         cluster_id: "c".into(),
         root_ca_pem: String::new(),
@@ -263,7 +263,7 @@ impl Cluster {
     }
 
     pub(super) async fn put_on_the_roll(&mut self, id: u64) {
-        use reeve_domain::access::{Expect, MintToken, NodeAddresses, RedeemToken};
+        use reeve_domain::access::{JoinKind, MintToken, NodeAddresses, RedeemToken};
         let token = reeve_domain::ids::TokenId::parse(&format!("{id:012x}")).unwrap();
         let mint = Command::MintToken(MintToken {
             id: token.clone(),
@@ -289,7 +289,7 @@ impl Cluster {
                 peer: self.addresses[&id].to_string(),
                 known: reeve_domain::Versions::KNOWN,
             }),
-            expect: Expect::Node,
+            expect: JoinKind::Node,
         });
         self.say(1, entry(Actor::Joiner, None, redeem))
             .await
@@ -334,7 +334,7 @@ impl Cluster {
         let (gate, ended) = (self.gate.clone(), self.ended.clone());
         let opened = runtime.spawn(async move {
             let fatal = Fatal::new(move |why| ended.lock().push((id, why.to_owned())));
-            let recalled = Consensus::recall(&settings, &Sealer::new(&[id as u8; 32]), &fatal).unwrap();
+            let recalled = Consensus::recall(&settings, &EnvelopeKey::new(&[id as u8; 32]), &fatal).unwrap();
             let consensus = Consensus::open(
                 settings,
                 recalled,

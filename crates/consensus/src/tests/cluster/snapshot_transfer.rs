@@ -13,7 +13,7 @@ use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use reeve_domain::State;
 use reeve_proto::internal::v1 as wire;
 use reeve_proto::internal::v1::peer_service_client::PeerServiceClient;
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -107,7 +107,8 @@ impl Fixture {
         cluster.snapshot_entries = 1_000;
         cluster.start(2).await;
         let folder = tempfile::tempdir().unwrap();
-        let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+        let store =
+            SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
         Fixture {
             cluster,
             folder,

@@ -8,7 +8,7 @@ use openraft::storage::RaftLogStorage;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use reeve_domain::State;
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 use crate::Fatal;
 use crate::log::LogStore;
@@ -114,7 +114,7 @@ impl DurableExpectation {
 }
 
 fn open(folder: &Path) -> std::io::Result<(LogStore, SnapshotStore)> {
-    let sealer = Sealer::new(&[1; 32]);
+    let sealer = EnvelopeKey::new(&[1; 32]);
     let fatal = Fatal::new(|why| panic!("{why}"));
     let log = LogStore::open_in_chunks(&folder.join("log"), sealer.clone(), fatal, CHUNK_BYTES)?;
     let snapshots = SnapshotStore::open(folder.join("snapshots"), "test", sealer)?;

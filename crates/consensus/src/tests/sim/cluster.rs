@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use reeve_domain::{Applied, Refusal, Revision, State};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use tokio::sync::oneshot;
 use tonic::transport::Channel;
 
@@ -246,7 +246,7 @@ impl SimCluster {
             node,
         });
         let folder = data_dir::DataDirLock::take(&data_dir, CLUSTER, owner.node)?;
-        let sealer = Sealer::new(&[node as u8; 32]);
+        let sealer = EnvelopeKey::new(&[node as u8; 32]);
         let snapshots = SnapshotStore::open(data_dir.join("snapshots"), CLUSTER, sealer)?;
         let flushed = disk.clone();
         let opened = crate::OpenedStorage {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reeve_domain::access::{Expect, MintToken, NodeAddresses, RedeemToken};
+use reeve_domain::access::{JoinKind, MintToken, NodeAddresses, RedeemToken};
 use reeve_domain::ids::TokenId;
 use reeve_domain::{Answer, Command, NodeId};
 
@@ -82,7 +82,7 @@ pub async fn join(world: &SimCluster) {
             peer: format!("simulated:{}", serial + 2),
             known: reeve_domain::Versions::KNOWN,
         }),
-        expect: Expect::Node,
+        expect: JoinKind::Node,
     });
     if surely(world, mint, &format!("mint-{serial}")).await.is_none() {
         return;

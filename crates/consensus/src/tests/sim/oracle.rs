@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 use reeve_domain::{Answer, Applied, Refusal, Revision, State};
 
 use super::environment::executor::now_ns;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 use super::log_store::{append_all, copy, entry, panicking, walk};
 use super::snapshots::snapshot_at;
@@ -24,8 +24,8 @@ use crate::types::{Entry, log_id};
 /// Small enough that a short log is several files.
 const CHUNK_BYTES: usize = 700;
 
-fn sealer() -> Sealer {
-    Sealer::new(&[1; 32])
+fn sealer() -> EnvelopeKey {
+    EnvelopeKey::new(&[1; 32])
 }
 
 async fn written(folder: &Path) {
@@ -127,7 +127,7 @@ async fn a_scrub_opens_every_entry() {
     let folder = tempfile::tempdir().unwrap();
     written(folder.path()).await;
     let (wal, mut places) = (folder.path().join("wal"), Vec::new());
-    let another = Sealer::new(&[9; 32]);
+    let another = EnvelopeKey::new(&[9; 32]);
     tail_check::check(&wal, &another, |_| Ok(()), |place| places.push(place)).unwrap();
     assert!(
         places[0].contains("holds an entry") && places[0].contains("does not open"),

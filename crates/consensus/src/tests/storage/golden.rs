@@ -16,7 +16,7 @@ use openraft::{BasicNode, EntryPayload, Membership, RaftLogReader};
 use reeve_domain::entry::FORMAT;
 use reeve_domain::group::Region;
 use reeve_domain::{Actor, Answer, Command, Refusal, Revision, Stamp, State};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 use super::log_store::append_all;
 use crate::Fatal;
@@ -111,8 +111,8 @@ fn folder() -> PathBuf {
     gold::folder().join("folder.v1")
 }
 
-fn sealer() -> Sealer {
-    Sealer::new(&[7; 32])
+fn sealer() -> EnvelopeKey {
+    EnvelopeKey::new(&[7; 32])
 }
 
 fn open(folder: &Path) -> LogStore {

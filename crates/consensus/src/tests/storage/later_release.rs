@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use reeve_domain::audit::Seed;
 use reeve_domain::version::RaiseVersion;
 use reeve_domain::{Actor, Command, State, Versions};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -21,7 +21,7 @@ use crate::types::{Entry, Payload, SnapshotMeta, log_id};
 type FatalMessage = Arc<Mutex<String>>;
 
 fn store(folder: &TempDir) -> SnapshotStore {
-    SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap()
+    SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap()
 }
 
 /// A machine, and its last words.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use tempfile::TempDir;
 
 use crate::log::LogStore;
@@ -32,7 +32,7 @@ pub(crate) fn panicking() -> Fatal {
 }
 
 pub(crate) fn open(folder: &TempDir) -> (LogStore, StateMachine) {
-    let sealer = Sealer::new(&[1; 32]);
+    let sealer = EnvelopeKey::new(&[1; 32]);
     let log = LogStore::open(&folder.path().join("log"), sealer.clone(), panicking()).unwrap();
     let snapshots = SnapshotStore::open(folder.path().join("snapshots"), "test", sealer).unwrap();
     let machine = StateMachine::begin(
@@ -165,7 +165,11 @@ async fn a_log_that_ends_before_its_durable_mark_is_refused() {
         log.save_mark().unwrap();
     }
     std::fs::remove_dir_all(folder.path().join("log/wal")).unwrap();
-    let refused = LogStore::open(&folder.path().join("log"), Sealer::new(&[1; 32]), panicking());
+    let refused = LogStore::open(
+        &folder.path().join("log"),
+        EnvelopeKey::new(&[1; 32]),
+        panicking(),
+    );
     let error = refused.err().expect("a wiped log was opened").to_string();
     assert!(error.contains("rolled back"), "{error}");
 }
@@ -173,7 +177,7 @@ async fn a_log_that_ends_before_its_durable_mark_is_refused() {
 /// What a log that was opened again holds: its entries, and its vote.
 async fn reopened(folder: &std::path::Path) -> std::io::Result<(Vec<Entry>, Option<(u64, u64)>)> {
     let quiet = Fatal::new(|_| {});
-    let mut log = LogStore::open(&folder.join("log"), Sealer::new(&[1; 32]), quiet)?;
+    let mut log = LogStore::open(&folder.join("log"), EnvelopeKey::new(&[1; 32]), quiet)?;
     let entries = log.try_get_log_entries(0..1000).await?;
     let vote = log.read_vote().await?;
     Ok((entries, vote.map(|vote| crate::log::wal::vote_to_wal(&vote).0)))
@@ -216,7 +220,8 @@ async fn a_command_of_a_later_format_stops_the_node() {
     use openraft::storage::RaftStateMachine;
     use reeve_domain::{Actor, Command, Stamp};
     let folder = tempfile::tempdir().unwrap();
-    let snapshots = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let snapshots =
+        SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let told = Arc::new(parking_lot::Mutex::new(String::new()));
     let heard = told.clone();
     let fatal = Fatal::new(move |why| *heard.lock() = why.to_owned());
@@ -372,7 +377,12 @@ async fn another_key_opens_no_entry() {
         let (mut log, _) = open(&folder);
         append(&mut log, 1..3).await;
     }
-    let mut log = LogStore::open(&folder.path().join("log"), Sealer::new(&[2; 32]), panicking()).unwrap();
+    let mut log = LogStore::open(
+        &folder.path().join("log"),
+        EnvelopeKey::new(&[2; 32]),
+        panicking(),
+    )
+    .unwrap();
     let error = log.try_get_log_entries(1..3).await.unwrap_err();
     assert!(error.to_string().contains("log entry 1 is damaged"), "{error}");
 }

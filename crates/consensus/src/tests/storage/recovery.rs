@@ -5,13 +5,13 @@ use std::ops::RangeInclusive;
 use openraft::EntryPayload;
 use openraft::storage::RaftLogStorage;
 use reeve_domain::audit::Seed;
-use reeve_domain::command::Found;
+use reeve_domain::command::BootstrapCluster;
 use reeve_domain::entry::FORMAT;
 use reeve_domain::group::Region;
 use reeve_domain::secret::{Parts, Sealed};
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Stamp};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 use super::log_store::{append_all, copy, walk};
 use super::snapshots::snapshot_at;
@@ -62,7 +62,7 @@ fn logged(index: u64, actor: Actor, rev: u64, command: Command) -> types::Entry 
 
 /// What begins a log: the cluster is founded.
 fn founded() -> types::Entry {
-    let found = Command::Found(Found {
+    let found = Command::Found(BootstrapCluster {
         cluster: Name::parse("test").unwrap(),
         cluster_id: "c".into(),
         root_ca_pem: "root".into(),
@@ -99,7 +99,7 @@ fn lacks(indexes: RangeInclusive<u64>) -> Option<MissingEntries> {
 async fn everything_in_the_log_counts() {
     let folder = tempfile::tempdir().unwrap();
     Consensus::make_folder(folder.path(), "test", 3).unwrap();
-    let sealer = Sealer::new(&[1; 32]);
+    let sealer = EnvelopeKey::new(&[1; 32]);
     let mut log = LogStore::open(folder.path(), sealer.clone(), Fatal::new(|why| panic!("{why}"))).unwrap();
     append_all(&mut log, vec![founded()]).await;
     append_all(&mut log, regions(1..=2_500)).await;
@@ -127,7 +127,7 @@ async fn everything_in_the_log_counts() {
 #[tokio::test]
 async fn a_log_that_ends_before_its_durable_mark_is_read_and_what_it_lacks_is_named() {
     let folder = tempfile::tempdir().unwrap();
-    let sealer = Sealer::new(&[1; 32]);
+    let sealer = EnvelopeKey::new(&[1; 32]);
     let open = || LogStore::open(folder.path(), sealer.clone(), Fatal::new(|_| {}));
     let read = || read_survivor(folder.path(), "test", sealer.clone(), |_| Ok(())).unwrap();
     let mut log = open().unwrap();
@@ -164,7 +164,7 @@ async fn a_log_that_ends_before_its_durable_mark_is_read_and_what_it_lacks_is_na
 #[tokio::test]
 async fn a_log_whose_durable_mark_is_damaged_is_read_to_its_end() {
     let folder = tempfile::tempdir().unwrap();
-    let sealer = Sealer::new(&[1; 32]);
+    let sealer = EnvelopeKey::new(&[1; 32]);
     let open = || LogStore::open(folder.path(), sealer.clone(), Fatal::new(|_| {}));
     let mut log = open().unwrap();
     append_all(&mut log, vec![founded()]).await;
@@ -188,7 +188,7 @@ async fn a_log_whose_durable_mark_is_damaged_is_read_to_its_end() {
 #[tokio::test]
 async fn what_a_later_leader_overwrote_is_not_brought_back() {
     let folder = tempfile::tempdir().unwrap();
-    let sealer = Sealer::new(&[1; 32]);
+    let sealer = EnvelopeKey::new(&[1; 32]);
     let open = || LogStore::open(folder.path(), sealer.clone(), Fatal::new(|_| {})).unwrap();
     let mut log = open();
     append_all(&mut log, vec![founded()]).await;
@@ -218,7 +218,7 @@ async fn what_a_later_leader_overwrote_is_not_brought_back() {
 #[tokio::test]
 async fn a_damaged_log_that_was_cut_off_by_hand_is_read_up_to_there() {
     let folder = tempfile::tempdir().unwrap();
-    let sealer = Sealer::new(&[1; 32]);
+    let sealer = EnvelopeKey::new(&[1; 32]);
     let read = || read_survivor(folder.path(), "test", sealer.clone(), |_| Ok(()));
     let mut log = LogStore::open_in_chunks(folder.path(), sealer.clone(), Fatal::new(|_| {}), 4_096).unwrap();
     append_all(&mut log, vec![founded()]).await;

@@ -3,10 +3,10 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::Arc;
 
-use reeve_domain::restore::{Clash, Dispute};
+use reeve_domain::restore::{ConflictCause, RestoreConflict};
 use reeve_domain::tenant::Setting;
 use reeve_domain::{Revision, State, Tenant, version};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use serde_bytes::ByteBuf;
 
 use crate::codec::decode::PartialState;
@@ -29,8 +29,8 @@ fn busy() -> State {
     (tenant.schema.target, tenant.schema.applied, tenant.legal_hold) = (12, 11, true);
     tenant.settings.insert("beds".into(), Setting::Int(1_800));
     tenant.labels.insert("tier".into(), "gold".into());
-    tenant.dispute = Some(Box::new(Dispute {
-        clashes: vec![Clash::Gone {
+    tenant.dispute = Some(Box::new(RestoreConflict {
+        clashes: vec![ConflictCause::Gone {
             agent: name("vn-1"),
             revision: Revision(5),
         }],
@@ -42,7 +42,7 @@ fn busy() -> State {
 
 fn with_store<T>(work: impl FnOnce(SnapshotStore) -> T) -> T {
     let folder = tempfile::tempdir().unwrap();
-    work(SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap())
+    work(SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap())
 }
 
 /// What lies under the blocks of its snapshot.

@@ -16,12 +16,12 @@ use super::log_store::{NoopSink, open, panicking, walk};
 use crate::snapshot::{SnapshotFile, SnapshotStore};
 use crate::state_machine::{SharedState, StateMachine};
 use crate::types::{SnapshotMeta, log_id};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 
 #[test]
 fn a_snapshot_holds_a_state_and_not_a_byte_more_or_less() {
     let folder = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let state = rmp_serde::to_vec_named(&State::default()).unwrap();
     // Another whole value, a byte that begins none, one that begins a text which is not there.
     for more in [&[0xc0][..], &[0xc1], &[0xd9], &[0xd9, 9, b'x']] {
@@ -45,7 +45,7 @@ fn a_state_with_every_noun_in_it_comes_back_as_it_was() {
     let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
     let state: State = rmp_serde::from_slice(&bytes).unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let file = store.write(&SnapshotMeta::default(), &state, || Ok(())).unwrap();
     assert_eq!(store.load(&file).unwrap().1, state);
 }
@@ -53,7 +53,7 @@ fn a_state_with_every_noun_in_it_comes_back_as_it_was() {
 #[test]
 fn any_flipped_byte_of_a_snapshot_is_found() {
     let folder = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let mut state = State::default();
     (state.cluster.name, state.cluster.version) = ("hospital".into(), version::PIECES);
     let meta = SnapshotMeta {
@@ -83,7 +83,7 @@ fn any_flipped_byte_of_a_snapshot_is_found() {
 async fn a_damaged_snapshot_is_no_reason_for_a_node_to_end() {
     let folder = tempfile::tempdir().unwrap();
     let snapshots = folder.path().join("snapshots");
-    let store = SnapshotStore::open(snapshots.clone(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(snapshots.clone(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     snapshot_at(&store, 10);
     let newest = snapshot_at(&store, 20);
     let (best, board) = (store.best(None), SharedState::new());
@@ -132,7 +132,7 @@ async fn a_damaged_snapshot_is_no_reason_for_a_node_to_end() {
 #[test]
 fn a_damaged_snapshot_loses_its_place_to_the_next_one() {
     let folder = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let [older, damaged] = [10, 20].map(|index| snapshot_at(&store, index));
     std::fs::write(&damaged, b"damaged").unwrap();
     assert!(store.newest().is_err());
@@ -145,7 +145,7 @@ fn a_damaged_snapshot_loses_its_place_to_the_next_one() {
 #[test]
 fn of_damaged_snapshots_the_newest_are_kept() {
     let folder = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     for index in 1..6 {
         let path = snapshot_at(&store, index);
         std::fs::write(&path, b"damaged").unwrap();
@@ -170,7 +170,7 @@ fn of_damaged_snapshots_the_newest_are_kept() {
 #[test]
 fn two_snapshots_are_kept_and_a_draft_is_not_believed() {
     let folder = tempfile::tempdir().unwrap();
-    let store = || SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = || SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     for index in 1..5 {
         let meta = SnapshotMeta {
             last_log_id: Some(log_id(1, 1, index)),
@@ -200,7 +200,7 @@ fn two_snapshots_are_kept_and_a_draft_is_not_believed() {
 #[test]
 fn a_large_snapshot_goes_piece_by_piece_unless_somebody_needs_all_of_it() {
     let folder = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let make_two = |index| [index, index + 1].map(|index| snapshot_at(&store, index));
 
     let sent = large_at(&store, 1);
@@ -240,7 +240,7 @@ fn a_large_snapshot_goes_piece_by_piece_unless_somebody_needs_all_of_it() {
 #[test]
 fn the_next_snapshot_is_written_over_an_old_one_that_nobody_needs() {
     let folder = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let inode = |path: &Path| std::fs::metadata(path).unwrap().ino();
     let [old, copied] = [1, 2].map(|index| large_at(&store, index).path);
     let (old, copy) = (inode(&old), folder.path().join("copy"));
@@ -286,7 +286,7 @@ fn goes_piece_by_piece(file: &File) -> bool {
 #[test]
 fn a_draft_that_is_given_up_leaves_nothing_and_two_do_not_meet() {
     let folder = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(1, 1, 9)),
         ..Default::default()
@@ -305,7 +305,12 @@ fn a_draft_that_is_given_up_leaves_nothing_and_two_do_not_meet() {
 async fn a_snapshot_that_is_no_state_takes_no_place() {
     let folder = tempfile::tempdir().unwrap();
     let (_, mut machine) = open(&folder);
-    let store = SnapshotStore::open(folder.path().join("snapshots"), "test", Sealer::new(&[1; 32])).unwrap();
+    let store = SnapshotStore::open(
+        folder.path().join("snapshots"),
+        "test",
+        EnvelopeKey::new(&[1; 32]),
+    )
+    .unwrap();
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(1, 1, 9)),
         ..Default::default()
@@ -333,7 +338,7 @@ pub(crate) fn snapshot_at(snapshots: &SnapshotStore, index: u64) -> PathBuf {
 #[test]
 fn a_damaged_snapshot_is_set_aside_for_an_older_one_that_the_log_reaches() {
     let folder = tempfile::tempdir().unwrap();
-    let open = || SnapshotStore::open(folder.path().to_owned(), "test", Sealer::new(&[1; 32])).unwrap();
+    let open = || SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let snapshots = open();
     snapshot_at(&snapshots, 10);
     let newest = snapshot_at(&snapshots, 20);

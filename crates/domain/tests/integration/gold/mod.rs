@@ -1,5 +1,6 @@
-//! Golden bytes: what was written once is read for ever, and written alike for as long as it is written at all.
-//! `UPDATE=1` writes the files that are missing, and changes none.
+//! Helpers for golden files: bytes once written must stay readable, and be written the same while in use.
+//!
+//! `UPDATE=1` writes missing files and changes none.
 #![allow(dead_code, reason = "each test uses its own part of it")]
 
 use std::collections::BTreeSet;
@@ -76,16 +77,16 @@ fn unhex(text: &str) -> Vec<u8> {
 /// The names of all variants, as bytes have them. What only rehearsals know was never written.
 pub fn variants<T: DeserializeOwned>() -> Vec<&'static str> {
     let mut found = Vec::new();
-    let asked = T::deserialize(Listener(&mut found));
+    let asked = T::deserialize(VariantCollector(&mut found));
     assert!(asked.is_err() && !found.is_empty(), "not an enum");
     found.retain(|name| *name != "Rehearse");
     found
 }
 
 /// Listens to which variants somebody knows, and gives nothing.
-struct Listener<'a>(&'a mut Vec<&'static str>);
+struct VariantCollector<'a>(&'a mut Vec<&'static str>);
 
-impl<'de> Deserializer<'de> for Listener<'_> {
+impl<'de> Deserializer<'de> for VariantCollector<'_> {
     type Error = serde::de::value::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {

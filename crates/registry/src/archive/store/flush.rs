@@ -1,4 +1,4 @@
-//! How the store reaches the disk, and what it does when the disk fails: nothing, ever again.
+//! Flushes the store to disk. After a disk failure, the store never writes or syncs again.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use reeve_storage::files;
 
 use super::{Store, UNSYNCED_MAX};
-use crate::archive::{ArchiveError, mark};
+use crate::archive::{ArchiveError, watermark};
 use reeve_consensus::mutant::Mutant;
 
 impl Store {
@@ -33,7 +33,7 @@ impl Store {
             File::sync_all,
             &File::open(inside).map_err(disk("opening the folder"))?,
         )?;
-        mark::write(&self.dir, last).map_err(disk("setting the durable mark"))
+        watermark::write(&self.dir, last).map_err(disk("setting the durable mark"))
     }
 
     /// Whatever it fails with, a lack of room too, the kernel has given those pages up.

@@ -1,4 +1,4 @@
-//! The trees of the archive. Every value but those of indexes is sealed and bound to its tree and key.
+//! The archive's sled trees. Every value except index entries is encrypted and bound to its tree and key.
 //!
 //! `blocks` first revision → all that a run of revisions left behind, or its extent in the block file ·
 //! `audit` and `pages` (shard, sequence) → revision · `operations` id → revision · `meta` last revision, gaps
@@ -21,9 +21,9 @@ use sled::{Db, Mode, Tree};
 
 use super::backlog::Backlog;
 use super::block_file::BlockFile;
+use super::coverage::{Coverage, PAGES, SINGLES, StoredCoverage};
 use super::index::AuditIndex;
-use super::known::{Known, Meta, PAGES, SINGLES};
-use super::{ArchiveError, mark};
+use super::{ArchiveError, watermark};
 
 const CACHE_BYTES: u64 = 16 << 20;
 /// Written between two syncs.
@@ -49,7 +49,7 @@ pub(super) struct Store {
     blocks: Tree,
     meta: Tree,
     /// What readers go by. On the disk it is behind by the backlog.
-    known: Mutex<Known>,
+    known: Mutex<Coverage>,
     backlog: Mutex<Backlog>,
     /// How the disk has failed under a write or a flush.
     failure: OnceLock<io::Error>,
@@ -102,7 +102,7 @@ impl Store {
             later => return Err(ArchiveError::later(later)),
         }
         // A mark that cannot be read says nothing; the check that follows each opening reads all there is.
-        let durable = match mark::read(dir).map_err(disk("reading the durable mark"))? {
+        let durable = match watermark::read(dir).map_err(disk("reading the durable mark"))? {
             Ok(durable) => durable,
             Err(odd) => {
                 store.oddity = Some(odd);
@@ -181,13 +181,13 @@ impl Store {
             .map_err(damaged)
     }
 
-    fn kept(&self) -> Result<Option<Known>, ArchiveError> {
+    fn kept(&self) -> Result<Option<Coverage>, ArchiveError> {
         let Some(sealed) = self.meta.get(b"known")? else {
             return Ok(None);
         };
         let plain = self.unseal("meta", b"known", &sealed)?;
         let damaged = |_| ArchiveError::damaged("meta known");
-        let meta: Meta = rmp_serde::from_slice(&plain).map_err(damaged)?;
+        let meta: StoredCoverage = rmp_serde::from_slice(&plain).map_err(damaged)?;
         Ok(Some(meta.into()))
     }
 }

@@ -1,4 +1,4 @@
-//! What comes out of the store: only what it knows to have, and nothing that is not what its key says.
+//! Reads from the store: only revisions that it covers, each verified against its key.
 
 use reeve_domain::{Operation, OperationId, Revision, audit::Record};
 use sled::IVec;
@@ -10,7 +10,7 @@ use crate::archive::{ArchiveError, Change, block};
 impl Store {
     /// A shard's records up to the first hole.
     pub fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<Record>, ArchiveError> {
-        let (mut found, mut blocks): (Vec<Record>, _) = (Vec::new(), Blocks::new(self));
+        let (mut found, mut blocks): (Vec<Record>, _) = (Vec::new(), BlockReader::new(self));
         for expected in (from..=u64::MAX).take(limit) {
             let Some(at) = self.audit.find(shard, expected)?.filter(|at| self.has(*at)) else {
                 break;
@@ -47,7 +47,7 @@ impl Store {
     /// Whole revisions, up to the first that is missing.
     pub fn changes(&self, from: Revision, limit: usize) -> Result<Vec<Change>, ArchiveError> {
         let known = self.known.lock().clone();
-        let (mut found, mut blocks) = (Vec::new(), Blocks::new(self));
+        let (mut found, mut blocks) = (Vec::new(), BlockReader::new(self));
         let mut revision = known.real(from.0);
         while found.len() < limit && !known.gaps.holds(revision) {
             let Some(change) = blocks.change(revision)? else {
@@ -60,7 +60,7 @@ impl Store {
     }
 
     pub(super) fn change(&self, revision: u64) -> Result<Option<Change>, ArchiveError> {
-        Ok(Blocks::new(self).change(revision)?.cloned())
+        Ok(BlockReader::new(self).change(revision)?.cloned())
     }
 
     /// The block that a revision is in, should it be here, and how large it lies there.
@@ -110,14 +110,14 @@ impl Store {
 }
 
 /// Reads change after change, and opens each block once.
-struct Blocks<'a> {
+struct BlockReader<'a> {
     store: &'a Store,
     open: Option<(u64, Vec<Change>)>,
 }
 
-impl<'a> Blocks<'a> {
-    fn new(store: &'a Store) -> Blocks<'a> {
-        Blocks { store, open: None }
+impl<'a> BlockReader<'a> {
+    fn new(store: &'a Store) -> BlockReader<'a> {
+        BlockReader { store, open: None }
     }
 
     fn change(&mut self, revision: u64) -> Result<Option<&Change>, ArchiveError> {

@@ -1,9 +1,9 @@
-//! What a power cut, a flipped bit or another program does to a store, done on purpose.
+//! Damages a store on purpose, as a power cut, a flipped bit or another program would.
 
 use reeve_domain::OperationId;
 
 use super::Store;
-use crate::archive::known::Known;
+use crate::archive::coverage::Coverage;
 use crate::archive::{Change, block};
 
 impl Store {
@@ -19,9 +19,9 @@ impl Store {
 
     /// Says of itself that it is laid out in another way.
     pub fn claim_layout(&self, layout: u32) {
-        let known = Known {
+        let known = Coverage {
             layout,
-            ..Known::default()
+            ..Coverage::default()
         };
         self.know(known).unwrap();
         self.db.flush().unwrap();

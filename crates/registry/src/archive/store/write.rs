@@ -1,4 +1,4 @@
-//! What goes into the store, and in which order: blocks, indexes, and last the word that they are there.
+//! Writes to the store in order: blocks, then indexes, and last the metadata that marks them present.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -6,11 +6,11 @@ use std::time::Instant;
 use reeve_domain::{OperationId, audit::Record, version};
 
 use super::Store;
-use crate::archive::backlog::{Backlog, Owed};
+use crate::archive::backlog::{Backlog, PendingWrite};
 use crate::archive::block::{self, Block};
 use crate::archive::block_file::Extent;
-use crate::archive::known::{Known, PAGES};
-use crate::archive::{ArchiveError, Change, mark};
+use crate::archive::coverage::{Coverage, PAGES};
+use crate::archive::{ArchiveError, Change, watermark};
 use reeve_consensus::mutant::Mutant;
 
 /// About what the store writes for an entry of an index.
@@ -65,7 +65,7 @@ impl Store {
     }
 
     /// Has the records of these changes found, and knows of them from then on.
-    fn index(&self, changes: &[&Change], known: Known, now: Instant) -> Result<(), ArchiveError> {
+    fn index(&self, changes: &[&Change], known: Coverage, now: Instant) -> Result<(), ArchiveError> {
         let records = changes
             .iter()
             .filter_map(|change| Some((change.record.as_deref()?, change.revision.0)));
@@ -77,7 +77,7 @@ impl Store {
             return self.know(known);
         }
         let firsts = records.filter(|(record, at)| self.audit.note(&record.shard, record.sequence, *at));
-        self.owe(Owed {
+        self.owe(PendingWrite {
             at: now,
             records: changes.len(),
             shards: firsts.map(|(record, _)| record.shard.clone()).collect(),
@@ -112,7 +112,7 @@ impl Store {
             .hold_room()
             .map_err(disk("holding room for blocks"))?;
         if self.block_file.is_empty() {
-            mark::shut_out_earlier_programs(&self.dir).map_err(disk("moving the durable mark"))?;
+            watermark::shut_out_earlier_programs(&self.dir).map_err(disk("moving the durable mark"))?;
         }
         Ok(())
     }
@@ -194,8 +194,8 @@ impl Store {
     }
 
     /// Knows this from now on, and says so on the disk, or else as soon as it can.
-    pub(super) fn know(&self, known: Known) -> Result<(), ArchiveError> {
-        self.owe(Owed {
+    pub(super) fn know(&self, known: Coverage) -> Result<(), ArchiveError> {
+        self.owe(PendingWrite {
             at: Instant::now(),
             records: 0,
             shards: Vec::new(),
@@ -204,12 +204,12 @@ impl Store {
         self.write_down(|_| true)
     }
 
-    fn owe(&self, owed: Owed) {
+    fn owe(&self, owed: PendingWrite) {
         *self.known.lock() = owed.known.clone();
         self.backlog.lock().push(owed);
     }
 
-    fn keep(&self, known: &Known) -> Result<(), ArchiveError> {
+    fn keep(&self, known: &Coverage) -> Result<(), ArchiveError> {
         let plain =
             rmp_serde::to_vec_named(&known.to_meta()).map_err(|e| ArchiveError::Seal(e.to_string()))?;
         self.meta.insert(b"known", self.seal("meta", b"known", &plain)?)?;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use reeve_domain::Revision;
 use reeve_domain::version::BLOCK_FILE;
 
-use super::{Checked, Fleet, at, checked, close, copy_folder, follow, open, open_at, write};
-use crate::archive::known::PAGES;
-use crate::archive::{Archive, ArchiveError, Change, mark};
+use super::{ChangeGenerator, ChecksumCipher, at, checked, close, copy_folder, follow, open, open_at, write};
+use crate::archive::coverage::PAGES;
+use crate::archive::{Archive, ArchiveError, Change, watermark};
 
 fn file(dir: &Path) -> PathBuf {
     dir.join("archive/blocks")
@@ -33,7 +33,7 @@ fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
 #[test]
 fn it_is_used_once_every_program_knows_it_and_what_was_written_before_stays() {
     let dir = tempfile::tempdir().unwrap();
-    let changes = Fleet::default().changes(90);
+    let changes = ChangeGenerator::default().changes(90);
     // As a program of before reads it, before it looks at any block.
     let old_mark = || fs::read(dir.path().join("archive/durable")).map_err(|error| error.kind());
     let archive = open_at(dir.path(), BLOCK_FILE - 1);
@@ -46,7 +46,7 @@ fn it_is_used_once_every_program_knows_it_and_what_was_written_before_stays() {
     archive.settle().unwrap();
     let raised = bytes(dir.path());
     assert!(raised > 0 && old_mark() == Err(ErrorKind::IsADirectory));
-    assert_eq!(mark::read(&dir.path().join("archive")).unwrap(), Ok(30));
+    assert_eq!(watermark::read(&dir.path().join("archive")).unwrap(), Ok(30));
     archive.flush_durable().unwrap();
     close(archive);
 
@@ -60,7 +60,7 @@ fn it_is_used_once_every_program_knows_it_and_what_was_written_before_stays() {
 #[test]
 fn what_a_power_cut_left_at_its_end_is_never_read() {
     let dir = tempfile::tempdir().unwrap();
-    let changes = Fleet::default().changes(60);
+    let changes = ChangeGenerator::default().changes(60);
     let archive = open(dir.path());
     keep(&archive, &changes[..30]);
     let (before, synced) = (tempfile::tempdir().unwrap(), bytes(dir.path()) as usize);
@@ -84,7 +84,7 @@ fn what_a_power_cut_left_at_its_end_is_never_read() {
 #[test]
 fn one_that_has_lost_its_end_or_is_gone_is_named_and_nothing_of_it_is_served() {
     for is_gone in [false, true] {
-        let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+        let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
         let archive = open(dir.path());
         keep(&archive, &fleet.changes(30));
         close(archive);
@@ -107,7 +107,7 @@ fn the_archive_of_a_later_program_is_refused_and_left_where_it_is() {
     let archive = open(dir.path());
     archive.shared.store().unwrap().claim_layout(PAGES + 1);
     close(archive);
-    let refused = Archive::open(dir.path().join("archive"), Arc::new(Checked)).err();
+    let refused = Archive::open(dir.path().join("archive"), Arc::new(ChecksumCipher)).err();
     assert!(matches!(refused, Some(ArchiveError::Later(_))), "{refused:?}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "it was set aside");
 }

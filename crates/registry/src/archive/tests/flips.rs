@@ -7,7 +7,7 @@ use std::sync::Arc;
 use reeve_domain::version::{BLOCK_FILE, INDEX_PAGES};
 use reeve_domain::{Event, OperationId, Revision};
 
-use super::{Fleet, checked, close, copy_folder, follow, open, open_at, operation, write};
+use super::{ChangeGenerator, checked, close, copy_folder, follow, open, open_at, operation, write};
 use crate::archive::{Archive, ArchiveError, Change};
 
 const CHANGES: usize = 400;
@@ -22,8 +22,8 @@ const PLACES: usize = 300;
 
 /// An archive on the disk, written in several sessions, the first of them before there was a block file and the second
 /// before there were pages; and what is in it.
-fn written() -> (tempfile::TempDir, Fleet, Vec<Change>) {
-    let mut fleet = Fleet::default();
+fn written() -> (tempfile::TempDir, ChangeGenerator, Vec<Change>) {
+    let mut fleet = ChangeGenerator::default();
     let changes = fleet.changes(CHANGES);
     stored(
         fleet,
@@ -33,8 +33,8 @@ fn written() -> (tempfile::TempDir, Fleet, Vec<Change>) {
 }
 
 /// The same of few changes that are so large that the store keeps each in a file of its own.
-fn written_large() -> (tempfile::TempDir, Fleet, Vec<Change>) {
-    let mut fleet = Fleet::default();
+fn written_large() -> (tempfile::TempDir, ChangeGenerator, Vec<Change>) {
+    let mut fleet = ChangeGenerator::default();
     let mut changes = fleet.changes(LARGE_CHANGES);
     for change in &mut changes {
         change.events = vec![Event::Node; LARGE_EVENTS].into();
@@ -43,10 +43,10 @@ fn written_large() -> (tempfile::TempDir, Fleet, Vec<Change>) {
 }
 
 fn stored(
-    fleet: Fleet,
+    fleet: ChangeGenerator,
     mut changes: Vec<Change>,
     versions: [u32; 4],
-) -> (tempfile::TempDir, Fleet, Vec<Change>) {
+) -> (tempfile::TempDir, ChangeGenerator, Vec<Change>) {
     let dir = tempfile::tempdir().unwrap();
     for (number, change) in changes.iter_mut().enumerate().step_by(7) {
         change.retired = vec![operation(number as u64)];
@@ -79,7 +79,7 @@ fn is_all_there(archive: &Archive, changes: &[Change]) -> Result<bool, ArchiveEr
 
 /// What became of one flipped bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Became {
+enum FlipOutcome {
     Harmless,
     SetAside,
     Missing,
@@ -88,7 +88,7 @@ enum Became {
 }
 
 /// Opens a copy with one bit flipped, as a node does, and holds it to the promise.
-fn flip(from: &Path, fleet: &Fleet, changes: &[Change], file: &Path, at: usize) -> Became {
+fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, at: usize) -> FlipOutcome {
     let copy = tempfile::tempdir().unwrap();
     copy_folder(&from.join("archive"), &copy.path().join("archive"));
     let odd = copy.path().join(file);
@@ -117,12 +117,12 @@ fn flip(from: &Path, fleet: &Fleet, changes: &[Change], file: &Path, at: usize) 
     let places = archive.damages().places();
     let aside = std::fs::read_dir(copy.path()).unwrap().count() > 1;
     let became = match (aside, gap) {
-        (true, _) => Became::SetAside,
-        (false, Some(_)) => Became::Missing,
-        (false, None) if places.is_empty() => Became::Harmless,
-        (false, None) => Became::MadeAgain,
+        (true, _) => FlipOutcome::SetAside,
+        (false, Some(_)) => FlipOutcome::Missing,
+        (false, None) if places.is_empty() => FlipOutcome::Harmless,
+        (false, None) => FlipOutcome::MadeAgain,
     };
-    if became != Became::Harmless {
+    if became != FlipOutcome::Harmless {
         let name = file.display().to_string();
         let is_sleds = |place: &str| place.contains("archive/sled/");
         let named = places
@@ -198,7 +198,7 @@ fn no_flipped_bit_of_any_file_is_lost_in_silence() {
     }
     for file in files {
         let file = file.strip_prefix(dir.path()).unwrap();
-        let mut became = std::collections::BTreeMap::<Became, usize>::new();
+        let mut became = std::collections::BTreeMap::<FlipOutcome, usize>::new();
         for at in places(&dir.path().join(file)) {
             *became
                 .entry(flip(dir.path(), &fleet, &changes, file, at))
@@ -206,7 +206,7 @@ fn no_flipped_bit_of_any_file_is_lost_in_silence() {
         }
         println!("{}: {became:?}", file.display());
         let is_all_read = file.ends_with("blocks");
-        assert!(!is_all_read || !became.contains_key(&Became::Harmless));
+        assert!(!is_all_read || !became.contains_key(&FlipOutcome::Harmless));
     }
 }
 
@@ -216,7 +216,7 @@ fn no_flipped_bit_of_a_value_in_a_file_of_its_own_is_lost_in_silence() {
     let mut blobs = files(&dir.path().join("archive/sled/blobs"));
     blobs.sort();
     assert!(blobs.len() >= BLOBS, "{blobs:?}");
-    let mut became = std::collections::BTreeMap::<Became, usize>::new();
+    let mut became = std::collections::BTreeMap::<FlipOutcome, usize>::new();
     for blob in blobs.iter().rev().take(BLOBS) {
         let last = std::fs::metadata(blob).unwrap().len() as usize - 1;
         let blob = blob.strip_prefix(dir.path()).unwrap();
@@ -234,7 +234,7 @@ fn no_flipped_bit_of_a_value_in_a_file_of_its_own_is_lost_in_silence() {
     }
     println!("{became:?}");
     assert!(
-        became.keys().any(|became| *became != Became::Harmless),
+        became.keys().any(|became| *became != FlipOutcome::Harmless),
         "nobody reads these files"
     );
 }
@@ -290,7 +290,7 @@ fn a_check_finds_what_vanished_and_nothing_else() {
 #[test]
 fn a_block_that_a_power_cut_left_behind_makes_room_for_what_is_written_over_it() {
     let dir = tempfile::tempdir().unwrap();
-    let changes = Fleet::default().changes(12);
+    let changes = ChangeGenerator::default().changes(12);
     let archive = open(dir.path());
     write(&archive, &changes[..4]);
     archive.flush_durable().unwrap();

@@ -1,32 +1,36 @@
+//! Tests of the archive, and their fixtures.
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use reeve_domain::audit::{Head, Record, Shown, append};
+use reeve_domain::audit::{Head, Record, RecordFields, append};
 use reeve_domain::operation::{Kind, Operation, Priority, Status};
-use reeve_domain::restore::Leap;
+use reeve_domain::restore::RevisionBump;
+use reeve_domain::values::Slug;
 use reeve_domain::version::BLOCK_FILE;
-use reeve_domain::words::Slug;
 use reeve_domain::{Epoch, Event, OperationId, Revision, Stamp, State, TenantId, Versions};
 use reeve_storage::files::open_to_others;
 
 use super::store::UNSYNCED_MAX;
-use super::worker::Jobs;
-use super::{Archive, ArchiveError, Change, Cipher, Reading, mark};
+use super::worker::JobSender;
+use super::{Archive, ArchiveError, Change, CheckCursor, Cipher, watermark};
 
+mod backfill;
+mod background_open;
 mod block_file;
-mod early;
-mod failing;
-mod fetched;
 mod flips;
-mod pages;
+#[cfg(test)]
+pub(super) mod golden;
+mod index_pages;
 mod snapshot_order;
+mod write_failures;
 
 /// Binds to the place and finds every flip, without keeping anything secret.
-struct Checked;
+struct ChecksumCipher;
 
-impl Cipher for Checked {
+impl Cipher for ChecksumCipher {
     fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
         let tag = reeve_domain::digest::of_bytes(&[place, plain]);
         Ok([plain, &tag].concat())
@@ -44,18 +48,18 @@ impl Cipher for Checked {
 }
 
 /// The same, and before each value is sealed somebody sees its place and its bytes, and may refuse it.
-struct Watched<F>(F);
+struct HookedCipher<F>(F);
 
-impl<F: Fn(&[u8], &[u8]) -> bool + Send + Sync> Cipher for Watched<F> {
+impl<F: Fn(&[u8], &[u8]) -> bool + Send + Sync> Cipher for HookedCipher<F> {
     fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
         match (self.0)(place, plain) {
-            true => Checked.seal(place, plain),
+            true => ChecksumCipher.seal(place, plain),
             false => Err("not now".to_owned()),
         }
     }
 
     fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
-        Checked.open(place, sealed)
+        ChecksumCipher.open(place, sealed)
     }
 }
 
@@ -65,15 +69,15 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A fleet that changes: the changes, and the State whose heads name them.
 #[derive(Default)]
-struct Fleet {
+struct ChangeGenerator {
     head: Head,
     revision: u64,
 }
 
-impl Fleet {
+impl ChangeGenerator {
     fn record(&mut self, shard: &str) -> Record {
         self.revision += 1;
-        let shown = Shown {
+        let shown = RecordFields {
             version: 0,
             shard: shard.to_owned(),
             sequence: 0,
@@ -157,7 +161,7 @@ fn open(dir: &Path) -> Archive {
 
 /// In a cluster of this version.
 fn open_at(dir: &Path, version: u32) -> Archive {
-    let archive = Archive::open(dir.join("archive"), Arc::new(Checked)).unwrap();
+    let archive = Archive::open(dir.join("archive"), Arc::new(ChecksumCipher)).unwrap();
     archive.reach(&at(version)).unwrap();
     archive.settle().unwrap();
     archive
@@ -171,14 +175,14 @@ fn at(version: u32) -> State {
 
 /// Reads all of it, as after a start.
 fn checked(archive: &Archive) -> Result<(), ArchiveError> {
-    let mut reading = Reading::default();
+    let mut reading = CheckCursor::default();
     while !reading.is_done {
         reading = archive.check(reading)?;
     }
     Ok(())
 }
 
-fn follow(archive: &Archive, fleet: &Fleet) {
+fn follow(archive: &Archive, fleet: &ChangeGenerator) {
     let state = fleet.state();
     archive.follow(move || state.clone()).unwrap();
 }
@@ -207,7 +211,7 @@ fn close(archive: Archive) {
 
 #[test]
 fn what_was_flushed_is_there_after_a_restart() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(700);
     let archive = open(dir.path());
     write(&archive, &changes);
@@ -231,7 +235,7 @@ fn what_was_flushed_is_there_after_a_restart() {
 
 #[test]
 fn what_is_written_does_not_wait_for_a_snapshot_to_reach_the_disk() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let archive = open_at(dir.path(), BLOCK_FILE - 1);
     let mut changes = fleet.changes(600);
     for change in &mut changes {
@@ -245,14 +249,14 @@ fn what_is_written_does_not_wait_for_a_snapshot_to_reach_the_disk() {
 
 #[test]
 fn who_reads_what_is_long_written_needs_nothing_of_the_writer() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(20);
     let archive = open(dir.path());
     write(&archive, &changes[..10]);
     archive.flush_durable().unwrap();
     write(&archive, &changes[10..]);
     // The same store, whose writer hears nothing.
-    let nobody = Jobs::new(std::sync::mpsc::sync_channel(0).0, std::thread::current());
+    let nobody = JobSender::new(std::sync::mpsc::sync_channel(0).0, std::thread::current());
     let deaf = Archive {
         shared: archive.shared.clone(),
         jobs: Arc::new(nobody),
@@ -268,7 +272,7 @@ fn who_reads_what_is_long_written_needs_nothing_of_the_writer() {
 
 #[test]
 fn a_hole_is_never_served_and_closes_when_it_is_filled() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(30);
     let archive = open(dir.path());
     write(&archive, &changes[..10]);
@@ -299,7 +303,7 @@ fn a_hole_is_never_served_and_closes_when_it_is_filled() {
 
 #[test]
 fn a_tail_that_the_state_names_and_the_archive_lacks_is_missing() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(9);
     let archive = open(dir.path());
     write(&archive, &changes[..6]);
@@ -313,12 +317,12 @@ fn a_tail_that_the_state_names_and_the_archive_lacks_is_missing() {
 
 #[test]
 fn what_a_restore_leapt_over_is_not_missing() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let before = fleet.changes(4);
     fleet.revision += 1_000_000;
     let after = fleet.changes(3);
     let mut state = State::clone(&fleet.state());
-    state.leaps = vec![Leap {
+    state.leaps = vec![RevisionBump {
         from: Revision(5),
         to: Revision(1_000_004),
     }];
@@ -356,12 +360,12 @@ fn what_a_restore_leapt_over_is_not_missing() {
 
 #[test]
 fn a_lost_tail_is_found_out_and_the_archive_set_aside() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let archive = open(dir.path());
     write(&archive, &fleet.changes(5));
     archive.flush_durable().unwrap();
     close(archive);
-    mark::write(&dir.path().join("archive"), 6).unwrap();
+    watermark::write(&dir.path().join("archive"), 6).unwrap();
 
     let archive = open(dir.path());
     follow(&archive, &fleet);
@@ -378,7 +382,7 @@ fn a_lost_tail_is_found_out_and_the_archive_set_aside() {
 
 #[test]
 fn what_was_fetched_again_in_other_portions_hides_what_was_there() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(40);
     let archive = open(dir.path());
     write(&archive, &changes);
@@ -415,7 +419,7 @@ fn copy_folder(from: &Path, to: &Path) {
 
 #[test]
 fn an_archive_that_lacks_what_a_snapshot_spoke_of_never_seems_whole() {
-    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), Fleet::default());
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(20);
     let archive = open(dir.path());
     write(&archive, &changes[..5]);

@@ -4,32 +4,32 @@ use std::path::Path;
 use std::sync::Arc;
 
 use reeve_domain::audit::Seed;
-use reeve_domain::command::Found;
+use reeve_domain::command::BootstrapCluster;
 use reeve_domain::entry::FORMAT;
 use reeve_domain::group::Region;
 use reeve_domain::secret::{Parts, Sealed};
-use reeve_domain::words::Name;
+use reeve_domain::values::Name;
 use reeve_domain::{Actor, Command, Entry, NodeId, Revision, Stamp, Versions};
-use reeve_storage::envelope::Sealer;
+use reeve_storage::envelope::EnvelopeKey;
 use tempfile::TempDir;
 
 use super::copy_folder;
 use crate::archive::Archive;
-use crate::hub::Hub;
 use crate::node::ArchiveCipher;
-use crate::sink::Sink;
+use crate::node::applied_sink::ChangeSink;
 use crate::telemetry::Metrics;
+use crate::watch::WatchHub;
 use reeve_consensus::mutant::Mutant;
 use reeve_consensus::mutant::simulated::PLANTED;
 use reeve_consensus::test_support::StandaloneStateMachine;
 
 /// A node's archive and state machine, opened from a folder.
 fn open(folder: &Path) -> (Archive, StandaloneStateMachine) {
-    let key = || Sealer::new(&[1; 32]);
+    let key = || EnvelopeKey::new(&[1; 32]);
     let archive = Archive::open(folder.join("archive"), Arc::new(ArchiveCipher::new(key()))).unwrap();
-    let sink = Sink {
+    let sink = ChangeSink {
         archive: archive.clone(),
-        hub: Hub::default(),
+        hub: WatchHub::default(),
         metrics: Arc::new(Metrics::new(1, "test")),
     };
     let machine = StandaloneStateMachine::open(folder.join("snapshots"), key(), Arc::new(sink)).unwrap();
@@ -46,7 +46,7 @@ fn bootstrap_command() -> Command {
         ciphertext: &[],
     };
     let key = Sealed::new(parts).unwrap();
-    Command::Found(Found {
+    Command::Found(BootstrapCluster {
         cluster: Name::parse("test").unwrap(),
         cluster_id: "c".into(),
         root_ca_pem: String::new(),

@@ -1,9 +1,9 @@
-//! Files whose sums are all right, and which are not true.
+//! Backups whose checksums are all valid but whose contents are false.
 
 use std::sync::Arc;
 
-use super::world::{World, key};
-use crate::backup::frame::{Frame, FrameReader, FrameWriter, Kind};
+use super::fixture::{TestRegistry, key};
+use crate::backup::frame::{Frame, FrameKind, FrameReader, FrameWriter};
 use crate::backup::{BackupError, check};
 
 fn refused(file: &[u8]) -> String {
@@ -33,21 +33,21 @@ fn rewritten(file: &[u8], change: impl FnOnce(&mut Vec<Frame>)) -> Vec<u8> {
 
 #[test]
 fn blocks_that_were_changed_moved_doubled_or_left_out_do_not_open() {
-    let file = World::busy().save();
+    let file = TestRegistry::busy().save();
     assert_eq!(rewritten(&file, |_| {}), file);
     type Tamper = fn(&mut Vec<Frame>);
     let tampered: [(&str, Tamper); 5] = [
         ("changed", |frames| frames[2].body[40] ^= 1),
         ("moved", |frames| frames.swap(2, 3)),
         ("left out", |frames| drop(frames.remove(2))),
-        ("of another kind", |frames| frames[2].kind = Kind::Changes),
+        ("of another kind", |frames| frames[2].kind = FrameKind::Changes),
         ("without a foot", |frames| drop(frames.pop())),
     ];
     for (how, tamper) in tampered {
         let told = refused(&rewritten(&file, tamper));
         assert!(told.contains("use another copy"), "{how}: {told}");
     }
-    let header_of_another = World::busy().save();
+    let header_of_another = TestRegistry::busy().save();
     let mut reader = FrameReader::begin(header_of_another.as_slice()).unwrap();
     let _ = reader.next().unwrap();
     let header = reader.next().unwrap().unwrap();
@@ -57,7 +57,7 @@ fn blocks_that_were_changed_moved_doubled_or_left_out_do_not_open() {
 
 #[test]
 fn a_state_that_is_not_the_headers_is_refused() {
-    let world = World::busy();
+    let world = TestRegistry::busy();
     let mut header = world.header();
     header.state_hash[0] ^= 1;
     let told = refused(&world.save_as(&header, &world.changes));
@@ -70,7 +70,7 @@ fn a_state_that_is_not_the_headers_is_refused() {
 
 #[test]
 fn an_archive_with_a_hole_or_a_changed_record_is_refused() {
-    let world = World::busy();
+    let world = TestRegistry::busy();
     let hole: Vec<_> = world
         .changes
         .iter()
@@ -99,14 +99,14 @@ fn an_archive_with_a_hole_or_a_changed_record_is_refused() {
 
 #[test]
 fn a_format_of_tomorrow_is_named() {
-    let file = World::busy().save();
+    let file = TestRegistry::busy().save();
     let newer = rewritten(&file, |frames| {
         #[derive(serde::Serialize)]
-        struct Newer {
+        struct FutureHeader {
             format: u32,
             more: &'static str,
         }
-        frames[0].body = rmp_serde::to_vec_named(&Newer {
+        frames[0].body = rmp_serde::to_vec_named(&FutureHeader {
             format: 2,
             more: "than we know",
         })

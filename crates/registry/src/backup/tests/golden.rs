@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use reeve_domain::audit::Verifier;
 
-use super::world::{KEY, World, key};
+use super::fixture::{KEY, TestRegistry, key};
 use crate::archive::Archive;
-use crate::backup::{FORMAT, Order, check, open, restore};
+use crate::backup::{FORMAT, RestoreOptions, check, open, restore};
+use crate::keys::open_or_make;
 use crate::node::ArchiveCipher;
-use crate::vault::open_or_make;
 use reeve_consensus::{SurvivingNode, read_survivor};
 
 fn golden() -> PathBuf {
@@ -23,7 +23,7 @@ fn golden() -> PathBuf {
 async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores() {
     let file = golden();
     if !file.exists() && std::env::var_os("UPDATE").is_some() {
-        fs::write(&file, World::busy().save()).unwrap();
+        fs::write(&file, TestRegistry::busy().save()).unwrap();
     }
     let verify = |file: &Path| {
         let (report, state) = check(open(file).unwrap(), Some(&key()), &mut |_| Ok(())).unwrap();
@@ -39,7 +39,7 @@ async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores
     let root_key = dir.path().join("root.key");
     fs::write(&root_key, hex::encode(KEY)).unwrap();
     fs::set_permissions(&root_key, fs::Permissions::from_mode(0o600)).unwrap();
-    let mut order = Order {
+    let mut order = RestoreOptions {
         sum: None,
         file,
         root_key,
@@ -54,7 +54,7 @@ async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores
     assert!(refused.contains("this cluster is at version 1,"), "{refused}");
 
     order.file = dir.path().join("current.snapshot");
-    fs::write(&order.file, World::busy().save()).unwrap();
+    fs::write(&order.file, TestRegistry::busy().save()).unwrap();
     let (inside, before) = verify(&order.file);
     let made = restore(&order).await.unwrap();
     assert_eq!(

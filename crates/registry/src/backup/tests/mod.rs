@@ -1,16 +1,16 @@
-mod bucket;
+mod fixture;
+mod folder_store;
 mod forged;
 mod golden;
-mod shelf;
-mod world;
+mod s3_store;
 
 use super::{BackupError, check};
-use crate::vault::RootKey;
-use world::{World, key};
+use crate::keys::RootKey;
+use fixture::{TestRegistry, key};
 
 #[test]
 fn a_copy_is_read_back_as_it_was_and_says_nothing_without_its_key() {
-    let world = World::busy();
+    let world = TestRegistry::busy();
     let file = world.save();
     let mut heard = Vec::new();
     let take = &mut |change| {
@@ -37,7 +37,7 @@ fn a_copy_is_read_back_as_it_was_and_says_nothing_without_its_key() {
 
 #[test]
 fn a_flipped_bit_is_found_where_it_is_also_without_the_key() {
-    let file = World::busy().save();
+    let file = TestRegistry::busy().save();
     let ends = file.len().saturating_sub(64);
     for byte in (0..file.len()).filter(|byte| *byte < 200 || *byte >= ends || byte % 5 == 0) {
         let mut flipped = file.clone();
@@ -59,7 +59,7 @@ fn a_flipped_bit_is_found_where_it_is_also_without_the_key() {
 
 #[test]
 fn a_file_that_was_cut_or_grew_is_not_whole() {
-    let file = World::busy().save();
+    let file = TestRegistry::busy().save();
     for length in (0..file.len()).step_by(97).chain([file.len() - 1]) {
         let cut = check(&file[..length], None, &mut |_| Ok(()));
         assert!(cut.is_err(), "{length} of {} bytes", file.len());
@@ -71,7 +71,7 @@ fn a_file_that_was_cut_or_grew_is_not_whole() {
 
 #[test]
 fn another_root_key_is_named_as_such() {
-    let file = World::busy().save();
+    let file = TestRegistry::busy().save();
     let other = RootKey::new(&[9; 32]);
     let refused = check(file.as_slice(), Some(&other), &mut |_| Ok(())).unwrap_err();
     assert!(matches!(refused, BackupError::WrongKey { .. }), "{refused}");

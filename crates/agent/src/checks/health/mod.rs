@@ -1,0 +1,379 @@
+//! Checks each tenant's database: whether its services can log in, and its load and size.
+//!
+//! ```text
+//! every few seconds: one look at all (loads) · a few tries as tenants (doors) · a few looks inside (sizes) ─► told
+//! ```
+//! PostgreSQL logs every connection, so a tenant is probed only when that can show something new: when its roles, database
+//! or the server's configuration have changed, after a failure, and once per `login_every` in any case.
+//!
+//! Beyond a thousand tenants the cost of a round does not grow with them but for the one look at all; whoever failed is
+//! tried again before it is the others' turn, in up to half of a round. Nothing that a tenant wrote is run with rights that
+//! are not its own.
+
+mod login_probe;
+mod password_cache;
+mod schedule;
+mod statistics;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use parking_lot::Mutex;
+use reeve_domain::TenantId;
+use reeve_domain::health::{Cause, DatabaseMeasurements, check_schedule};
+use tokio::sync::Notify;
+use tokio::time::{Instant, MissedTickBehavior};
+use tracing::warn;
+
+use self::password_cache::PasswordCache;
+pub use self::schedule::HealthSchedule;
+use self::statistics::DatabaseSize;
+use crate::checks::isolation::TenantSource;
+use crate::credentials::CredentialSource;
+use crate::postgres::Instance;
+
+/// Failures in a row before it is said: one alone may be a restart, or a step at work.
+const FAILURES_MIN: u32 = 2;
+/// Tries and looks at once.
+const AT_ONCE: usize = 4;
+/// What is not tried any more is known for so long, and for as long as everybody had three turns.
+const SPARE: Duration = Duration::from_secs(60);
+
+/// Some tenant is probed at least this often, which finds faults that affect all, such as an expired certificate.
+const ANY_LOGIN_EVERY: Duration = Duration::from_secs(60);
+
+/// How often, and how much.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HealthPlan {
+    pub every: Duration,
+    /// The time between login probes of a tenant for which nothing has changed.
+    pub login_every: Duration,
+    /// The time between measurements of one database.
+    pub measure_every: Duration,
+    /// Tenants that are tried in one round, unless there are so many that it has to be more; who failed counts among them.
+    pub tries: usize,
+    /// Databases that are looked into in one round.
+    pub databases: usize,
+}
+
+impl HealthPlan {
+    /// Of so many tenants those who did not fail are tried so many in one round, at least: then everybody's last try counts.
+    fn least_tries(&self, tenants: usize) -> usize {
+        check_schedule::due(tenants, self.every.as_millis() as u64, check_schedule::PROVED_MS)
+    }
+
+    /// How long a try is known when so many tenants have their turns, in rounds that take so long.
+    fn known_for(&self, tenants: usize, took: Duration) -> Duration {
+        let many = self.tries.max(self.least_tries(tenants)).max(1);
+        let rounds = tenants.div_ceil(many).max(1);
+        let turn = self
+            .every
+            .max(took)
+            .saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
+        turn.saturating_mul(3).saturating_add(SPARE)
+    }
+}
+
+/// What is known of one tenant's database.
+#[derive(Clone, Debug, Default)]
+pub struct DatabaseHealth {
+    /// When somebody last tried to come in.
+    pub tried: Option<Instant>,
+    /// When a login last succeeded, or a round last saw that nothing had changed since.
+    came: Option<Instant>,
+    /// What a login depends on, as of this round.
+    login_state: String,
+    /// The same as of the last successful login. Unset when another probe is due.
+    verified_state: Option<String>,
+    /// Whether the size and row counts are recent enough.
+    is_measured: bool,
+    /// What the tries came to, once it is sure: the schema version, or why nobody comes in.
+    pub verdict: Option<Result<Option<u32>, (Cause, String)>>,
+    failures: u32,
+    /// When a try last began, whatever it came to, or that it came to nothing.
+    begun: Option<Instant>,
+    /// The times that only the registry knows are not in it.
+    pub vitals: DatabaseMeasurements,
+}
+
+impl DatabaseHealth {
+    /// When the verdict was last proved; none while there is none.
+    pub fn proved(&self) -> Option<Instant> {
+        match self.verdict.as_ref()? {
+            Ok(_) => self.came,
+            Err(_) => self.tried,
+        }
+    }
+
+    /// Whether the last successful login still stands for the present.
+    fn is_verified(&self) -> bool {
+        self.verified_state.as_ref() == Some(&self.login_state)
+    }
+
+    fn note(&mut self, tried: Result<login_probe::LoginSuccess, (Cause, String)>) {
+        self.tried = Some(Instant::now());
+        match tried {
+            Ok(came) => {
+                self.failures = 0;
+                self.came = self.tried;
+                self.verified_state = Some(self.login_state.clone());
+                self.vitals.tried_ms = Some(came.took.as_millis() as u64);
+                self.verdict = Some(Ok(came.schema_version));
+            }
+            Err(why) => {
+                self.failures += 1;
+                self.verified_state = None;
+                if self.failures >= FAILURES_MIN {
+                    self.vitals.tried_ms = None;
+                    self.verdict = Some(Err(why));
+                }
+            }
+        }
+    }
+
+    fn note_inside(&mut self, inside: DatabaseSize) {
+        self.is_measured = true;
+        self.vitals.size_bytes = Some(inside.size_bytes);
+        self.vitals.live_rows = Some(inside.live_rows);
+        self.vitals.dead_rows = Some(inside.dead_rows);
+    }
+}
+
+/// Looks after all tenants of one instance for as long as the agent lives.
+#[derive(Clone)]
+pub struct HealthChecker {
+    host: Instance,
+    plan: HealthPlan,
+    tenants: Arc<dyn TenantSource>,
+    keys: Arc<PasswordCache>,
+    board: Arc<Mutex<BTreeMap<TenantId, DatabaseHealth>>>,
+    /// How long the last round took.
+    took: Arc<Mutex<Duration>>,
+    news: Arc<Notify>,
+}
+
+impl HealthChecker {
+    /// Nothing is looked at yet.
+    pub fn new(
+        host: Instance,
+        plan: HealthPlan,
+        tenants: Arc<dyn TenantSource>,
+        credentials: Arc<dyn CredentialSource>,
+    ) -> HealthChecker {
+        HealthChecker {
+            host,
+            plan,
+            keys: Arc::new(PasswordCache::new(credentials, tenants.clone())),
+            tenants,
+            board: Arc::default(),
+            took: Arc::default(),
+            news: Arc::default(),
+        }
+    }
+
+    /// How all of them fare.
+    pub fn board(&self) -> BTreeMap<TenantId, DatabaseHealth> {
+        self.board.lock().clone()
+    }
+
+    /// How old a try may be: an older one is of a tenant that is not tried any more.
+    pub fn known_for(&self) -> Duration {
+        self.plan.known_for(self.board.lock().len(), *self.took.lock())
+    }
+
+    /// Returns when a round has ended since it was last asked, if only one asks.
+    pub async fn news(&self) {
+        self.news.notified().await;
+    }
+
+    /// Goes round for ever.
+    pub async fn run(self) {
+        let mut ticks = tokio::time::interval(self.plan.every);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut turn = HealthSchedule::default();
+        loop {
+            ticks.tick().await;
+            self.round(&mut turn).await;
+        }
+    }
+
+    /// One round. What could not be looked at keeps what was known of it; who hears it sees how old that is.
+    pub async fn round(&self, turn: &mut HealthSchedule) {
+        let began = Instant::now();
+        let known = self.tenants.known();
+        self.keys.keep_only(&known);
+        self.board.lock().retain(|id, _| known.contains(id));
+        match statistics::at_all(&self.host).await {
+            Ok(loads) => {
+                let mut board = self.board.lock();
+                // A database that was dropped has no row, and must be probed.
+                board.values_mut().for_each(|fares| fares.login_state.clear());
+                for (id, load) in loads.into_iter().filter(|(id, _)| known.contains(id)) {
+                    let credential = self.tenants.credential_version(&id);
+                    let fares = board.entry(id).or_default();
+                    load.put(&mut fares.vitals);
+                    fares.login_state = format!("{} {credential:?}", load.login_state);
+                    if fares.is_verified() {
+                        fares.came = Some(began);
+                    }
+                }
+            }
+            // Without a PostgreSQL that answers nobody is tried: the instance as a whole is told of elsewhere.
+            Err(error) => return warn!(%error, "loads could not be looked at"),
+        }
+        let chosen = self.chosen(turn, &known);
+        self.try_to_come_in(chosen, began).await;
+        self.look_inside(turn, &known).await;
+        self.forget_versions(turn.began.replace(began).unwrap_or(began));
+        *self.took.lock() = began.elapsed();
+        // Kept for a link that is busy just now.
+        self.news.notify_one();
+    }
+
+    async fn try_to_come_in(&self, chosen: BTreeSet<TenantId>, began: Instant) {
+        let tried = chosen.into_iter().map(|tenant| async move {
+            let tried = login_probe::come_in(&self.host, &self.keys, &tenant).await;
+            (tenant, tried)
+        });
+        let tried: Vec<_> = stream::iter(tried).buffer_unordered(AT_ONCE).collect().await;
+        // A step may have been at work on it: then a failure proves nothing.
+        let touched = self.tenants.touched_since(began);
+        let mut board = self.board.lock();
+        let mut is_unexplained = false;
+        for (tenant, tried) in tried {
+            let verdict = tried.filter(|tried| tried.is_ok() || !touched.contains(&tenant));
+            if let (Some(verdict), Some(fares)) = (verdict, board.get_mut(&tenant)) {
+                is_unexplained |= verdict.is_err() && fares.is_verified();
+                fares.note(verdict);
+            }
+        }
+        // The catalogs do not show this fault, so it may affect every tenant.
+        if is_unexplained {
+            board.values_mut().for_each(|fares| fares.verified_state = None);
+        }
+    }
+
+    /// A step that was at work since then may have changed a schema after it was looked at, or in the middle of it.
+    fn forget_versions(&self, since: Instant) {
+        let touched = self.tenants.touched_since(since);
+        let mut board = self.board.lock();
+        for (_, fares) in board.iter_mut().filter(|(id, _)| touched.contains(*id)) {
+            fares.verified_state = None;
+            fares.is_measured = false;
+            if let Some(Ok(version)) = &mut fares.verdict {
+                *version = None;
+            }
+        }
+    }
+
+    /// Who is tried now, of those with a door to come in by.
+    fn chosen(&self, turn: &mut HealthSchedule, known: &BTreeSet<TenantId>) -> BTreeSet<TenantId> {
+        let logins = self.host.logins();
+        let with_door: BTreeSet<TenantId> = known
+            .iter()
+            .filter(|tenant| login_probe::has_door(&self.host, &logins, tenant))
+            .cloned()
+            .collect();
+        let mut board = self.board.lock();
+        // Routine probes go to verified tenants only: one that already fails cannot reveal a fault that affects all.
+        let is_verified = |id: &TenantId| board.get(id).is_some_and(DatabaseHealth::is_verified);
+        let (verified, mut due): (BTreeSet<_>, BTreeSet<_>) =
+            with_door.iter().cloned().partition(is_verified);
+        let count = u32::try_from(verified.len()).unwrap_or(u32::MAX);
+        let period = self.plan.login_every.min(ANY_LOGIN_EVERY * count);
+        due.extend(turn.logins.next(&verified, self.plan.every, period));
+        let least = self.plan.least_tries(with_door.len());
+        let chosen = turn.tries(&board, &due, self.plan.tries, least);
+        let now = Instant::now();
+        for (_, fares) in board.iter_mut().filter(|(id, _)| chosen.contains(*id)) {
+            fares.begun = Some(now);
+        }
+        chosen
+    }
+
+    async fn look_inside(&self, turn: &mut HealthSchedule, known: &BTreeSet<TenantId>) {
+        let due: BTreeSet<TenantId> = {
+            let mut board = self.board.lock();
+            let HealthPlan {
+                every, measure_every, ..
+            } = self.plan;
+            for id in turn.measurements.next(known, every, measure_every) {
+                board.entry(id).and_modify(|fares| fares.is_measured = false);
+            }
+            let due = board.iter().filter(|(_, fares)| !fares.is_measured);
+            due.map(|(id, _)| id.clone()).collect()
+        };
+        let chosen = turn.inside.next(&due, self.plan.databases);
+        let looks = chosen.into_iter().map(|tenant| async move {
+            let looked = statistics::inside(&self.host, &tenant).await;
+            (tenant, looked)
+        });
+        let looked: Vec<_> = stream::iter(looks).buffer_unordered(AT_ONCE).collect().await;
+        let mut board = self.board.lock();
+        for (tenant, looked) in looked {
+            match (looked, board.get_mut(&tenant)) {
+                (Ok(inside), Some(fares)) => fares.note_inside(inside),
+                (Err(error), _) => warn!(%error, %tenant, "a database could not be measured"),
+                (Ok(_), None) => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_try_is_known_for_three_turns_of_everybody_and_a_minute() {
+        let plan = HealthPlan {
+            every: Duration::from_secs(10),
+            login_every: Duration::from_secs(1_200),
+            measure_every: Duration::from_secs(3_600),
+            tries: 64,
+            databases: 32,
+        };
+        let known_for = |tenants, took_s| plan.known_for(tenants, Duration::from_secs(took_s)).as_secs();
+        assert_eq!(known_for(0, 0), 90);
+        assert_eq!(known_for(64, 3), 90);
+        assert_eq!(known_for(1_000, 3), 3 * 120 + 60);
+        assert_eq!(
+            known_for(1_000, 48),
+            3 * 12 * 48 + 60,
+            "rounds are slow when many are not reached"
+        );
+    }
+
+    #[test]
+    fn one_failure_alone_is_not_said_and_one_success_ends_all() {
+        let mut fares = DatabaseHealth::default();
+        let not = || Err((Cause::TurnedAway, "28P01".to_owned()));
+        let came = || {
+            Ok(login_probe::LoginSuccess {
+                took: Duration::from_millis(12),
+                schema_version: Some(6),
+            })
+        };
+        fares.note(not());
+        assert_eq!(fares.verdict, None);
+        fares.note(came());
+        assert_eq!(
+            (fares.verdict.clone(), fares.vitals.tried_ms),
+            (Some(Ok(Some(6))), Some(12))
+        );
+        let proved = fares.proved();
+        fares.note(not());
+        assert_eq!(fares.verdict, Some(Ok(Some(6))), "once is nothing");
+        assert!(
+            fares.tried > proved && fares.proved() == proved,
+            "nor is it a proof"
+        );
+        fares.note(not());
+        assert_eq!(fares.verdict, Some(Err((Cause::TurnedAway, "28P01".to_owned()))));
+        assert_eq!(fares.vitals.tried_ms, None);
+        fares.note(came());
+        assert_eq!(fares.verdict, Some(Ok(Some(6))));
+    }
+}

@@ -1,0 +1,338 @@
+//! Runs rounds of isolation checks and keeps their findings until the registry acknowledges them.
+//!
+//! ```text
+//! round: shared looks, a few databases inside ─► what was found, and how far it looked ─► told, until acknowledged
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_domain::TenantId;
+use reeve_domain::health::check_schedule;
+use reeve_domain::isolation::{CheckCoverage, OPEN_MAX, ObservedFinding, Rule};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::delivery::DeliveryState;
+use super::{AllowedObjects, CheckTarget, database, found, look};
+use crate::checks::round_robin::RoundRobin;
+use crate::postgres::{Error, Instance};
+
+/// Of one rule, about one tenant: more of the same says nothing more, and would push others out.
+const ALIKE_MAX: usize = 10;
+
+/// Who is hosted here, and on whom something is being done.
+pub trait TenantSource: Send + Sync {
+    /// Whom the registry has placed here, as far as this agent has heard.
+    fn known(&self) -> BTreeSet<TenantId>;
+
+    /// Of whom the registry has signed that they are gone, and that nothing of them is to be here.
+    fn gone(&self) -> BTreeSet<TenantId> {
+        BTreeSet::new()
+    }
+
+    /// The version of its credential, as far as this agent has heard.
+    fn credential_version(&self, _: &TenantId) -> Option<u64> {
+        None
+    }
+
+    /// On whom a step has been at work at any time since then: what is seen of them is half done.
+    fn touched_since(&self, since: Instant) -> BTreeSet<TenantId>;
+}
+
+/// What a round came to.
+#[derive(Clone, Debug)]
+pub struct RoundResult {
+    /// Counts up in this life.
+    pub number: u64,
+    pub ended: Instant,
+    pub took: Duration,
+    pub found: Vec<ObservedFinding>,
+    pub scope: CheckCoverage,
+}
+
+/// How often, how much, and what is mended.
+#[derive(Clone, Debug)]
+pub struct IsolationPlan {
+    pub every: Duration,
+    /// Databases looked into in one round, unless there are so many that it has to be more; the others come in the next
+    /// ones.
+    pub databases: usize,
+    pub allowed: AllowedObjects,
+    /// Tenants that are probed in one round, likewise.
+    pub probes: usize,
+    /// The time between rounds that probe. Each probe writes about 70 lines to PostgreSQL's log.
+    pub probe_every: Duration,
+    /// How long what a tenant that is gone left is told of before it is taken away; none: it stays.
+    pub reap_after: Option<Duration>,
+    pub repair: BTreeSet<Rule>,
+}
+
+impl IsolationPlan {
+    /// How many of so many databases are looked into in one round, so that each was looked into lately.
+    fn databases_of(&self, tenants: usize) -> usize {
+        let every_ms = self.every.as_millis() as u64;
+        self.databases
+            .max(check_schedule::due(tenants, every_ms, check_schedule::AUDITED_MS))
+    }
+}
+
+/// Audits one instance for as long as the agent lives.
+#[derive(Clone)]
+pub struct IsolationChecker {
+    host: Instance,
+    plan: Arc<IsolationPlan>,
+    tenants: Arc<dyn TenantSource>,
+    told: Arc<Mutex<FindingsState>>,
+    news: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct FindingsState {
+    last: Option<RoundResult>,
+    /// What is open as far as this life has seen.
+    open: BTreeSet<ObservedFinding>,
+    heard: DeliveryState,
+}
+
+impl IsolationChecker {
+    /// Nothing is looked at yet.
+    pub fn new(host: Instance, plan: IsolationPlan, tenants: Arc<dyn TenantSource>) -> IsolationChecker {
+        IsolationChecker {
+            host,
+            plan: Arc::new(plan),
+            tenants,
+            told: Arc::default(),
+            news: Arc::default(),
+        }
+    }
+
+    /// The last round that came to its end, and what is open.
+    pub fn last(&self) -> Option<(RoundResult, usize)> {
+        let told = self.told.lock();
+        Some((told.last.clone()?, told.open.len()))
+    }
+
+    /// Whether it is open as far as this life has seen.
+    pub fn is_open(&self, found: &ObservedFinding) -> bool {
+        self.told.lock().open.contains(found)
+    }
+
+    /// The oldest round that the registry has not acknowledged.
+    pub fn untold(&self) -> Option<RoundResult> {
+        self.told.lock().heard.next().cloned()
+    }
+
+    /// The registry has heard this round, and with it all before; whether it took it: what it turned away it does not know.
+    pub fn acknowledged(&self, number: u64, taken: bool) {
+        self.told.lock().heard.answered(number, taken);
+        self.news.notify_waiters();
+    }
+
+    /// What the last round told that the registry took; none while a round waits for its answer.
+    pub fn heard(&self) -> Option<BTreeSet<ObservedFinding>> {
+        self.told.lock().heard.taken().cloned()
+    }
+
+    /// When each tenant's database was last looked into, of which the registry knows all that was found.
+    pub fn looked(&self) -> BTreeMap<TenantId, Instant> {
+        self.told.lock().heard.looked().clone()
+    }
+
+    /// Returns when there is something to tell.
+    pub async fn news(&self) {
+        self.news.notified().await;
+    }
+
+    /// How often, how much, and what is mended.
+    pub fn plan(&self) -> &IsolationPlan {
+        &self.plan
+    }
+
+    /// One round.
+    pub async fn round(&self, turn: &mut IsolationSchedule) -> Result<RoundResult, Error> {
+        let began = Instant::now();
+        let known = self.tenants.known();
+        let mut found = look(&self.host, &self.plan.allowed, CheckTarget::All(&known)).await?;
+        let mut scope = CheckCoverage::default();
+        // What a step is at work on is not judged, and may be locked: nobody waits for it.
+        let still = &known - &self.tenants.touched_since(began);
+        for tenant in turn.around.next(&still, self.plan.databases_of(known.len())) {
+            match database::look(&self.host, &self.plan.allowed, &tenant).await {
+                Ok(more) => {
+                    found.extend(more);
+                    turn.dark.remove(&tenant);
+                    scope.inside.insert(tenant);
+                }
+                Err(error) => {
+                    warn!(%error, %tenant, "a database could not be looked into");
+                    found.extend(turn.unproved(&tenant, &error));
+                }
+            }
+        }
+        scope.half_done = self.tenants.touched_since(began);
+        let is_whole = |found: &ObservedFinding| {
+            found
+                .tenant
+                .as_ref()
+                .is_none_or(|of| !scope.half_done.contains(of))
+        };
+        found.retain(is_whole);
+        turn.settle(&known, &scope.half_done);
+        turn.number += 1;
+        Ok(RoundResult {
+            number: turn.number,
+            ended: Instant::now(),
+            took: began.elapsed(),
+            found,
+            scope,
+        })
+    }
+
+    /// From now on this is the last round, and it waits for the registry.
+    pub fn tell(&self, mut round: RoundResult) {
+        (round.found, round.scope.truncated) = worst(round.found);
+        let known = self.tenants.known();
+        let mut told = self.told.lock();
+        let now: BTreeSet<ObservedFinding> = round.found.iter().cloned().collect();
+        for new in now.difference(&told.open) {
+            let tenant = new.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
+            warn!(
+                rule = new.rule.code(),
+                tenant,
+                what = new.subject,
+                "a wall is broken"
+            );
+        }
+        let is_gone = |open: &ObservedFinding| {
+            let is_here = open.tenant.as_ref().is_none_or(|tenant| known.contains(tenant));
+            let tenant = open.tenant.as_ref();
+            !now.contains(open)
+                && !now.iter().any(|more| more.hides(open.rule, tenant))
+                && round.scope.closes(open.rule, tenant, &open.subject, is_here)
+        };
+        let (gone, open): (BTreeSet<_>, BTreeSet<_>) = std::mem::take(&mut told.open)
+            .into_iter()
+            .partition(|open| is_gone(open));
+        for gone in gone {
+            info!(
+                rule = gone.rule.code(),
+                what = gone.subject,
+                "a wall stands again"
+            );
+        }
+        told.open = open.into_iter().chain(now).collect();
+        told.heard.tell(round.clone());
+        told.heard.keep_only(&known);
+        told.last = Some(round);
+        drop(told);
+        self.news.notify_waiters();
+    }
+}
+
+/// The worst first, few alike and that there are more, and no more than the registry keeps; and whether that left
+/// anything out.
+fn worst(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
+    found.sort();
+    found.dedup_by(|a, b| (a.rule, &a.tenant, &a.subject) == (b.rule, &b.tenant, &b.subject));
+    let mut alike: BTreeMap<(Rule, Option<TenantId>), usize> = BTreeMap::new();
+    let mut ranked = Vec::new();
+    let mut more = BTreeSet::new();
+    for one in found {
+        let rank = alike.entry((one.rule, one.tenant.clone())).or_default();
+        *rank += 1;
+        match *rank <= ALIKE_MAX {
+            true => ranked.push((one.rule.severity(), *rank, one)),
+            false => drop(more.insert((one.rule, one.tenant))),
+        }
+    }
+    for (rule, tenant) in more {
+        ranked.push((rule.severity(), 0, ObservedFinding::more(rule, tenant)));
+    }
+    // A tenant with many does not push out one with few.
+    ranked.sort();
+    let is_long = ranked.len() > OPEN_MAX;
+    let kept = ranked.into_iter().take(OPEN_MAX).map(|(_, _, one)| one);
+    (kept.collect(), is_long)
+}
+
+/// What a life of rounds remembers from one to the next.
+#[derive(Debug, Default)]
+pub struct IsolationSchedule {
+    number: u64,
+    around: RoundRobin,
+    /// Databases that could not be looked into, and how often in a row.
+    dark: BTreeMap<TenantId, u32>,
+}
+
+impl IsolationSchedule {
+    /// A database that cannot be looked into time after time is no proof of anything.
+    fn unproved(&mut self, tenant: &TenantId, error: &Error) -> Option<ObservedFinding> {
+        const TIMES: u32 = 3;
+        let times = self.dark.entry(tenant.clone()).or_default();
+        *times += 1;
+        let subject = reeve_domain::isolation::inside(tenant, "could not be looked into");
+        (*times >= TIMES).then(|| found(Rule::Object, Some(tenant.clone()), subject, error.to_string()))
+    }
+
+    /// A round is over. A database that is being made or taken away is dark for a reason: it is counted from then on anew.
+    fn settle(&mut self, known: &BTreeSet<TenantId>, half_done: &BTreeSet<TenantId>) {
+        self.dark
+            .retain(|tenant, _| known.contains(tenant) && !half_done.contains(tenant));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn one(rule: Rule, of: u64, subject: &str) -> ObservedFinding {
+        found(rule, Some(TenantId::from_random(of)), subject, "")
+    }
+
+    #[test]
+    fn a_tenant_with_many_findings_pushes_nobody_out() {
+        let mut all: Vec<ObservedFinding> = (0..2_000)
+            .map(|n| one(Rule::RoleSetting, 1, &format!("{n:04}")))
+            .collect();
+        all.push(one(Rule::Unproved, 9, "unproved"));
+        all.push(one(Rule::Leak, 9, "open"));
+        let (kept, truncated) = worst(all);
+        assert!(!truncated && kept.len() == ALIKE_MAX + 3, "{kept:?}");
+        assert_eq!((kept[0].rule, kept[0].subject.as_str()), (Rule::Leak, "open"));
+        let heaped = TenantId::from_random(1);
+        assert!(
+            kept.iter()
+                .any(|more| more.hides(Rule::RoleSetting, Some(&heaped)))
+        );
+        let many: Vec<ObservedFinding> = (0..OPEN_MAX as u64 + 1)
+            .map(|of| one(Rule::Password, of, "x"))
+            .collect();
+        let (kept, truncated) = worst(many);
+        assert!(truncated && kept.len() == OPEN_MAX);
+        let (kept, truncated) = worst(vec![one(Rule::Grant, 1, "x"), one(Rule::Grant, 1, "x")]);
+        assert!(!truncated && kept.len() == 1, "the same thing is found once");
+    }
+
+    #[test]
+    fn a_database_that_stays_dark_is_told_the_third_time() {
+        let (mut turn, tenant) = (IsolationSchedule::default(), TenantId::from_random(1));
+        let error = Error::retry("57014", "it took too long");
+        assert_eq!(turn.unproved(&tenant, &error), None);
+        assert_eq!(turn.unproved(&tenant, &error), None);
+        let told = turn.unproved(&tenant, &error).unwrap();
+        assert_eq!(told.subject, "t_000000000001: could not be looked into");
+        let (known, nobody) = (BTreeSet::from([tenant.clone()]), BTreeSet::new());
+        turn.settle(&known, &nobody);
+        assert!(turn.unproved(&tenant, &error).is_some());
+        for (known, half_done) in [(&known, &known), (&nobody, &nobody)] {
+            turn.settle(known, half_done);
+            assert_eq!(turn.unproved(&tenant, &error), None, "counted anew");
+            assert_eq!(turn.unproved(&tenant, &error), None);
+            assert!(turn.unproved(&tenant, &error).is_some());
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! F12: the server runs with the settings that Reeve depends on. F9: `ALTER SYSTEM` changed a harmless one.
+
+use std::collections::BTreeMap;
+
+use reeve_domain::group::protected::protection;
+use reeve_domain::isolation::{ObservedFinding, Rule};
+use sqlx::PgConnection;
+
+use super::found;
+use crate::postgres::{Error, Instance};
+
+/// What `ALTER SYSTEM` left: the file that beats the one that was written.
+const BESIDE: &str = "SELECT DISTINCT ON (name) name, setting FROM pg_file_settings \
+    WHERE name IS NOT NULL AND sourcefile <> current_setting('config_file') ORDER BY name, seqno DESC";
+/// A group may set it, to a harmless value.
+const PRELOADED: &str = "shared_preload_libraries";
+
+pub(super) async fn look(host: &Instance, session: &mut PgConnection) -> Result<Vec<ObservedFinding>, Error> {
+    let wanted = host.wanted_settings();
+    let names: Vec<&str> = wanted.iter().map(|(name, _)| *name).chain([PRELOADED]).collect();
+    // What a new session gets, and not what this one set for itself.
+    let rows: Vec<(String, Option<String>)> =
+        sqlx::query_as("SELECT name, reset_val FROM pg_settings WHERE name = ANY ($1)")
+            .bind(&names)
+            .fetch_all(&mut *session)
+            .await?;
+    let is: BTreeMap<String, Option<String>> = rows.into_iter().collect();
+    let mut all = Vec::new();
+    for (name, wanted) in wanted {
+        let is = is.get(name).cloned().flatten().unwrap_or_default();
+        if is != wanted {
+            let detail = format!("it is {is:?} and should be {wanted:?}");
+            all.push(found(Rule::Setting, None, format!("setting {name}"), detail));
+        }
+    }
+    let libraries = is.get(PRELOADED).cloned().flatten().unwrap_or_default();
+    if let Some(why) = protection(PRELOADED, &libraries) {
+        let detail = format!("it is {libraries:?}, and {why}");
+        all.push(found(Rule::Setting, None, format!("setting {PRELOADED}"), detail));
+    }
+    let beside: Vec<(String, String)> = sqlx::query_as(BESIDE).fetch_all(&mut *session).await?;
+    all.extend(beside.into_iter().map(|(name, value)| {
+        let (rule, detail) = match protection(&name, &value) {
+            Some(_) => (Rule::Setting, ""),
+            None => (
+                Rule::RoleSetting,
+                "use `reeve group config set`, then ALTER SYSTEM RESET",
+            ),
+        };
+        found(rule, None, format!("setting {name}: from another file"), detail)
+    }));
+    Ok(all)
+}

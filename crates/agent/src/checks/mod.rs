@@ -1,0 +1,6 @@
+//! Health and isolation checks. They report what they find and repair nothing.
+
+pub mod health;
+pub mod isolation;
+pub mod prober;
+mod round_robin;

@@ -1,0 +1,201 @@
+//! Probes the isolation of a few tenants each round by attempting forbidden connections and statements.
+//!
+//! A refusal counts only between two successes. What could not be proved is no pass: three times in a row it is a finding.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use reeve_domain::TenantId;
+use reeve_domain::isolation::{ObservedFinding, Rule};
+
+use super::isolation::found;
+use super::round_robin::RoundRobin;
+use crate::postgres::Error;
+
+/// Unproved so often in a row, it is told.
+const UNPROVED_MAX: u32 = 3;
+/// How a probe that came through says so.
+const LEAK: &str = "LEAK";
+/// Of whom something is told, so many are probed again in each round: what was mended is closed soon.
+const AGAIN_MAX: usize = 4;
+
+/// Whose turn it is, and who could not be proved lately.
+#[derive(Debug, Default)]
+pub struct Prober {
+    around: RoundRobin,
+    /// Whose turn it was while a step was at work on them.
+    late: BTreeSet<TenantId>,
+    unproved: BTreeMap<TenantId, u32>,
+    /// Of whom something was told that no later probe has taken back.
+    open: BTreeSet<TenantId>,
+    again: RoundRobin,
+}
+
+impl Prober {
+    /// Who is probed now: of whom something is open, whose turn it is, and whose turn it was while a step was at work on
+    /// them. Nobody waits for one.
+    pub fn next(
+        &mut self,
+        all: &BTreeSet<TenantId>,
+        at_work: &BTreeSet<TenantId>,
+        many: usize,
+    ) -> BTreeSet<TenantId> {
+        self.unproved.retain(|tenant, _| all.contains(tenant));
+        self.open.retain(|tenant| all.contains(tenant));
+        self.late.extend(self.again.next(&self.open, AGAIN_MAX));
+        self.late.extend(self.around.next(all, many));
+        let due = &self.late & all;
+        self.late = &due & at_work;
+        &due - at_work
+    }
+
+    /// Of whom something is told, as far as this life has seen.
+    pub fn open(&self) -> &BTreeSet<TenantId> {
+        &self.open
+    }
+
+    /// What a probe came to, which the next look tells.
+    pub fn note(&mut self, tenant: &TenantId, probed: Result<(), Error>, told: &mut ProbeResults) {
+        let Err(error) = probed else {
+            self.unproved.remove(tenant);
+            self.open.remove(tenant);
+            return told.judged(tenant, None);
+        };
+        // The subject names the tenant: another one's leak of the same kind is another finding.
+        if error.code() == LEAK {
+            self.unproved.remove(tenant);
+            self.open.insert(tenant.clone());
+            let subject = format!("tenant {tenant}: {error}");
+            return told.judged(tenant, Some(found(Rule::Leak, Some(tenant.clone()), subject, "")));
+        }
+        let times = self.unproved.entry(tenant.clone()).or_default();
+        *times += 1;
+        if *times >= UNPROVED_MAX {
+            self.open.insert(tenant.clone());
+            let subject = format!("tenant {tenant}: its walls could not be proved");
+            let why = error.to_string();
+            told.found
+                .push(found(Rule::Unproved, Some(tenant.clone()), subject, why));
+        }
+    }
+}
+
+/// What probes came to that no look has told yet.
+#[derive(Debug, Default)]
+pub struct ProbeResults {
+    found: Vec<ObservedFinding>,
+    /// Whose probe came to a verdict: only with one is a leak closed.
+    verdicts: BTreeSet<TenantId>,
+}
+
+impl ProbeResults {
+    /// The last verdict on a tenant is the one that counts.
+    fn judged(&mut self, tenant: &TenantId, leak: Option<ObservedFinding>) {
+        self.found.retain(|found| found.tenant.as_ref() != Some(tenant));
+        self.found.extend(leak);
+        self.verdicts.insert(tenant.clone());
+    }
+
+    /// What a look tells, and on whom there is a verdict. A round does not judge those that a step was at work on: what
+    /// is known of them waits for the next one.
+    pub fn take(&mut self, half_done: &BTreeSet<TenantId>) -> (Vec<ObservedFinding>, BTreeSet<TenantId>) {
+        let waits = |found: &ObservedFinding| found.tenant.as_ref().is_some_and(|of| half_done.contains(of));
+        let (later, now) = std::mem::take(&mut self.found).into_iter().partition(waits);
+        self.found = later;
+        let verdicts = std::mem::take(&mut self.verdicts);
+        self.verdicts = &verdicts & half_done;
+        (now, &verdicts - half_done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::ids::FindingId;
+    use reeve_domain::values::Name;
+
+    use super::*;
+
+    #[test]
+    fn on_whom_a_step_is_at_work_is_probed_as_soon_as_none_is() {
+        let ids = |serials: &[u64]| -> BTreeSet<TenantId> {
+            let serials = serials.iter().copied();
+            serials.map(TenantId::from_random).collect()
+        };
+        let (mut prober, all, nobody) = (Prober::default(), ids(&[1, 2, 3]), ids(&[]));
+        assert_eq!(prober.next(&all, &ids(&[1, 2]), 1), nobody);
+        assert_eq!(prober.next(&all, &ids(&[1]), 1), ids(&[2]));
+        assert_eq!(prober.next(&all, &nobody, 1), ids(&[1, 3]));
+        assert_eq!(prober.next(&all, &ids(&[1]), 1), nobody);
+        // The first has left.
+        assert_eq!(prober.next(&ids(&[2]), &nobody, 1), ids(&[2]));
+    }
+
+    fn dark() -> Result<(), Error> {
+        Err(Error::retry("CONNECTION", "PostgreSQL does not answer"))
+    }
+
+    fn leak() -> Result<(), Error> {
+        Err(Error::permanent("LEAK", "database postgres: the door is open"))
+    }
+
+    #[test]
+    fn what_cannot_be_proved_is_told_the_third_time_and_closes_nothing() {
+        let (mut prober, one) = (Prober::default(), TenantId::from_random(1));
+        let mut say = |probed: Result<(), Error>| {
+            let mut told = ProbeResults::default();
+            prober.note(&one, probed, &mut told);
+            let (found, verdicts) = told.take(&BTreeSet::new());
+            (
+                found.first().map(|found| found.rule.code()),
+                verdicts.contains(&one),
+            )
+        };
+        assert_eq!(say(dark()), (None, false));
+        assert_eq!(say(dark()), (None, false));
+        assert_eq!(say(dark()), (Some("P2"), false));
+        assert_eq!(say(leak()), (Some("P1"), true));
+        assert_eq!(say(dark()), (None, false), "nobody has proved that it is closed");
+        assert_eq!(say(Ok(())), (None, true));
+        assert_eq!(say(dark()), (None, false), "it is counted anew");
+    }
+
+    #[test]
+    fn two_tenants_with_the_same_leak_have_a_finding_each() {
+        let (mut prober, mut told) = (Prober::default(), ProbeResults::default());
+        for serial in [1, 2] {
+            prober.note(&TenantId::from_random(serial), leak(), &mut told);
+        }
+        let agent = Name::parse("vn-1").unwrap();
+        let (found, _) = told.take(&BTreeSet::new());
+        let ids: BTreeSet<FindingId> = found.iter().map(|found| found.id(&agent)).collect();
+        assert_eq!(ids.len(), 2, "{found:?}");
+    }
+
+    #[test]
+    fn of_whom_something_is_told_is_probed_in_each_round_until_it_is_taken_back() {
+        let (mut prober, mut told) = (Prober::default(), ProbeResults::default());
+        let all: BTreeSet<TenantId> = (1..=9).map(TenantId::from_random).collect();
+        let (leaks, nobody) = (TenantId::from_random(1), BTreeSet::new());
+        let is_probed = |prober: &mut Prober| prober.next(&all, &nobody, 1).contains(&leaks);
+        assert!(is_probed(&mut prober), "it is its turn");
+        prober.note(&leaks, leak(), &mut told);
+        assert!(is_probed(&mut prober) && is_probed(&mut prober));
+        prober.note(&leaks, dark(), &mut told);
+        assert!(is_probed(&mut prober), "nobody has proved that it is closed");
+        prober.note(&leaks, Ok(()), &mut told);
+        assert!(!is_probed(&mut prober), "others have their turn");
+    }
+
+    #[test]
+    fn a_verdict_waits_while_a_step_is_at_work_and_the_last_one_counts() {
+        let (mut prober, mut told) = (Prober::default(), ProbeResults::default());
+        let one = TenantId::from_random(1);
+        let (nobody, half_done) = (BTreeSet::new(), BTreeSet::from([one.clone()]));
+        prober.note(&one, leak(), &mut told);
+        assert_eq!(told.take(&half_done), (vec![], nobody.clone()));
+        let (found, verdicts) = told.take(&nobody);
+        assert_eq!((found.len(), verdicts), (1, half_done.clone()));
+        prober.note(&one, leak(), &mut told);
+        prober.note(&one, Ok(()), &mut told);
+        assert_eq!(told.take(&nobody), (vec![], half_done));
+    }
+}

@@ -1,0 +1,142 @@
+//! Tracks each operation's latest attempt, so that a superseded attempt stops acting.
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+use reeve_proto::v1::StepKey;
+use reeve_proto::v1::step_key::Direction;
+use tokio::sync::Notify;
+
+/// What this life has had orders for.
+#[derive(Default)]
+pub(crate) struct LatestAttempts {
+    tries: Mutex<HashMap<String, AttemptPosition>>,
+    noted: Notify,
+}
+
+/// Forwards first, then back; within a direction by step and attempt as they came. A newer epoch begins anew: the
+/// registry that came back from a copy may have forgotten how far the operation was.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct AttemptPosition {
+    epoch: u64,
+    back: bool,
+    step: u32,
+    attempt: u32,
+}
+
+impl AttemptPosition {
+    fn of(key: &StepKey, epoch: u64) -> AttemptPosition {
+        AttemptPosition {
+            epoch,
+            back: key.direction() == Direction::Undo,
+            step: key.step,
+            attempt: key.attempt,
+        }
+    }
+
+    /// Whether nobody waits any more for one that is at work: the operation turned back, or took it for lost.
+    fn ends(&self, at_work: &AttemptPosition) -> bool {
+        let same_step = (self.back, self.step) == (at_work.back, at_work.step);
+        (self.back && !at_work.back) || (same_step && self.attempt > at_work.attempt)
+    }
+}
+
+impl LatestAttempts {
+    /// Notes an order; false when the operation is further already. There is no way from back to forwards.
+    pub(crate) fn note(&self, key: &StepKey, epoch: u64, turned_back: bool) -> bool {
+        let this = AttemptPosition::of(key, epoch);
+        let mut tries = self.tries.lock();
+        let known = tries.get(&key.operation_id).copied();
+        let further = match known {
+            Some(known) if known.epoch != epoch => known.epoch > epoch,
+            Some(known) if known.back => !this.back,
+            Some(known) if !this.back => (this.step, this.attempt) < (known.step, known.attempt),
+            _ => turned_back && !this.back,
+        };
+        if !further {
+            tries.insert(key.operation_id.clone(), this);
+            self.noted.notify_waiters();
+        }
+        !further
+    }
+
+    pub(crate) fn is(&self, key: &StepKey, epoch: u64) -> bool {
+        self.tries.lock().get(&key.operation_id) == Some(&AttemptPosition::of(key, epoch))
+    }
+
+    /// Ends once nobody waits any more for this try, which is at work.
+    pub(crate) async fn overtaken(&self, key: &StepKey, epoch: u64) {
+        let this = AttemptPosition::of(key, epoch);
+        loop {
+            // Before the look: what is noted behind it is heard.
+            let noted = self.noted.notified();
+            let latest = self.tries.lock().get(&key.operation_id).copied();
+            if latest.is_some_and(|latest| latest.ends(&this)) {
+                return;
+            }
+            noted.await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(direction: Direction, step: u32, attempt: u32) -> StepKey {
+        StepKey {
+            operation_id: "op_0000000000000001".into(),
+            step,
+            attempt,
+            direction: direction as i32,
+        }
+    }
+
+    #[test]
+    fn an_order_that_was_overtaken_does_not_act() {
+        let latest = LatestAttempts::default();
+        let first = key(Direction::Forward, 1, 1);
+        assert!(latest.note(&first, 1, false) && latest.is(&first, 1));
+        let second = key(Direction::Forward, 1, 2);
+        assert!(latest.note(&second, 1, false));
+        assert!(!latest.is(&first, 1), "an older try would have acted");
+        assert!(!latest.note(&first, 1, false), "an older try was taken up again");
+        let back = key(Direction::Undo, 1, 1);
+        assert!(latest.note(&back, 1, false) && !latest.is(&second, 1));
+        assert!(
+            !latest.note(&key(Direction::Forward, 2, 1), 1, false),
+            "forwards after it turned back"
+        );
+        assert!(latest.note(&key(Direction::Undo, 0, 1), 1, false));
+    }
+
+    #[test]
+    fn what_is_at_work_is_ended_by_the_way_back_and_by_a_later_try_alone() {
+        let made = |direction, step, attempt| AttemptPosition::of(&key(direction, step, attempt), 1);
+        let at_work = made(Direction::Forward, 3, 2);
+        assert!(made(Direction::Undo, 2, 1).ends(&at_work));
+        assert!(made(Direction::Forward, 3, 3).ends(&at_work));
+        assert!(!at_work.ends(&at_work), "the same order came again");
+        assert!(!made(Direction::Forward, 3, 1).ends(&at_work));
+        let back = made(Direction::Undo, 3, 1);
+        assert!(!back.ends(&back) && !at_work.ends(&back));
+    }
+
+    #[test]
+    fn what_turned_back_in_an_earlier_life_stays_turned() {
+        let latest = LatestAttempts::default();
+        assert!(!latest.note(&key(Direction::Forward, 1, 3), 1, true));
+        assert!(latest.note(&key(Direction::Undo, 0, 1), 1, true));
+    }
+
+    #[test]
+    fn a_newer_epoch_begins_anew_and_an_older_one_never_comes_back() {
+        let latest = LatestAttempts::default();
+        assert!(latest.note(&key(Direction::Forward, 4, 1), 1, false));
+        assert!(latest.note(&key(Direction::Undo, 3, 1), 1, false));
+        let again = key(Direction::Forward, 2, 1);
+        assert!(latest.note(&again, 9, false) && latest.is(&again, 9));
+        assert!(!latest.note(&key(Direction::Undo, 2, 1), 1, false));
+        assert!(latest.is(&again, 9), "an order of an older epoch took its place");
+    }
+}

@@ -1,0 +1,638 @@
+//! Executes step orders: checks the epoch and the journal, runs the step, journals and reports the result.
+//!
+//! Tenants go side by side, up to a limit; the steps of one tenant go strictly one after the other.
+
+pub(crate) mod attempts;
+pub mod fence;
+pub mod journal;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+use reeve_client::grpc::Api;
+use reeve_domain::TenantId;
+use reeve_domain::values::Cidr;
+use reeve_proto::convert::time::length;
+use reeve_proto::v1::step_key::Direction;
+use reeve_proto::v1::step_report::Outcome as WireOutcome;
+use reeve_proto::v1::{StepKey, StepOrder, StepReport};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use self::attempts::LatestAttempts;
+use self::fence::{EpochCheck, Fence};
+use self::journal::Journal;
+use crate::checks::isolation::AllowedObjects;
+use crate::credentials::{CredentialSelector, CredentialSource, Login, Slot};
+use crate::failpoint::{self, Failpoint};
+use crate::postgres::identifiers::{Ident, RoleSuffix};
+use crate::postgres::{self, Instance};
+use crate::schema::{Channel, PushedChannels, folders};
+use crate::steps::{self, Context, Outcome, TenantSpec};
+
+/// Tenants worked on at once.
+const TENANTS_MAX: usize = 64;
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
+const PROBE_MAX: Duration = Duration::from_secs(30);
+/// Between two looks whether PostgreSQL is back.
+const AWAY_PAUSE: Duration = Duration::from_millis(250);
+/// Between two tries at a disk that is full: each may take what little others on it still have.
+const DISK_PAUSE: Duration = Duration::from_secs(10);
+
+/// Carries orders out.
+pub struct StepExecutor {
+    pub host: Instance,
+    pub journal: Journal,
+    pub fence: Fence,
+    pub schemas: BTreeMap<String, PathBuf>,
+    /// The latest check of the folders in `schemas`.
+    pub folder_status: watch::Receiver<folders::Status>,
+    pub pushed: Option<PushedChannels>,
+    pub credentials: Arc<dyn CredentialSource>,
+    pub allowed: AllowedObjects,
+    places: Semaphore,
+    latest: LatestAttempts,
+    tenants: Mutex<HashMap<TenantId, Arc<TenantLock>>>,
+    /// Tenants that this life has had orders for, and whether a step has proved since that nothing of them is left.
+    ordered: Mutex<BTreeMap<TenantId, bool>>,
+    /// Tenants whose walls a step has proved, which no round has told yet.
+    proved: Mutex<BTreeSet<TenantId>>,
+}
+
+/// The steps of one tenant, one after the other.
+struct TenantLock {
+    at_work: tokio::sync::Mutex<()>,
+    /// When a step last ended.
+    ended: Mutex<Instant>,
+    /// What is at work only looks: nothing is half done meanwhile.
+    looks: AtomicBool,
+}
+
+impl TenantLock {
+    /// Whether a step is at work, or something else that changes the tenant.
+    fn is_stepped(&self) -> bool {
+        self.at_work.try_lock().is_err() && !self.looks.load(Ordering::Relaxed)
+    }
+}
+
+impl Default for TenantLock {
+    fn default() -> TenantLock {
+        TenantLock {
+            at_work: tokio::sync::Mutex::default(),
+            ended: Mutex::new(Instant::now()),
+            looks: AtomicBool::new(false),
+        }
+    }
+}
+
+/// Says that what is at work only looks, for as long as it does.
+struct ReadOnlyGuard<'a>(&'a TenantLock);
+
+impl ReadOnlyGuard<'_> {
+    fn begin(turns: &TenantLock) -> ReadOnlyGuard<'_> {
+        turns.looks.store(true, Ordering::Relaxed);
+        ReadOnlyGuard(turns)
+    }
+}
+
+impl Drop for ReadOnlyGuard<'_> {
+    fn drop(&mut self) {
+        self.0.looks.store(false, Ordering::Relaxed);
+    }
+}
+
+/// Notes when a step ends, however it does.
+struct StepEndGuard<'a>(&'a TenantLock);
+
+impl Drop for StepEndGuard<'_> {
+    fn drop(&mut self) {
+        *self.0.ended.lock() = Instant::now();
+    }
+}
+
+/// Why a try did not reach its goal.
+struct StepFailure {
+    outcome: WireOutcome,
+    code: String,
+    message: String,
+}
+
+impl StepFailure {
+    fn failed(code: &str, message: impl ToString) -> StepFailure {
+        StepFailure {
+            outcome: WireOutcome::Failed,
+            code: code.to_owned(),
+            message: message.to_string(),
+        }
+    }
+
+    fn retry(code: &str, message: impl ToString) -> StepFailure {
+        StepFailure {
+            outcome: WireOutcome::Retry,
+            code: code.to_owned(),
+            message: message.to_string(),
+        }
+    }
+
+    fn overtaken() -> StepFailure {
+        StepFailure::retry("OVERTAKEN", "a later order of this operation has come")
+    }
+
+    /// How soon to look again, where PostgreSQL is starting, stopping, not to be reached or without room. None: it
+    /// costs a try, for it is no such trouble, or waiting may do harm.
+    fn pause(&self, step: &str) -> Option<Duration> {
+        if self.outcome != WireOutcome::Retry {
+            return None;
+        }
+        match self.code.as_str() {
+            "CONNECTION" | "SCHEMA_FETCH" | "57P01" | "57P02" | "57P03" => Some(AWAY_PAUSE),
+            code if code.starts_with("08") => Some(AWAY_PAUSE),
+            // A probe comes in with the tenant's own login, which its services may keep full for as long as they like.
+            "53300" if step != "probe" => Some(AWAY_PAUSE),
+            // A tenant's file may be what fills the disk: it is not run over and over.
+            "53100" | "58030" if !steps::runs_files(step, false) => Some(DISK_PAUSE),
+            _ => None,
+        }
+    }
+}
+
+impl From<postgres::Error> for StepFailure {
+    fn from(error: postgres::Error) -> StepFailure {
+        match error.is_permanent() {
+            true => StepFailure::failed(error.code(), &error),
+            false => StepFailure::retry(error.code(), &error),
+        }
+    }
+}
+
+impl StepExecutor {
+    /// Puts the hands together.
+    pub fn new(
+        host: Instance,
+        journal: Journal,
+        fence: Fence,
+        schemas: BTreeMap<String, PathBuf>,
+        credentials: Arc<dyn CredentialSource>,
+        allowed: AllowedObjects,
+    ) -> StepExecutor {
+        let places = Semaphore::new(TENANTS_MAX);
+        StepExecutor {
+            host,
+            journal,
+            fence,
+            schemas,
+            folder_status: watch::channel(folders::Status::new()).1,
+            pushed: None,
+            credentials,
+            allowed,
+            places,
+            latest: LatestAttempts::default(),
+            tenants: Mutex::default(),
+            ordered: Mutex::default(),
+            proved: Mutex::default(),
+        }
+    }
+
+    /// Fetches pushed channels through `api`, and starts checking the agent's own folders.
+    pub fn with_channels(mut self, api: Api) -> io::Result<StepExecutor> {
+        self.folder_status = folders::watch(self.schemas.clone())?;
+        self.pushed = Some(PushedChannels::new(api));
+        Ok(self)
+    }
+
+    /// Carries one order out, or answers from the journal. An error means that nothing may be reported. What is reported
+    /// as done is in the journal.
+    pub async fn perform(&self, order: &StepOrder) -> io::Result<StepReport> {
+        let Some(key) = &order.key else {
+            return Err(io::Error::other("an order without a key"));
+        };
+        let limit = limit_of(order);
+        // As for a PostgreSQL that is away: what could not be kept is to be told before the step is taken for lost.
+        let patient_until = Instant::now() + limit - limit / 6;
+        let judged = patiently_kept(patient_until, || self.fence.judge(&order.group, order.epoch)).await;
+        let word = match judged {
+            Ok(word) => word,
+            Err(error) => return Ok(report(order, Err(not_kept("the new epoch", &error)))),
+        };
+        if let EpochCheck::Older { known } = word {
+            return Err(io::Error::other(format!(
+                "order of epoch {} turned away: epoch {known} of group {} is known",
+                order.epoch, order.group
+            )));
+        }
+        // Of another epoch the outcome would not count: the step is looked at anew, which does no harm.
+        if let Some(report) = self
+            .journal
+            .recall(key)
+            .filter(|report| report.epoch == order.epoch)
+        {
+            return Ok(report);
+        }
+        let turned_back = self.journal.has_turned_back(&key.operation_id, order.epoch);
+        if !self.latest.note(key, order.epoch, turned_back) {
+            return Err(io::Error::other("a later order of this operation has come"));
+        }
+        let result = self.carry_out(order, key).await;
+        let mut done = report(order, result);
+        // The registry keeps no error but the last try's.
+        if done.error.is_empty()
+            && let Some(before) = self.journal.failed_before(key)
+        {
+            done.proof.insert(0, before);
+        }
+        if let Err(error) = patiently_kept(patient_until, || self.journal.record(&done)).await {
+            // Whoever tries next looks anew at what is there.
+            return Ok(report(order, Err(not_kept("the outcome", &error))));
+        }
+        failpoint::at(
+            &order.name,
+            key.direction() == Direction::Undo,
+            Failpoint::Journaled,
+        )
+        .await;
+        Ok(done)
+    }
+
+    /// Does something to a tenant while no step is at work on it.
+    pub async fn in_turn<T>(&self, tenant: &TenantId, work: impl Future<Output = T>) -> T {
+        let turns = self.tenants.lock().entry(tenant.clone()).or_default().clone();
+        let _turn = turns.at_work.lock().await;
+        let _noting = StepEndGuard(&turns);
+        work.await
+    }
+
+    /// Looks at a tenant while no step is at work on it, and no step begins.
+    async fn look_in_turn<T>(&self, tenant: &TenantId, look: impl Future<Output = T>) -> T {
+        let turns = self.tenants.lock().entry(tenant.clone()).or_default().clone();
+        let _turn = turns.at_work.lock().await;
+        let _looking = ReadOnlyGuard::begin(&turns);
+        look.await
+    }
+
+    /// Probes a tenant in its turn, with the login that it has; none while it has no door to knock at.
+    pub async fn probe(&self, tenant: &TenantId) -> Option<Result<(), postgres::Error>> {
+        let logins = self.host.logins();
+        let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
+        if !has(RoleSuffix::A) && !has(RoleSuffix::B) {
+            return None;
+        }
+        self.host.doors_of(tenant)?;
+        let probe = async {
+            let fetched = self.credentials.fetch(tenant, CredentialSelector::InForce).await;
+            let login = fetched.map_err(|error| postgres::Error::retry("CREDENTIAL", error))?;
+            let tenant = unplaced(tenant, login.slot);
+            let context = self.context(&tenant, Some(&login));
+            let probed = steps::forward("probe", &context).await.map(drop);
+            // What a step had proved is older.
+            self.proved.lock().remove(&tenant.id);
+            probed
+        };
+        let limited = tokio::time::timeout(PROBE_MAX, self.look_in_turn(tenant, probe));
+        let timed_out = |_| {
+            Err(postgres::Error::retry(
+                "TIMEOUT",
+                "the probe did not come to its end",
+            ))
+        };
+        Some(limited.await.unwrap_or_else(timed_out))
+    }
+
+    /// Takes away all that is here of a tenant that is gone, as offboarding does, and proves it; in its turn, so that no
+    /// step is at work on it. The registry is asked once more: one that was restored may know it again. Of whom anything
+    /// is elsewhere, all stays: with the roles it would go, too.
+    pub async fn reap(&self, tenant: &TenantId) -> Result<Vec<String>, postgres::Error> {
+        let spec = unplaced(tenant, Slot::A);
+        let context = self.context(&spec, None);
+        let reaping = async {
+            match self.credentials.is_gone(tenant).await {
+                Ok(true) => {}
+                Ok(false) => return Err(postgres::Error::permanent("PLACED", "the registry knows it here")),
+                Err(error) => return Err(postgres::Error::retry("REGISTRY", error)),
+            }
+            let mut proof = Vec::new();
+            for step in ["close_doors", "drop_database", "drop_roles", "prove_absence"] {
+                steps::own_nothing_elsewhere(&self.host, tenant).await?;
+                let (Outcome::Done(done) | Outcome::AlreadyTrue(done)) =
+                    steps::forward(step, &context).await?;
+                proof.extend(done.lines);
+            }
+            Ok(proof)
+        };
+        let limited = tokio::time::timeout(TIMEOUT_DEFAULT, self.in_turn(tenant, reaping));
+        let timed_out = |_| Err(postgres::Error::retry("TIMEOUT", "it did not come to its end"));
+        limited.await.unwrap_or_else(timed_out)
+    }
+
+    /// Tenants that this life has had orders for, and whether each was proved to be gone since.
+    pub fn ordered(&self) -> BTreeMap<TenantId, bool> {
+        self.ordered.lock().clone()
+    }
+
+    /// Tenants whose walls a step has proved since this was asked last.
+    pub fn take_proved(&self) -> BTreeSet<TenantId> {
+        std::mem::take(&mut *self.proved.lock())
+    }
+
+    /// Tenants that a step was at work on at any time since then.
+    pub fn touched_since(&self, since: Instant) -> BTreeSet<TenantId> {
+        let tenants = self.tenants.lock();
+        let touched = tenants
+            .iter()
+            .filter(|(_, turns)| turns.is_stepped() || *turns.ended.lock() >= since);
+        touched.map(|(id, _)| id.clone()).collect()
+    }
+
+    async fn carry_out(&self, order: &StepOrder, key: &StepKey) -> Result<Outcome, StepFailure> {
+        let tenant = spec(order)?;
+        let undo = key.direction() == Direction::Undo;
+        wait_until_due(order).await;
+
+        self.ordered.lock().insert(tenant.id.clone(), false);
+        let queue = self.tenants.lock().entry(tenant.id.clone()).or_default().clone();
+        let _turn = queue.at_work.lock().await;
+        let _noting = StepEndGuard(&queue);
+        // It may have waited while the operation turned back, or came to another try.
+        if !self.latest.is(key, order.epoch) {
+            return Err(StepFailure::overtaken());
+        }
+        let Ok(_place) = self.places.acquire().await else {
+            return Err(StepFailure::retry("STOPPING", "the agent is stopping"));
+        };
+        let limit = limit_of(order);
+        failpoint::at(&order.name, undo, Failpoint::Before).await;
+        let result = tokio::select! {
+            result = self.patiently(order, &tenant, undo, limit) => result,
+            // Every other step is over within a minute: what follows waits for it.
+            () = self.latest.overtaken(key, order.epoch), if steps::runs_files(&order.name, undo) => {
+                Err(self.give_up(&tenant.id).await)
+            }
+        };
+        if result.is_ok() {
+            self.note_reached(&order.name, undo, &tenant.id);
+        }
+        failpoint::at(&order.name, undo, Failpoint::After).await;
+        result
+    }
+
+    /// What those who look must know of a step that reached its goal.
+    fn note_reached(&self, step: &str, undo: bool, tenant: &TenantId) {
+        match step {
+            // Else it would be missed here until the registry says that it is gone.
+            "prove_absence" => drop(self.ordered.lock().insert(tenant.clone(), true)),
+            "probe" if !undo => drop(self.proved.lock().insert(tenant.clone())),
+            _ => {}
+        }
+    }
+
+    /// Ends what a file of the tenant's still does in PostgreSQL, so that it does not race what follows.
+    async fn give_up(&self, tenant: &TenantId) -> StepFailure {
+        let ending = tokio::time::timeout(TIMEOUT_DEFAULT, steps::close_role(&self.host, tenant));
+        if !matches!(ending.await, Ok(Ok(()))) {
+            warn!("the session of a step that was given up may go on for a while");
+        }
+        StepFailure::overtaken()
+    }
+
+    /// Within the step's time a PostgreSQL that is away, on its way or full is waited for: it costs no try.
+    async fn patiently(
+        &self,
+        order: &StepOrder,
+        tenant: &TenantSpec,
+        undo: bool,
+        limit: Duration,
+    ) -> Result<Outcome, StepFailure> {
+        let until = Instant::now() + limit;
+        // What was not reached is to be told before the registry takes the step for lost.
+        let patient_until = until - limit / 6;
+        loop {
+            let tried = tokio::time::timeout_at(until, self.step(order, tenant, undo)).await;
+            let result = tried.unwrap_or_else(|_| {
+                let why = format!("not done within {} s", limit.as_secs());
+                Err(StepFailure::retry("TIMEOUT", why))
+            });
+            let pause = match &result {
+                Ok(_) => None,
+                Err(failure) => failure.pause(&order.name),
+            };
+            match pause {
+                Some(pause) if Instant::now() + pause < patient_until => tokio::time::sleep(pause).await,
+                _ => return result,
+            }
+        }
+    }
+
+    /// What a step works with that nobody has ordered.
+    fn context<'a>(&'a self, tenant: &'a TenantSpec, login: Option<&'a Login>) -> Context<'a> {
+        Context {
+            host: &self.host,
+            tenant,
+            login,
+            schemas: &self.schemas,
+            pushed: None,
+            allowed: &self.allowed,
+            patience: Duration::ZERO,
+            leaked: false,
+            ends_all: false,
+        }
+    }
+
+    async fn step(&self, order: &StepOrder, tenant: &TenantSpec, undo: bool) -> Result<Outcome, StepFailure> {
+        let login = match steps::needs(&order.name, undo, tenant) {
+            Some(wanted) => {
+                let fetched = self.credentials.fetch(&tenant.id, wanted).await;
+                Some(fetched.map_err(|e| StepFailure::retry("CREDENTIAL", e))?)
+            }
+            None => None,
+        };
+        let pushed = self.pushed_channel(order, undo).await;
+        let context = Context {
+            pushed: pushed.map_err(StepFailure::from)?,
+            patience: limit_of(order) / 3,
+            leaked: order.leaked,
+            ends_all: order.ends_all,
+            ..self.context(tenant, login.as_ref())
+        };
+        let result = match undo {
+            true => steps::undo(&order.name, &context).await,
+            false => steps::forward(&order.name, &context).await,
+        };
+        result.map_err(StepFailure::from)
+    }
+
+    /// The tenant's files from the registry, if the step runs files and the channel was pushed.
+    async fn pushed_channel(
+        &self,
+        order: &StepOrder,
+        undo: bool,
+    ) -> Result<Option<Arc<Channel>>, postgres::Error> {
+        let is_needed = steps::runs_files(&order.name, undo);
+        let tenant = order
+            .tenant
+            .as_ref()
+            .filter(|tenant| is_needed && tenant.schema_revision > 0);
+        let (Some(tenant), Some(pushed)) = (tenant, &self.pushed) else {
+            return Ok(None);
+        };
+        Ok(Some(
+            pushed.get(&tenant.schema_channel, tenant.schema_revision).await?,
+        ))
+    }
+}
+
+/// How long the step may take.
+fn limit_of(order: &StepOrder) -> Duration {
+    order.timeout.as_ref().and_then(length).unwrap_or(TIMEOUT_DEFAULT)
+}
+
+/// Tries to write something down until the time is over: a disk that is full may have room again.
+async fn patiently_kept<T>(until: Instant, mut keep: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let mut is_first = true;
+    loop {
+        match keep() {
+            Err(error) if Instant::now() < until => {
+                if std::mem::take(&mut is_first) {
+                    warn!(%error, "the agent's own disk takes nothing; it is tried again");
+                }
+                tokio::time::sleep(AWAY_PAUSE).await;
+            }
+            kept => return kept,
+        }
+    }
+}
+
+fn not_kept(what: &str, error: &io::Error) -> StepFailure {
+    StepFailure::retry(
+        "AGENT_DISK",
+        format!("{what} cannot be written to the agent's disk: {error}"),
+    )
+}
+
+/// A retry is due a little later than it is sent; the registry's clock says when.
+async fn wait_until_due(order: &StepOrder) {
+    let Some(due) = &order.not_before else {
+        return;
+    };
+    let due = Duration::new(due.seconds.max(0) as u64, due.nanos.max(0) as u32);
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
+    // Clocks may disagree; a pause is never longer than the registry would ever ask for.
+    tokio::time::sleep(due.saturating_sub(now).min(Duration::from_secs(30))).await;
+}
+
+fn spec(order: &StepOrder) -> Result<TenantSpec, StepFailure> {
+    let wire = order
+        .tenant
+        .as_ref()
+        .ok_or_else(|| StepFailure::failed("BAD_ORDER", "it names no tenant"))?;
+    let id = TenantId::parse(&wire.tenant_id).map_err(|e| StepFailure::failed("BAD_ORDER", e))?;
+    let allowlist = wire
+        .allowlist_cidrs
+        .iter()
+        .map(|c| Cidr::parse(c))
+        .collect::<Result<Vec<_>, _>>();
+    Ok(TenantSpec {
+        id,
+        connection_limit: wire.connection_limit,
+        allowlist: allowlist.map_err(|e| StepFailure::failed("BAD_ORDER", e))?,
+        channel: wire.schema_channel.clone(),
+        target_version: wire.schema_version,
+        active_slot: if wire.active_slot == "b" { Slot::B } else { Slot::A },
+        credential_version: wire.credential_version,
+        locale: wire.locale.clone(),
+    })
+}
+
+/// A tenant of whom nothing but its id and login needs to be known.
+fn unplaced(tenant: &TenantId, active_slot: Slot) -> TenantSpec {
+    TenantSpec {
+        id: tenant.clone(),
+        connection_limit: 0,
+        allowlist: Vec::new(),
+        channel: String::new(),
+        target_version: 0,
+        active_slot,
+        credential_version: 0,
+        locale: String::new(),
+    }
+}
+
+fn report(order: &StepOrder, result: Result<Outcome, StepFailure>) -> StepReport {
+    let mut report = StepReport {
+        key: order.key.clone(),
+        epoch: order.epoch,
+        ..Default::default()
+    };
+    let proof = match result {
+        Ok(Outcome::Done(proof)) => {
+            report.outcome = WireOutcome::Done as i32;
+            proof
+        }
+        Ok(Outcome::AlreadyTrue(proof)) => {
+            report.outcome = WireOutcome::AlreadyTrue as i32;
+            proof
+        }
+        Err(failure) => {
+            warn!(
+                step = order.name,
+                code = failure.code,
+                error = failure.message,
+                "a step did not reach its goal"
+            );
+            report.outcome = failure.outcome as i32;
+            report.code = failure.code;
+            report.error = failure.message;
+            return report;
+        }
+    };
+    info!(step = order.name, "a step reached its goal");
+    report.proof = proof.lines;
+    if let Some((version, checksum)) = proof.schema {
+        report.schema_version = version;
+        report.schema_checksum = checksum;
+    }
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_passes_by_itself_is_waited_for_unless_waiting_does_harm() {
+        let pause = |code, step| StepFailure::retry(code, "no").pause(step);
+        for code in ["CONNECTION", "08006", "57P03", "53300"] {
+            assert_eq!(pause(code, "migrate"), Some(AWAY_PAUSE), "{code}");
+        }
+        for code in ["53100", "58030"] {
+            assert_eq!(pause(code, "create_database"), Some(DISK_PAUSE), "{code}");
+            assert_eq!(pause(code, "migrate"), None, "{code}: the file may fill the disk");
+        }
+        assert_eq!(pause("53300", "probe"), None, "the login may stay full");
+        assert_eq!(pause("55P03", "create_roles"), None);
+        assert_eq!(
+            StepFailure::failed("CONNECTION", "no").pause("create_roles"),
+            None
+        );
+    }
+
+    #[tokio::test]
+    async fn who_only_looks_is_no_step_at_work() {
+        let turns = TenantLock::default();
+        assert!(!turns.is_stepped());
+        let turn = turns.at_work.lock().await;
+        assert!(turns.is_stepped());
+        let looking = ReadOnlyGuard::begin(&turns);
+        assert!(!turns.is_stepped());
+        drop(looking);
+        assert!(turns.is_stepped(), "what comes after it changes the tenant");
+        drop(turn);
+        assert!(!turns.is_stepped());
+    }
+}

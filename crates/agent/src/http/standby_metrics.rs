@@ -1,0 +1,48 @@
+//! Replication lag metrics for standbys that the operator runs, by standby name.
+
+use std::sync::atomic::{AtomicI64, AtomicU64};
+
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use crate::postgres::StandbyLag;
+
+/// A row for each that streams; whoever is away has none.
+pub(super) struct StandbyMetrics {
+    bytes: Family<Labels, Gauge<i64, AtomicI64>>,
+    seconds: Family<Labels, Gauge<f64, AtomicU64>>,
+}
+
+type Labels = [(&'static str, String); 1];
+
+impl StandbyMetrics {
+    pub(super) fn new(registry: &mut Registry) -> StandbyMetrics {
+        let lags = StandbyMetrics {
+            bytes: Family::default(),
+            seconds: Family::default(),
+        };
+        registry.register(
+            "pg_replication_lag_bytes",
+            "What a standby that streams from here has still to replay",
+            lags.bytes.clone(),
+        );
+        registry.register(
+            "pg_replication_lag_seconds",
+            "How long it took lately until that standby had replayed what was written here",
+            lags.seconds.clone(),
+        );
+        lags
+    }
+
+    /// Shows these and no others.
+    pub(super) fn show(&self, lags: Vec<StandbyLag>) {
+        self.bytes.clear();
+        self.seconds.clear();
+        for lag in lags {
+            let labels = [("standby", lag.name)];
+            self.bytes.get_or_create(&labels).set(lag.bytes);
+            self.seconds.get_or_create(&labels).set(lag.seconds);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Per-tenant metrics, labelled by tenant id and limited in number.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::time::{Duration, SystemTime};
+
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use reeve_domain::{Stamp, TenantId};
+
+use crate::checks::health::DatabaseHealth;
+use crate::isolation_loop::HostedTenants;
+use crate::records::TenantSummary;
+
+/// Series of each tenant: by its opaque id, and gone with it. What its tries came to is gone when they end, too.
+pub(super) struct TenantMetrics {
+    up: Family<Labels, Gauge<i64, AtomicI64>>,
+    probe_seconds: Family<Labels, Gauge<f64, AtomicU64>>,
+    database_bytes: Family<Labels, Gauge<i64, AtomicI64>>,
+    schema_behind: Family<Labels, Gauge<i64, AtomicI64>>,
+    credential_age_seconds: Family<Labels, Gauge<i64, AtomicI64>>,
+    dropped: Gauge<i64, AtomicI64>,
+}
+
+type Labels = [(&'static str, String); 1];
+
+/// Tenants that have series of their own.
+const SERIES_TENANTS_MAX: usize = 5_000;
+
+impl TenantMetrics {
+    pub(super) fn new(registry: &mut Registry) -> TenantMetrics {
+        let tenants = TenantMetrics {
+            up: Family::default(),
+            probe_seconds: Family::default(),
+            database_bytes: Family::default(),
+            schema_behind: Family::default(),
+            credential_age_seconds: Family::default(),
+            dropped: Gauge::default(),
+        };
+        registry.register(
+            "tenant_up",
+            "Whether its services come in, as the agent tries it",
+            tenants.up.clone(),
+        );
+        registry.register(
+            "tenant_probe_seconds",
+            "How long coming in took, TLS and password included",
+            tenants.probe_seconds.clone(),
+        );
+        registry.register(
+            "tenant_database_bytes",
+            "Size of its database",
+            tenants.database_bytes.clone(),
+        );
+        registry.register(
+            "tenant_schema_behind",
+            "Versions that its schema lacks, up to the one it is to have",
+            tenants.schema_behind.clone(),
+        );
+        registry.register(
+            "tenant_credential_age_seconds",
+            "How long ago its password was published",
+            tenants.credential_age_seconds.clone(),
+        );
+        registry.register(
+            "metrics_tenant_series_dropped",
+            "Tenants that are here and have no series, because too many are",
+            tenants.dropped.clone(),
+        );
+        tenants
+    }
+
+    /// Shows what was seen of each, and what the registry says of it.
+    pub(super) fn show(
+        &self,
+        board: BTreeMap<TenantId, DatabaseHealth>,
+        known_for: Duration,
+        says: impl Fn(&TenantId) -> Option<TenantFacts>,
+    ) {
+        self.up.clear();
+        self.probe_seconds.clear();
+        self.database_bytes.clear();
+        self.schema_behind.clear();
+        self.credential_age_seconds.clear();
+        let dropped = board.len().saturating_sub(SERIES_TENANTS_MAX);
+        self.dropped.set(dropped as i64);
+        for (id, fares) in board.into_iter().take(SERIES_TENANTS_MAX) {
+            let labels = [("tenant", id.to_string())];
+            let is_tried = fares
+                .tried
+                .max(fares.proved())
+                .is_some_and(|at| at.elapsed() <= known_for);
+            if let Some(verdict) = fares.verdict.as_ref().filter(|_| is_tried) {
+                self.up.get_or_create(&labels).set(i64::from(verdict.is_ok()));
+            }
+            if let Some(ms) = fares.vitals.tried_ms.filter(|_| is_tried) {
+                self.probe_seconds.get_or_create(&labels).set(ms as f64 / 1_000.0);
+            }
+            if let Some(bytes) = fares.vitals.size_bytes {
+                self.database_bytes.get_or_create(&labels).set(bytes as i64);
+            }
+            let Some(facts) = says(&id) else { continue };
+            let age = self.credential_age_seconds.get_or_create(&labels);
+            age.set(facts.credential_age.as_secs() as i64);
+            if let Some(versions) = facts.schema_behind {
+                self.schema_behind.get_or_create(&labels).set(i64::from(versions));
+            }
+        }
+    }
+}
+
+/// What the registry says of a tenant, by now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TenantFacts {
+    pub(super) credential_age: Duration,
+    /// None where the newest version is wanted, and no folder says which that is.
+    pub(super) schema_behind: Option<u32>,
+}
+
+impl TenantFacts {
+    fn of(told: &TenantSummary, newest: Option<u32>, now: Stamp) -> TenantFacts {
+        let wanted = match told.schema.target {
+            0 => newest,
+            target => Some(target),
+        };
+        TenantFacts {
+            credential_age: Duration::from_millis(now.millis_since(told.credential_published)),
+            schema_behind: wanted.map(|wanted| wanted.saturating_sub(told.schema.applied)),
+        }
+    }
+}
+
+/// The registry's records, beside the folders of schemas and the clock.
+pub(super) struct TenantFactsSource<'a> {
+    hosted: &'a HostedTenants,
+    newest: BTreeMap<String, u32>,
+    now: Stamp,
+}
+
+impl TenantFactsSource<'_> {
+    /// Looks up each channel's newest version once for all tenants.
+    pub(super) fn open(hosted: &HostedTenants) -> TenantFactsSource<'_> {
+        let folders = hosted.performer.folder_status.borrow().clone().into_iter();
+        let folders = folders.filter_map(|(channel, newest)| Some((channel, newest.ok()?)));
+        let pushed = hosted.performer.pushed.iter();
+        let newest = folders.chain(pushed.flat_map(|pushed| pushed.newest_versions()));
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        TenantFactsSource {
+            hosted,
+            newest: newest.collect(),
+            now: Stamp(now.unwrap_or_default().as_millis() as u64),
+        }
+    }
+
+    pub(super) fn says(&self, tenant: &TenantId) -> Option<TenantFacts> {
+        let told = self.hosted.records.told(tenant)?;
+        let newest = self.newest.get(told.schema.channel.as_str()).copied();
+        Some(TenantFacts::of(&told, newest, self.now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::tenant::Schema;
+    use reeve_domain::values::Name;
+
+    use super::*;
+
+    #[test]
+    fn a_schema_is_behind_its_target_or_the_newest_that_is_here() {
+        let behind = |target, newest| {
+            let told = TenantSummary {
+                credential_version: 1,
+                credential_published: Stamp(1_000),
+                schema: Schema {
+                    channel: Name::parse("ehr").unwrap(),
+                    target,
+                    applied: 6,
+                    checksum: String::new(),
+                },
+            };
+            let facts = TenantFacts::of(&told, newest, Stamp(61_000));
+            assert_eq!(facts.credential_age, Duration::from_secs(60));
+            facts.schema_behind
+        };
+        assert_eq!(behind(0, Some(8)), Some(2));
+        assert_eq!(behind(0, Some(6)), Some(0));
+        assert_eq!(behind(0, None), None, "no folder says which is the newest");
+        assert_eq!(behind(7, Some(8)), Some(1), "it is to have no more");
+        assert_eq!(behind(5, None), Some(0));
+    }
+}

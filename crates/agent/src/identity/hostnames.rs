@@ -1,0 +1,129 @@
+//! Compares the host names in PostgreSQL's certificate with those that the configuration requires.
+//!
+//! ```text
+//! settings ─► wanted ─┐ differ: renewed at once
+//! pg.crt ──► held ────┴─► places whose host is held ─► told to the registry
+//! ```
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use reeve_pki::certificate;
+
+use crate::config::{AdvertisedEndpoint, Config};
+use crate::postgres::config::listen;
+
+/// The names of one instance; a clone sees what the others learn.
+#[derive(Clone, Debug)]
+pub struct CertificateHostnames {
+    places: Arc<[AdvertisedEndpoint]>,
+    wanted: Arc<BTreeSet<String>>,
+    held: Arc<Mutex<BTreeSet<String>>>,
+}
+
+impl CertificateHostnames {
+    /// What the settings ask for; nothing is held before a certificate was read.
+    pub fn of(config: &Config) -> CertificateHostnames {
+        let places = config.places();
+        let listen = listen::probe_host(&config.postgres.listen);
+        let hosts = places.iter().map(|place| place.host.as_str());
+        let wanted = hosts.chain(["localhost", "127.0.0.1", listen]);
+        CertificateHostnames {
+            wanted: Arc::new(wanted.map(plain).collect()),
+            places: places.into(),
+            held: Arc::default(),
+        }
+    }
+
+    /// What a certificate is asked for with.
+    pub fn wanted(&self) -> Vec<String> {
+        self.wanted.iter().cloned().collect()
+    }
+
+    /// Takes in what the certificate in force holds; one that cannot be read holds nothing.
+    pub fn read(&self, chain_pem: &str) {
+        let hosts = certificate::hosts(chain_pem).unwrap_or_default();
+        *self.held.lock() = hosts.iter().map(|host| plain(host)).collect();
+    }
+
+    /// Whether the certificate holds all that is wanted, and nothing else.
+    pub fn are_held(&self) -> bool {
+        *self.held.lock() == *self.wanted
+    }
+
+    /// The places that a service can verify.
+    pub fn verifiable(&self) -> Vec<AdvertisedEndpoint> {
+        let held = self.held.lock();
+        let places = self
+            .places
+            .iter()
+            .filter(|place| held.contains(&plain(&place.host)));
+        places.cloned().collect()
+    }
+}
+
+/// One way to write a host.
+fn plain(host: &str) -> String {
+    match host.parse::<IpAddr>() {
+        Ok(address) => address.to_string(),
+        Err(_) => host.to_ascii_lowercase(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::NetworkAddress;
+
+    fn names(vpn: Option<&str>) -> CertificateHostnames {
+        let mut config = Config::default();
+        config.postgres.listen = "0.0.0.0".into();
+        config.postgres.advertise_host = "DB.example".into();
+        let reach = |host: &str| NetworkAddress {
+            host: host.to_owned(),
+            port: 15432,
+        };
+        config.postgres.networks = vpn
+            .map(|host| ("vpn".to_owned(), reach(host)))
+            .into_iter()
+            .collect();
+        CertificateHostnames::of(&config)
+    }
+
+    fn certificate(hosts: &[String]) -> String {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let params = rcgen::CertificateParams::new(hosts.to_vec()).unwrap();
+        params.self_signed(&key).unwrap().pem()
+    }
+
+    fn told(names: &CertificateHostnames) -> Vec<String> {
+        let places = names.verifiable();
+        places.iter().map(|place| place.network.clone()).collect()
+    }
+
+    #[test]
+    fn a_place_is_told_once_the_certificate_holds_its_host() {
+        let before = certificate(&names(None).wanted());
+        let names = names(Some("0:0::8"));
+        assert_eq!(names.wanted(), ["127.0.0.1", "::8", "db.example", "localhost"]);
+        assert!(told(&names).is_empty() && !names.are_held());
+        names.read(&before);
+        assert_eq!(told(&names), ["default"]);
+        assert!(!names.are_held());
+        names.read(&certificate(&names.wanted()));
+        assert_eq!(told(&names), ["default", "vpn"]);
+        assert!(names.are_held());
+    }
+
+    #[test]
+    fn a_certificate_with_a_name_too_many_or_none_at_all_is_not_right() {
+        let now = names(None);
+        now.read(&certificate(&names(Some("10.8.0.7")).wanted()));
+        assert!(!now.are_held());
+        assert_eq!(told(&now), ["default"]);
+        now.read("nonsense");
+        assert!(!now.are_held() && told(&now).is_empty());
+    }
+}

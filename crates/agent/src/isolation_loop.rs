@@ -1,0 +1,258 @@
+//! Runs the isolation checks and probes periodically, and the repairs that the configuration allows.
+//!
+//! ```text
+//! every round: scan ─► report at once ─► next scan, on schedule
+//!                           └─► when the worker is free: remove orphans ─► repair ─► probe a few ─► scan, report
+//! ```
+//! Work that may wait for a running step, a lock or the registry has its own task, so it never delays a scan.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_domain::TenantId;
+use reeve_domain::isolation::{ObservedFinding, Rule};
+use tokio::time::{Instant, MissedTickBehavior};
+use tracing::{info, warn};
+
+use crate::checks::isolation::{IsolationChecker, IsolationSchedule, TenantSource, foreign};
+use crate::checks::prober::{ProbeResults, Prober};
+use crate::credentials::CredentialSelector;
+use crate::executor::StepExecutor;
+use crate::postgres::{Error, Instance};
+use crate::records::RecordWriter;
+use crate::repair;
+use crate::repair::failed::FailedRepairs;
+use crate::repair::orphans::OrphanReaper;
+
+/// Files are read again on a signal.
+const AFTER_MENDING: Duration = Duration::from_millis(100);
+/// A tenant that a step is at work on for longer is mended in another round.
+const MENDING_MAX: Duration = Duration::from_secs(5);
+
+/// What the registry said, and what steps are doing.
+pub struct HostedTenants {
+    pub records: RecordWriter,
+    pub performer: Arc<StepExecutor>,
+}
+
+impl TenantSource for HostedTenants {
+    fn known(&self) -> BTreeSet<TenantId> {
+        let (mut known, mut gone) = (BTreeSet::new(), BTreeSet::new());
+        for (id, is_gone) in self.records.tenants().into_iter().chain(self.performer.ordered()) {
+            match is_gone {
+                true => gone.insert(id),
+                false => known.insert(id),
+            };
+        }
+        &known - &gone
+    }
+
+    fn gone(&self) -> BTreeSet<TenantId> {
+        let all = self.records.tenants().into_iter();
+        all.filter(|(_, is_gone)| *is_gone).map(|(id, _)| id).collect()
+    }
+
+    fn credential_version(&self, tenant: &TenantId) -> Option<u64> {
+        Some(self.records.told(tenant)?.credential_version)
+    }
+
+    fn touched_since(&self, since: Instant) -> BTreeSet<TenantId> {
+        self.performer.touched_since(since)
+    }
+}
+
+/// Goes round for ever.
+pub async fn run(auditor: IsolationChecker, performer: Arc<StepExecutor>, tenants: Arc<dyn TenantSource>) {
+    let plan = auditor.plan();
+    let mut ticks = tokio::time::interval(plan.every);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let reaper = OrphanReaper::new(plan.every, plan.reap_after, plan.allowed.clone());
+    let eyes = Arc::new(Scanner {
+        auditor,
+        host: performer.host.clone(),
+        turn: tokio::sync::Mutex::default(),
+        probed: Mutex::default(),
+    });
+    let hands = Arc::new(tokio::sync::Mutex::new(RepairWorker {
+        eyes: eyes.clone(),
+        performer,
+        tenants,
+        prober: Prober::default(),
+        next_probe: Instant::now(),
+        reaper,
+        stays: FailedRepairs::default(),
+    }));
+    loop {
+        ticks.tick().await;
+        // A look beside hands at work sees half of what they do: it is told, and nothing is done about it.
+        let free = hands.clone().try_lock_owned().ok();
+        let heard = eyes.auditor.heard();
+        let found = eyes.look().await;
+        if let Some(mut hands) = free {
+            tokio::spawn(async move { hands.follow(&found, heard.as_ref()).await });
+        }
+    }
+}
+
+/// Looks, one look after the other.
+struct Scanner {
+    auditor: IsolationChecker,
+    host: Instance,
+    turn: tokio::sync::Mutex<IsolationSchedule>,
+    probed: Mutex<ProbeResults>,
+}
+
+impl Scanner {
+    /// What is found is told before anything is done about it.
+    async fn look(&self) -> Vec<ObservedFinding> {
+        let mut turn = self.turn.lock().await;
+        let mut round = match self.auditor.round(&mut turn).await {
+            Ok(round) => round,
+            // What could not be looked at is no finding, and no proof either: the last round stays the last.
+            Err(error) => {
+                warn!(%error, "the isolation audit did not come to its end");
+                // It may be what lies in the agent's own files that keeps it out.
+                return foreign(&self.host).await;
+            }
+        };
+        let (leaks, verdicts) = self.probed.lock().take(&round.scope.half_done);
+        round.found.extend(leaks);
+        round.scope.probed.extend(verdicts);
+        let found = round.found.clone();
+        self.auditor.tell(round);
+        found
+    }
+}
+
+/// Does what a look gives reason to.
+struct RepairWorker {
+    eyes: Arc<Scanner>,
+    performer: Arc<StepExecutor>,
+    tenants: Arc<dyn TenantSource>,
+    prober: Prober,
+    next_probe: Instant,
+    reaper: OrphanReaper,
+    stays: FailedRepairs,
+}
+
+impl RepairWorker {
+    /// All that may wait for somebody. `heard`: what the registry had taken of earlier rounds when the look began.
+    async fn follow(&mut self, found: &[ObservedFinding], heard: Option<&BTreeSet<ObservedFinding>>) {
+        let due = self
+            .reaper
+            .due(found, &self.tenants.gone(), heard, Instant::now());
+        let reaped = self.reap(due).await;
+        let mended = self.mend_all(found).await;
+        // Last: a wall that is mended by now is no leak.
+        let probed = self.probe().await;
+        if reaped || mended || probed {
+            // Whether it is mended is seen at once; whatever is not is tried again in the next round.
+            tokio::time::sleep(AFTER_MENDING).await;
+            self.eyes.look().await;
+        }
+    }
+
+    /// Takes away what tenants that are gone left here; whether anything was.
+    async fn reap(&mut self, due: Vec<TenantId>) -> bool {
+        let mut changed = false;
+        for tenant in due {
+            match self.performer.reap(&tenant).await {
+                Ok(proof) => {
+                    info!(%tenant, proof = proof.join("; "), "what it left was taken away");
+                    changed = true;
+                }
+                Err(error) => {
+                    warn!(%tenant, %error, "what it left stays");
+                    self.reaper.stays(&tenant, Instant::now());
+                }
+            }
+        }
+        changed
+    }
+
+    /// Mends what was found by rules that may be mended; whether anything was changed.
+    async fn mend_all(&mut self, found: &[ObservedFinding]) -> bool {
+        let auditor = &self.eyes.auditor;
+        let plan = auditor.plan();
+        let found = found.iter().filter(|found| plan.repair.contains(&found.rule));
+        let found: Vec<&ObservedFinding> = found.collect();
+        for one in self.stays.note(&found, |one| auditor.is_open(one)) {
+            let tenant = one.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
+            warn!(
+                rule = one.rule.code(),
+                tenant,
+                what = one.subject,
+                "it was to be mended, and is found again: a person has to look at it"
+            );
+        }
+        let mut broken: BTreeMap<Option<&TenantId>, BTreeSet<Rule>> = BTreeMap::new();
+        for found in found {
+            // Of the doors' files there is one each, whoever's line is wrong.
+            let tenant = found.tenant.as_ref().filter(|_| found.rule != Rule::Hba);
+            broken.entry(tenant).or_default().insert(found.rule);
+        }
+        let mut changed = false;
+        for (tenant, rules) in &broken {
+            let mended = match tenant {
+                None => repair::instance(&self.performer.host, &plan.allowed, rules).await,
+                Some(tenant) => self.mend_one(tenant, rules).await,
+            };
+            let codes: Vec<&str> = rules.iter().map(|rule| rule.code()).collect();
+            let tenant = tenant.map(ToString::to_string).unwrap_or_default();
+            match mended {
+                Ok(true) => {
+                    info!(tenant, rules = codes.join(" "), "mended");
+                    changed = true;
+                }
+                Ok(false) => {}
+                Err(error) => warn!(tenant, rules = codes.join(" "), %error, "not mended"),
+            }
+        }
+        changed
+    }
+
+    async fn mend_one(&self, tenant: &TenantId, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
+        let performer = &self.performer;
+        let login = match rules.contains(&Rule::Password) {
+            true => {
+                let fetched = performer
+                    .credentials
+                    .fetch(tenant, CredentialSelector::InForce)
+                    .await;
+                Some(fetched.map_err(|error| Error::retry("CREDENTIAL", error))?)
+            }
+            false => None,
+        };
+        let allowed = &self.eyes.auditor.plan().allowed;
+        let mending = repair::tenant(&performer.host, allowed, tenant, rules, login.as_ref());
+        let in_turn = tokio::time::timeout(MENDING_MAX, performer.in_turn(tenant, mending)).await;
+        in_turn.unwrap_or_else(|_| Err(Error::retry("BUSY", "a step is at work on it, or a lock is held")))
+    }
+
+    /// Probes the next few of those who are served, and hears whose walls steps have proved; whether that changed of whom
+    /// something is told, which is to be told at once.
+    async fn probe(&mut self) -> bool {
+        let open = self.prober.open().clone();
+        for tenant in self.performer.take_proved() {
+            let mut told = self.eyes.probed.lock();
+            self.prober.note(&tenant, Ok(()), &mut told);
+        }
+        let at_work = self.tenants.touched_since(Instant::now());
+        let (plan, now) = (self.eyes.auditor.plan(), Instant::now());
+        let mut many = 0;
+        if now >= self.next_probe {
+            // Rounds do not end exactly on time: the one nearest to the due time probes.
+            self.next_probe = now + plan.probe_every.saturating_sub(plan.every / 2);
+            many = plan.probes;
+        }
+        for tenant in self.prober.next(&self.tenants.known(), &at_work, many) {
+            if let Some(probed) = self.performer.probe(&tenant).await {
+                let mut told = self.eyes.probed.lock();
+                self.prober.note(&tenant, probed, &mut told);
+            }
+        }
+        *self.prober.open() != open
+    }
+}

@@ -1,0 +1,5 @@
+//! PostgreSQL's configuration files and settings.
+
+pub(super) mod files;
+pub mod listen;
+pub(crate) mod tuning;

@@ -1,0 +1,93 @@
+//! The task that applies settings as the registry sends them, and keeps their status for heartbeats.
+
+use std::time::Duration;
+
+use reeve_domain::Revision;
+use reeve_domain::group::config::{Config, Setting, Status};
+use reeve_proto::v1::GroupConfig;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tracing::{debug, warn};
+
+use crate::postgres::Instance;
+
+/// How often the task checks whether PostgreSQL was started again, and how long it waits after a failure.
+const TICK: Duration = Duration::from_secs(1);
+/// `ALTER SYSTEM` and a manual restart show in the status within this time.
+const REFRESH: Duration = Duration::from_secs(30);
+
+/// A handle to the task.
+#[derive(Clone)]
+pub struct Tuner {
+    desired: mpsc::Sender<GroupConfig>,
+    status: watch::Receiver<Status>,
+}
+
+impl Tuner {
+    /// Reads the status once, so that the first heartbeat has it, and starts the task.
+    pub async fn start(host: Instance) -> Tuner {
+        let (publish, status) = watch::channel(host.settings_status().await.unwrap_or_default());
+        let (desired, inbox) = mpsc::channel(1);
+        tokio::spawn(run(host, inbox, publish));
+        Tuner { desired, status }
+    }
+
+    /// Drops `config` while the task is busy. The registry sends it again until the status shows it as applied.
+    pub fn offer(&self, config: GroupConfig) {
+        let _ = self.desired.try_send(config);
+    }
+
+    /// The latest status.
+    pub fn status(&self) -> Status {
+        self.status.borrow().clone()
+    }
+}
+
+async fn run(host: Instance, mut inbox: mpsc::Receiver<GroupConfig>, publish: watch::Sender<Status>) {
+    let mut last_read = Some((Instant::now(), host.starts()));
+    let mut unfinished = None;
+    loop {
+        let received = match tokio::time::timeout(TICK, inbox.recv()).await {
+            Ok(None) => return,
+            Ok(config) => config,
+            Err(_) => None,
+        };
+        let is_retry = unfinished.is_some();
+        if let Some(wire) = received.or(unfinished.take()) {
+            last_read = None;
+            if let Err(error) = host
+                .apply_config(&desired(&wire), Revision(wire.read_revision))
+                .await
+            {
+                if !is_retry {
+                    warn!(%error, "the group's settings are not applied yet; the agent keeps trying");
+                }
+                unfinished = Some(wire);
+                continue;
+            }
+        }
+        let starts = host.starts();
+        if last_read.is_some_and(|(at, seen)| seen == starts && at.elapsed() < REFRESH) {
+            continue;
+        }
+        match host.settings_status().await {
+            Ok(status) => {
+                publish.send_replace(status);
+                last_read = Some((Instant::now(), starts));
+            }
+            Err(error) => debug!(%error, "the status of the settings could not be read"),
+        }
+    }
+}
+
+fn desired(wire: &GroupConfig) -> Config {
+    let settings = wire.settings.iter().map(|setting| {
+        let (value, revision) = (setting.value.clone(), Revision(setting.revision));
+        (setting.name.to_ascii_lowercase(), Setting { value, revision })
+    });
+    Config {
+        settings: settings.collect(),
+        revision: Revision(wire.revision),
+        restart_revision: Revision(wire.restart_revision),
+    }
+}

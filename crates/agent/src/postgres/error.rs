@@ -1,0 +1,172 @@
+//! Errors from PostgreSQL and the operating system.
+//!
+//! They never contain a statement, a DETAIL or a value, which may be a tenant's data.
+
+use std::io;
+
+/// Why the hand could not do it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// Asking again will not help.
+    #[error("{message}")]
+    Permanent { code: String, message: String },
+    /// It may work another time.
+    #[error("{message}")]
+    Retry { code: String, message: String },
+}
+
+impl Error {
+    /// Asking again will not help.
+    pub fn permanent(code: &str, message: impl ToString) -> Error {
+        Error::Permanent {
+            code: code.to_owned(),
+            message: message.to_string(),
+        }
+    }
+
+    /// It may work another time.
+    pub fn retry(code: &str, message: impl ToString) -> Error {
+        Error::Retry {
+            code: code.to_owned(),
+            message: message.to_string(),
+        }
+    }
+
+    /// Whether as many are inside as may be: with the login, in the database, or on the instance.
+    pub fn is_full(&self) -> bool {
+        self.code() == "53300"
+    }
+
+    /// SQLSTATE, or a word of ours.
+    pub fn code(&self) -> &str {
+        match self {
+            Error::Permanent { code, .. } | Error::Retry { code, .. } => code,
+        }
+    }
+
+    /// Whether asking again is useless.
+    pub fn is_permanent(&self) -> bool {
+        matches!(self, Error::Permanent { .. })
+    }
+
+    /// The same, said of something.
+    pub fn of(self, what: impl std::fmt::Display) -> Error {
+        match self {
+            Error::Permanent { code, message } => Error::Permanent {
+                code,
+                message: format!("{what}: {message}"),
+            },
+            Error::Retry { code, message } => Error::Retry {
+                code,
+                message: format!("{what}: {message}"),
+            },
+        }
+    }
+
+    /// The same, and asking again is useless.
+    pub fn for_good(self) -> Error {
+        match self {
+            Error::Retry { code, message } | Error::Permanent { code, message } => {
+                Error::Permanent { code, message }
+            }
+        }
+    }
+}
+
+/// Whether a SQLSTATE passes by itself: connections, resources, locks, shutdowns, serialization, and a database that
+/// somebody else is just making.
+fn passes(code: &str) -> bool {
+    ["08", "40", "53", "57", "58"]
+        .iter()
+        .any(|class| code.starts_with(class))
+        || code == "42P04"
+        || code == "55P03"
+        || code == "55006"
+}
+
+/// Of trouble that passes once somebody does something about it: what it is, and what that would be.
+fn remedy(code: &str) -> Option<&'static str> {
+    match code {
+        "53100" => Some("PostgreSQL's disk is full: make room there"),
+        "53300" => Some("PostgreSQL has no free connection: close some, or raise the limit"),
+        "58030" => Some("PostgreSQL cannot read or write its disk: see the machine's log"),
+        _ => None,
+    }
+}
+
+/// A refusal in words of ours.
+fn refused(code: String, relation: Option<&str>) -> Error {
+    let message = match (remedy(&code), relation) {
+        (Some(remedy), _) => format!("{remedy} (SQLSTATE {code})"),
+        (None, Some(name)) => format!("PostgreSQL refused it with SQLSTATE {code} at relation {name}"),
+        (None, None) => format!("PostgreSQL refused it with SQLSTATE {code}"),
+    };
+    match passes(&code) {
+        true => Error::Retry { code, message },
+        false => Error::Permanent { code, message },
+    }
+}
+
+/// The SQLSTATE with which PostgreSQL refused; none when it did not get so far.
+pub fn sqlstate_of(error: &sqlx::Error) -> Option<String> {
+    let refused = error.as_database_error()?;
+    refused.code().map(|code| code.into_owned())
+}
+
+impl From<sqlx::Error> for Error {
+    fn from(error: sqlx::Error) -> Error {
+        let sqlx::Error::Database(said) = &error else {
+            // Sockets, TLS and protocol: none of it holds a value.
+            return Error::retry("CONNECTION", "PostgreSQL does not answer: its log says why");
+        };
+        let code = said.code().map(|c| c.into_owned()).unwrap_or_default();
+        refused(code, said.table())
+    }
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Error {
+        Error::retry(
+            "DISK",
+            format!("a file or process of the instance failed: {error}"),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_passes_by_itself_is_tried_again() {
+        for code in ["08006", "40001", "53300", "55P03", "57P03"] {
+            assert!(passes(code), "{code}");
+        }
+        for code in ["42501", "42P01", "23505", "28000"] {
+            assert!(!passes(code), "{code}");
+        }
+        let error = Error::permanent("42P01", "refused").of("V003__x.sql");
+        assert_eq!(
+            (error.to_string().as_str(), error.code()),
+            ("V003__x.sql: refused", "42P01")
+        );
+        assert!(Error::retry("X", "y").for_good().is_permanent());
+    }
+
+    #[test]
+    fn a_refusal_says_what_to_do_where_somebody_can() {
+        for (code, next) in [
+            ("53100", "make room"),
+            ("53300", "close some"),
+            ("58030", "see the machine's log"),
+        ] {
+            let error = refused(code.to_owned(), None);
+            let told = error.to_string();
+            assert!(told.contains(next) && told.contains(code), "{told}");
+            assert!(!error.is_permanent(), "{told}");
+        }
+        let told = "PostgreSQL refused it with SQLSTATE 23505 at relation visits";
+        let other = refused("23505".to_owned(), Some("visits"));
+        assert_eq!(other, Error::permanent("23505", told));
+    }
+}

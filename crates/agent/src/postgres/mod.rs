@@ -1,0 +1,312 @@
+//! Manages the PostgreSQL instance: its process, configuration, HBA rules and sessions.
+//!
+//! ```text
+//! settings ─► process (initdb, start, adopt, stop) ─► admin sessions over the Unix socket, as ctl_agent
+//! tenants' allowlists ─► pg_hba.conf: written, checked, reloaded, then in effect or rolled back
+//! ```
+
+pub mod config;
+mod error;
+pub mod hba;
+pub mod identifiers;
+mod logins;
+mod process;
+mod scram;
+mod sessions;
+mod standby;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use reeve_domain::values::Cidr;
+use sqlx::Row;
+use tokio::process::Child;
+
+pub use error::{Error, sqlstate_of};
+pub use hba::probe::{HbaProbe, HbaProbeResult};
+pub use process::liveness::{CheckResult, Liveness};
+pub use process::logs::LogRetention;
+pub use scram::{random_password, verifier};
+pub use sessions::{PROBE, Statement};
+pub use standby::{STANDBY, StandbyConfig, StandbyLag};
+
+use self::process::os_user::OsUser;
+
+/// The database that is there to be left alone.
+pub const CANARY: &str = "ctl_canary";
+
+/// How long a look may take, from coming in to the last row.
+const LOOK_PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
+
+/// Where the instance is, and how it runs.
+#[derive(Clone, Debug)]
+pub struct InstanceSettings {
+    /// Where initdb and postgres are; found in the usual places when unset.
+    pub bin_dir: Option<PathBuf>,
+    pub data_dir: PathBuf,
+    pub socket_dir: PathBuf,
+    pub listen: String,
+    pub port: u16,
+    /// Sessions at once, of all tenants together and of the agent.
+    pub max_connections: u32,
+    /// The memory that default settings are sized for. 0: the machine's, or the cgroup's limit.
+    pub memory_mb: u64,
+    /// The OS user it runs as when this process is root.
+    pub run_as: Option<String>,
+    /// Where the agent keeps what the doors should be.
+    pub state_dir: PathBuf,
+    pub tls: TlsFiles,
+    /// Who may connect to a tenant that lists nobody.
+    pub default_cidrs: Vec<Cidr>,
+    pub standbys: StandbyConfig,
+    pub logs: LogRetention,
+}
+
+impl InstanceSettings {
+    /// Where a probe of this machine reaches the instance.
+    pub fn own_host(&self) -> &str {
+        config::listen::probe_host(&self.listen)
+    }
+
+    /// The address that such a probe comes from, as pg_hba.conf writes it.
+    fn own_address(&self) -> String {
+        match self.own_host().parse::<std::net::IpAddr>() {
+            Ok(std::net::IpAddr::V6(address)) => format!("{address}/128"),
+            Ok(address) => format!("{address}/32"),
+            Err(_) => "samehost".to_owned(),
+        }
+    }
+
+    /// The ranges that such a probe comes from. A name is looked up once, as PostgreSQL does it; the machine may go to an
+    /// address of its own by the loopback.
+    async fn own_ranges(&self) -> Result<Vec<Cidr>, Error> {
+        let name = self.own_host();
+        let found = tokio::net::lookup_host((name, self.port)).await;
+        let found = found.map_err(|error| {
+            let why = format!("postgres.listen: {name} has no address: {error}");
+            Error::retry("LISTEN", why)
+        })?;
+        let mut ranges: Vec<String> = found.map(|found| found.ip().to_string()).collect();
+        if name.parse::<std::net::IpAddr>().is_err() {
+            ranges.extend(["127.0.0.0/8", "::1/128"].map(str::to_owned));
+        }
+        Ok(ranges
+            .iter()
+            .filter_map(|range| Cidr::parse(range).ok())
+            .collect())
+    }
+}
+
+/// PEM files: the server's certificate chain, its key, the root of clients and servers.
+#[derive(Clone, Debug)]
+pub struct TlsFiles {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+    pub ca: PathBuf,
+}
+
+/// What a look at the instance found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct InstanceHealth {
+    pub look: CheckResult,
+    pub version: String,
+    pub system_identifier: String,
+    /// It takes writes, and replays nobody's.
+    pub is_primary: bool,
+    /// Of its last checkpoint.
+    pub timeline: u32,
+    pub connections: u32,
+    /// Those of them that wait for their client outside a transaction, and inside one.
+    pub idle: u32,
+    pub idle_in_transaction: u32,
+    /// How many it takes at the most.
+    pub connections_limit: u32,
+    /// How far back the oldest row of any database goes that is not frozen, in transactions.
+    pub xid_age: u32,
+}
+
+/// One instance. Cheap to clone.
+#[derive(Clone)]
+pub struct Instance {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    settings: InstanceSettings,
+    /// From where this machine's own probe comes.
+    own_ranges: Vec<Cidr>,
+    owner: OsUser,
+    bin_dir: PathBuf,
+    /// The process this life started; an adopted one is not our child.
+    child: Mutex<Option<Child>>,
+    restarts: Mutex<process::postmaster::RestartState>,
+    doors: hba::rules::HbaRules,
+    logins: logins::DesiredLogins,
+    rested: sessions::admin_pool::AdminPool,
+    tuning: config::tuning::Tuning,
+    /// Starting and stopping, one at a time.
+    turn: tokio::sync::Mutex<()>,
+    stopping: std::sync::atomic::AtomicBool,
+    /// How often this life has started it.
+    starts: std::sync::atomic::AtomicU32,
+    warden: sessions::lock_watchdog::LockWatchdog,
+    /// Version and system identifier, once known.
+    facts: Mutex<Option<(String, String)>>,
+}
+
+/// What PostgreSQL counts, where nobody counts so far.
+fn few(many: i64) -> u32 {
+    u32::try_from(many.max(0)).unwrap_or(u32::MAX)
+}
+
+impl Instance {
+    /// Makes the instance when there is none, starts or adopts it, and waits until it answers.
+    pub async fn start(settings: InstanceSettings) -> Result<Instance, Error> {
+        let owner = OsUser::find(settings.run_as.as_deref())?;
+        let version = process::data_dir::inspect(&settings.data_dir)?;
+        let bin_dir = process::binaries::find(settings.bin_dir.as_deref(), version.as_deref()).await?;
+        let doors = hba::rules::HbaRules::open(&settings.state_dir)?;
+        let logins = logins::DesiredLogins::open(&settings.state_dir)?;
+        let tuning = config::tuning::Tuning::open(&settings)?;
+        let own_ranges = settings.own_ranges().await?;
+        let host = Instance {
+            inner: Arc::new(Inner {
+                settings,
+                own_ranges,
+                owner,
+                bin_dir,
+                child: Mutex::new(None),
+                restarts: Mutex::default(),
+                doors,
+                logins,
+                rested: sessions::admin_pool::AdminPool::nobody(),
+                tuning,
+                turn: tokio::sync::Mutex::new(()),
+                stopping: std::sync::atomic::AtomicBool::new(false),
+                starts: std::sync::atomic::AtomicU32::new(0),
+                warden: sessions::lock_watchdog::LockWatchdog::default(),
+                facts: Mutex::new(None),
+            }),
+        };
+        host.prepare_socket_dir().await?;
+        if version.is_none() {
+            host.initdb().await?;
+        }
+        // Old logs may be what fills the disk.
+        host.prune_logs();
+        host.configure()?;
+        // First: one that is adopted may let nobody in.
+        host.keep_catalogs_open();
+        host.ensure_running().await?;
+        host.end_former_sessions().await?;
+        host.make_control_roles().await?;
+        host.renew_doors().await?;
+        host.adopt_logins().await?;
+        Ok(host)
+    }
+
+    /// The settings it runs by.
+    pub fn settings(&self) -> &InstanceSettings {
+        &self.inner.settings
+    }
+
+    /// How often this life has started it.
+    pub fn starts(&self) -> u32 {
+        self.inner.starts.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Whether it answers.
+    pub async fn is_up(&self) -> bool {
+        self.health().await.look == CheckResult::Answered
+    }
+
+    /// One look: does it answer, who is it, how many are connected.
+    pub async fn health(&self) -> InstanceHealth {
+        let look = match tokio::time::timeout(LOOK_PATIENCE, self.look()).await {
+            Ok(Ok(health)) => return health,
+            Ok(Err(error)) => CheckResult::failed(&error),
+            Err(_) => CheckResult::Silent,
+        };
+        let (version, system_identifier) = self.inner.facts.lock().clone().unwrap_or_default();
+        InstanceHealth {
+            look,
+            version,
+            system_identifier,
+            ..InstanceHealth::default()
+        }
+    }
+
+    async fn look(&self) -> Result<InstanceHealth, Error> {
+        self.inner.rested.close_old(tokio::time::Instant::now());
+        // PostgreSQL logs every connection, so a new one is opened only when it is in doubt whether that would succeed.
+        let mut session = match self.is_ready() {
+            true => self.ready("postgres").await?,
+            false => self.control("postgres").await?,
+        };
+        let row = sqlx::query(
+            "SELECT current_setting('server_version'), (SELECT system_identifier::text FROM pg_control_system()), \
+             count(*), current_setting('max_connections')::bigint, (SELECT max(age(datfrozenxid))::bigint FROM pg_database), \
+             count(*) FILTER (WHERE state = 'idle'), count(*) FILTER (WHERE state LIKE 'idle in%'), \
+             NOT pg_is_in_recovery(), (SELECT timeline_id::bigint FROM pg_control_checkpoint()) \
+             FROM pg_stat_activity WHERE backend_type = 'client backend'",
+        )
+        .fetch_one(&mut session)
+        .await?;
+        let version: String = row.try_get(0)?;
+        // "15.18 (Debian 15.18-0+deb12u1)": the number is what others compare.
+        let version = version.split_whitespace().next().unwrap_or_default().to_owned();
+        let (identifier, connections): (String, i64) = (row.try_get(1)?, row.try_get(2)?);
+        *self.inner.facts.lock() = Some((version.clone(), identifier.clone()));
+        if connections < row.try_get::<i64, _>(3)? {
+            self.rest("postgres", session).await;
+        }
+        Ok(InstanceHealth {
+            look: CheckResult::Answered,
+            version,
+            system_identifier: identifier,
+            connections: few(connections),
+            connections_limit: few(row.try_get(3)?),
+            xid_age: few(row.try_get(4)?),
+            idle: few(row.try_get(5)?),
+            idle_in_transaction: few(row.try_get(6)?),
+            is_primary: row.try_get(7)?,
+            timeline: few(row.try_get(8)?),
+        })
+    }
+
+    /// The control roles, and databases closed to everyone. Once an instance, safe to say again.
+    async fn make_control_roles(&self) -> Result<(), Error> {
+        let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_roles WHERE rolname = 'ctl_owner'")
+            .fetch_one(self)
+            .await?;
+        if known == 0 {
+            sqlx::raw_sql(
+                "CREATE ROLE ctl_owner NOLOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS",
+            )
+            .execute(self)
+            .await?;
+        }
+        sqlx::raw_sql("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
+            .execute(self)
+            .await?;
+        self.make_standby_role().await?;
+        self.make_canary().await
+    }
+
+    /// A database in which nobody ever has anything to do: whoever comes in is found, and every probe knocks at it.
+    async fn make_canary(&self) -> Result<(), Error> {
+        let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_database WHERE datname = $1")
+            .bind(CANARY)
+            .fetch_one(self)
+            .await?;
+        if known == 0 {
+            self.alone(format!(
+                "CREATE DATABASE {CANARY} OWNER ctl_owner TEMPLATE template0 CONNECTION LIMIT 2"
+            ))
+            .await?;
+        }
+        let closed = format!("REVOKE ALL ON DATABASE {CANARY} FROM PUBLIC");
+        self.in_one_transaction("postgres", &[closed]).await
+    }
+}

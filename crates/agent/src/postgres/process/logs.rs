@@ -1,0 +1,178 @@
+//! PostgreSQL's log files: retention, and the reason for a failed start.
+//!
+//! The server writes JSON to `log/` in its data directory and starts a new file every day or 10 MB. What it prints
+//! before that log is open goes to the startup log in the agent's directory.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+use tracing::{debug, warn};
+
+use crate::postgres::Instance;
+
+const STARTUP_LOG_BYTES_MAX: u64 = 1 << 20;
+const TAIL_BYTES: u64 = 32 << 10;
+
+/// How much of PostgreSQL's log is kept: `[postgres.logs]`. The oldest files are deleted first, the current one never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LogRetention {
+    /// Of all files together. 0: no limit.
+    pub max_size_mb: u64,
+    /// Since a file was last written. 0: no limit.
+    pub max_age_s: u64,
+}
+
+impl Default for LogRetention {
+    fn default() -> LogRetention {
+        LogRetention {
+            max_size_mb: 1_024,
+            max_age_s: 30 * 86_400,
+        }
+    }
+}
+
+struct LogFile {
+    path: PathBuf,
+    bytes: u64,
+    modified: SystemTime,
+}
+
+impl Instance {
+    /// Deletes the log files that are beyond the limits.
+    pub fn prune_logs(&self) {
+        if let Err(error) = self.try_prune_logs() {
+            warn!(%error, "cannot delete old log files of PostgreSQL");
+        }
+    }
+
+    fn try_prune_logs(&self) -> io::Result<()> {
+        let settings = &self.inner.settings;
+        let LogRetention {
+            max_size_mb,
+            max_age_s,
+        } = settings.logs;
+        // Lines such as "jsonlog log/postgresql-2024-06-11_000000.json".
+        let current = fs::read_to_string(settings.data_dir.join("current_logfiles")).unwrap_or_default();
+        let is_current = |path: &Path| {
+            let mut names = current.lines().filter_map(|line| line.split_once(' '));
+            names.any(|(_, name)| path.ends_with(name))
+        };
+        let mut total = 0;
+        for (rank, file) in self.log_files()?.iter().enumerate() {
+            total += file.bytes;
+            let is_beyond_size = max_size_mb > 0 && total > max_size_mb.saturating_mul(1 << 20);
+            let age = file.modified.elapsed().unwrap_or_default();
+            let is_too_old = max_age_s > 0 && age > Duration::from_secs(max_age_s);
+            if (is_beyond_size || is_too_old) && rank > 0 && !is_current(&file.path) {
+                fs::remove_file(&file.path)?;
+                debug!(file = %file.path.display(), "deleted an old log file of PostgreSQL");
+            }
+        }
+        Ok(())
+    }
+
+    /// The files that PostgreSQL wrote, newest first.
+    fn log_files(&self) -> io::Result<Vec<LogFile>> {
+        let entries = match fs::read_dir(self.inner.settings.data_dir.join("log")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut files = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            if !entry.file_name().to_str().is_some_and(is_log_name) {
+                continue;
+            }
+            if let Some(file) = entry.metadata().ok().filter(fs::Metadata::is_file) {
+                files.push(LogFile {
+                    path: entry.path(),
+                    bytes: file.len(),
+                    modified: file.modified()?,
+                });
+            }
+        }
+        files.sort_by(|a, b| (b.modified, &b.path).cmp(&(a.modified, &a.path)));
+        Ok(files)
+    }
+
+    pub(crate) fn startup_log(&self) -> PathBuf {
+        self.inner.settings.state_dir.join("postgres.log")
+    }
+
+    /// Opens the startup log for a new postmaster. It grows only with starts, so this is where it is rotated.
+    pub(crate) fn open_startup_log(&self) -> io::Result<File> {
+        let path = self.startup_log();
+        fs::create_dir_all(&self.inner.settings.state_dir)?;
+        if fs::metadata(&path).is_ok_and(|file| file.len() > STARTUP_LOG_BYTES_MAX) {
+            fs::rename(&path, path.with_added_extension("1"))?;
+        }
+        OpenOptions::new().create(true).append(true).open(path)
+    }
+
+    /// Where the operator finds PostgreSQL's own messages.
+    pub(crate) fn log_hint(&self) -> String {
+        let folder = self.inner.settings.data_dir.join("log");
+        format!("see {} and {}", self.startup_log().display(), folder.display())
+    }
+
+    /// Why this postmaster exited, in its own words. Lines of other processes may hold tenants' data and are left out.
+    pub(crate) fn start_failure(&self, pid: u32) -> String {
+        #[derive(Deserialize)]
+        struct Line {
+            pid: u32,
+            error_severity: String,
+            message: String,
+        }
+        let is_cause = |severity: &str, message: &str| {
+            ["FATAL", "PANIC"].contains(&severity) || message.starts_with("could not")
+        };
+        let mut causes = Vec::new();
+        // "2024-06-11 09:00:00.000 UTC [4711] FATAL:  XX000: message"
+        let prefix = format!(" [{pid}] ");
+        for line in tail(&self.startup_log()).unwrap_or_default().lines() {
+            let line = line
+                .split_once(&prefix)
+                .and_then(|(_, rest)| rest.split_once(":  "));
+            let cause = line.filter(|(severity, message)| is_cause(severity, message));
+            causes.extend(cause.map(|(_, message)| message.to_owned()));
+        }
+        let files = self.log_files().unwrap_or_default();
+        let json = files
+            .iter()
+            .find(|file| file.path.extension().is_some_and(|e| e == "json"));
+        for line in json
+            .and_then(|file| tail(&file.path).ok())
+            .unwrap_or_default()
+            .lines()
+        {
+            let line = serde_json::from_str::<Line>(line).ok();
+            let cause = line.filter(|line| line.pid == pid && is_cause(&line.error_severity, &line.message));
+            causes.extend(cause.map(|line| line.message));
+        }
+        match causes.is_empty() {
+            true => self.log_hint(),
+            false => causes.join("; "),
+        }
+    }
+}
+
+/// Whether a name has the form of `log_filename`. Copies that someone made or compressed are not the agent's to delete.
+fn is_log_name(name: &str) -> bool {
+    let shape = name.replace(|c: char| c.is_ascii_digit(), "0");
+    matches!(
+        shape.strip_prefix("postgresql-0000-00-00_000000."),
+        Some("json" | "log")
+    )
+}
+
+fn tail(path: &Path) -> io::Result<String> {
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
+    let mut bytes = Vec::new();
+    file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}

@@ -1,0 +1,8 @@
+//! The PostgreSQL server process, its programs, files and liveness.
+
+pub(super) mod binaries;
+pub(super) mod data_dir;
+pub(super) mod liveness;
+pub(super) mod logs;
+pub(super) mod os_user;
+pub(super) mod postmaster;

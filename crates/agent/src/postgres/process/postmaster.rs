@@ -1,0 +1,368 @@
+//! Runs initdb, and starts, adopts, restarts and stops the postmaster.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Stdio;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::Command;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use crate::backoff::Backoff;
+use crate::postgres::identifiers::Ident;
+use crate::postgres::{Error, Instance};
+
+const START_MAX: Duration = Duration::from_secs(60);
+const STOP_MAX: Duration = Duration::from_secs(30);
+const LOOK_EVERY: Duration = Duration::from_millis(30);
+const LOOK_EVERY_MAX: Duration = Duration::from_millis(500);
+const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(15);
+
+/// What is known of the postmaster, and when it may be started again.
+pub(crate) struct RestartState {
+    phase: Phase,
+    backoff: Backoff,
+    /// Why the last start failed.
+    failure: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    Down,
+    /// Started by this agent; it has not accepted a connection yet.
+    Starting(u32),
+    Running(i32),
+}
+
+impl Default for RestartState {
+    fn default() -> RestartState {
+        RestartState {
+            phase: Phase::Down,
+            backoff: Backoff::between(RESTART_PAUSE_MIN, RESTART_PAUSE_MAX),
+            failure: None,
+        }
+    }
+}
+
+/// Whether a process of PostgreSQL's is that, in its own words. One that comes in names its user there before it is asked
+/// for a password.
+fn is(pid: i32, what: &str) -> bool {
+    let title = fs::read(format!("/proc/{pid}/cmdline"));
+    title.is_ok_and(|title| title.starts_with(format!("postgres: {what}").as_bytes()))
+}
+
+impl Instance {
+    /// A command that runs as PostgreSQL's user. A relative name is one of PostgreSQL's programs.
+    pub(crate) fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(self.inner.bin_dir.join(program));
+        if let Some((uid, gid)) = self.inner.owner.ids {
+            command.uid(uid).gid(gid);
+        }
+        // The folder this process stands in may not be the other user's to enter.
+        command
+            .current_dir("/")
+            .stdin(Stdio::null())
+            .env("LC_ALL", "C.UTF-8");
+        command
+    }
+
+    /// Creates the socket directory if it is missing. An existing one keeps its mode and owner.
+    pub(crate) async fn prepare_socket_dir(&self) -> Result<(), Error> {
+        let (folder, owner) = (&self.inner.settings.socket_dir, &self.inner.owner);
+        let refused = |why: String| {
+            let message = format!("postgres.socket_dir: {}: {why}", folder.display());
+            Error::permanent("SOCKET_DIR", message)
+        };
+        if !folder.exists() {
+            owner
+                .folder(folder, 0o755)
+                .map_err(|error| refused(error.to_string()))?;
+        }
+        // Asked as that user, so that ACLs and the parent directories count.
+        let mut writable = self.command("/bin/sh");
+        writable
+            .args(["-c", r#"test -d "$0" && test -w "$0""#])
+            .arg(folder);
+        match writable.status().await {
+            Ok(status) if !status.success() => Err(refused(format!(
+                "the user {} cannot write to this directory, and the agent does not change an existing one. \
+                 Grant that user access, or name a new directory",
+                owner.name
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes a new instance in an empty folder, with checksums and SCRAM.
+    pub(crate) async fn initdb(&self) -> Result<(), Error> {
+        let data = &self.inner.settings.data_dir;
+        self.inner.owner.folder(data, 0o700)?;
+        let made = self
+            .command("initdb")
+            .arg("-D")
+            .arg(data)
+            .args([
+                "--data-checksums",
+                "--encoding=UTF8",
+                "--locale=C.UTF-8",
+                "--username=ctl_agent",
+            ])
+            .args(["--auth-local=peer", "--auth-host=scram-sha-256"])
+            .output()
+            .await?;
+        if !made.status.success() {
+            let why = String::from_utf8_lossy(&made.stderr);
+            return Err(Error::permanent(
+                "INITDB",
+                format!("initdb failed: {}", why.trim()),
+            ));
+        }
+        info!(folder = %data.display(), "created a new PostgreSQL instance");
+        Ok(())
+    }
+
+    /// Starts the instance unless it runs, and waits until it answers. One that an earlier life left is adopted.
+    pub async fn ensure_running(&self) -> Result<(), Error> {
+        let _turn = self.inner.turn.lock().await;
+        if self.inner.stopping.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        self.bring_up().await
+    }
+
+    /// Returns the new postmaster's pid.
+    fn spawn(&self) -> std::io::Result<u32> {
+        let data = &self.inner.settings.data_dir;
+        let log = self.open_startup_log()?;
+        let mut command = self.command("postgres");
+        command.arg("-D").arg(data).stdout(log.try_clone()?).stderr(log);
+        // A group of its own: what ends the agent does not end the database.
+        command.process_group(0);
+        let child = command.spawn()?;
+        let pid = child.id().unwrap_or_default();
+        *self.inner.child.lock() = Some(child);
+        Ok(pid)
+    }
+
+    /// The last line of `postmaster.pid`: "starting", "ready" or "stopping".
+    fn status(&self) -> Option<String> {
+        let text = fs::read_to_string(self.inner.settings.data_dir.join("postmaster.pid")).ok()?;
+        Some(text.lines().nth(7)?.trim().to_owned())
+    }
+
+    /// Whether the postmaster runs, is not paused, and reports that it accepts connections. Opens no connection.
+    pub(crate) fn is_ready(&self) -> bool {
+        let is_active = |(_, state)| !matches!(state, 'T' | 't');
+        self.postmaster_state().is_some_and(is_active) && self.status().as_deref() == Some("ready")
+    }
+
+    /// Whether `ensure_running` has nothing to do. A start that outlasted its timeout still needs one more call.
+    pub fn is_running(&self) -> bool {
+        matches!(self.inner.restarts.lock().phase, Phase::Running(_)) && self.is_ready()
+    }
+
+    /// The postmaster's process, when it lives.
+    fn postmaster(&self) -> Option<Pid> {
+        self.postmaster_state().map(|(pid, _)| pid)
+    }
+
+    /// The same, with its state in `/proc`.
+    fn postmaster_state(&self) -> Option<(Pid, char)> {
+        // Our own child may have died and wait to be collected.
+        if let Some(child) = self.inner.child.lock().as_mut() {
+            let _ = child.try_wait();
+        }
+        let text = fs::read_to_string(self.inner.settings.data_dir.join("postmaster.pid")).ok()?;
+        let raw: i32 = text.lines().next()?.trim().parse().ok()?;
+        let pid = Pid::from_raw(raw)?;
+        // "pid (comm) state …": the number may belong to somebody else by now, or to one that is dead and not
+        // collected yet.
+        let stat = fs::read_to_string(format!("/proc/{raw}/stat")).ok()?;
+        let (name, state) = stat.rsplit_once(')')?;
+        let state = state.trim_start().chars().next()?;
+        (!matches!(state, 'Z' | 'X') && name.ends_with("(postgres")).then_some((pid, state))
+    }
+
+    /// Every process that the postmaster has begun, but its logger: whoever comes in is one of them, long before a catalog
+    /// shows it.
+    pub fn processes(&self) -> Result<Vec<i32>, Error> {
+        // No catalog ever shows the logger.
+        let all = self.children()?.into_iter();
+        Ok(all.filter(|pid| !is(*pid, "logger")).collect())
+    }
+
+    pub(crate) fn children(&self) -> Result<BTreeSet<i32>, Error> {
+        let Some(pid) = self.postmaster() else {
+            return Err(Error::retry("CONNECTION", "PostgreSQL is down"));
+        };
+        let pid = pid.as_raw_nonzero();
+        let list = || fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+        // Whoever ends while they are listed may take another one off the list: hardly twice.
+        let begun = list()? + &list()?;
+        Ok(begun
+            .split_whitespace()
+            .filter_map(|pid| pid.parse().ok())
+            .collect())
+    }
+
+    /// Those of them that are, or want to become, sessions of these roles.
+    pub fn processes_of(&self, roles: &[Ident]) -> Result<Vec<i32>, Error> {
+        let mut its = self.processes()?;
+        its.retain(|pid| roles.iter().any(|role| is(*pid, role.as_str())));
+        Ok(its)
+    }
+
+    /// Has the postmaster read its files again.
+    pub(crate) fn signal_reload(&self) -> Result<(), Error> {
+        match self.postmaster() {
+            Some(pid) => Ok(kill_process(pid, Signal::HUP).map_err(std::io::Error::from)?),
+            None => Err(Error::retry("HBA", "PostgreSQL is down")),
+        }
+    }
+
+    /// A postmaster that exits at once is started again, with backoff, and all attempts count as one start: the children
+    /// of a killed postmaster hold its shared memory for a moment.
+    pub(crate) async fn bring_up(&self) -> Result<(), Error> {
+        let began = Instant::now();
+        let mut is_counted = false;
+        while !self.inner.stopping.load(Ordering::SeqCst) {
+            if began.elapsed() >= START_MAX {
+                return Err(self.start_timed_out());
+            }
+            match self.postmaster() {
+                Some(pid) if self.accepts_connections().await => {
+                    self.note_running(pid.as_raw_nonzero().get());
+                    self.settle_start();
+                    break;
+                }
+                None if self.has_ended() => {
+                    self.note_exit().await;
+                    self.prepare_start();
+                    if self.start_if_due()? && !std::mem::replace(&mut is_counted, true) {
+                        self.inner.starts.fetch_add(1, Ordering::Relaxed);
+                    }
+                }
+                _ => {}
+            }
+            tokio::time::sleep((began.elapsed() / 10).clamp(LOOK_EVERY, LOOK_EVERY_MAX)).await;
+        }
+        Ok(())
+    }
+
+    async fn accepts_connections(&self) -> bool {
+        // A refusal during a shutdown also closes the agent's idle sessions, which a smart shutdown waits for.
+        self.status().is_some_and(|status| status != "starting") && self.control("postgres").await.is_ok()
+    }
+
+    fn start_if_due(&self) -> Result<bool, Error> {
+        let mut restarts = self.inner.restarts.lock();
+        if !restarts.backoff.is_due(Instant::now()) {
+            return Ok(false);
+        }
+        let bin_dir = self.inner.bin_dir.display();
+        let pid = self.spawn().map_err(|error| {
+            restarts.backoff.note(Instant::now());
+            Error::retry("START", format!("cannot start {bin_dir}/postgres: {error}"))
+        })?;
+        info!(pid, %bin_dir, "starting PostgreSQL");
+        restarts.phase = Phase::Starting(pid);
+        Ok(true)
+    }
+
+    fn note_running(&self, pid: i32) {
+        let running = RestartState {
+            phase: Phase::Running(pid),
+            ..RestartState::default()
+        };
+        let port = self.inner.settings.port;
+        match std::mem::replace(&mut *self.inner.restarts.lock(), running).phase {
+            Phase::Starting(_) => info!(pid, port, "PostgreSQL has started and accepts connections"),
+            Phase::Running(known) if known == pid => {}
+            _ => info!(
+                pid,
+                port, "PostgreSQL is already running; the agent now manages it"
+            ),
+        }
+    }
+
+    /// Logs, once, that the postmaster is gone.
+    async fn note_exit(&self) {
+        let phase = std::mem::replace(&mut self.inner.restarts.lock().phase, Phase::Down);
+        let child = self.inner.child.lock().take();
+        // Only its parent learns how a process ended.
+        let status = child.and_then(|mut child| child.try_wait().ok()?);
+        let status = status.map_or("unknown".to_owned(), |status| status.to_string());
+        match phase {
+            Phase::Down => {}
+            Phase::Running(pid) => warn!(pid, status, "PostgreSQL exited unexpectedly; restarting it"),
+            Phase::Starting(pid) => {
+                // The logging collector writes the postmaster's last lines a moment after it has exited.
+                tokio::time::sleep(LOOK_EVERY).await;
+                let reason = self.start_failure(pid);
+                self.take_back_settings().await;
+                let mut restarts = self.inner.restarts.lock();
+                let retry_in = restarts.backoff.note(Instant::now());
+                warn!(status, reason, ?retry_in, "PostgreSQL failed to start");
+                restarts.failure = Some(reason);
+            }
+        }
+    }
+
+    fn start_timed_out(&self) -> Error {
+        let failure = self.inner.restarts.lock().failure.clone();
+        let why = failure.unwrap_or_else(|| self.log_hint());
+        let seconds = START_MAX.as_secs();
+        Error::retry(
+            "START",
+            format!("PostgreSQL did not accept connections within {seconds} s: {why}"),
+        )
+    }
+
+    /// Whether the process that this life started is over.
+    fn has_ended(&self) -> bool {
+        let mut child = self.inner.child.lock();
+        child
+            .as_mut()
+            .is_none_or(|child| matches!(child.try_wait(), Ok(Some(_))))
+    }
+
+    /// Stops the instance: sessions are ended, a checkpoint is made.
+    pub async fn stop(&self) -> Result<(), Error> {
+        self.inner.stopping.store(true, Ordering::SeqCst);
+        let _turn = self.inner.turn.lock().await;
+        self.shut_down().await
+    }
+
+    /// A fast shutdown. The caller holds `turn`.
+    pub(crate) async fn shut_down(&self) -> Result<(), Error> {
+        let Some(pid) = self.postmaster() else {
+            return Ok(());
+        };
+        info!("stopping PostgreSQL");
+        kill_process(pid, Signal::INT).map_err(std::io::Error::from)?;
+        let look = async {
+            while self.postmaster().is_some() {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        tokio::time::timeout(STOP_MAX, look)
+            .await
+            .map_err(|_| Error::retry("STOP", "PostgreSQL did not stop in time"))?;
+        self.inner.restarts.lock().phase = Phase::Down;
+        info!("PostgreSQL has stopped");
+        Ok(())
+    }
+
+    /// Has PostgreSQL take new certificate files.
+    pub async fn reload_tls(&self) -> Result<(), Error> {
+        // Nobody puts the former files back meanwhile.
+        let _turn = self.inner.doors.turn.lock().await;
+        self.place_tls()?;
+        sqlx::query("SELECT pg_reload_conf()").execute(self).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,171 @@
+//! Reuses idle admin connections to the `postgres` database, since connecting costs more than most queries.
+//!
+//! ```text
+//! who asks ─► one that rests and answers, or a new one ─┬► it ended well: the session rests
+//!                                                       └► it failed, or was given up: the session is closed
+//! ```
+//! Deliberately absent: sessions in tenants' databases, which would be in the way of whoever drops them.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
+use parking_lot::Mutex;
+use sqlx::postgres::{PgQueryResult, PgRow, PgStatement, PgTypeInfo};
+use sqlx::{Connection, Either, Execute, Executor, PgConnection, Postgres, SqlStr};
+use tokio::time::Instant;
+
+use crate::postgres::Instance;
+
+/// The database that belongs to no tenant.
+const SHARED: &str = "postgres";
+const REST_MAX: usize = 4;
+const REST_FOR: Duration = Duration::from_secs(60);
+/// Whoever rests has nothing else to do than to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// Those that rest, each with the moment since when.
+pub(crate) struct AdminPool<S = PgConnection>(Mutex<Vec<(Instant, S)>>);
+
+impl<S> AdminPool<S> {
+    pub(crate) fn nobody() -> AdminPool<S> {
+        AdminPool(Mutex::new(Vec::new()))
+    }
+
+    fn add(&self, session: S, now: Instant) {
+        let mut all = self.0.lock();
+        if all.len() < REST_MAX {
+            all.push((now, session));
+        }
+    }
+
+    /// The last one that came: so the others grow old when fewer are needed.
+    fn take(&self) -> Option<S> {
+        self.0.lock().pop().map(|(_, session)| session)
+    }
+
+    /// Closes those that nobody has needed for a while: each holds one of the instance's seats.
+    pub(crate) fn close_old(&self, now: Instant) {
+        self.0.lock().retain(|(since, _)| now - *since < REST_FOR);
+    }
+
+    /// Whether there were any.
+    pub(crate) fn close_all(&self) -> bool {
+        !std::mem::take(&mut *self.0.lock()).is_empty()
+    }
+}
+
+impl Instance {
+    /// A control session that may have served others before. Whoever was served well lets it rest again; dropped, it is
+    /// closed, and what it was at work on ends with it.
+    pub(crate) async fn ready(&self, database: &str) -> sqlx::Result<PgConnection> {
+        let rested = match database {
+            SHARED => self.inner.rested.take(),
+            _ => None,
+        };
+        if let Some(mut session) = rested {
+            let answer = tokio::time::timeout(ANSWER_MAX, session.ping()).await;
+            if matches!(answer, Ok(Ok(()))) {
+                return Ok(session);
+            }
+            // PostgreSQL was started anew since: so it was for the others.
+            self.inner.rested.close_all();
+        }
+        self.open(database).await
+    }
+
+    /// Lets a session rest whose last statement ended well, outside of any transaction.
+    pub(crate) async fn rest(&self, database: &str, mut session: PgConnection) {
+        if database != SHARED {
+            return;
+        }
+        // What was set for one is not there for the next; and what was said last, a password's verifier perhaps, is not for
+        // everybody to see who may look at sessions.
+        let reset = tokio::time::timeout(ANSWER_MAX, session.execute("RESET ALL")).await;
+        if matches!(reset, Ok(Ok(_))) {
+            self.inner.rested.add(session, Instant::now());
+        }
+    }
+}
+
+/// Asks PostgreSQL one thing as the superuser, in the database that belongs to no tenant. What takes more than one
+/// statement, as a transaction does, is said in one script or in a session of its own.
+impl<'c> Executor<'c> for &Instance {
+    type Database = Postgres;
+
+    fn fetch_many<'e, 'q: 'e, E>(
+        self,
+        query: E,
+    ) -> BoxStream<'e, Result<Either<PgQueryResult, PgRow>, sqlx::Error>>
+    where
+        E: 'q + Execute<'q, Postgres>,
+    {
+        let host = self.clone();
+        let asked = async move {
+            let mut session = host.ready(SHARED).await?;
+            // To its end, and only then to whoever asked: one that stops reading would leave the rest to the next.
+            let told: Vec<Either<PgQueryResult, PgRow>> = session.fetch_many(query).try_collect().await?;
+            host.rest(SHARED, session).await;
+            Ok::<_, sqlx::Error>(stream::iter(told.into_iter().map(Ok)))
+        };
+        asked.try_flatten_stream().boxed()
+    }
+
+    fn fetch_optional<'e, 'q: 'e, E>(self, query: E) -> BoxFuture<'e, Result<Option<PgRow>, sqlx::Error>>
+    where
+        E: 'q + Execute<'q, Postgres>,
+    {
+        let host = self.clone();
+        Box::pin(async move {
+            let mut session = host.ready(SHARED).await?;
+            let told = session.fetch_optional(query).await?;
+            host.rest(SHARED, session).await;
+            Ok(told)
+        })
+    }
+
+    fn prepare_with<'e>(
+        self,
+        sql: SqlStr,
+        parameters: &'e [PgTypeInfo],
+    ) -> BoxFuture<'e, Result<PgStatement, sqlx::Error>>
+    where
+        'c: 'e,
+    {
+        let host = self.clone();
+        Box::pin(async move {
+            let mut session = host.ready(SHARED).await?;
+            let prepared = session.prepare_with(sql, parameters).await?;
+            host.rest(SHARED, session).await;
+            Ok(prepared)
+        })
+    }
+}
+
+/// `Executor` asks for it.
+impl fmt::Debug for Instance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let folder = &self.inner.settings.data_dir;
+        f.debug_tuple("Host").field(folder).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_rest_and_none_for_long() {
+        let (rested, began) = (AdminPool::nobody(), Instant::now());
+        for session in 0..6 {
+            rested.add(session, began + Duration::from_secs(session));
+        }
+        assert_eq!(rested.take(), Some(3), "the last that found a place");
+        rested.close_old(began + REST_FOR);
+        assert_eq!(rested.take(), Some(2));
+        rested.close_old(began + REST_FOR * 2);
+        assert_eq!(rested.take(), None);
+    }
+}

@@ -1,0 +1,289 @@
+//! Terminates tenant sessions that lock a system catalog.
+//!
+//! Some statements lock their table before they ask for the right to (`CREATE RULE … ON pg_authid`). While one waits behind
+//! a reader, or for a client that does not read its error, everybody waits behind it: any login can stop all logins of the
+//! instance, the agent's too.
+//!
+//! ```text
+//! titles: somebody waits ─► a session that is kept for it asks who locks a catalog ──────┬─► ended, and its line is cut
+//!                        └► no answer, and nobody comes in ─► the likeliest by their titles ─┘
+//! ```
+//! Who does it again is ended at sight.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use sqlx::PgConnection;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::process_title::ProcessTitle;
+use super::terminate;
+use crate::postgres::{Error, Inner, Instance};
+
+const LOOK_EVERY: Duration = Duration::from_millis(400);
+/// While somebody is remembered: it may come back as fast as it can log in.
+const GLANCE_EVERY: Duration = Duration::from_millis(20);
+/// Also while nobody waits, so that the session has read all that it needs of the catalogs before they are locked.
+const ASK_EVERY: Duration = Duration::from_secs(5);
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+const REMEMBERED_FOR: Duration = Duration::from_secs(30);
+
+/// Who has or wants a lock on a catalog that keeps its writers out. Nothing that a tenant may do takes one.
+const LOCKERS: &str = "SELECT pid FROM pg_lock_status() WHERE locktype = 'relation' AND relation < 16384 \
+    AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND pid IS NOT NULL";
+/// With these a person locks catalogs, and no tenant is to blame.
+const BY_HAND: [&str; 5] = [
+    "LOCK TABLE",
+    "VACUUM",
+    "CLUSTER",
+    "REINDEX",
+    "idle in transaction",
+];
+
+/// By process.
+type ProcessTitles = BTreeMap<i32, ProcessTitle>;
+
+/// What the watch has that others need.
+#[derive(Default)]
+pub(crate) struct LockWatchdog {
+    session: Mutex<Option<PgConnection>>,
+    ended: AtomicU32,
+}
+
+impl LockWatchdog {
+    /// A server that is told to stop waits for it.
+    pub(crate) fn close_session(&self) {
+        self.session.lock().take();
+    }
+}
+
+/// Who was named by PostgreSQL, by role and command, and when it did so last.
+#[derive(Default)]
+struct KnownLockers(BTreeMap<(String, String), Instant>);
+
+impl KnownLockers {
+    fn note(&mut self, title: &ProcessTitle) {
+        // Whoever else has the login says these, too.
+        if title.is_in_a_statement() && !title.is_everyday() {
+            self.0
+                .insert((title.role.clone(), title.command.clone()), Instant::now());
+        }
+    }
+
+    fn has(&self, title: &ProcessTitle) -> bool {
+        self.0.contains_key(&(title.role.clone(), title.command.clone()))
+    }
+}
+
+impl Instance {
+    /// Keeps watch for as long as anybody has this host.
+    pub(crate) fn keep_catalogs_open(&self) {
+        tokio::spawn(watch(Arc::downgrade(&self.inner)));
+    }
+
+    /// How many sessions this life has ended for it.
+    pub fn lockers_ended(&self) -> u32 {
+        self.inner.warden.ended.load(Ordering::Relaxed)
+    }
+
+    /// None while PostgreSQL is down.
+    async fn titles(&self) -> ProcessTitles {
+        let host = self.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            let all = host.children().unwrap_or_default().into_iter();
+            all.filter_map(|pid| Some((pid, ProcessTitle::of(pid)?)))
+                .collect()
+        });
+        read.await.unwrap_or_default()
+    }
+
+    async fn ask_for_lockers(&self) -> Result<Vec<i32>, Error> {
+        let kept = self.inner.warden.session.lock().take();
+        let mut session = match kept {
+            Some(session) => session,
+            None => self.control("postgres").await?,
+        };
+        let named = sqlx::query_scalar(LOCKERS).fetch_all(&mut session).await?;
+        *self.inner.warden.session.lock() = Some(session);
+        Ok(named)
+    }
+
+    /// Ends those that lock a catalog. `before`: the titles of the last look.
+    async fn end_lockers(&self, before: &ProcessTitles, found: &mut KnownLockers) {
+        let answer = tokio::time::timeout(ANSWER_MAX, self.ask_for_lockers()).await;
+        let (lockers, is_guess) = match answer {
+            Ok(Ok(named)) => (named, false),
+            unanswered => {
+                let is_full = matches!(unanswered, Ok(Err(error)) if error.is_full());
+                (likeliest(before, &self.titles().await, is_full), true)
+            }
+        };
+        for pid in lockers {
+            let Some(title) = ProcessTitle::of(pid).filter(ProcessTitle::is_tenants) else {
+                continue;
+            };
+            let ProcessTitle { role, command, .. } = &title;
+            warn!(
+                role,
+                command, is_guess, "a session locks a catalog of PostgreSQL's, and is ended"
+            );
+            self.end_locker(pid);
+            if !is_guess {
+                found.note(&title);
+            }
+        }
+    }
+
+    fn end_locker(&self, pid: i32) {
+        let ended = terminate::end(pid).is_ok();
+        self.inner.warden.ended.fetch_add(ended.into(), Ordering::Relaxed);
+    }
+}
+
+async fn watch(host: Weak<Inner>) {
+    let (mut before, mut found) = (ProcessTitles::new(), KnownLockers::default());
+    let (mut looked, mut asked) = (Instant::now(), None::<Instant>);
+    loop {
+        found.0.retain(|_, last| last.elapsed() < REMEMBERED_FOR);
+        tokio::time::sleep(if found.0.is_empty() {
+            LOOK_EVERY
+        } else {
+            GLANCE_EVERY
+        })
+        .await;
+        let Some(inner) = host.upgrade() else { return };
+        let host = Instance { inner };
+        let now = host.titles().await;
+        for (pid, title) in &now {
+            if found.has(title) {
+                host.end_locker(*pid);
+                found.note(title);
+            }
+        }
+        if looked.elapsed() < LOOK_EVERY {
+            continue;
+        }
+        let is_due =
+            host.inner.warden.session.lock().is_none() || asked.is_none_or(|at| at.elapsed() >= ASK_EVERY);
+        if !now.is_empty() && (is_due || now.values().any(|title| title.is_waiting)) {
+            host.end_lockers(&before, &mut found).await;
+            asked = Some(Instant::now());
+        }
+        (before, looked) = (now, Instant::now());
+    }
+}
+
+/// Whom to end while nobody comes in and nobody can say why: first who says what no service does, then who waits, then who
+/// is only slow; of them who has stood still since the last look. If that does not help, a later look takes the next.
+fn likeliest(before: &ProcessTitles, now: &ProcessTitles, is_full: bool) -> Vec<i32> {
+    let is_by_hand =
+        |title: &ProcessTitle| title.is_superusers() && BY_HAND.contains(&title.command.as_str());
+    let is_kept_out =
+        |title: &ProcessTitle| title.is_kept_out() || is_full && title.is_coming_in() && title.is_waiting;
+    if now.values().any(is_by_hand) || !now.values().any(is_kept_out) {
+        return Vec::new();
+    }
+    let suspects = || {
+        now.iter()
+            .filter(|(_, title)| title.is_tenants() && title.is_in_a_statement())
+    };
+    let rank = |title: &ProcessTitle| (title.is_everyday(), !title.is_waiting);
+    let first = suspects().map(|(_, title)| rank(title)).min();
+    let those =
+        suspects().filter(|(pid, title)| Some(rank(title)) == first && before.get(pid) == Some(title));
+    those.map(|(pid, _)| *pid).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEPT_OUT: &str = "ctl_agent postgres [local] startup waiting";
+    const NOBODY: [i32; 0] = [];
+
+    fn tenants(command: &str) -> String {
+        format!("t_0123456789ab_a t_0123456789ab 10.0.0.7(40112) {command}")
+    }
+
+    fn title(words: &str) -> ProcessTitle {
+        ProcessTitle::parse(&format!("postgres: {words}\0\0 ")).unwrap()
+    }
+
+    /// Of processes that are numbered from 0.
+    fn titles(all: &[String]) -> ProcessTitles {
+        (0..).zip(all.iter().map(|words| title(words))).collect()
+    }
+
+    fn ended(all: &[String]) -> Vec<i32> {
+        likeliest(&titles(all), &titles(all), false)
+    }
+
+    #[test]
+    fn who_is_likeliest_goes_first_and_who_does_nothing_never() {
+        let mut all = vec![
+            KEPT_OUT.to_owned(),
+            "monitoring postgres [local] CREATE RULE waiting".to_owned(),
+        ];
+        all.extend(["idle", "idle in transaction", "startup waiting"].map(tenants));
+        assert_eq!(ended(&all), NOBODY);
+        for command in ["SELECT", "UPDATE waiting", "CREATE INDEX", "CREATE RULE waiting"] {
+            let before = titles(&all);
+            all.push(tenants(command));
+            assert_eq!(
+                likeliest(&before, &titles(&all), false),
+                NOBODY,
+                "it has just come"
+            );
+            assert_eq!(ended(&all), [all.len() as i32 - 1], "{command}");
+        }
+    }
+
+    #[test]
+    fn nobody_is_ended_by_a_guess_unless_nobody_comes_in_and_no_person_does_it() {
+        let suspect = tenants("CREATE RULE waiting");
+        for ours in [
+            vec!["ctl_agent postgres [local] authentication"],
+            vec!["ctl_agent postgres [local] ALTER ROLE waiting"],
+            vec!["ctl_agent t_0123456789ab [local] startup waiting"],
+            vec![KEPT_OUT, "ctl_agent postgres [local] VACUUM waiting"],
+            vec![KEPT_OUT, "ctl_agent postgres [local] idle in transaction"],
+        ] {
+            let mut all: Vec<String> = ours.iter().map(|words| (*words).to_owned()).collect();
+            all.push(suspect.clone());
+            assert_eq!(ended(&all), NOBODY, "{ours:?}");
+        }
+    }
+
+    #[test]
+    fn those_who_wait_at_the_door_may_have_taken_the_agents_seat() {
+        let at_the_door = |how| [tenants("CREATE RULE waiting"), tenants(how)];
+        assert_eq!(ended(&at_the_door("authentication waiting")), [0]);
+        let all = titles(&at_the_door("startup waiting"));
+        assert_eq!(likeliest(&all, &all, true), [0]);
+        assert_eq!(
+            likeliest(&all, &all, false),
+            NOBODY,
+            "its database may be about to go"
+        );
+    }
+
+    #[test]
+    fn only_the_same_odd_command_of_the_same_role_is_ended_at_sight() {
+        let mut found = KnownLockers::default();
+        for command in ["CREATE RULE waiting", "SELECT waiting", "idle"] {
+            found.note(&title(&tenants(command)));
+        }
+        assert!(found.has(&title(&tenants("CREATE RULE"))));
+        for other in [
+            tenants("idle"),
+            tenants("SELECT waiting"),
+            tenants("CREATE RULE waiting").replacen("ab_a", "ac_a", 1),
+        ] {
+            assert!(!found.has(&title(&other)), "{other}");
+        }
+    }
+}

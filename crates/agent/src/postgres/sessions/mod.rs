@@ -1,0 +1,209 @@
+//! Opens sessions: admin sessions over the Unix socket, and logins as a tenant's roles.
+
+pub(super) mod admin_pool;
+pub(super) mod lock_watchdog;
+pub(super) mod process_title;
+pub(super) mod stale_backends;
+pub(super) mod terminate;
+
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use reeve_domain::TenantId;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{ConnectOptions, PgConnection};
+
+use super::identifiers::{self, Ident, RoleSuffix};
+use super::{Error, Instance, sqlstate_of};
+
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Between two looks at who is in the way: what is in it by chance is out of it by then.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// PostgreSQL needs a moment to give a closed session's seat to the next.
+const SEAT_FREE_AFTER: Duration = Duration::from_millis(100);
+const STARTS_OR_STOPS: &str = "57P03";
+/// Ends whoever the session `$1` waits for: also one that is coming in and has nobody's name yet. The agent's own are let
+/// be, and so is what PostgreSQL does by itself.
+const CLEAR: &str = "SELECT pg_terminate_backend(b.pid) FROM unnest(pg_blocking_pids($1)) AS b (pid) \
+    LEFT JOIN pg_stat_activity a ON a.pid = b.pid WHERE b.pid > 0 AND a.usename IS DISTINCT FROM 'ctl_agent' \
+    AND coalesce(a.backend_type, 'client backend') = 'client backend'";
+
+/// What the agent's own sessions as a tenant call themselves.
+pub const PROBE: &str = "reeve-probe";
+
+/// A statement made of quoted parts.
+pub type Statement = String;
+
+impl Instance {
+    /// A superuser's session in a database, opened now. It never runs anything that a tenant wrote.
+    pub async fn control(&self, database: &str) -> Result<PgConnection, Error> {
+        Ok(self.open(database).await?)
+    }
+
+    pub(super) async fn open(&self, database: &str) -> sqlx::Result<PgConnection> {
+        let settings = &self.inner.settings;
+        let options = PgConnectOptions::new_without_pgpass()
+            .socket(&settings.socket_dir)
+            .port(settings.port)
+            .username("ctl_agent")
+            .database(database)
+            .application_name("reeve-agent")
+            // Shorter than any step's own limit: what a step gives up must not go on behind its back.
+            .options([
+                ("statement_timeout", "50s"),
+                // A group's settings may limit these for tenants.
+                ("lock_timeout", "0"),
+                ("idle_session_timeout", "0"),
+                ("client_connection_check_interval", "1s"),
+                // Looks at catalogs are over before a compiler has been loaded, which each session would do anew.
+                ("jit", "off"),
+                // A session may serve many, and catalogs grow meanwhile: what was best for few rows is not kept.
+                ("plan_cache_mode", "force_custom_plan"),
+                // What a tenant made in its own schemas takes no name of PostgreSQL's here.
+                ("search_path", "pg_catalog,pg_temp"),
+            ])
+            .ssl_mode(PgSslMode::Disable);
+        let opened = connect(&options).await;
+        if opened
+            .as_ref()
+            .err()
+            .and_then(sqlstate_of)
+            .is_some_and(|code| code == STARTS_OR_STOPS)
+        {
+            self.inner.warden.close_session();
+        }
+        if opened.is_ok() || !self.inner.rested.close_all() {
+            return opened;
+        }
+        // Each that rested had a seat, and a server that is told to stop waits for it.
+        tokio::time::sleep(SEAT_FREE_AFTER).await;
+        connect(&options).await
+    }
+
+    /// Logs in as the tenant's migration role, over the socket, with its one-job password.
+    pub async fn as_migrator(&self, tenant: &TenantId, password: &str) -> Result<PgConnection, Error> {
+        let settings = &self.inner.settings;
+        let options = PgConnectOptions::new_without_pgpass()
+            .socket(&settings.socket_dir)
+            .port(settings.port)
+            .username(Ident::role(tenant, RoleSuffix::Mig).as_str())
+            .password(password)
+            .database(Ident::of(tenant).as_str())
+            .application_name("reeve-migrate")
+            // A notice may hold row data, and sqlx would write it to the agent's log.
+            .options([
+                ("client_connection_check_interval", "1s"),
+                ("client_min_messages", "error"),
+                // A group's settings may limit these for tenants; a migration takes as long as it takes.
+                ("statement_timeout", "0"),
+                ("lock_timeout", "0"),
+                ("idle_session_timeout", "0"),
+            ])
+            .ssl_mode(PgSslMode::Disable);
+        Ok(connect(&options).await?)
+    }
+
+    /// Logs in as one of the tenant's logins, as its services do: over TLS, the server verified in full.
+    pub async fn as_tenant(
+        &self,
+        tenant: &TenantId,
+        login: RoleSuffix,
+        password: &str,
+    ) -> Result<PgConnection, Error> {
+        let settings = &self.inner.settings;
+        let options = PgConnectOptions::new_without_pgpass()
+            .host(settings.own_host())
+            .port(settings.port)
+            .username(Ident::role(tenant, login).as_str())
+            .password(password)
+            .database(Ident::of(tenant).as_str())
+            .application_name(PROBE)
+            // What the tenant made or set for its roles has no say in what is found out about it.
+            .options([
+                ("search_path", "pg_catalog,pg_temp"),
+                ("jit", "off"),
+                ("role", "none"),
+                ("default_transaction_read_only", "off"),
+                ("statement_timeout", "5s"),
+                ("lock_timeout", "2s"),
+            ])
+            .ssl_mode(PgSslMode::VerifyFull)
+            .ssl_root_cert(&settings.tls.ca);
+        Ok(connect(&options).await?)
+    }
+
+    /// Runs statements of ours in one transaction: short locks, and nothing of them in PostgreSQL's own log.
+    pub async fn in_one_transaction(&self, database: &str, statements: &[Statement]) -> Result<(), Error> {
+        self.run(database, transaction(statements)).await
+    }
+
+    /// The same, whoever is in the way.
+    pub async fn insist(&self, database: &str, statements: &[Statement]) -> Result<(), Error> {
+        self.clear_the_way(database, transaction(statements)).await
+    }
+
+    /// Runs one statement that no transaction may hold: CREATE DATABASE.
+    pub async fn alone(&self, statement: Statement) -> Result<(), Error> {
+        self.run("postgres", statement).await
+    }
+
+    /// The same, whoever is in the way: DROP DATABASE.
+    pub async fn insist_alone(&self, statement: Statement) -> Result<(), Error> {
+        self.clear_the_way("postgres", statement).await
+    }
+
+    async fn run(&self, database: &str, script: String) -> Result<(), Error> {
+        let mut session = self.ready(database).await?;
+        say(&mut session, script).await?;
+        self.rest(database, session).await;
+        Ok(())
+    }
+
+    /// Any tenant's session may lock another one's database and roles, by naming them, for as long as it likes: whoever does
+    /// is ended.
+    async fn clear_the_way(&self, database: &str, script: String) -> Result<(), Error> {
+        let mut session = self.ready(database).await?;
+        let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
+            .fetch_one(&mut session)
+            .await?;
+        {
+            let mut saying = pin!(say(&mut session, script));
+            loop {
+                tokio::select! {
+                    said = &mut saying => break said?,
+                    () = tokio::time::sleep(LOOK_EVERY) => {
+                        sqlx::query(CLEAR).bind(pid).execute(self).await?;
+                    }
+                }
+            }
+        }
+        self.rest(database, session).await;
+        Ok(())
+    }
+}
+
+fn transaction(statements: &[Statement]) -> String {
+    let mut script = String::from(
+        "BEGIN; SET LOCAL log_min_error_statement = 'panic'; SET LOCAL lock_timeout = '1500ms';\n",
+    );
+    for statement in statements {
+        script.push_str(statement);
+        script.push_str(";\n");
+    }
+    script.push_str("COMMIT");
+    script
+}
+
+async fn say(session: &mut PgConnection, script: String) -> Result<(), Error> {
+    sqlx::raw_sql(identifiers::ours(script)).execute(session).await?;
+    Ok(())
+}
+
+async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
+    let options = options.clone().disable_statement_logging();
+    match tokio::time::timeout(PATIENCE, options.connect()).await {
+        Ok(session) => session,
+        Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
+    }
+}

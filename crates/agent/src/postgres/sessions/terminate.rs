@@ -1,0 +1,45 @@
+//! Terminates a backend by signal, without needing a connection to PostgreSQL.
+
+use std::io;
+use std::net::{Shutdown, TcpStream};
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal};
+use tracing::error;
+
+/// Time to tell its client why.
+const FAREWELL: Duration = Duration::from_millis(250);
+/// Its client's socket is among the first that a process has.
+const DESCRIPTORS_MAX: i32 = 64;
+
+/// Tells it to end, and cuts its line a moment later: one that writes an error to a client who does not read hears no
+/// signal, and keeps its locks.
+pub(crate) fn end(pid: i32) -> io::Result<()> {
+    let process = pidfd_open(Pid::from_raw(pid).ok_or(Errno::SRCH)?, PidfdFlags::empty())?;
+    pidfd_send_signal(&process, Signal::TERM)?;
+    tokio::spawn(async move {
+        tokio::time::sleep(FAREWELL).await;
+        if let Err(error) = cut(&process) {
+            error!(pid, %error, "a session does not end, and its connection cannot be cut: end its client");
+        }
+    });
+    Ok(())
+}
+
+fn cut(process: &OwnedFd) -> io::Result<()> {
+    for number in 0..DESCRIPTORS_MAX {
+        let line = match pidfd_getfd(process, number, PidfdGetfdFlags::empty()) {
+            Ok(any) => TcpStream::from(any),
+            Err(Errno::BADF) => continue,
+            Err(Errno::SRCH) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        };
+        // What it has inherited may be a socket too, to the system's journal: that one is not of the network.
+        if line.peer_addr().is_ok() {
+            return line.shutdown(Shutdown::Both);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! Standbys that the operator runs: their replication role, allowed addresses and lag.
+
+use reeve_domain::values::Cidr;
+use serde::{Deserialize, Serialize};
+
+use super::{Error, Instance, LOOK_PATIENCE};
+
+/// As whom they stream. It is made without a password: once a person has given it one, it lets in.
+pub const STANDBY: &str = "ctl_standby";
+
+/// Who follows this instance. None of them is Reeve's: nobody is led to one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct StandbyConfig {
+    /// From where they may stream; none: nobody does.
+    pub from: Vec<Cidr>,
+    /// Names (`application_name`) of those that are late on purpose: nobody waits for them.
+    pub late: Vec<String>,
+}
+
+/// Who streams now, by name; of two of one name, the one that is further behind. Whoever replays nothing only keeps the
+/// log, and a subscriber is no standby.
+const LAGS: &str = "SELECT r.application_name, \
+    max(pg_wal_lsn_diff(pg_current_wal_flush_lsn(), r.replay_lsn))::bigint, \
+    coalesce(max(extract(epoch FROM r.replay_lag)), 0)::float8 \
+    FROM pg_stat_replication r \
+    WHERE r.replay_lsn IS NOT NULL AND r.state IS DISTINCT FROM 'backup' \
+      AND r.pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active AND slot_type = 'logical') \
+    GROUP BY 1";
+
+/// How far a standby is behind.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StandbyLag {
+    /// Its `application_name`.
+    pub name: String,
+    /// Of the log, that it has not replayed.
+    pub bytes: i64,
+    pub seconds: f64,
+}
+
+impl Instance {
+    /// How far those are behind that stream from here, and are not late on purpose.
+    pub async fn standby_lags(&self) -> Result<Vec<StandbyLag>, Error> {
+        let standbys = &self.inner.settings.standbys;
+        if standbys.from.is_empty() {
+            return Ok(Vec::new());
+        }
+        let looked = sqlx::query_as(LAGS).fetch_all(self);
+        let looked = tokio::time::timeout(LOOK_PATIENCE, looked).await;
+        let rows: Vec<(String, i64, f64)> =
+            looked.map_err(|_| Error::retry("SILENT", "PostgreSQL does not say who streams"))??;
+        Ok(rows
+            .into_iter()
+            .filter(|(name, ..)| !standbys.late.contains(name))
+            .map(|(name, bytes, seconds)| StandbyLag { name, bytes, seconds })
+            .collect())
+    }
+
+    /// The role that they stream as, where the settings let any in.
+    pub(super) async fn make_standby_role(&self) -> Result<(), Error> {
+        if self.inner.settings.standbys.from.is_empty() {
+            return Ok(());
+        }
+        let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_roles WHERE rolname = $1")
+            .bind(STANDBY)
+            .fetch_one(self)
+            .await?;
+        match known {
+            0 => {
+                self.alone(format!(
+                    "CREATE ROLE {STANDBY} LOGIN REPLICATION NOSUPERUSER NOCREATEDB NOCREATEROLE NOBYPASSRLS"
+                ))
+                .await
+            }
+            _ => Ok(()),
+        }
+    }
+}

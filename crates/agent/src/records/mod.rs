@@ -1,0 +1,379 @@
+//! Stores the registry's signed records of what this agent hosts, for rebuilding a lost registry.
+//!
+//! ```text
+//! link ── records ─► keeper (one thread) ─► judge ─► newer? ─► one file for each tenant: crc32c | record
+//! ```
+//! One process keeps them at a time, and has the folder's lock. They are kept in the order in which they come: after one that was not kept, none is kept until the next session.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use reeve_domain::agent_record::{FORMAT, HostedTenant, Statement, StatementBody, Subject};
+use reeve_domain::tenant::Schema;
+use reeve_domain::{Stamp, TenantId};
+use reeve_pki::signed_record::{self, RecordExport, RecordVerifier, SignedRecord};
+use reeve_proto::v1::{self, HeldRecord};
+use tracing::{info, warn};
+
+use crate::disk;
+
+#[cfg(test)]
+mod tests;
+
+/// Records kept at the most; those of tenants that are gone make room first.
+const RECORDS_MAX: usize = 20_000;
+/// Batches that wait for the disk.
+const QUEUE_MAX: usize = 1_024;
+const CRC_BYTES: usize = 4;
+
+/// Why a record was not kept.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the registry's record is not believed: {0}")]
+    Record(#[from] signed_record::Error),
+    #[error("the record is for agent {0}")]
+    Other(String),
+    #[error("{RECORDS_MAX} records are kept already")]
+    Full,
+    #[error("{} is in use; another agent runs on this folder: stop it first", .0.display())]
+    InUse(PathBuf),
+    #[error("{}: {source}", path.display())]
+    Disk { path: PathBuf, source: io::Error },
+}
+
+/// What a record says of a tenant that is here, as far as the agent itself goes by it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TenantSummary {
+    pub credential_version: u64,
+    pub credential_published: Stamp,
+    pub schema: Schema,
+}
+
+impl TenantSummary {
+    fn of(hosted: &HostedTenant) -> TenantSummary {
+        TenantSummary {
+            credential_version: hosted.credential.version,
+            credential_published: hosted.credential.rotated.unwrap_or(hosted.created),
+            schema: hosted.schema.clone(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct RecordSummary {
+    revision: u64,
+    gone: bool,
+    /// None but of a tenant that is here.
+    told: Option<TenantSummary>,
+}
+
+impl RecordSummary {
+    fn of(told: &Statement) -> RecordSummary {
+        RecordSummary {
+            revision: told.revision.0,
+            gone: matches!(told.said, StatementBody::Gone(_)),
+            told: match &told.said {
+                StatementBody::Hosts(hosted) => Some(TenantSummary::of(hosted)),
+                StatementBody::Group(_) | StatementBody::Gone(_) => None,
+            },
+        }
+    }
+}
+
+/// The records in an agent's folder.
+pub struct RecordStore {
+    folder: PathBuf,
+    agent: String,
+    judge: RecordVerifier,
+    held: Mutex<BTreeMap<String, RecordSummary>>,
+    /// One record is written at a time, so that an older one never comes after a newer one.
+    writing: Mutex<()>,
+    _lock: File,
+}
+
+impl RecordStore {
+    /// Opens the records of an agent's folder. A damaged file is taken away, and the registry hands it out again. So it
+    /// does with one that is whole and not believed; that one stays until then: it may be the root that is the wrong one.
+    pub fn open(data_dir: &Path, agent: &str, judge: RecordVerifier) -> Result<RecordStore, Error> {
+        let folder = data_dir.join("records");
+        let failed = |source| Error::Disk {
+            path: folder.clone(),
+            source,
+        };
+        fs::create_dir_all(&folder).map_err(failed)?;
+        let lock = lock(&folder)?;
+        disk::sweep(&folder).map_err(failed)?;
+        let mut held = BTreeMap::new();
+        for (path, read) in files(&folder).map_err(failed)? {
+            let Some(signed) = read else {
+                warn!(path = %path.display(), "a record is damaged; it is taken away and asked for again");
+                fs::remove_file(&path).map_err(failed)?;
+                continue;
+            };
+            match judge.open(&signed) {
+                Ok((told, _)) => {
+                    held.insert(told.said.subject().to_string(), RecordSummary::of(&told));
+                }
+                Err(error) => {
+                    warn!(path = %path.display(), %error, "a record is not believed; it is asked for again");
+                }
+            }
+        }
+        Ok(RecordStore {
+            folder,
+            agent: agent.to_owned(),
+            judge,
+            held: Mutex::new(held),
+            writing: Mutex::new(()),
+            _lock: lock,
+        })
+    }
+
+    /// Keeps a record that the registry signed for this agent and that is newer than what is kept; it is on disk when
+    /// this returns. Says whether it was newer.
+    pub fn keep(&self, signed: &SignedRecord) -> Result<bool, Error> {
+        let (told, _) = self.judge.open(signed)?;
+        if told.agent.as_str() != self.agent {
+            return Err(Error::Other(told.agent.to_string()));
+        }
+        let _writing = self.writing.lock();
+        let subject = told.said.subject();
+        let revision = told.revision.0;
+        let known = self
+            .held
+            .lock()
+            .get(&subject.to_string())
+            .map(|held| held.revision);
+        if known.is_some_and(|known| known >= revision) {
+            return Ok(false);
+        }
+        if known.is_none() {
+            self.make_room()?;
+        }
+        let body = rmp_serde::to_vec_named(signed)
+            .map_err(|error| signed_record::Error::Unreadable(error.to_string()))?;
+        let bytes = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
+        let path = self.path(&subject);
+        disk::write_durably(&path, &bytes).map_err(|source| Error::Disk { path, source })?;
+        self.held
+            .lock()
+            .insert(subject.to_string(), RecordSummary::of(&told));
+        Ok(true)
+    }
+
+    fn path(&self, subject: &Subject) -> PathBuf {
+        // Ids and names are made of letters, digits, '-' and '_'.
+        self.folder.join(match subject {
+            Subject::Group(name) => format!("group-{name}.record"),
+            Subject::Tenant(id) => format!("{id}.record"),
+        })
+    }
+
+    /// Takes the oldest of those away whose tenants are gone.
+    fn make_room(&self) -> Result<(), Error> {
+        let mut held = self.held.lock();
+        if held.len() < RECORDS_MAX {
+            return Ok(());
+        }
+        let oldest = held
+            .iter()
+            .filter(|(_, held)| held.gone)
+            .min_by_key(|(_, held)| held.revision);
+        let subject = oldest.map(|(subject, _)| subject.clone()).ok_or(Error::Full)?;
+        let id = subject.trim_start_matches("tenant/");
+        let path = self.folder.join(format!("{id}.record"));
+        fs::remove_file(&path).map_err(|source| Error::Disk { path, source })?;
+        held.remove(&subject);
+        Ok(())
+    }
+
+    /// What is kept, for the registry to hand out what is not.
+    pub fn held(&self) -> Vec<HeldRecord> {
+        let held = self.held.lock();
+        let all = held.iter().map(|(subject, held)| HeldRecord {
+            subject: subject.clone(),
+            revision: held.revision,
+            gone: held.gone,
+        });
+        all.collect()
+    }
+
+    /// How many are kept.
+    pub fn len(&self) -> usize {
+        self.held.lock().len()
+    }
+
+    /// Whether none is.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+/// Hands records to the thread that keeps them.
+#[derive(Clone)]
+pub struct RecordWriter {
+    store: Arc<RecordStore>,
+    queue: std::sync::mpsc::SyncSender<Vec<v1::SignedRecord>>,
+    counts: Arc<WriterCounters>,
+}
+
+#[derive(Default)]
+struct WriterCounters {
+    kept: AtomicU64,
+    failed: AtomicU64,
+    /// One was not kept: what comes after it waits for the next session, so that no gap is hidden.
+    stopped: AtomicBool,
+}
+
+impl RecordWriter {
+    /// Starts the thread.
+    pub fn start(store: RecordStore) -> io::Result<RecordWriter> {
+        let (queue, batches) = std::sync::mpsc::sync_channel::<Vec<v1::SignedRecord>>(QUEUE_MAX);
+        let keeper = RecordWriter {
+            store: Arc::new(store),
+            queue,
+            counts: Arc::default(),
+        };
+        let (store, counts) = (keeper.store.clone(), keeper.counts.clone());
+        std::thread::Builder::new()
+            .name("records".to_owned())
+            .spawn(move || {
+                for record in batches.into_iter().flatten() {
+                    counts.take(&store, record.into());
+                }
+            })?;
+        Ok(keeper)
+    }
+
+    /// Takes a batch; never waits.
+    pub fn take(&self, records: Vec<v1::SignedRecord>) {
+        if self.queue.try_send(records).is_err() {
+            self.counts.stop("more records come than the disk takes");
+        }
+    }
+
+    /// A new session: what is not held is handed out again.
+    pub fn begin(&self) -> Vec<HeldRecord> {
+        self.counts.stopped.store(false, Ordering::SeqCst);
+        self.store.held()
+    }
+
+    /// Tenants that a record is kept of, and whether it says that they are gone.
+    pub fn tenants(&self) -> Vec<(TenantId, bool)> {
+        let held = self.store.held.lock();
+        let ids = held.iter().filter_map(|(subject, held)| {
+            let id = TenantId::parse(subject.strip_prefix("tenant/")?).ok()?;
+            Some((id, held.gone))
+        });
+        ids.collect()
+    }
+
+    /// What the record says that is kept of a tenant; none when it is not here.
+    pub fn told(&self, tenant: &TenantId) -> Option<TenantSummary> {
+        let held = self.store.held.lock();
+        let subject = Subject::Tenant(tenant.clone()).to_string();
+        held.get(&subject)?.told.clone()
+    }
+
+    /// Records on disk, kept in this life, and not kept.
+    pub fn counts(&self) -> (usize, u64, u64) {
+        let counts = &self.counts;
+        (
+            self.store.len(),
+            counts.kept.load(Ordering::Relaxed),
+            counts.failed.load(Ordering::Relaxed),
+        )
+    }
+}
+
+impl WriterCounters {
+    fn take(&self, store: &RecordStore, record: SignedRecord) {
+        if self.stopped.load(Ordering::SeqCst) {
+            self.failed.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        match store.keep(&record) {
+            Ok(newer) => drop(self.kept.fetch_add(u64::from(newer), Ordering::Relaxed)),
+            Err(error) => self.stop(&error.to_string()),
+        }
+    }
+
+    fn stop(&self, why: &str) {
+        self.failed.fetch_add(1, Ordering::Relaxed);
+        if !self.stopped.swap(true, Ordering::SeqCst) {
+            warn!(why, "records are not kept until the next session");
+        }
+    }
+}
+
+/// Writes all that is kept to one file, with no registry and whether or not the agent runs.
+pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize> {
+    let folder = data_dir.join("records");
+    let mut records = Vec::new();
+    for (path, read) in files(&folder)? {
+        match read {
+            Some(signed) => records.push(signed),
+            None => warn!(path = %path.display(), "a record is damaged and left out"),
+        }
+    }
+    let count = records.len();
+    let export = RecordExport {
+        format: FORMAT,
+        agent: agent.to_owned(),
+        records,
+    };
+    let file = std::path::absolute(file)?;
+    if disk::read_if_there(&file)?
+        .is_some_and(|old| !old.is_empty() && RecordExport::from_bytes(&old).is_err())
+    {
+        anyhow::bail!(
+            "{} exists and is not an export of records; it was not changed. Name another file",
+            file.display()
+        );
+    }
+    disk::write_durably(&file, &export.to_bytes()?)?;
+    info!(count, file = %file.display(), "records are exported");
+    Ok(count)
+}
+
+/// The folder's lock, for as long as the file is open.
+fn lock(folder: &Path) -> Result<File, Error> {
+    let path = folder.join("lock");
+    let failed = |source| Error::Disk {
+        path: path.clone(),
+        source,
+    };
+    let file = File::create(&path).map_err(failed)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(Error::InUse(folder.to_owned())),
+        Err(TryLockError::Error(source)) => Err(failed(source)),
+    }
+}
+
+/// Each file with what is in it; none when it is damaged. One that goes away meanwhile is no loss.
+fn files(folder: &Path) -> io::Result<Vec<(PathBuf, Option<SignedRecord>)>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.extension().is_none_or(|extension| extension != "record") {
+            continue;
+        }
+        if let Some(bytes) = disk::read_if_there(&path)? {
+            found.push((path, decode(&bytes)));
+        }
+    }
+    found.sort_by(|(a, _), (b, _)| a.cmp(b));
+    Ok(found)
+}
+
+fn decode(bytes: &[u8]) -> Option<SignedRecord> {
+    let (crc, body) = bytes.split_at_checked(CRC_BYTES)?;
+    let crc = u32::from_le_bytes(crc.try_into().ok()?);
+    (crc == crc32c::crc32c(body)).then(|| rmp_serde::from_slice(body).ok())?
+}

@@ -1,0 +1,53 @@
+//! Detects findings that return after a repair, so that an operator is warned once about each.
+
+use std::collections::BTreeMap;
+
+use reeve_domain::isolation::ObservedFinding;
+
+/// How many rounds have found each thing that is open and was to be mended.
+#[derive(Debug, Default)]
+pub struct FailedRepairs(BTreeMap<ObservedFinding, u32>);
+
+impl FailedRepairs {
+    /// Which of these a person has to look at: each is told once, as long as it is open.
+    pub fn note<'a>(
+        &mut self,
+        found: &[&'a ObservedFinding],
+        is_open: impl Fn(&ObservedFinding) -> bool,
+    ) -> Vec<&'a ObservedFinding> {
+        self.0.retain(|one, _| is_open(one));
+        let mut again = Vec::new();
+        for one in found {
+            let times = self.0.entry((*one).clone()).or_default();
+            *times += 1;
+            if *times == 2 {
+                again.push(*one);
+            }
+        }
+        again
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use reeve_domain::isolation::Rule;
+
+    #[test]
+    fn what_is_found_again_is_told_once_until_it_is_gone() {
+        let one = ObservedFinding {
+            rule: Rule::Grant,
+            tenant: None,
+            subject: "database house: CONNECT to PUBLIC".to_owned(),
+            detail: String::new(),
+        };
+        let mut stays = FailedRepairs::default();
+        assert!(stays.note(&[&one], |_| true).is_empty(), "it is mended now");
+        assert!(stays.note(&[], |_| true).is_empty());
+        assert_eq!(stays.note(&[&one], |_| true), [&one], "nobody looked in between");
+        assert!(stays.note(&[&one], |_| true).is_empty(), "it is told");
+        assert!(stays.note(&[], |_| false).is_empty());
+        assert!(stays.note(&[&one], |_| true).is_empty(), "it came back");
+        assert_eq!(stays.note(&[&one], |_| true), [&one]);
+    }
+}

@@ -1,0 +1,146 @@
+//! Repairs F1: database ownership, and privileges on databases and system catalogs.
+
+use reeve_domain::TenantId;
+
+use crate::checks::isolation::{AllowedObjects, rights_to_revoke};
+use crate::postgres::identifiers::{Ident, RoleSuffix, quoted};
+use crate::postgres::{CANARY, Error, Instance, Statement};
+use crate::steps::rights_on_database;
+
+/// Databases that are no tenant's, and their owners.
+const COMMON: [(&str, &str); 4] = [
+    ("postgres", "ctl_agent"),
+    ("template0", "ctl_agent"),
+    ("template1", "ctl_agent"),
+    (CANARY, "ctl_owner"),
+];
+/// Rights on a database that are not its tenant's, and rights to give rights. `$1`: the database, `$2`: roles that may
+/// be there; a null grantee is everybody.
+const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_database d \
+    CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) a \
+    LEFT JOIN pg_roles r ON r.oid = a.grantee \
+    WHERE d.datname = $1 AND a.grantee <> d.datdba AND (a.grantee = 0 OR r.rolname IS NOT NULL) \
+    AND (r.rolname IS NULL OR r.rolname <> ALL ($2)) \
+    AND (a.is_grantable OR coalesce(r.rolname NOT IN ($1, $1 || '_a', $1 || '_b', $1 || '_ddl', $1 || '_mig'), true))";
+
+/// Those on the instance's own databases.
+pub(super) async fn of_instance(host: &Instance, allowed: &AllowedObjects) -> Result<bool, Error> {
+    let mut changed = give_back_common(host).await?;
+    for database in ["postgres", "template1", CANARY] {
+        changed |= revoke(host, allowed, database).await?;
+    }
+    Ok(changed)
+}
+
+/// Those on a tenant's database and in it, and what its roles own that is the instance's.
+pub(super) async fn of_tenant(
+    host: &Instance,
+    allowed: &AllowedObjects,
+    tenant: &TenantId,
+) -> Result<bool, Error> {
+    let mut changed = give_back_common(host).await?;
+    changed |= revoke(host, allowed, tenant.as_str()).await?;
+    // Of one that is not served here somebody may have brought the database back on purpose: a person decides.
+    if host.doors_of(tenant).is_none() {
+        return Ok(changed);
+    }
+    // Whoever owned it lost the rights that it had without that: they are given anew.
+    changed |= give_back(host, tenant.as_str(), "ctl_owner", rights_on_database(tenant)).await?;
+    let inside = rights_to_revoke(host, tenant).await?;
+    if !inside.is_empty() {
+        host.in_one_transaction(tenant.as_str(), &inside).await?;
+        changed = true;
+    }
+    Ok(changed)
+}
+
+async fn give_back_common(host: &Instance) -> Result<bool, Error> {
+    let mut changed = false;
+    for (database, owner) in COMMON {
+        changed |= give_back(host, database, owner, Vec::new()).await?;
+    }
+    Ok(changed)
+}
+
+/// Gives a database to its owner, and then these rights, when it is somebody else's.
+async fn give_back(
+    host: &Instance,
+    database: &str,
+    owner: &str,
+    rights: Vec<Statement>,
+) -> Result<bool, Error> {
+    let strange: i64 = sqlx::query_scalar(
+        "SELECT count(*) FROM pg_database WHERE datname = $1 AND pg_get_userbyid(datdba) <> $2",
+    )
+    .bind(database)
+    .bind(owner)
+    .fetch_one(host)
+    .await?;
+    if strange == 0 {
+        return Ok(false);
+    }
+    let mut statements = vec![format!(
+        "ALTER DATABASE {} OWNER TO {}",
+        quoted(database),
+        quoted(owner)
+    )];
+    statements.extend(rights);
+    host.in_one_transaction("postgres", &statements).await?;
+    Ok(true)
+}
+
+async fn revoke(host: &Instance, allowed: &AllowedObjects, database: &str) -> Result<bool, Error> {
+    let open = grants(host, allowed, database).await?;
+    if open.is_empty() {
+        return Ok(false);
+    }
+    let name = quoted(database);
+    // First the rights to give rights, with all that was given by them: only who gave a right can take it.
+    let mut statements: Vec<Statement> = Vec::new();
+    for (who, _) in open.iter().filter(|(_, grantable)| *grantable) {
+        let from = grantee(who.as_deref());
+        statements.push(format!(
+            "REVOKE GRANT OPTION FOR ALL PRIVILEGES ON DATABASE {name} FROM {from} CASCADE"
+        ));
+    }
+    for (who, _) in open
+        .iter()
+        .filter(|(who, _)| !is_its_own(database, who.as_deref()))
+    {
+        let from = grantee(who.as_deref());
+        statements.push(format!("REVOKE ALL ON DATABASE {name} FROM {from} CASCADE"));
+    }
+    host.in_one_transaction("postgres", &statements).await?;
+    match grants(host, allowed, database).await?.is_empty() {
+        true => Ok(true),
+        false => Err(Error::retry(
+            "GRANT",
+            format!("rights on {database} are left, which others gave"),
+        )),
+    }
+}
+
+async fn grants(
+    host: &Instance,
+    allowed: &AllowedObjects,
+    database: &str,
+) -> Result<Vec<(Option<String>, bool)>, Error> {
+    Ok(sqlx::query_as(GRANTS)
+        .bind(database)
+        .bind(allowed.all_roles())
+        .fetch_all(host)
+        .await?)
+}
+
+fn grantee(who: Option<&str>) -> String {
+    who.map_or_else(|| "PUBLIC".to_owned(), quoted)
+}
+
+/// Whether a role is the tenant's whose database it is: it keeps its rights, and loses only those to give them away.
+fn is_its_own(database: &str, role: Option<&str>) -> bool {
+    let Ok(tenant) = TenantId::parse(database) else {
+        return false;
+    };
+    let own = RoleSuffix::ALL.map(|ending| Ident::role(&tenant, ending));
+    role.is_some_and(|role| role == database || own.iter().any(|own| own.as_str() == role))
+}

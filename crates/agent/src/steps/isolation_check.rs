@@ -1,0 +1,23 @@
+//! The step `audit`: runs the isolation checks for one tenant and fails on any finding.
+
+use super::{Context, Outcome, Proof, StepResult};
+use crate::checks::isolation;
+use crate::postgres::Error;
+
+/// Looks at the whole instance and into the tenant's database. What is found is tried again: it may be being mended.
+pub(super) async fn audit(context: &Context<'_>) -> StepResult {
+    let found = isolation::look_at(context.host, context.allowed, &context.tenant.id).await?;
+    let Some(first) = found.first() else {
+        return Ok(Outcome::Done(Proof::of(
+            "audit: F1 to F13 looked at, and nothing found that bars the tenant",
+        )));
+    };
+    let more = match found.len() {
+        1 => String::new(),
+        count => format!(", and {} more", count - 1),
+    };
+    Err(Error::retry(
+        "FINDING",
+        format!("{}: {}{more}", first.rule, first.subject),
+    ))
+}

@@ -1,0 +1,110 @@
+//! An admin connection is reused only after success, and an abandoned statement stops running.
+
+use std::time::Duration;
+
+use reeve_agent::postgres::Instance;
+use tokio::time::Instant;
+
+use crate::fixture::{self, TestInstance, TestTenant};
+
+/// Less than `statement_timeout`, which ends everything.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Who answers.
+async fn pid(host: &Instance) -> i32 {
+    let pid = sqlx::query_scalar("SELECT pg_backend_pid()");
+    pid.fetch_one(host).await.unwrap()
+}
+
+/// Waits until a session is closed.
+async fn ends(host: &Instance, pid: i32) {
+    let until = Instant::now() + PATIENCE;
+    loop {
+        let there = sqlx::query_scalar("SELECT count(*) FROM pg_stat_activity WHERE pid = $1");
+        let there: i64 = there.bind(pid).fetch_one(host).await.unwrap();
+        if there == 0 {
+            return;
+        }
+        assert!(Instant::now() < until, "session {pid} goes on");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_that_served_well_serves_the_next_who_finds_nothing_in_it() {
+    let bench = TestInstance::new().await;
+    let host = &bench.host;
+    let first = pid(host).await;
+    sqlx::raw_sql("SET statement_timeout = 0; SET search_path = public")
+        .execute(host)
+        .await
+        .unwrap();
+    let found: (i32, String, String) = sqlx::query_as(
+        "SELECT pg_backend_pid(), current_setting('statement_timeout'), current_setting('search_path')",
+    )
+    .fetch_one(host)
+    .await
+    .unwrap();
+    assert_eq!(found, (first, "50s".to_owned(), "pg_catalog,pg_temp".to_owned()));
+    let script = |statement: &str| [statement.to_owned()];
+    host.in_one_transaction("postgres", &script("SELECT 1"))
+        .await
+        .unwrap();
+    // Who may look at sessions does not see what it said last: a password's verifier stands in some of it.
+    let mut beside = host.control("postgres").await.unwrap();
+    let said: String = sqlx::query_scalar("SELECT query FROM pg_stat_activity WHERE pid = $1")
+        .bind(first)
+        .fetch_one(&mut beside)
+        .await
+        .unwrap();
+    assert_eq!(said, "RESET ALL");
+    assert_eq!(pid(host).await, first);
+
+    // In the middle of its transaction it is of no use to anybody.
+    host.in_one_transaction("postgres", &script("SELECT 1 / 0"))
+        .await
+        .unwrap_err();
+    ends(host, first).await;
+    // Nor does one stay where a database may be dropped.
+    host.in_one_transaction("template1", &script("SELECT 1"))
+        .await
+        .unwrap();
+    let inside = "SELECT pid FROM pg_stat_activity WHERE datname = 'template1' AND usename = 'ctl_agent'";
+    let inside: Option<i32> = sqlx::query_scalar(inside).fetch_optional(host).await.unwrap();
+    if let Some(pid) = inside {
+        ends(host, pid).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_given_up_ends_and_its_session_with_it() {
+    let bench = TestInstance::new().await;
+    let host = &bench.host;
+    let asleep = async {
+        loop {
+            let found = sqlx::query_scalar("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
+            let found: Option<i32> = found.fetch_optional(host).await.unwrap();
+            if let Some(pid) = found {
+                return pid;
+            }
+        }
+    };
+    let given_up = tokio::select! {
+        ended = sqlx::query("SELECT pg_sleep(3600)").execute(host) => panic!("it does not sleep: {ended:?}"),
+        pid = asleep => pid,
+    };
+    ends(host, given_up).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_that_rest_cost_no_step_when_postgresql_is_started_anew_and_hold_up_no_stop() {
+    let bench = TestInstance::new().await;
+    let (host, case) = (&bench.host, TestTenant::new(&bench, "ehr"));
+    case.forward("create_roles").await.unwrap();
+    tokio::join!(pid(host), pid(host), pid(host));
+    fixture::quit(&bench.settings.data_dir);
+    while host.is_up().await {}
+    host.ensure_running().await.unwrap();
+    case.forward("create_database").await.unwrap();
+    tokio::join!(pid(host), pid(host), pid(host));
+    host.stop().await.unwrap();
+}

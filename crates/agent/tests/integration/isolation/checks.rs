@@ -1,0 +1,900 @@
+//! Each injected violation is found under its rule, and the finding clears once it is repaired.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use postgres_protocol::message::frontend::startup_message;
+use reeve_agent::checks::isolation::{
+    CheckTarget, IsolationChecker, IsolationPlan, IsolationSchedule, RoundResult, TenantSource, look,
+    look_at, plans,
+};
+use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::executor::StepExecutor;
+use reeve_agent::executor::fence::Fence;
+use reeve_agent::executor::journal::Journal;
+use reeve_agent::isolation_loop;
+use reeve_agent::postgres::identifiers::{RoleSuffix, literal};
+use reeve_agent::postgres::{CANARY, Error, Instance, STANDBY, verifier};
+use reeve_agent::repair::{self, MENDABLE};
+use reeve_agent::steps::{Outcome, refused_ways};
+use reeve_domain::TenantId;
+use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_proto::v1::step_report::Outcome as Reported;
+use sqlx::ConnectOptions;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use tokio::time::Instant;
+
+use crate::fixture::{FORBIDDEN, FORWARD, FixedCredential, TestInstance, TestTenant, allowed, order};
+use crate::violations::{SEEDS, Seed};
+
+/// Two hospitals side by side.
+struct TwoTenants {
+    bench: TestInstance,
+    a: TestTenant,
+    b: TestTenant,
+}
+
+impl TwoTenants {
+    async fn new() -> TwoTenants {
+        let bench = TestInstance::new().await;
+        let (a, b) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
+        for case in [&a, &b] {
+            for step in FORWARD {
+                case.forward(step).await.unwrap();
+            }
+        }
+        TwoTenants { bench, a, b }
+    }
+
+    fn known(&self) -> BTreeSet<TenantId> {
+        [self.a.tenant.id.clone(), self.b.tenant.id.clone()].into()
+    }
+
+    fn host(&self) -> &Instance {
+        &self.bench.host
+    }
+
+    /// Everything that a round of the audit finds.
+    async fn audit(&self) -> Vec<ObservedFinding> {
+        let auditor = IsolationChecker::new(self.host().clone(), plan(), Arc::new(IdleTenants(self.known())));
+        auditor
+            .round(&mut IsolationSchedule::default())
+            .await
+            .unwrap()
+            .found
+    }
+
+    /// As somebody with a superuser's session would.
+    async fn say(&self, database: &str, sql: &str) {
+        let mut session = self.host().control(database).await.unwrap();
+        let said = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned()))
+            .execute(&mut session)
+            .await;
+        said.unwrap_or_else(|error| panic!("{sql}: {error}"));
+    }
+
+    /// The same; what is said in several commands is said one by one, and a reload is waited for.
+    async fn say_in_force(&self, database: &str, sql: &str) {
+        let before = self.loaded().await;
+        match sql.contains("ALTER SYSTEM") {
+            true => {
+                for one in sql.split(';') {
+                    self.say(database, one).await;
+                }
+            }
+            false => self.say(database, sql).await,
+        }
+        let until = Instant::now() + Duration::from_secs(30);
+        while sql.contains("pg_reload_conf") && self.loaded().await == before {
+            assert!(Instant::now() < until, "the files were not read again");
+        }
+    }
+
+    async fn loaded(&self) -> String {
+        let mut session = self.host().control("postgres").await.unwrap();
+        let loaded = sqlx::query_scalar("SELECT pg_conf_load_time()::text");
+        loaded.fetch_one(&mut session).await.unwrap()
+    }
+
+    fn named(&self, text: &str) -> String {
+        text.replace("{a}", self.a.tenant.id.as_str())
+            .replace("{b}", self.b.tenant.id.as_str())
+    }
+
+    /// Seeds, looks, takes away, looks again: what is left is what was there before.
+    async fn seed(&self, seed: &Seed, before: &[ObservedFinding]) {
+        let database = self.named(seed.database);
+        self.say_in_force(&database, &self.named(seed.does)).await;
+        let found = self.audit().await;
+        let subject = self.named(seed.subject);
+        let is_it = |found: &&ObservedFinding| found.rule == seed.rule && found.subject.contains(&subject);
+        let it = found.iter().find(is_it);
+        let it = it.unwrap_or_else(|| panic!("{:?} {subject}: {found:#?}", seed.rule));
+        let expected = match seed.breaks {
+            'a' => Some(self.a.tenant.id.clone()),
+            'b' => Some(self.b.tenant.id.clone()),
+            _ => None,
+        };
+        assert_eq!(it.tenant, expected, "{it:?}");
+        // Who looks for one tenant alone finds the same of what bars it.
+        for case in [&self.a, &self.b] {
+            let one = &case.tenant.id;
+            let alone = look_at(self.host(), &allowed(), one).await.unwrap();
+            let alone: BTreeSet<ObservedFinding> = alone.into_iter().collect();
+            let of_all = found.iter().filter(|found| found.bars(one)).cloned();
+            assert_eq!(alone, of_all.collect(), "after {}", seed.does);
+        }
+        if !before.is_empty() {
+            // The doors are open: rights alone stand between the two, and but for the one that this gives away they do.
+            let door = self.a.tenant.id.as_str();
+            let entered = self.bench.enter(&self.b, &self.b.login, door).await.map(drop);
+            let expected = match seed.gives_away() {
+                true => Ok(()),
+                false => Err(FORBIDDEN.to_owned()),
+            };
+            assert_eq!(entered, expected, "{}", seed.does);
+        }
+        // With the doors as they should be, it is mended as the agent does it, where that takes no person.
+        let is_mendable = before.is_empty() && MENDABLE.contains(&seed.rule);
+        if is_mendable {
+            let mended = self.mend(seed).await;
+            assert_eq!(mended, Ok(!seed.shuts_out()), "after {}", seed.does);
+        }
+        if !is_mendable || seed.shuts_out() {
+            self.say_in_force(&database, &self.named(seed.undone)).await;
+        }
+        let left = self.audit().await;
+        assert_eq!(left, before, "{} was taken back", seed.does);
+    }
+
+    /// Returns when these are all who are inside and should not be.
+    async fn until_inside(&self, expected: &BTreeSet<String>) {
+        let until = Instant::now() + Duration::from_secs(30);
+        loop {
+            let found = self.audit().await.into_iter();
+            let sessions = found.filter(|found| [Rule::Session, Rule::Clear].contains(&found.rule));
+            let sessions: BTreeSet<String> = sessions.map(|found| found.subject).collect();
+            if &sessions == expected {
+                break;
+            }
+            assert!(Instant::now() < until, "{sessions:#?}");
+        }
+    }
+
+    /// By the rule that the violation breaks, and by no other.
+    async fn mend(&self, seed: &Seed) -> Result<bool, Error> {
+        let (host, allowed, rules) = (self.host(), allowed(), BTreeSet::from([seed.rule]));
+        let of = match seed.breaks {
+            'a' => Some(&self.a.tenant.id),
+            'b' => Some(&self.b.tenant.id),
+            _ => None,
+        };
+        match of {
+            Some(tenant) => repair::tenant(host, &allowed, tenant, &rules, None).await,
+            None => repair::instance(host, &allowed, &rules).await,
+        }
+    }
+
+    /// An agent's hands, beside a registry that gives the first one's login to whoever asks.
+    fn performer(&self, folder: &Path) -> Arc<StepExecutor> {
+        let login = Login {
+            slot: Slot::A,
+            password: self.a.login.password.clone(),
+        };
+        Arc::new(StepExecutor::new(
+            self.host().clone(),
+            Journal::open(folder).unwrap(),
+            Fence::open(folder).unwrap(),
+            self.a.schemas.clone(),
+            Arc::new(FixedCredential(login)),
+            allowed(),
+        ))
+    }
+}
+
+fn plan() -> IsolationPlan {
+    IsolationPlan {
+        every: Duration::from_secs(60),
+        databases: 64,
+        probes: 0,
+        probe_every: Duration::ZERO,
+        reap_after: None,
+        allowed: allowed(),
+        repair: BTreeSet::new(),
+    }
+}
+
+/// No step is at work.
+struct IdleTenants(BTreeSet<TenantId>);
+
+impl TenantSource for IdleTenants {
+    fn known(&self) -> BTreeSet<TenantId> {
+        self.0.clone()
+    }
+
+    fn touched_since(&self, _: Instant) -> BTreeSet<TenantId> {
+        BTreeSet::new()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clean_instance_has_no_finding_and_each_violation_has_its_own() {
+    let pair = TwoTenants::new().await;
+    let clean = pair.audit().await;
+    assert!(clean.is_empty(), "{clean:#?}");
+    let mut seeded = BTreeSet::new();
+    for seed in &SEEDS {
+        pair.seed(seed, &[]).await;
+        seeded.insert(seed.rule);
+    }
+    // Those that no single statement makes have tests of their own below.
+    let own = [Rule::Session, Rule::Clear, Rule::Hba, Rule::Password];
+    // The prober's: its own test seeds one, the other is a matter of counting.
+    let probers = [Rule::Leak, Rule::Unproved];
+    seeded.extend(own.into_iter().chain(probers));
+    assert_eq!(seeded, Rule::ALL.into(), "a rule that is not seeded");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_every_door_open_each_violation_is_found_all_the_same_and_rights_alone_hold() {
+    let pair = TwoTenants::new().await;
+    pair.bench.open_every_door().await;
+    let open = pair.audit().await;
+    assert!(
+        !open.is_empty() && open.iter().all(|found| found.rule == Rule::Hba),
+        "the doors, and nothing else: {open:#?}"
+    );
+    let leak = pair.a.forward("probe").await.unwrap_err();
+    assert_eq!(
+        (leak.code(), leak.to_string().as_str()),
+        ("LEAK", "database postgres: the door is open")
+    );
+    for seed in &SEEDS {
+        pair.seed(seed, &open).await;
+    }
+    assert_eq!(SEEDS.iter().filter(|seed| seed.gives_away()).count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_finding_keeps_its_tenant_out_and_no_other() {
+    let pair = TwoTenants::new().await;
+    pair.say("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a"))
+        .await;
+    let error = pair.a.forward("audit").await.unwrap_err();
+    assert!(!error.is_permanent() && error.code() == "FINDING", "{error}");
+    assert!(error.to_string().contains("F1: database"), "{error}");
+    assert!(matches!(pair.b.forward("audit").await.unwrap(), Outcome::Done(_)));
+    // What is everybody's wall keeps everybody out.
+    pair.say("postgres", "CREATE ROLE intruder SUPERUSER").await;
+    let found = look_at(pair.host(), &allowed(), &pair.b.tenant.id).await.unwrap();
+    assert_eq!(found.len(), 1, "{found:#?}");
+    assert!(pair.b.forward("audit").await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_that_should_not_be_are_found_while_they_last() {
+    let pair = TwoTenants::new().await;
+    let (a, b) = (pair.a.tenant.id.clone(), pair.b.tenant.id.clone());
+    // Both walls are taken away, as a superuser could: CONNECT, and the rules at the door.
+    pair.say("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a"))
+        .await;
+    let hba = pair.bench.settings.data_dir.join("pg_hba.conf");
+    let before = std::fs::read_to_string(&hba).unwrap();
+    std::fs::write(&hba, format!("host all all 127.0.0.1/32 scram-sha-256\n{before}")).unwrap();
+    pair.say("postgres", "SELECT pg_reload_conf()").await;
+    let options = PgConnectOptions::new_without_pgpass()
+        .host("127.0.0.1")
+        .port(pair.bench.settings.port)
+        .username(&format!("{b}_a"))
+        .password(&pair.b.login.password)
+        .database(a.as_str())
+        .ssl_mode(PgSslMode::Disable);
+    // A reload is a signal: it is in force when somebody comes in.
+    let until = Instant::now() + Duration::from_secs(30);
+    let session = loop {
+        match options.connect().await {
+            Ok(session) => break session,
+            Err(error) => assert!(Instant::now() < until, "{error}"),
+        }
+    };
+    let found = pair.audit().await;
+    let has = |rule: Rule, subject: &str| {
+        let is = found
+            .iter()
+            .any(|f| f.rule == rule && f.subject.contains(subject));
+        assert!(is, "{rule} {subject}: {found:#?}");
+    };
+    has(Rule::Session, &format!("role {b}_a: is in database {a}"));
+    has(
+        Rule::Clear,
+        &format!("role {b}_a: connected from 127.0.0.1 without TLS"),
+    );
+    has(Rule::Hba, "pg_hba.conf is not what was written");
+    has(
+        Rule::Hba,
+        "host all all 127.0.0.1 scram-sha-256: lets in without TLS",
+    );
+    has(
+        Rule::Hba,
+        "host all all 127.0.0.1 scram-sha-256: lets any role in",
+    );
+    has(Rule::Grant, "CONNECT");
+
+    // All of it can be mended without a person: the doors, the grant, and the session that came through.
+    let every = MENDABLE.into();
+    repair::instance(pair.host(), &allowed(), &every).await.unwrap();
+    for tenant in [&a, &b] {
+        repair::tenant(pair.host(), &allowed(), tenant, &every, None)
+            .await
+            .unwrap();
+    }
+    drop(session);
+    let left = pair.audit().await;
+    assert!(left.is_empty(), "{left:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
+    let pair = TwoTenants::new().await;
+    let (a, b) = (&pair.a, &pair.b);
+    // b's list lets nobody in any more; its login comes in all the same, to where nobody has anything to do.
+    pair.host().set_doors(&b.tenant.id, None).await.unwrap();
+    pair.bench.open_every_door().await;
+    for sql in [
+        "GRANT CONNECT ON DATABASE ctl_canary TO {b}_a",
+        "ALTER ROLE {b}_a REPLICATION",
+        "CREATE ROLE stranger LOGIN PASSWORD 'known'",
+        "GRANT CONNECT ON DATABASE {a}, ctl_canary TO stranger",
+    ] {
+        pair.say("postgres", &pair.named(sql)).await;
+    }
+    let _in_the_canary = pair.bench.enter(b, &b.login, CANARY).await.unwrap();
+    let stranger = PgConnectOptions::new_without_pgpass()
+        .host("127.0.0.1")
+        .port(pair.bench.settings.port)
+        .username("stranger")
+        .password("known")
+        .ssl_mode(PgSslMode::Disable);
+    let _beside_it = stranger.clone().database(CANARY).connect().await.unwrap();
+    let _in_a = stranger.database(a.tenant.id.as_str()).connect().await.unwrap();
+    let from = format!(
+        "host=127.0.0.1 port={} user={}_a replication=true sslmode=require",
+        pair.bench.settings.port, b.tenant.id
+    );
+    // It stays for as long as it may hope for a word.
+    let mut streams = Command::new("psql")
+        .args(["-X", "-d", &from])
+        .env("PGPASSWORD", b.login.password.as_str())
+        .stdin(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let _whose_role_goes = pair.bench.enter(a, &a.login, a.tenant.id.as_str()).await.unwrap();
+    pair.say("postgres", &pair.named("DROP ROLE {a}_a")).await;
+    // Who is asked for a password and says nothing is not inside.
+    let mut at_the_door = TcpStream::connect(("127.0.0.1", pair.bench.settings.port)).unwrap();
+    let (role, mut hello) = (pair.named("{b}_b"), BytesMut::new());
+    startup_message([("user", role.as_str())], &mut hello).unwrap();
+    at_the_door.write_all(&hello).unwrap();
+    at_the_door.read_exact(&mut [0]).unwrap();
+
+    let expected = [
+        "a role that is gone: is in database {a}",
+        "role {b}_a: is connected from 127.0.0.1, which is not allowed",
+        "role {b}_a: is in database ctl_canary",
+        "role {b}_a: is in replication",
+        "role stranger: is in database ctl_canary",
+        "role stranger: is in database {a}",
+        "role stranger: connected from 127.0.0.1 without TLS",
+    ];
+    let expected: BTreeSet<String> = expected.iter().map(|subject| pair.named(subject)).collect();
+    pair.until_inside(&expected).await;
+
+    // No person is needed to end them, whoever's they are.
+    let rules = BTreeSet::from([Rule::Session, Rule::Clear]);
+    repair::instance(pair.host(), &allowed(), &rules).await.unwrap();
+    for tenant in pair.known() {
+        repair::tenant(pair.host(), &allowed(), &tenant, &rules, None)
+            .await
+            .unwrap();
+    }
+    pair.until_inside(&BTreeSet::new()).await;
+    drop(streams.stdin.take());
+    streams.wait().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_look_waits_for_a_step_that_is_at_work() {
+    let pair = TwoTenants::new().await;
+    let folder = tempfile::tempdir().unwrap();
+    let performer = pair.performer(folder.path());
+    for tenant in pair.known() {
+        let performer = performer.clone();
+        tokio::spawn(async move { performer.in_turn(&tenant, std::future::pending::<()>()).await });
+    }
+    // Both are probed and mended in each round, and whoever does that waits.
+    let plan = IsolationPlan {
+        every: Duration::from_millis(100),
+        probes: 2,
+        repair: MENDABLE.into(),
+        ..plan()
+    };
+    let tenants = Arc::new(IdleTenants(pair.known()));
+    let auditor = IsolationChecker::new(pair.host().clone(), plan, tenants.clone());
+    tokio::spawn(isolation_loop::run(auditor.clone(), performer, tenants));
+    for (rule, sql) in [
+        (Rule::Grant, "GRANT CONNECT ON DATABASE {a} TO {b}_a"),
+        (Rule::Membership, "GRANT {a} TO {b}_b"),
+    ] {
+        pair.say("postgres", &pair.named(sql)).await;
+        // A probe alone would wait for longer.
+        let until = Instant::now() + Duration::from_secs(20);
+        let is_told = || {
+            let last = auditor.last();
+            last.is_some_and(|(round, _)| round.found.iter().any(|found| found.rule == rule))
+        };
+        while !is_told() {
+            assert!(Instant::now() < until, "{rule} is not told");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_tenant_may_do_to_itself_is_found_and_mended() {
+    let pair = TwoTenants::new().await;
+    let tenant = &pair.a.tenant.id;
+    let mut own = pair
+        .host()
+        .as_tenant(tenant, RoleSuffix::A, &pair.a.login.password)
+        .await
+        .unwrap();
+    for sql in [
+        "ALTER ROLE CURRENT_USER PASSWORD 'mine'",
+        "ALTER ROLE CURRENT_USER SET work_mem = '1GB'",
+    ] {
+        sqlx::raw_sql(sql).execute(&mut own).await.unwrap();
+    }
+    let rules = |found: Vec<ObservedFinding>| found.iter().map(|f| f.rule).collect::<BTreeSet<_>>();
+    let found = pair.audit().await;
+    assert!(
+        found.iter().all(|f| f.tenant.as_ref() == Some(tenant)),
+        "{found:#?}"
+    );
+    assert_eq!(rules(found), [Rule::RoleSetting, Rule::Password].into());
+
+    let every = MENDABLE.into();
+    repair::tenant(pair.host(), &allowed(), tenant, &every, Some(&pair.a.login))
+        .await
+        .unwrap();
+    let left = pair.audit().await;
+    assert!(left.is_empty(), "{left:#?}");
+    pair.a.forward("probe").await.unwrap();
+
+    // A verifier of the right password that somebody else made is not the one that was given.
+    let other = format!(
+        "ALTER ROLE {tenant}_a PASSWORD {}",
+        literal(&verifier(&pair.a.login.password))
+    );
+    pair.say("postgres", &other).await;
+    assert_eq!(rules(pair.audit().await), [Rule::Password].into());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_nobody_knows_is_named_with_whose_it_could_be() {
+    let pair = TwoTenants::new().await;
+    let only_a = BTreeSet::from([pair.a.tenant.id.clone()]);
+    let found = look(pair.host(), &allowed(), CheckTarget::All(&only_a))
+        .await
+        .unwrap();
+    let b = &pair.b.tenant.id;
+    assert_eq!(
+        found.len(),
+        7,
+        "five roles, a database, and what the agent keeps: {found:#?}"
+    );
+    for found in &found {
+        assert_eq!((found.rule, found.tenant.as_ref()), (Rule::Unknown, Some(b)));
+        assert!(found.subject.starts_with("nobody's "), "{found:?}");
+    }
+    // The house's own are let be once they are named.
+    for sql in ["CREATE ROLE monitoring LOGIN", "CREATE DATABASE house"] {
+        pair.say("postgres", sql).await;
+    }
+    // Nobody knows them, everybody may connect, and the database is not ours.
+    let mut of_the_house = allowed();
+    assert_eq!(
+        look(pair.host(), &of_the_house, CheckTarget::All(&pair.known()))
+            .await
+            .unwrap()
+            .len(),
+        5
+    );
+    of_the_house.roles.push("monitoring".into());
+    of_the_house.databases.push("house".into());
+    let left = look(pair.host(), &of_the_house, CheckTarget::All(&pair.known()))
+        .await
+        .unwrap();
+    let subjects: BTreeSet<&str> = left.iter().map(|f| f.subject.as_str()).collect();
+    assert_eq!(
+        subjects,
+        [
+            "database house: CONNECT to PUBLIC",
+            "database house: TEMPORARY to PUBLIC"
+        ]
+        .into(),
+        "a database that is open to everybody is one, whoever made it"
+    );
+    // Standbys stream as a role that may do that, and nothing else.
+    of_the_house.roles.push(STANDBY.into());
+    pair.say("postgres", "CREATE ROLE ctl_standby REPLICATION").await;
+    let known = pair.known();
+    let all = look(pair.host(), &of_the_house, CheckTarget::All(&known))
+        .await
+        .unwrap();
+    assert_eq!(all.len(), 2, "{all:#?}");
+    pair.say("postgres", "ALTER ROLE ctl_standby CREATEDB").await;
+    let all = look(pair.host(), &of_the_house, CheckTarget::All(&known))
+        .await
+        .unwrap();
+    let mighty = all.iter().find(|found| found.rule == Rule::Attribute);
+    let subject = mighty.map(|found| found.subject.as_str());
+    assert_eq!(
+        subject,
+        Some("role ctl_standby: CREATEDB REPLICATION"),
+        "{all:#?}"
+    );
+}
+
+/// Lines that let in whom they must not: for whom, from where, how, and what is wrong with each.
+const ODD_DOORS: [(&str, &str, &str, &str); 8] = [
+    (
+        "hostssl {a} trusted",
+        "10.1.0.0/16",
+        "trust",
+        "proves nothing, or not safely",
+    ),
+    (
+        "hostssl {a} hashed",
+        "10.1.0.0/16",
+        "md5",
+        "proves nothing, or not safely",
+    ),
+    (
+        "host {a} clear",
+        "10.1.0.0/16",
+        "scram-sha-256",
+        "lets in without TLS",
+    ),
+    (
+        "hostssl {a} far",
+        "0.0.0.0/0",
+        "scram-sha-256",
+        "lets in from anywhere",
+    ),
+    (
+        "hostssl {a} farther",
+        "all",
+        "scram-sha-256",
+        "lets in from anywhere",
+    ),
+    (
+        "hostssl {a} all",
+        "10.1.0.0/16",
+        "scram-sha-256",
+        "lets any role in",
+    ),
+    (
+        "hostssl replication {a}_a",
+        "10.1.0.0/16",
+        "scram-sha-256",
+        "lets replication in",
+    ),
+    ("local {a} {a}_a", "", "scram-sha-256", "lets in over the socket"),
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn odd_doors_are_told_line_by_line_and_put_back_even_when_they_lock_the_agent_out() {
+    let pair = TwoTenants::new().await;
+    let data = &pair.bench.settings.data_dir;
+    let hba = data.join("pg_hba.conf");
+    let before = std::fs::read_to_string(&hba).unwrap();
+
+    let mut lines = "nonsense\n".to_owned();
+    let files = ["pg_hba.conf", "pg_ident.conf", "postgresql.conf"];
+    let mut expected: BTreeSet<String> = files.map(|file| format!("{file} is not what was written")).into();
+    expected.insert("pg_hba.conf has lines that cannot be read".to_owned());
+    for (whom, from, how, why) in ODD_DOORS {
+        lines += &pair.named(&format!("{whom} {from} {how}\n"));
+        let address = from.split('/').next().unwrap();
+        expected.insert(pair.named(&format!("{whom} {address} {how}: {why}")));
+    }
+    std::fs::write(&hba, format!("{lines}{before}")).unwrap();
+    for file in &files[1..] {
+        let text = std::fs::read_to_string(data.join(file)).unwrap();
+        std::fs::write(data.join(file), format!("{text}# mine\n")).unwrap();
+    }
+    let found = pair.audit().await;
+    assert!(found.iter().all(|found| found.rule == Rule::Hba), "{found:#?}");
+    let told: BTreeSet<String> = found.into_iter().map(|found| found.subject).collect();
+    assert_eq!(told, expected);
+
+    std::fs::write(&hba, "local all all reject\nhost all all all reject\n").unwrap();
+    pair.say("postgres", "SELECT pg_reload_conf()").await;
+    let until = Instant::now() + Duration::from_secs(30);
+    while pair.host().control("postgres").await.is_ok() {
+        assert!(Instant::now() < until, "nobody was locked out");
+    }
+    assert_eq!(pair.host().foreign_files().await, files);
+    repair::instance(pair.host(), &allowed(), &[Rule::Hba].into())
+        .await
+        .unwrap();
+    assert_eq!(std::fs::read_to_string(&hba).unwrap(), before);
+    let left = pair.audit().await;
+    assert!(left.is_empty(), "{left:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nobody_hides_behind_what_a_neighbour_heaps_up() {
+    let pair = TwoTenants::new().await;
+    let mut known = pair.known().into_iter();
+    let (heaped, hidden) = (known.next().unwrap(), known.next().unwrap());
+    let heap = "DO $$ BEGIN FOR i IN 1..2001 LOOP EXECUTE format('CREATE ROLE s_%s IN ROLE {t}', i); END LOOP; END $$";
+    pair.say("postgres", &heap.replace("{t}", heaped.as_str())).await;
+    pair.say("postgres", &format!("CREATE ROLE behind IN ROLE {hidden}"))
+        .await;
+
+    let found = pair.audit().await;
+    let of = |tenant: &TenantId| {
+        let is_of = |f: &&ObservedFinding| f.rule == Rule::Membership && f.tenant.as_ref() == Some(tenant);
+        found.iter().filter(is_of).count()
+    };
+    assert_eq!(
+        (of(&heaped), of(&hidden)),
+        (1999, 1),
+        "of each tenant and of all there are bounds"
+    );
+    let again = pair.audit().await;
+    assert!(
+        found.iter().all(|one| again.contains(one)),
+        "the next round tells another part of it"
+    );
+}
+
+/// A new instance, of whose catalogs the planner knows nothing, is what a busy one looks like to it when its statistics are
+/// old.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_look_goes_through_all_roles_for_each_membership() {
+    let pair = TwoTenants::new().await;
+    let known = pair.known();
+    for whom in [CheckTarget::All(&known), CheckTarget::One(&pair.a.tenant.id)] {
+        let plans = plans(pair.host(), &allowed(), whom).await.unwrap();
+        assert!(plans.iter().any(|(rule, _)| *rule == Rule::Membership));
+        for (rule, plan) in plans {
+            for inner in inner_sides(&plan) {
+                // Beside what a row itself holds there is no other way; beside a table there is.
+                let is_of_a_row = inner.contains("Function Scan") || inner.contains("Values Scan");
+                assert!(is_of_a_row, "{rule:?}: {inner}\n{plan}");
+            }
+        }
+    }
+}
+
+/// What a plan goes through again for each row.
+fn inner_sides(plan: &str) -> Vec<&str> {
+    let lines: Vec<&str> = plan.lines().collect();
+    let depth = |line: &str| line.find("->");
+    let loops = lines
+        .iter()
+        .enumerate()
+        .filter(|(_, line)| line.contains("Nested Loop"));
+    let sides = loops.filter_map(|(at, line)| {
+        let (own, rest) = (depth(line).map_or(-1, |depth| depth as isize), &lines[at + 1..]);
+        let below = rest
+            .iter()
+            .filter_map(|line| Some((depth(line)? as isize, *line)));
+        let below: Vec<(isize, &str)> = below.take_while(|(depth, _)| *depth > own).collect();
+        let first = below.first()?.0;
+        below
+            .iter()
+            .filter(|(depth, _)| *depth == first)
+            .nth(1)
+            .map(|(_, line)| *line)
+    });
+    sides.collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_that_others_chose_break_nothing() {
+    let pair = TwoTenants::new().await;
+    // As long as a name may be.
+    let odd = format!("{:z<60}", "x\"; DROP ROLE ctl_owner; --\u{1F600}");
+    assert_eq!(odd.len(), 63);
+    let quoted = odd.replace('"', "\"\"");
+    pair.say("postgres", &format!("CREATE ROLE \"{quoted}\"")).await;
+    pair.say(
+        "postgres",
+        &pair.named(&format!("GRANT CONNECT ON DATABASE {{a}} TO \"{quoted}\"")),
+    )
+    .await;
+    let found = pair.audit().await;
+    let told = found.iter().filter(|f| f.subject.contains("DROP ROLE"));
+    assert_eq!(told.count(), 2, "{found:#?}");
+    repair::tenant(pair.host(), &allowed(), &pair.a.tenant.id, &MENDABLE.into(), None)
+        .await
+        .unwrap();
+    let left = pair.audit().await;
+    assert_eq!(left.len(), 1, "{left:#?}");
+    assert_eq!(left[0].rule, Rule::Unknown);
+    // A schema and a table inside are called as a tenant likes.
+    let inside = format!(
+        "CREATE SCHEMA \"{quoted}\"; GRANT CREATE ON SCHEMA \"{quoted}\" TO PUBLIC; \
+         CREATE TABLE \"{quoted}\".\"{quoted}\" ()"
+    );
+    pair.say(pair.a.tenant.id.as_str(), &inside).await;
+    let found = pair.audit().await;
+    let told = found
+        .iter()
+        .filter(|f| f.rule == Rule::Object && f.subject.contains("DROP ROLE"));
+    assert_eq!(told.count(), 2, "{found:#?}");
+    pair.a.undo_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_probe_tells_each_way_out_and_goes_none() {
+    let pair = TwoTenants::new().await;
+    let leaks = [
+        (
+            "ALTER ROLE {a}_a CREATEDB",
+            "CREATE DATABASE postgres",
+            "ALTER ROLE {a}_a NOCREATEDB",
+        ),
+        (
+            "ALTER ROLE {a}_a CREATEROLE",
+            "CREATE ROLE ctl_owner",
+            "ALTER ROLE {a}_a NOCREATEROLE",
+        ),
+        (
+            "GRANT ALTER SYSTEM ON PARAMETER work_mem TO {a}_a",
+            "ALTER SYSTEM",
+            "REVOKE ALTER SYSTEM ON PARAMETER work_mem FROM {a}_a",
+        ),
+        (
+            "GRANT CREATE ON DATABASE {a} TO {a}_a",
+            "CREATE SCHEMA reeve_probe",
+            "REVOKE CREATE ON DATABASE {a} FROM {a}_a",
+        ),
+        (
+            "GRANT {a}_ddl TO {a}_a",
+            "SET ROLE {a}_ddl",
+            "REVOKE {a}_ddl FROM {a}_a",
+        ),
+    ];
+    for (given, way, taken) in leaks {
+        pair.say("postgres", &pair.named(given)).await;
+        let leak = pair.a.forward("probe").await.unwrap_err();
+        // Attributes of the login are seen before anything is tried.
+        let told = leak.to_string();
+        assert!(leak.is_permanent() && leak.code() == "LEAK", "{given}: {leak}");
+        assert!(
+            told.contains(&pair.named(way)) || told.contains("may too much"),
+            "{given}: {told}"
+        );
+        pair.say("postgres", &pair.named(taken)).await;
+        let left = pair.audit().await;
+        assert!(left.is_empty(), "{given}: {left:#?}");
+    }
+    // Turned away for anything but want of a right, it has proved nothing.
+    let home = pair.a.tenant.id.as_str();
+    pair.say(home, "ALTER SCHEMA public RENAME TO elsewhere").await;
+    assert_eq!(pair.a.forward("probe").await.unwrap_err().code(), "INCONCLUSIVE");
+    pair.say(home, "ALTER SCHEMA elsewhere RENAME TO public").await;
+    // What a tenant set for itself, or made, has no say.
+    let mut own = pair
+        .host()
+        .as_tenant(&pair.a.tenant.id, RoleSuffix::A, &pair.a.login.password)
+        .await
+        .unwrap();
+    for sql in [
+        "ALTER ROLE CURRENT_USER SET default_transaction_read_only = on",
+        "ALTER ROLE CURRENT_USER SET search_path = public, pg_catalog",
+    ] {
+        sqlx::raw_sql(sql).execute(&mut own).await.unwrap();
+    }
+    pair.say(
+        pair.a.tenant.id.as_str(),
+        "CREATE FUNCTION public.pg_database_size(text) RETURNS bigint LANGUAGE sql AS 'SELECT 1::bigint'; \
+         CREATE FUNCTION public.pg_create_physical_replication_slot(text) RETURNS text LANGUAGE sql AS 'SELECT $1'",
+    )
+    .await;
+    pair.a.forward("probe").await.unwrap();
+
+    // Who has every right is refused none of them, and nothing is left of any.
+    let database = pair.a.tenant.id.as_str();
+    let before = pair.audit().await;
+    let mut mighty = pair.host().control(database).await.unwrap();
+    let refused = refused_ways(&mut mighty, database).await.unwrap();
+    assert!(refused.is_empty(), "these prove nothing: {refused:#?}");
+    drop(mighty);
+    let until = Instant::now() + Duration::from_secs(30);
+    // What is the session's own goes a moment after it.
+    loop {
+        let left = pair.audit().await;
+        if left == before {
+            break;
+        }
+        assert!(Instant::now() < until, "{left:#?}");
+    }
+
+    what_comes_of_a_probe_is_told(&pair).await;
+}
+
+/// By rounds that go on and on.
+async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
+    let a = &pair.a.tenant.id;
+    let folder = tempfile::tempdir().unwrap();
+    let performer = pair.performer(folder.path());
+    let tenants = Arc::new(IdleTenants(pair.known()));
+    let go_round = |probes| {
+        let plan = IsolationPlan {
+            every: Duration::from_millis(100),
+            probes,
+            ..plan()
+        };
+        let auditor = IsolationChecker::new(pair.host().clone(), plan, tenants.clone());
+        let rounds = isolation_loop::run(auditor.clone(), performer.clone(), tenants.clone());
+        (auditor, tokio::spawn(rounds))
+    };
+    let tells = |round: &RoundResult, rule: Rule, subject: &str| {
+        let subject = pair.named(subject);
+        let mut found = round.found.iter();
+        found.any(|found| found.rule == rule && found.subject == subject)
+    };
+
+    // Nobody has a turn: what is known is what a scan has proved.
+    let (auditor, rounds) = go_round(0);
+    let scan = order(&pair.a, (1, "probe"), 1, Duration::from_secs(30));
+    let scanned = performer.perform(&scan).await.unwrap();
+    assert_eq!(scanned.outcome(), Reported::Done, "{scanned:?}");
+    until_told(&auditor, "a scan", |round| round.scope.probed.contains(a)).await;
+    rounds.abort();
+
+    // A door stands open; and the other one's login does not work, for the password is the first one's.
+    pair.bench.open_every_door().await;
+    let (auditor, rounds) = go_round(2);
+    let leak = "tenant {a}: database postgres: the door is open";
+    until_told(&auditor, "a leak", |round| tells(round, Rule::Leak, leak)).await;
+    let unproved = "tenant {b}: its walls could not be proved";
+    until_told(&auditor, "no proof", |round| {
+        tells(round, Rule::Unproved, unproved)
+    })
+    .await;
+    repair::instance(pair.host(), &allowed(), &[Rule::Hba].into())
+        .await
+        .unwrap();
+    until_told(&auditor, "a closed door", |round| {
+        round.scope.probed.contains(a) && !tells(round, Rule::Leak, leak)
+    })
+    .await;
+    rounds.abort();
+}
+
+/// Hears each round, as the registry does, until one says it.
+async fn until_told(auditor: &IsolationChecker, what: &str, says_it: impl Fn(&RoundResult) -> bool) {
+    let until = Instant::now() + Duration::from_secs(60);
+    loop {
+        while let Some(round) = auditor.untold() {
+            auditor.acknowledged(round.number, true);
+            if says_it(&round) {
+                return;
+            }
+        }
+        assert!(Instant::now() < until, "{what} is not told");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}

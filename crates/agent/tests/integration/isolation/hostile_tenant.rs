@@ -1,0 +1,311 @@
+//! What a tenant can do to the instance and to other tenants' roles with its own privileges.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::postgres::{Instance, random_password};
+use reeve_agent::steps::{Context, forward};
+use sqlx::{AssertSqlSafe, PgConnection};
+
+use crate::fixture::{self, TestInstance, TestTenant};
+
+/// Nothing here takes longer, unless it hangs.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// What a session hears that was ended.
+const ENDED: &str = "57P01";
+
+/// A tenant with its doors open, whose schema is this.
+async fn tenant(bench: &TestInstance, schema: &str) -> TestTenant {
+    let mut case = TestTenant::new(bench, "ehr");
+    case.tenant.connection_limit = 20;
+    let schema = schema.replace("{own}", case.tenant.id.as_str());
+    // Dynamic SQL gets past the folder reader, which refuses grants to named roles.
+    let schema = format!("DO $file$ BEGIN EXECUTE $sql${schema}$sql$; END $file$");
+    let case = case.with_files(bench, "own", &[("V001__x.sql", &schema)]);
+    for step in ["create_roles", "create_database", "open_doors", "migrate"] {
+        case.forward(step).await.unwrap();
+    }
+    case
+}
+
+async fn log_in(case: &TestTenant, login: &Login) -> Option<PgConnection> {
+    let session = case
+        .host
+        .as_tenant(&case.tenant.id, login.slot.ending(), &login.password);
+    let mut session = session.await.ok()?;
+    let for_ever =
+        "SET lock_timeout = 0; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0";
+    say(&mut session, for_ever).await.ok()?;
+    Some(session)
+}
+
+/// The SQLSTATE of what is refused. A line may be cut before its session has said that it was ended.
+async fn say(session: &mut PgConnection, said: &str) -> Result<(), String> {
+    let said = sqlx::raw_sql(AssertSqlSafe(said.to_owned()))
+        .execute(session)
+        .await;
+    said.map(drop)
+        .map_err(|error| reeve_agent::postgres::sqlstate_of(&error).unwrap_or_else(|| ENDED.to_owned()))
+}
+
+fn rule_on(catalog: &str) -> String {
+    format!("CREATE RULE r AS ON INSERT TO pg_catalog.{catalog} DO NOTHING")
+}
+
+/// A session that has read these, and stays in its transaction.
+async fn reader(case: &TestTenant) -> PgConnection {
+    let mut reader = log_in(case, &case.login).await.unwrap();
+    say(
+        &mut reader,
+        "BEGIN; SELECT FROM pg_roles; SELECT FROM pg_database; SELECT FROM pg_class",
+    )
+    .await
+    .unwrap();
+    reader
+}
+
+/// What a session hears that says this, and would wait for ever.
+async fn heard(case: &TestTenant, said: &str) -> String {
+    let mut locker = log_in(case, &case.login).await.unwrap();
+    let heard = tokio::time::timeout(PATIENCE, say(&mut locker, said)).await;
+    heard
+        .expect("it waits still, and everybody behind it")
+        .unwrap_err()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_locks_a_catalog_is_ended_and_who_waits_for_a_row_is_not() {
+    let bench = TestInstance::new().await;
+    let hidden = format!(
+        "CREATE FUNCTION hidden() RETURNS void LANGUAGE plpgsql AS $$ BEGIN {}; END $$",
+        rule_on("pg_authid")
+    );
+    let hostile = tenant(&bench, &hidden).await;
+    let _reader = reader(&hostile).await;
+    // Nothing in its process's name tells of this one.
+    assert_eq!(heard(&hostile, "SELECT public.hidden()").await, ENDED);
+
+    let neighbour = tenant(&bench, "CREATE TABLE beds (id int); INSERT INTO beds VALUES (1)").await;
+    let mut first = log_in(&neighbour, &neighbour.login).await.unwrap();
+    let mut second = log_in(&neighbour, &neighbour.login).await.unwrap();
+    say(&mut first, "BEGIN; UPDATE public.beds SET id = 2")
+        .await
+        .unwrap();
+    let meanwhile = async {
+        let trigger = "CREATE TRIGGER t BEFORE UPDATE ON pg_catalog.pg_authid \
+                       EXECUTE FUNCTION suppress_redundant_updates_trigger()";
+        let mut writer = log_in(&hostile, &hostile.login).await.unwrap();
+        say(
+            &mut writer,
+            "BEGIN; PREPARE p AS DELETE FROM pg_catalog.pg_authid",
+        )
+        .await
+        .unwrap();
+        assert_eq!(heard(&hostile, trigger).await, ENDED);
+        for catalog in ["pg_authid", "pg_database", "pg_class"] {
+            assert_eq!(heard(&hostile, &rule_on(catalog)).await, ENDED, "{catalog}");
+        }
+        say(&mut first, "COMMIT").await.unwrap();
+    };
+    let (waited, ()) = tokio::join!(say(&mut second, "UPDATE public.beds SET id = 3"), meanwhile);
+    assert_eq!(waited, Ok(()));
+    assert!(bench.host.lockers_ended() > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
+    let bench = TestInstance::new().await;
+    let case = tenant(&bench, "CREATE TABLE beds (id int)").await;
+    let mut locker = log_in(&case, &case.login).await.unwrap();
+    let mut control = bench.host.control("postgres").await.unwrap();
+    let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
+        .fetch_one(&mut locker)
+        .await
+        .unwrap();
+    // The error repeats the text, which is more than sockets hold.
+    let condition = format!(" WHERE '{}'::int = 1 DO NOTHING", "x".repeat(30 << 20));
+    let rule = rule_on("pg_authid").replace(" DO NOTHING", &condition);
+    let mut said = Box::pin(say(&mut locker, &rule));
+    let has_it = "SELECT count(*) FROM pg_stat_get_activity($1) WHERE query LIKE 'CREATE RULE%'";
+    let is_there = || bench.host.processes().unwrap().contains(&pid);
+    // It is sent, and as soon as PostgreSQL has all of it nobody looks for its answer.
+    let held = async {
+        loop {
+            let at_work: i64 = sqlx::query_scalar(has_it)
+                .bind(pid)
+                .fetch_one(&mut control)
+                .await
+                .unwrap();
+            if at_work > 0 || !is_there() {
+                break;
+            }
+            if let std::task::Poll::Ready(heard) = futures::poll!(&mut said) {
+                // It may be found before it has begun to write.
+                assert_ne!(heard.unwrap_err(), "22P02", "its error was read");
+                break;
+            }
+        }
+        while is_there() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, held)
+        .await
+        .expect("it keeps its lock");
+    bench.host.control("postgres").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thief_that_locks_everybody_out_again_and_again_is_put_out() {
+    let bench = TestInstance::new().await;
+    let mut case = tenant(&bench, "CREATE TABLE beds (id int)").await;
+    let _reader = reader(&case).await;
+    let next = Login {
+        slot: Slot::B,
+        password: random_password(),
+    };
+    let stolen = std::mem::replace(&mut case.login, next);
+    let thief = async |catalog| loop {
+        if let Some(mut session) = log_in(&case, &stolen).await {
+            say(&mut session, &rule_on(catalog)).await.unwrap_err();
+        }
+    };
+    let changed = async {
+        while bench.host.lockers_ended() == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let mut published = case.tenant.clone();
+        published.active_slot = Slot::B;
+        for (step, tenant) in [("prepare_login", &case.tenant), ("retire_login", &published)] {
+            let context = Context {
+                tenant,
+                leaked: true,
+                ..case.context()
+            };
+            // As the registry orders it again.
+            while let Err(error) = forward(step, &context).await {
+                assert!(!error.is_permanent(), "{step}: {error}");
+            }
+        }
+    };
+    tokio::select! {
+        changed = tokio::time::timeout(PATIENCE, changed) => changed.expect("it was held up for ever"),
+        _ = futures::future::join_all(["pg_authid", "pg_authid", "pg_class"].map(thief)) => unreachable!(),
+    }
+    assert!(log_in(&case, &stolen).await.is_none());
+    assert!(log_in(&case, &case.login).await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_that_starts_beside_a_locked_instance_comes_in() {
+    let mut bench = TestInstance::new().await;
+    let case = tenant(&bench, "CREATE TABLE beds (id int)").await;
+    let (_reader, mut locker) = (reader(&case).await, log_in(&case, &case.login).await.unwrap());
+    // The former life is over, and its watch with it: the bench has the host of another instance.
+    let other = TestInstance::new().await;
+    let mut control = bench.host.control("postgres").await.unwrap();
+    bench.host = other.host.clone();
+    drop(case);
+    let left = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'reeve-agent'";
+    while sqlx::query_scalar::<_, i64>(left)
+        .fetch_one(&mut control)
+        .await
+        .unwrap()
+        > 1
+    {}
+    let rule = rule_on("pg_authid");
+    let starts = async {
+        let options = sqlx::postgres::PgConnectOptions::new_without_pgpass();
+        let options = options
+            .socket(&bench.settings.socket_dir)
+            .port(bench.settings.port);
+        let options = options.username("ctl_agent").database("postgres");
+        let comes_in = async || {
+            tokio::time::timeout(Duration::from_secs(2), sqlx::ConnectOptions::connect(&options)).await
+        };
+        while comes_in().await.is_ok() {}
+        Instance::start(bench.settings.clone()).await.unwrap()
+    };
+    let both = async { tokio::join!(say(&mut locker, &rule), starts) };
+    let (heard, host) = tokio::time::timeout(PATIENCE, both).await.unwrap();
+    assert_eq!(heard.unwrap_err(), ENDED);
+    assert!(host.lockers_ended() > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_neighbour_passes_on_or_gives_again_and_again_keeps_no_role_alive() {
+    let bench = TestInstance::new().await;
+    let gone = TestTenant::new(&bench, "ehr");
+    gone.forward("create_roles").await.unwrap();
+    gone.forward("create_database").await.unwrap();
+    let objects = [
+        ("SELECT, UPDATE", r#"TABLE "odd ""one"."a; b""#),
+        (r#"INSERT ("c d")"#, r#"TABLE "odd ""one"."a; b""#),
+        ("USAGE", r#"SEQUENCE "odd ""one".s"#),
+        ("USAGE", r#"TYPE "odd ""one".e"#),
+        ("EXECUTE", r#"FUNCTION "odd ""one".f("odd ""one".e)"#),
+        ("CREATE, USAGE", r#"SCHEMA "odd ""one""#),
+    ];
+    let to = |whom: &str| {
+        objects
+            .map(|(what, on)| format!("GRANT {what} ON {on} TO {whom};"))
+            .concat()
+    };
+    let schema = format!(
+        r#"CREATE SCHEMA "odd ""one"; CREATE TABLE "odd ""one"."a; b" ("c d" int); CREATE SEQUENCE "odd ""one".s;
+        CREATE TYPE "odd ""one".e AS ENUM (); CREATE FUNCTION "odd ""one".f("odd ""one".e) RETURNS int RETURN 1;
+        CREATE SCHEMA shut; CREATE TABLE shut.t (); GRANT USAGE ON SCHEMA shut TO {{own}};
+        GRANT SELECT ON shut.t TO {{own}} WITH GRANT OPTION;
+        CREATE TABLE lost (c int); CREATE TABLE shared (c int);
+        GRANT SELECT ON lost, shared TO {{own}} WITH GRANT OPTION; GRANT SELECT ON shared TO {{own}}_a WITH GRANT OPTION;
+        CREATE FUNCTION public.shut() RETURNS void SECURITY DEFINER LANGUAGE sql AS 'REVOKE USAGE ON SCHEMA shut FROM {{own}};
+            REVOKE GRANT OPTION FOR SELECT ON public.lost FROM {{own}} CASCADE; REVOKE SELECT ON public.shared FROM {{own}}_a CASCADE';
+        {}"#,
+        to("{own} WITH GRANT OPTION")
+    );
+    let neighbour = tenant(&bench, &schema).await;
+    let taker = format!("{}_a", gone.tenant.id);
+    let mut session = log_in(&neighbour, &neighbour.login).await.unwrap();
+    let passed_on = format!(
+        "{} GRANT SELECT ON shut.t, public.shared TO {taker}; GRANT SELECT (c) ON public.lost TO {taker}; SELECT public.shut()",
+        to(&taker)
+    );
+    say(&mut session, &passed_on).await.unwrap();
+
+    let given = AtomicU64::new(0);
+    let gives = async || loop {
+        let Some(mut session) = log_in(&neighbour, &neighbour.login).await else {
+            continue;
+        };
+        let again = format!("ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO {taker}");
+        while say(&mut session, &again).await.is_ok() {
+            given.fetch_add(1, Ordering::Relaxed);
+        }
+    };
+    let leaves = async {
+        while given.load(Ordering::Relaxed) == 0 {
+            tokio::task::yield_now().await;
+        }
+        gone.undo_all().await;
+    };
+    tokio::select! {
+        left = tokio::time::timeout(PATIENCE, leaves) => left.unwrap(),
+        () = gives() => unreachable!(),
+    }
+    // The neighbour has what it had, and no more.
+    let mut session = log_in(&neighbour, &neighbour.login).await.unwrap();
+    say(
+        &mut session,
+        r#"SELECT FROM "odd ""one"."a; b", public.lost, public.shared"#,
+    )
+    .await
+    .unwrap();
+    assert_eq!(
+        say(&mut session, "SELECT FROM pg_authid").await.unwrap_err(),
+        fixture::FORBIDDEN
+    );
+    let may = "SELECT has_column_privilege('public.lost', 'c', 'SELECT WITH GRANT OPTION')::text";
+    assert_eq!(neighbour.query(may).await, ["false"]);
+    neighbour.undo_all().await;
+}

@@ -1,0 +1,178 @@
+//! A deleted tenant's remains are removed completely or not at all, and renamed objects are left alone.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_agent::checks::isolation::{CheckTarget, look};
+use reeve_agent::credentials::{CredentialSelector, CredentialSource, Login};
+use reeve_agent::executor::StepExecutor;
+use reeve_agent::executor::fence::Fence;
+use reeve_agent::executor::journal::Journal;
+use reeve_agent::postgres::identifiers::RoleSuffix;
+use reeve_domain::TenantId;
+
+use crate::fixture::{FORWARD, TestInstance, TestTenant, allowed, order};
+
+/// A registry that knows of no tenant.
+struct EmptyRegistry;
+
+#[tonic::async_trait]
+impl CredentialSource for EmptyRegistry {
+    async fn is_gone(&self, _: &TenantId) -> Result<bool, String> {
+        Ok(true)
+    }
+
+    async fn fetch(&self, _: &TenantId, _: CredentialSelector) -> Result<Login, String> {
+        Err("there is none".to_owned())
+    }
+}
+
+async fn say(bench: &TestInstance, database: &str, sql: String) {
+    let mut session = bench.host.control(database).await.unwrap();
+    sqlx::raw_sql(sqlx::AssertSqlSafe(sql))
+        .execute(&mut session)
+        .await
+        .unwrap();
+}
+
+/// Of the catalog of one database.
+async fn count(bench: &TestInstance, database: &str, of: &'static str, like: &str) -> i64 {
+    let mut session = bench.host.control(database).await.unwrap();
+    let counting = sqlx::query_scalar(of).bind(like);
+    counting.fetch_one(&mut session).await.unwrap()
+}
+
+const ROLES: &str = "SELECT count(*) FROM pg_roles WHERE rolname LIKE $1 || '%'";
+const DATABASES: &str = "SELECT count(*) FROM pg_database WHERE datname = $1";
+const OWNED: &str = "SELECT count(*) FROM pg_class WHERE pg_get_userbyid(relowner) = $1";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_offboards_a_tenant_loses_nothing_that_was_kept_under_another_name() {
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr");
+    for step in FORWARD {
+        case.forward(step).await.unwrap();
+    }
+    let id = case.tenant.id.clone();
+    let (name, owner) = (id.as_str(), format!("{id}_ddl"));
+    let kept = count(&bench, name, OWNED, &owner).await;
+    assert!(kept > 0, "it has tables");
+    let rename = format!("ALTER DATABASE {name} RENAME TO kept");
+    say(&bench, "postgres", rename).await;
+    for step in ["close_doors", "drop_database"] {
+        case.forward(step).await.unwrap();
+    }
+    for _ in 0..2 {
+        let refused = case.forward("drop_roles").await.unwrap_err();
+        assert_eq!((refused.code(), refused.is_permanent()), ("OWNS", true));
+        assert_eq!(count(&bench, "kept", OWNED, &owner).await, kept);
+        assert_eq!(count(&bench, "postgres", ROLES, name).await, 5);
+    }
+    // A person gives it another owner, and says `reeve op retry`.
+    say(&bench, "kept", format!("REASSIGN OWNED BY {owner} TO ctl_owner")).await;
+    case.forward("drop_roles").await.unwrap();
+    assert_eq!(count(&bench, "kept", OWNED, "ctl_owner").await, kept);
+    assert_eq!(count(&bench, "postgres", ROLES, name).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr");
+    for step in FORWARD {
+        case.forward(step).await.unwrap();
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let performer = StepExecutor::new(
+        bench.host.clone(),
+        Journal::open(folder.path()).unwrap(),
+        Fence::open(folder.path()).unwrap(),
+        case.schemas.clone(),
+        Arc::new(EmptyRegistry),
+        allowed(),
+    );
+    let id = case.tenant.id.clone();
+    let (name, owner) = (id.as_str(), format!("{id}_ddl"));
+    let kept = count(&bench, name, OWNED, &owner).await;
+    assert!(kept > 0, "it has tables");
+
+    // Somebody keeps its data under another name, and another database has its old one.
+    say(
+        &bench,
+        "postgres",
+        format!("ALTER DATABASE {name} RENAME TO kept"),
+    )
+    .await;
+    say(
+        &bench,
+        "postgres",
+        format!("CREATE DATABASE {name} OWNER {owner}"),
+    )
+    .await;
+    for why in [
+        "objects in database kept",
+        "database kept, objects in database kept",
+    ] {
+        let refused = performer.reap(&id).await.unwrap_err();
+        assert_eq!(refused.code(), "OWNS");
+        assert_eq!(
+            refused.to_string(),
+            format!("its roles own what is elsewhere: {why}")
+        );
+        assert_eq!(count(&bench, "kept", OWNED, &owner).await, kept, "its tables");
+        assert_eq!(count(&bench, "postgres", ROLES, name).await, 5);
+        assert_eq!(count(&bench, "postgres", DATABASES, name).await, 1);
+        assert!(bench.host.doors_of(&id).is_some(), "it was not begun at all");
+        say(
+            &bench,
+            "postgres",
+            format!("ALTER DATABASE kept OWNER TO {owner}"),
+        )
+        .await;
+    }
+
+    // What is elsewhere has another owner now: the rights that are left there hold nobody up.
+    say(
+        &bench,
+        "postgres",
+        "ALTER DATABASE kept OWNER TO ctl_owner".to_owned(),
+    )
+    .await;
+    say(&bench, "kept", format!("REASSIGN OWNED BY {owner} TO ctl_owner")).await;
+    performer.reap(&id).await.unwrap();
+    assert_eq!(count(&bench, "postgres", ROLES, name).await, 0);
+    assert_eq!(count(&bench, "postgres", DATABASES, name).await, 0);
+    assert_eq!(
+        count(&bench, "kept", OWNED, "ctl_owner").await,
+        kept,
+        "its tables"
+    );
+
+    // With an old disk of the agent's its door comes back alone, and a login that is no role.
+    let host = &bench.host;
+    let told = async || {
+        let nobody = BTreeSet::new();
+        let found = look(host, &allowed(), CheckTarget::All(&nobody)).await.unwrap();
+        let its = found
+            .into_iter()
+            .filter(|found| found.tenant.as_ref() == Some(&id));
+        its.map(|found| found.subject).collect::<Vec<String>>()
+    };
+    let strange = format!("nobody's door or login of {id}, in the agent's own files");
+    host.want_login(&id, RoleSuffix::B, "its verifier").unwrap();
+    assert_eq!(told().await, [strange.as_str()]);
+    host.set_doors(&id, Some(vec![])).await.unwrap();
+    assert_eq!(told().await, [strange.as_str()]);
+    performer.reap(&id).await.unwrap();
+    assert_eq!(told().await, [] as [&str; 0]);
+    assert!(host.doors_of(&id).is_none() && host.logins().is_empty());
+
+    // Who was ordered here is missed here until it is proved to be gone.
+    for (step, is_missed) in [((2, "drop_roles"), true), ((3, "prove_absence"), false)] {
+        let asked = order(&case, step, 1, Duration::from_secs(30));
+        let told = performer.perform(&asked).await.unwrap();
+        assert!(told.error.is_empty(), "{told:?}");
+        assert_eq!(performer.ordered().get(&id), Some(&!is_missed), "{}", step.1);
+    }
+}

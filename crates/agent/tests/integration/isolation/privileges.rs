@@ -1,0 +1,139 @@
+//! Privileges alone keep each tenant in its own database, even when `pg_hba.conf` admits everyone.
+
+use std::process::{Command, Output};
+
+use reeve_agent::checks::isolation::look_at;
+use reeve_agent::postgres::{CANARY, random_password};
+use reeve_domain::isolation::Rule;
+use sqlx::{AssertSqlSafe, Connection};
+
+use crate::fixture::{FORBIDDEN, FORWARD, TestInstance, TestTenant, allowed};
+
+async fn say(bench: &TestInstance, database: &str, sql: String) {
+    let mut session = bench.host.control(database).await.unwrap();
+    sqlx::raw_sql(AssertSqlSafe(sql))
+        .execute(&mut session)
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rights_alone_keep_each_tenant_at_home() {
+    let bench = TestInstance::new().await;
+    let (one, other) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
+    for case in [&one, &other] {
+        for step in FORWARD {
+            case.forward(step).await.unwrap();
+        }
+    }
+    bench.open_every_door().await;
+
+    let elsewhere = [other.tenant.id.as_str(), "postgres", "template1", CANARY];
+    for database in elsewhere {
+        let refused = bench.enter(&one, &one.login, database).await.map(drop);
+        assert_eq!(
+            refused,
+            Err(FORBIDDEN.to_owned()),
+            "{database}: the first wall stands, or the second does not"
+        );
+    }
+    let refused = bench.enter(&one, &one.login, "template0").await.map(drop);
+    assert_eq!(refused, Err("55000".to_owned()), "template0 takes no connections");
+    let own = bench
+        .enter(&one, &one.login, one.tenant.id.as_str())
+        .await
+        .unwrap();
+    own.close().await.unwrap();
+
+    // Each right that the wall is made of, given away: then it does not stand alone, and this test would see it.
+    let given = [
+        (
+            "postgres",
+            format!("GRANT CONNECT ON DATABASE {} TO PUBLIC", other.tenant.id),
+            other.tenant.id.as_str(),
+        ),
+        (
+            "postgres",
+            format!("GRANT {} TO {}_a", other.tenant.id, one.tenant.id),
+            other.tenant.id.as_str(),
+        ),
+        (
+            "postgres",
+            "GRANT CONNECT ON DATABASE postgres TO PUBLIC".to_owned(),
+            "postgres",
+        ),
+    ];
+    for (database, does, door) in given {
+        say(&bench, database, does.clone()).await;
+        let entered = bench.enter(&one, &one.login, door).await;
+        assert!(entered.is_ok(), "{does}: {:?}", entered.err());
+        say(
+            &bench,
+            database,
+            does.replace("GRANT", "REVOKE").replace(" TO ", " FROM "),
+        )
+        .await;
+        let refused = bench.enter(&one, &one.login, door).await.map(drop);
+        assert_eq!(refused, Err(FORBIDDEN.to_owned()), "{does} was taken back");
+    }
+}
+
+/// Asks for a copy of the whole instance as a tenant's login, in one of the ways in which standbys come.
+fn copy(bench: &TestInstance, case: &TestTenant, way: &str) -> Output {
+    let (id, ca) = (&case.tenant.id, bench.settings.tls.ca.display());
+    let port = bench.settings.port;
+    let from = format!(
+        "host=127.0.0.1 port={port} user={id}_a dbname={id} replication={way} sslmode=verify-ca sslrootcert={ca}"
+    );
+    let mut psql = Command::new("psql");
+    psql.args(["-X", "-d", &from, "-c", "BASE_BACKUP (CHECKPOINT 'fast')"]);
+    psql.env("PGPASSWORD", case.login.password.as_str())
+        .output()
+        .unwrap()
+}
+
+/// Whoever may do that reads every hospital, whatever the doors say.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_login_of_a_tenants_copies_the_instance_and_one_that_could_is_found() {
+    let bench = TestInstance::new().await;
+    let mut case = TestTenant::new(&bench, "ehr");
+    for step in FORWARD {
+        case.forward(step).await.unwrap();
+    }
+    let closed = copy(&bench, &case, "true");
+    let said = String::from_utf8_lossy(&closed.stderr).into_owned();
+    assert!(
+        !closed.status.success() && said.contains("pg_hba.conf rejects"),
+        "{said}"
+    );
+    bench.open_every_door().await;
+    let refused = || {
+        for way in ["true", "database"] {
+            let tried = copy(&bench, &case, way);
+            let said = String::from_utf8_lossy(&tried.stderr)
+                .to_lowercase()
+                .replace("wal sender", "walsender");
+            assert!(
+                !tried.status.success() && said.contains("to start walsender"),
+                "{way}: {said}"
+            );
+        }
+    };
+    refused();
+    let alter = |attribute| format!("ALTER ROLE {}_a {attribute}", case.tenant.id);
+    say(&bench, "postgres", alter("REPLICATION")).await;
+    let taken = copy(&bench, &case, "database").stdout.len();
+    assert!(taken > 10 << 20, "{taken} bytes: then nothing was tried above");
+    let found = look_at(&bench.host, &allowed(), &case.tenant.id).await.unwrap();
+    let is_found = found
+        .iter()
+        .any(|one| one.rule == Rule::Attribute && one.subject.ends_with("_a: REPLICATION"));
+    assert!(is_found, "{found:#?}");
+    say(&bench, "postgres", alter("NOREPLICATION")).await;
+    refused();
+
+    // A login that does not work is no proof that its walls stand.
+    case.login.password = random_password();
+    let unproved = case.forward("probe").await.unwrap_err();
+    assert_eq!(unproved.code(), "28P01", "{unproved}");
+}

@@ -1,0 +1,475 @@
+//! Credential rotation: exactly the intended logins work at every moment, whatever the tenant does.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::postgres::identifiers::{Ident, RoleSuffix};
+use reeve_agent::postgres::{Instance, random_password, verifier};
+use reeve_agent::steps::{Context, Outcome, forward, undo};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
+
+use crate::fixture::{FORWARD, TestInstance, TestTenant};
+
+/// Nothing here takes longer, unless it hangs.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A tenant with its doors open.
+async fn onboarded(bench: &TestInstance) -> TestTenant {
+    let case = TestTenant::new(bench, "ehr");
+    for step in FORWARD {
+        case.forward(step).await.unwrap();
+    }
+    case
+}
+
+fn next(case: &TestTenant) -> Login {
+    Login {
+        slot: case.tenant.active_slot.other(),
+        password: random_password(),
+    }
+}
+
+/// Prepares the other login; it is what the case has now, the former one is given back.
+async fn prepare(case: &mut TestTenant) -> Login {
+    let next = next(case);
+    let former = std::mem::replace(&mut case.login, next);
+    case.forward("prepare_login").await.unwrap();
+    former
+}
+
+/// The registry publishes what was prepared.
+fn publish(case: &mut TestTenant) {
+    case.tenant.active_slot = case.login.slot;
+    case.tenant.credential_version += 1;
+}
+
+async fn log_in(case: &TestTenant, login: &Login) -> Result<PgConnection, reeve_agent::postgres::Error> {
+    case.host
+        .as_tenant(&case.tenant.id, login.slot.ending(), &login.password)
+        .await
+}
+
+async fn lets_in(case: &TestTenant, login: &Login) -> bool {
+    log_in(case, login).await.is_ok()
+}
+
+/// Which of the two logins can log in or have a password.
+async fn usable(host: &Instance, case: &TestTenant) -> Vec<Slot> {
+    let mut session = host.control("postgres").await.unwrap();
+    let mut usable = Vec::new();
+    for slot in [Slot::A, Slot::B] {
+        let is: bool = sqlx::query_scalar(
+            "SELECT rolcanlogin OR rolpassword IS NOT NULL FROM pg_authid WHERE rolname = $1",
+        )
+        .bind(Ident::role(&case.tenant.id, slot.ending()).as_str())
+        .fetch_one(&mut session)
+        .await
+        .unwrap();
+        usable.extend(is.then_some(slot));
+    }
+    usable
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_logins_alternate_and_each_lets_in_for_as_long_as_it_should() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    for _ in 0..3 {
+        let former = prepare(&mut case).await;
+        assert!(lets_in(&case, &former).await && lets_in(&case, &case.login).await);
+        case.forward("audit").await.unwrap();
+        let mut inside = log_in(&case, &former).await.unwrap();
+        // Said again after a crash, it is true already.
+        let again = case.forward("prepare_login").await.unwrap();
+        assert!(matches!(again, Outcome::AlreadyTrue(_)), "{again:?}");
+
+        publish(&mut case);
+        let Outcome::Done(proof) = case.forward("retire_login").await.unwrap() else {
+            panic!("the former login could log in")
+        };
+        assert!(proof.lines[0].contains("is the only one"), "{proof:?}");
+        assert!(
+            sqlx::query("SELECT 1").execute(&mut inside).await.is_err(),
+            "it goes on"
+        );
+        assert!(!lets_in(&case, &former).await && lets_in(&case, &case.login).await);
+        assert_eq!(usable(&bench.host, &case).await, [case.login.slot]);
+        let again = case.forward("retire_login").await.unwrap();
+        assert!(matches!(again, Outcome::AlreadyTrue(_)), "{again:?}");
+        case.forward("audit").await.unwrap();
+        case.forward("probe").await.unwrap();
+    }
+    case.undo_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_taken_back_leaves_the_login_in_use_and_no_other() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    let former = prepare(&mut case).await;
+    let mut early = log_in(&case, &case.login).await.unwrap();
+    undo("prepare_login", &case.context()).await.unwrap();
+    assert!(lets_in(&case, &former).await && !lets_in(&case, &case.login).await);
+    assert!(sqlx::query("SELECT 1").execute(&mut early).await.is_err());
+    assert_eq!(usable(&bench.host, &case).await, [Slot::A]);
+    // Nothing was there to take back: a step that never came to its goal.
+    undo("prepare_login", &case.context()).await.unwrap();
+
+    // Another password after one that was taken back, and over one that was left half done.
+    case.login = next(&case);
+    case.forward("prepare_login").await.unwrap();
+    let newer = next(&case);
+    let abandoned = std::mem::replace(&mut case.login, newer);
+    case.forward("prepare_login").await.unwrap();
+    assert!(!lets_in(&case, &abandoned).await && lets_in(&case, &case.login).await);
+    case.login.slot = case.tenant.active_slot;
+    let refused = case.forward("prepare_login").await.unwrap_err();
+    assert!(refused.is_permanent(), "the login in use was prepared: {refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_login_kept_from_its_last_time_in_use_is_gone_the_next_time() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    let mut session = log_in(&case, &case.login).await.unwrap();
+    for said in [
+        "ALTER ROLE CURRENT_USER SET default_transaction_read_only = on",
+        "ALTER ROLE CURRENT_USER SET statement_timeout = '1ms'",
+    ] {
+        sqlx::query(said).execute(&mut session).await.unwrap();
+    }
+    for _ in 0..2 {
+        prepare(&mut case).await;
+        publish(&mut case);
+        case.forward("retire_login").await.unwrap();
+    }
+    assert_eq!(case.login.slot, Slot::A);
+    let mut control = bench.host.control("postgres").await.unwrap();
+    let kept: i64 = sqlx::query_scalar(
+        "SELECT count(*) FROM pg_db_role_setting s JOIN pg_roles r ON r.oid = s.setrole WHERE r.rolname = $1",
+    )
+    .bind(Ident::role(&case.tenant.id, RoleSuffix::A).as_str())
+    .fetch_one(&mut control)
+    .await
+    .unwrap();
+    assert_eq!(kept, 0);
+}
+
+/// Comes back with the former password as fast as it can, and holds its own row each time.
+async fn hold_on(case: Arc<(TestTenant, Login)>, stop: Arc<AtomicBool>, held: Arc<AtomicU64>) {
+    while !stop.load(Ordering::SeqCst) {
+        let (case, former) = &*case;
+        let Ok(mut session) = log_in(case, former).await else {
+            continue;
+        };
+        let mut say = async |said: &'static str| sqlx::query(said).execute(&mut session).await.is_ok();
+        if say("BEGIN").await && say("ALTER ROLE CURRENT_USER SET work_mem = '5MB'").await {
+            held.fetch_add(1, Ordering::SeqCst);
+            say("SELECT pg_sleep(3600)").await;
+        }
+    }
+}
+
+/// The former login is retired whatever these do about it; then they are told to stop.
+async fn retires_all_the_same(
+    bench: &TestInstance,
+    shared: &(TestTenant, Login),
+    stop: &AtomicBool,
+    against: Vec<tokio::task::JoinHandle<()>>,
+) {
+    let (case, former) = shared;
+    let retired = tokio::time::timeout(PATIENCE, case.forward("retire_login")).await;
+    retired.expect("it was held up for ever").unwrap();
+    assert!(!lets_in(case, former).await && lets_in(case, &case.login).await);
+    assert_eq!(usable(&bench.host, case).await, [Slot::B]);
+    stop.store(true, Ordering::SeqCst);
+    for one in against {
+        one.await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_that_holds_its_own_row_and_comes_back_cannot_stop_it() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    let former = prepare(&mut case).await;
+    publish(&mut case);
+    let mut sleeper = log_in(&case, &former).await.unwrap();
+    let mut transaction = sleeper.begin().await.unwrap();
+    sqlx::query("ALTER ROLE CURRENT_USER PASSWORD 'mine'")
+        .execute(&mut *transaction)
+        .await
+        .unwrap();
+
+    let (stop, held) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let shared = Arc::new((case, former));
+    let holders: Vec<_> = (0..3)
+        .map(|_| tokio::spawn(hold_on(shared.clone(), stop.clone(), held.clone())))
+        .collect();
+    retires_all_the_same(&bench, &shared, &stop, holders).await;
+}
+
+/// Waits for so many seconds past the password and the look at the login, nowhere to be seen.
+fn haltingly(bench: &TestInstance, case: &TestTenant, login: &Login, seconds: u32) -> PgConnectOptions {
+    PgConnectOptions::new_without_pgpass()
+        .host("127.0.0.1")
+        .port(bench.settings.port)
+        .username(Ident::role(&case.tenant.id, login.slot.ending()).as_str())
+        .password(&login.password)
+        .database(case.tenant.id.as_str())
+        .options([("post_auth_delay", seconds)])
+        .ssl_mode(PgSslMode::VerifyFull)
+        .ssl_root_cert(&bench.settings.tls.ca)
+}
+
+/// Somebody who has shown the password, and comes in when the wait is over, or whenever PostgreSQL is told to read its rules
+/// again: how many answers it got before its end.
+async fn behind_the_password(
+    bench: &TestInstance,
+    case: &TestTenant,
+    login: &Login,
+) -> tokio::task::JoinHandle<u64> {
+    let options = haltingly(bench, case, login, 600);
+    let waiting = tokio::spawn(async move {
+        let Ok(mut session) = options.connect().await else {
+            return 0;
+        };
+        let mut answers = 0;
+        while sqlx::query("SELECT 1").execute(&mut session).await.is_ok() {
+            answers += 1;
+        }
+        answers
+    });
+    let mut control = bench.host.control("postgres").await.unwrap();
+    let starting = "SELECT count(*) FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_database'::regclass \
+                    AND objid = (SELECT oid FROM pg_database WHERE datname = $1)";
+    loop {
+        let there: i64 = sqlx::query_scalar(starting)
+            .bind(case.tenant.id.as_str())
+            .fetch_one(&mut control)
+            .await
+            .unwrap();
+        if there > 0 {
+            return waiting;
+        }
+        assert!(!waiting.is_finished(), "it does not wait");
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_waits_behind_the_password_does_not_come_in_later() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    let former = prepare(&mut case).await;
+    publish(&mut case);
+    for (login, step) in [(&former, "retire_login"), (&case.login, "close_doors")] {
+        let waiting = behind_the_password(&bench, &case, login).await;
+        case.forward(step).await.unwrap();
+        let ended = tokio::time::timeout(PATIENCE, waiting).await;
+        let answers = ended.expect("it is inside, or waits still").unwrap();
+        assert!(
+            step != "retire_login" || answers == 0,
+            "its password was good still"
+        );
+    }
+    case.undo_all().await;
+}
+
+/// Comes in slowly, over and over. None of its sessions may be ended.
+async fn keep_coming(options: PgConnectOptions, after: Duration, stop: Arc<AtomicBool>) {
+    tokio::time::sleep(after).await;
+    while !stop.load(Ordering::SeqCst) {
+        let mut session = options.connect().await.unwrap();
+        sqlx::query("SELECT 1").execute(&mut session).await.unwrap();
+        session.close().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_that_keeps_coming_stops_nothing_and_none_who_may_come_is_ended() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    // For those who come, those who are just leaving, and the agent.
+    case.tenant.connection_limit = 10;
+    let former = prepare(&mut case).await;
+    publish(&mut case);
+    let stop = Arc::new(AtomicBool::new(false));
+    // One after the other: at every moment somebody is coming in.
+    let coming: Vec<_> = [0, 400, 800]
+        .map(|after| {
+            let options = haltingly(&bench, &case, &case.login, 1);
+            tokio::spawn(keep_coming(options, Duration::from_millis(after), stop.clone()))
+        })
+        .into();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for step in ["retire_login", "change_doors"] {
+        let done = tokio::time::timeout(PATIENCE, case.forward(step)).await;
+        done.expect("it was held up for ever").unwrap();
+    }
+    assert!(!lets_in(&case, &former).await);
+    stop.store(true, Ordering::SeqCst);
+    for one in coming {
+        one.await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_what_has_leaked_goes_before_its_successor_was_tried() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    let former = prepare(&mut case).await;
+    publish(&mut case);
+    let database = Ident::of(&case.tenant.id).quoted();
+    let let_in = async |anybody: bool| {
+        let set = format!("ALTER DATABASE {database} ALLOW_CONNECTIONS {anybody}");
+        bench.host.alone(set).await.unwrap();
+    };
+    let mut inside = log_in(&case, &former).await.unwrap();
+    let_in(false).await;
+
+    let given = bench.host.logins();
+    case.forward("retire_login").await.unwrap_err();
+    assert_eq!(usable(&bench.host, &case).await, [Slot::A, Slot::B]);
+    assert_eq!(bench.host.logins(), given, "it got another password for nothing");
+    sqlx::query("SELECT 1").execute(&mut inside).await.unwrap();
+
+    let leaked = Context {
+        leaked: true,
+        ..case.context()
+    };
+    forward("retire_login", &leaked).await.unwrap_err();
+    assert_eq!(usable(&bench.host, &case).await, [Slot::B]);
+    assert!(sqlx::query("SELECT 1").execute(&mut inside).await.is_err());
+    let_in(true).await;
+    forward("retire_login", &leaked).await.unwrap();
+    assert!(lets_in(&case, &case.login).await && !lets_in(&case, &former).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_without_a_free_seat_is_let_be_and_the_former_one_goes() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    let former = prepare(&mut case).await;
+    publish(&mut case);
+    let mut seats = Vec::new();
+    while let Ok(seat) = log_in(&case, &case.login).await {
+        seats.push(seat);
+    }
+    assert_eq!(seats.len(), case.tenant.connection_limit as usize);
+    case.forward("retire_login").await.unwrap();
+    for seat in &mut seats {
+        sqlx::query("SELECT 1").execute(seat).await.unwrap();
+    }
+    assert!(!lets_in(&case, &former).await);
+    assert_eq!(usable(&bench.host, &case).await, [Slot::B]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_password_that_its_holder_has_altered_is_given_again_and_who_serves_goes_on() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    let former = prepare(&mut case).await;
+    publish(&mut case);
+    let mut serves = log_in(&case, &case.login).await.unwrap();
+    let mut alters = log_in(&case, &case.login).await.unwrap();
+    let mine = "ALTER ROLE CURRENT_USER PASSWORD 'mine'";
+    // The second one is not over, and holds the row.
+    for said in [mine, "BEGIN", mine] {
+        sqlx::query(said).execute(&mut alters).await.unwrap();
+    }
+    assert!(!lets_in(&case, &case.login).await);
+    case.forward("retire_login").await.unwrap();
+    assert!(lets_in(&case, &case.login).await && !lets_in(&case, &former).await);
+    sqlx::query("SELECT 1").execute(&mut serves).await.unwrap();
+    assert!(sqlx::query("SELECT 1").execute(&mut alters).await.is_err());
+    case.forward("audit").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_password_that_was_written_down_and_never_set_is_set_by_the_next_try() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    prepare(&mut case).await;
+    for step in ["prepare_login", "retire_login"] {
+        // As far as an agent came that was killed between the two.
+        let (slot, password) = (case.login.slot, &case.login.password);
+        bench
+            .host
+            .want_login(&case.tenant.id, slot.ending(), &verifier(password))
+            .unwrap();
+        let found = case.forward("audit").await.unwrap_err();
+        assert!(found.to_string().starts_with("F11"), "{found}");
+        case.forward(step).await.unwrap();
+        case.forward("audit").await.unwrap();
+        assert!(lets_in(&case, &case.login).await);
+        if step == "prepare_login" {
+            publish(&mut case);
+        }
+    }
+}
+
+/// Alters its own password in commands of their own, as fast as it can.
+async fn alter_on(shared: Arc<(TestTenant, Login)>, to: String, stop: Arc<AtomicBool>) {
+    let (case, login) = &*shared;
+    let set = format!("ALTER ROLE CURRENT_USER PASSWORD '{to}'");
+    let goes_on = || !stop.load(Ordering::SeqCst);
+    while goes_on() {
+        let Ok(mut session) = log_in(case, login).await else {
+            continue;
+        };
+        while goes_on()
+            && sqlx::query("ALTER ROLE CURRENT_USER SET work_mem = '5MB'")
+                .execute(&mut session)
+                .await
+                .is_ok()
+            && sqlx::raw_sql(AssertSqlSafe(set.clone()))
+                .execute(&mut session)
+                .await
+                .is_ok()
+        {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_that_alters_its_own_row_all_the_time_cannot_stop_it() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    let former = prepare(&mut case).await;
+    publish(&mut case);
+    let same = former.password.to_string();
+    let (stop, shared) = (Arc::new(AtomicBool::new(false)), Arc::new((case, former)));
+    let alterers: Vec<_> = (0..3)
+        .map(|_| tokio::spawn(alter_on(shared.clone(), same.clone(), stop.clone())))
+        .collect();
+    retires_all_the_same(&bench, &shared, &stop, alterers).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_in_use_that_alters_its_own_password_all_the_time_keeps_no_former_one() {
+    let bench = TestInstance::new().await;
+    let mut case = onboarded(&bench).await;
+    let former = prepare(&mut case).await;
+    publish(&mut case);
+    let in_use = Login {
+        slot: case.login.slot,
+        password: case.login.password.clone(),
+    };
+    let (stop, shared) = (Arc::new(AtomicBool::new(false)), Arc::new((case, in_use)));
+    let alters = tokio::spawn(alter_on(shared.clone(), "mine".to_owned(), stop.clone()));
+    let (case, in_use) = &*shared;
+    while lets_in(case, in_use).await {}
+    let retired = tokio::time::timeout(PATIENCE, case.forward("retire_login")).await;
+    retired.expect("it was held up for ever").unwrap();
+    assert!(!lets_in(case, &former).await);
+    assert_eq!(usable(&bench.host, case).await, [Slot::B]);
+
+    // Left in peace it has what it was given.
+    stop.store(true, Ordering::SeqCst);
+    alters.await.unwrap();
+    case.forward("retire_login").await.unwrap();
+    assert!(lets_in(case, in_use).await);
+}

@@ -1,0 +1,357 @@
+//! A full disk and a hung step: each is reported in time, and work resumes when the fault clears.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::executor::StepExecutor;
+use reeve_agent::executor::fence::Fence;
+use reeve_agent::executor::journal::Journal;
+use reeve_proto::v1::step_key::Direction;
+use reeve_proto::v1::step_report::Outcome as Reported;
+use reeve_proto::v1::{StepOrder, StepReport};
+use sqlx::{Connection, PgConnection};
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+use crate::fixture::{self, FORWARD, FixedCredential, TestInstance, TestTenant, allowed, order};
+
+/// A file system in memory, small enough to be filled; it ends with this value. It takes root.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    fn at(folder: PathBuf) -> SmallDisk {
+        std::fs::create_dir_all(&folder).unwrap();
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", "size=192m,mode=0755", "tmpfs"])
+            .arg(&folder)
+            .status();
+        assert!(mounted.unwrap().success(), "mounting takes root");
+        SmallDisk(folder)
+    }
+
+    /// Until nothing more goes in.
+    fn fill(&self) {
+        let mut file = File::create(self.0.join("filler")).unwrap();
+        while file.write_all(&[7; 64 << 10]).is_ok() {}
+    }
+
+    fn clear(&self) {
+        std::fs::remove_file(self.0.join("filler")).unwrap();
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // What still uses it is gone soon, too.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_is_said_and_nothing_is_lost_or_left() {
+    let folder = tempfile::tempdir().unwrap();
+    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+    std::fs::set_permissions(folder.path(), mode).unwrap();
+    let disk = SmallDisk::at(folder.path().join("disk"));
+    let bench = TestInstance::with_data_in(disk.0.join("pg")).await;
+    let (served, late) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
+    for step in FORWARD {
+        served.forward(step).await.unwrap();
+    }
+    late.forward("create_roles").await.unwrap();
+
+    disk.fill();
+    for _ in 0..2 {
+        let error = late.forward("create_database").await.unwrap_err();
+        assert!(!error.is_permanent(), "it passes: {error}");
+        // Without room for its log PostgreSQL stops altogether; it is started again by the agent, each second.
+        let code = error.code().to_owned();
+        assert!(
+            code.starts_with("53")
+                || code.starts_with("57")
+                || code.starts_with("58")
+                || code == "CONNECTION",
+            "{code}: {error}"
+        );
+    }
+    disk.clear();
+    bench.host.ensure_running().await.unwrap();
+    for step in FORWARD {
+        late.forward(step).await.unwrap();
+    }
+    served.forward("probe").await.unwrap();
+
+    // Nor can anything be taken away while there is no room; afterwards it can, and nothing is left.
+    disk.fill();
+    // It may work: then it is done already.
+    let _ = reeve_agent::steps::undo("create_database", &late.context()).await;
+    disk.clear();
+    bench.host.ensure_running().await.unwrap();
+    late.undo_all().await;
+    served.forward("probe").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_step_that_hangs_ends_with_its_time_says_so_and_leaves_no_session_behind() {
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr");
+    for step in FORWARD {
+        case.forward(step).await.unwrap();
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let performer = performer(&bench, &case, folder.path());
+    let holder = hold_up(&bench, &case).await;
+    let limit = Duration::from_secs(2);
+    let began = Instant::now();
+    let hung: StepReport = performer
+        .perform(&order(&case, (3, "migrate"), 1, limit))
+        .await
+        .unwrap();
+    assert!(began.elapsed() >= limit, "it had its time");
+    assert_eq!(hung.outcome(), Reported::Retry, "{hung:?}");
+    assert_eq!(hung.code, "TIMEOUT");
+    assert_eq!(hung.error, "not done within 2 s");
+    // Asked again, the journal answers: it is not done twice.
+    let again = performer
+        .perform(&order(&case, (3, "migrate"), 1, limit))
+        .await
+        .unwrap();
+    assert_eq!(again, hung);
+
+    holder.close().await.unwrap();
+    let done = performer
+        .perform(&order(&case, (3, "migrate"), 2, limit * 30))
+        .await
+        .unwrap();
+    assert_eq!(done.outcome(), Reported::AlreadyTrue, "{done:?}");
+    assert_eq!(migrating(&bench).await, 0, "the session of the try that hung");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_step_that_hangs_is_given_up_once_its_operation_turns_back() {
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr");
+    for step in FORWARD {
+        case.forward(step).await.unwrap();
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let performer = performer(&bench, &case, folder.path());
+    let _holder = hold_up(&bench, &case).await;
+    let hangs = order(&case, (3, "migrate"), 1, Duration::from_secs(600));
+    let mut back = order(&case, (2, "open_doors"), 1, Duration::from_secs(60));
+    back.key.as_mut().unwrap().direction = Direction::Undo.into();
+
+    let turns_back = async {
+        while migrating(&bench).await == 0 {}
+        performer.perform(&back).await.unwrap()
+    };
+    let both = async { tokio::join!(performer.perform(&hangs), turns_back) };
+    let both = tokio::time::timeout(Duration::from_secs(60), both).await;
+    let (hung, undone) = both.expect("what hung was waited for");
+    let hung = hung.unwrap();
+    assert_eq!(
+        (hung.outcome(), hung.code.as_str()),
+        (Reported::Retry, "OVERTAKEN"),
+        "{hung:?}"
+    );
+    assert_eq!(undone.outcome(), Reported::Done, "{undone:?}");
+    assert_eq!(migrating(&bench).await, 0, "the session of the try that hung");
+}
+
+/// Changes its own role in a transaction that does not end, whether anybody listens or not.
+const STUCK: &str = "SET client_connection_check_interval = 0; SET ROLE NONE; \
+    DO $$ BEGIN ALTER ROLE CURRENT_USER PASSWORD 'mine'; END $$; SELECT pg_sleep(3600);";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_hangs_and_holds_its_own_roles_row_does_not_stop_the_next_try() {
+    let bench = TestInstance::new().await;
+    let mut case = TestTenant::new(&bench, "ehr").with_files(&bench, "own", &[("V001__x.sql", STUCK)]);
+    for step in ["create_roles", "create_database", "open_doors"] {
+        case.forward(step).await.unwrap();
+    }
+    tokio::select! {
+        ended = case.forward("migrate") => panic!("it does not hang: {ended:?}"),
+        () = async { while sleeping(&bench).await == 0 {} } => {}
+    }
+    assert_eq!(sleeping(&bench).await, 1, "it ended with the try");
+    case = case.with_files(&bench, "own", &[("V001__x.sql", "CREATE TABLE a ();")]);
+    case.forward("migrate").await.unwrap();
+    assert_eq!(sleeping(&bench).await, 0);
+}
+
+/// Sessions that do nothing for as long as they said.
+async fn sleeping(bench: &TestInstance) -> i64 {
+    let mut session = bench.host.control("postgres").await.unwrap();
+    sqlx::query_scalar("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+        .fetch_one(&mut session)
+        .await
+        .unwrap()
+}
+
+/// What carries orders out, and keeps what it knows in this folder.
+fn performer(bench: &TestInstance, case: &TestTenant, folder: &Path) -> Arc<StepExecutor> {
+    let given = FixedCredential(Login {
+        slot: Slot::A,
+        password: Zeroizing::new(case.login.password.to_string()),
+    });
+    Arc::new(StepExecutor::new(
+        bench.host.clone(),
+        Journal::open(folder).unwrap(),
+        Fence::open(folder).unwrap(),
+        case.schemas.clone(),
+        Arc::new(given),
+        allowed(),
+    ))
+}
+
+/// Has every migration of the tenant's wait for as long as this session lasts.
+async fn hold_up(bench: &TestInstance, case: &TestTenant) -> PgConnection {
+    let mut holder = bench.host.control(case.tenant.id.as_str()).await.unwrap();
+    sqlx::raw_sql("BEGIN; LOCK TABLE _reeve.schema_migrations")
+        .execute(&mut holder)
+        .await
+        .unwrap();
+    holder
+}
+
+/// Sessions that run files of a tenant's.
+async fn migrating(bench: &TestInstance) -> i64 {
+    let mut session = bench.host.control("postgres").await.unwrap();
+    sqlx::query_scalar("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'reeve-migrate'")
+        .fetch_one(&mut session)
+        .await
+        .unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outcome_that_the_agents_own_disk_does_not_take_is_never_said_to_be_done() {
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr");
+    let folder = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::at(folder.path().join("disk"));
+    let performer = performer(&bench, &case, &disk.0);
+    let limit = Duration::from_secs(3);
+    let ask = |step, attempt| {
+        let (performer, order) = (performer.clone(), order(&case, step, attempt, limit));
+        async move { performer.perform(&order).await.unwrap() }
+    };
+    // Not even that there is a new epoch can be kept: nothing is done.
+    disk.fill();
+    let refused = ask((0, "create_roles"), 1).await;
+    assert_eq!(
+        (refused.outcome(), refused.code.as_str()),
+        (Reported::Retry, "AGENT_DISK"),
+        "{refused:?}"
+    );
+    assert!(
+        refused.error.contains("the new epoch") && refused.error.contains("No space"),
+        "{refused:?}"
+    );
+    assert_eq!(
+        roles_of(&bench, &case).await,
+        0,
+        "an order was obeyed before its epoch was kept"
+    );
+
+    disk.clear();
+    let done = ask((0, "create_roles"), 2).await;
+    assert_eq!(done.outcome(), Reported::Done, "{done:?}");
+    assert!(roles_of(&bench, &case).await > 0);
+    disk.fill();
+    let lost = ask((1, "create_database"), 1).await;
+    assert_eq!(
+        (lost.outcome(), lost.code.as_str()),
+        (Reported::Retry, "AGENT_DISK"),
+        "{lost:?}"
+    );
+    assert!(lost.error.contains("the outcome"), "{lost:?}");
+    let told = ask((0, "create_roles"), 2).await;
+    assert_eq!(told, done, "what was kept before is known");
+
+    // Room again before the time is over: it costs no try. It was done before, and is not done twice.
+    let waits = tokio::spawn(ask((1, "create_database"), 2));
+    disk.clear();
+    let found = waits.await.unwrap();
+    assert_eq!(found.outcome(), Reported::AlreadyTrue, "{found:?}");
+    let reopened = Journal::open(&disk.0).unwrap();
+    assert_eq!(
+        reopened.recall(found.key.as_ref().unwrap()),
+        Some(found),
+        "what was said is on disk"
+    );
+}
+
+async fn roles_of(bench: &TestInstance, case: &TestTenant) -> i64 {
+    let mut session = bench.host.control("postgres").await.unwrap();
+    let roles = sqlx::query_scalar("SELECT count(*) FROM pg_roles WHERE rolname LIKE $1 || '%'");
+    let roles = roles.bind(case.tenant.id.to_string());
+    roles.fetch_one(&mut session).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
+    let bench = TestInstance::set(|settings| settings.max_connections = 20).await;
+    let case = TestTenant::new(&bench, "ehr");
+    let folder = tempfile::tempdir().unwrap();
+    let performer = performer(&bench, &case, folder.path());
+    let (roles, database) = ((0, "create_roles"), (1, "create_database"));
+    fixture::quit(&bench.settings.data_dir);
+    while bench.host.is_up().await {}
+    let away = "PostgreSQL does not answer: its log says why";
+    is_waited_for_in_vain(&performer, &case, roles, ("CONNECTION", away)).await;
+
+    // Back within the time it costs no try.
+    let waits = tokio::spawn(try_again(performer.clone(), order(&case, roles, 2, MINUTE)));
+    bench.host.ensure_running().await.unwrap();
+    let done = waits.await.unwrap();
+    assert_eq!(done.outcome(), Reported::Done, "{done:?}");
+    assert_eq!(done.proof[0], format!("attempt 1 failed: {away}"));
+    assert_eq!(roles_of(&bench, &case).await, 5);
+
+    // The same when every seat is taken, the agent's own among them.
+    let mut seats = vec![bench.host.control("postgres").await.unwrap()];
+    let kept = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pid FROM pg_lock_status()%'";
+    let mut wardens = 0_i64;
+    while seats.len() as i64 + wardens < 20 {
+        seats.extend(bench.host.control("postgres").await);
+        wardens = sqlx::query_scalar(kept).fetch_one(&mut seats[0]).await.unwrap();
+    }
+    let full = "PostgreSQL has no free connection: close some, or raise the limit (SQLSTATE 53300)";
+    is_waited_for_in_vain(&performer, &case, database, ("53300", full)).await;
+    let waits = tokio::spawn(try_again(performer.clone(), order(&case, database, 2, MINUTE)));
+    drop(seats);
+    let done = waits.await.unwrap();
+    assert_eq!(done.outcome(), Reported::Done, "{done:?}");
+    assert_eq!(done.proof[0], format!("attempt 1 failed: {full}"));
+}
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+async fn try_again(performer: Arc<StepExecutor>, order: StepOrder) -> StepReport {
+    performer.perform(&order).await.unwrap()
+}
+
+/// A first try ends within its time, and says why.
+async fn is_waited_for_in_vain(
+    performer: &StepExecutor,
+    case: &TestTenant,
+    step: (u32, &str),
+    why: (&str, &str),
+) {
+    let (limit, began) = (Duration::from_secs(3), Instant::now());
+    let refused = performer.perform(&order(case, step, 1, limit)).await.unwrap();
+    assert_eq!(
+        (refused.outcome(), refused.code.as_str(), refused.error.as_str()),
+        (Reported::Retry, why.0, why.1)
+    );
+    let took = began.elapsed();
+    assert!(
+        limit / 2 < took && took < limit,
+        "{took:?}: it has the step's time, and no more"
+    );
+}

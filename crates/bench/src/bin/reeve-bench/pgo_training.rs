@@ -1,0 +1,56 @@
+//! Runs every load briefly against an instrumented registry, for profile-guided optimization.
+//!
+//! `scripts/release-pgo.sh` calls it. It measures nothing and needs no etcd.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use reeve_load::resolve::Level;
+use reeve_load::tally::Tally;
+use reeve_load::{empty, resolve, watch, write};
+
+use crate::plan::{CONNECTIONS, Plan, WATCHERS, watcher_connections};
+use crate::registry::Registry;
+use crate::say;
+
+/// One at a time takes other ways than many do.
+const WRITING: [usize; 3] = [1, 16, 256];
+/// Of all tenants.
+const LISTINGS: usize = 100;
+
+pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
+    let registry = Registry::start(program.to_owned(), plan.tenants).await?;
+    say(&format!("trained: {} onboardings", plan.tenants));
+    let channels = registry.target().await?.channels(CONNECTIONS)?;
+    // The yardstick, too: what is not trained is built to be small, and would flatter all that stands beside it.
+    told("empty calls", &empty::measure(&channels, &plan.reading()).await)?;
+    for level in [Level::Bounded, Level::Linearizable] {
+        let resolved = resolve::measure(&channels, registry.claims.clone(), level, &plan.reading()).await;
+        told(&format!("{} resolves", level.word()), &resolved)?;
+    }
+    for in_flight in WRITING {
+        let writer = registry.target_as(&format!("writer-{in_flight}")).await?;
+        let (channels, load) = (writer.channels(CONNECTIONS)?, plan.writing(in_flight));
+        let written = write::measure(&channels, registry.changes.clone(), &load).await;
+        told(&format!("writes, {in_flight} in flight"), &written)?;
+    }
+    let lister = registry.target().await?;
+    for _ in 0..LISTINGS {
+        lister.tenants().await?;
+    }
+    say(&format!("trained: {LISTINGS} listings"));
+    let watcher = registry.target_as("watcher").await?;
+    let channels = watcher.channels(watcher_connections(WATCHERS[0]))?;
+    let watched = watch::measure(&channels, registry.tenants.clone(), &plan.watching(WATCHERS[0])).await?;
+    told("changes that watchers heard", &watched.heard)?;
+    registry.restart_each().await?;
+    say("trained: a restart of each node");
+    // A process writes its counts when it ends in order.
+    registry.shutdown().await
+}
+
+fn told(what: &str, tally: &Tally) -> Result<()> {
+    ensure!(tally.count() > 0, "no {what}: {:?}", tally.errors());
+    say(&format!("trained: {} {what}", tally.count()));
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! Asks the user to retype a name before a destructive or far-reaching change.
+//!
+//! The registry compares the name, so callers that do not use this program must confirm too.
+
+use std::io::{self, BufRead, IsTerminal, Write};
+
+use super::dry_run::DryRunArgs;
+use crate::failure::Failure;
+
+/// What is at stake.
+pub struct Confirmation<'a> {
+    /// What must be typed.
+    pub word: &'a str,
+    /// What did not happen when it is not: "cho-ray was not deleted".
+    pub stays: String,
+    /// Told to whoever types: "this destroys all data of cho-ray".
+    pub warning: String,
+}
+
+/// What was given by flag, or else what a person at a terminal types. Who only tries there types it when it is meant.
+pub fn confirmed(given: Option<String>, stake: &Confirmation, trial: DryRunArgs) -> Result<String, Failure> {
+    match given {
+        Some(given) => Ok(given),
+        None if trial.dry_run && io::stdin().is_terminal() => Ok(stake.word.to_owned()),
+        None => typed(stake),
+    }
+}
+
+fn typed(stake: &Confirmation) -> Result<String, Failure> {
+    let Confirmation { word, stays, warning } = stake;
+    if !io::stdin().is_terminal() {
+        let failure = Failure::usage(stays, format!("{warning}, and nobody is there to confirm it"));
+        return Err(failure.fix(format!("add --confirm {word}")));
+    }
+    let unheard = |error: io::Error| Failure::error(stays, error.to_string());
+    let mut err = io::stderr().lock();
+    write!(err, "{warning}. Type {word} to go on: ").map_err(unheard)?;
+    err.flush().map_err(unheard)?;
+    let mut line = String::new();
+    io::stdin().lock().read_line(&mut line).map_err(unheard)?;
+    match line.trim() {
+        typed if typed == *word => Ok(typed.to_owned()),
+        _ => Err(Failure::usage(stays, format!("what you typed is not {word}"))),
+    }
+}

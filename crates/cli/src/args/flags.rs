@@ -1,0 +1,116 @@
+//! Normalises argument values, and makes errors name the flag instead of the API field.
+
+use std::any::TypeId;
+use std::convert::Infallible;
+
+use clap::{Arg, ArgMatches, Command};
+
+use crate::failure::Failure;
+
+/// Arguments whose valid values are all lower case.
+const LOWER_CASE: [&str; 14] = [
+    "admin",
+    "alert",
+    "allow_region",
+    "channel",
+    "confirm",
+    "group",
+    "operation",
+    "principal",
+    "region",
+    "regions",
+    "shard",
+    "slug",
+    "tenant",
+    "tenants",
+];
+/// Commands whose `name` is such an argument. Elsewhere it names a context, where case matters.
+const LOWER_CASE_NAME: [&str; 3] = ["create", "init", "join-token"];
+
+/// Fields of the API, and the arguments that fill them. Other fields are matched by the last part of their name.
+const ARGUMENTS: [(&str, &[&str]); 11] = [
+    ("region_policy", &["region", "allow_region"]),
+    ("region_policy.home", &["region"]),
+    ("region_policy.allowed", &["allow_region"]),
+    ("claims", &["domain", "header", "subject"]),
+    ("tenant.claims", &["add_domain", "add_header", "add_subject"]),
+    ("schema.target_version", &["schema_version"]),
+    ("allowlist_cidrs", &["allow", "cidrs"]),
+    ("labels", &["label"]),
+    ("tenant.labels", &["label"]),
+    ("settings", &["setting"]),
+    ("tenant.settings", &["setting"]),
+];
+
+/// Makes a command and all below it ignore case in names and choices, and spaces in lists.
+pub fn forgiving(command: Command) -> Command {
+    let has_lower_case_name = LOWER_CASE_NAME.contains(&command.get_name());
+    let command = command.mut_args(|arg| {
+        let id = arg.get_id().as_str();
+        let is_lower_case = LOWER_CASE.contains(&id) || id == "name" && has_lower_case_name;
+        let is_text = arg.get_value_parser().type_id() == TypeId::of::<String>();
+        if arg.get_action().takes_values() && !arg.get_possible_values().is_empty() {
+            arg.ignore_case(true)
+        } else if is_text && is_lower_case {
+            arg.value_parser(|text: &str| Ok::<_, Infallible>(lower_case(text.trim())))
+        } else if is_text && arg.get_value_delimiter().is_some() {
+            arg.value_parser(|text: &str| Ok::<_, Infallible>(text.trim().to_owned()))
+        } else {
+            arg
+        }
+    });
+    command.mut_subcommands(forgiving)
+}
+
+/// A tenant may be named by a header or a subject, whose case matters.
+fn lower_case(text: &str) -> String {
+    match text.starts_with("header:") || text.starts_with("subject:") {
+        true => text.to_owned(),
+        false => text.to_ascii_lowercase(),
+    }
+}
+
+/// Replaces the API's field in a refusal by the argument that filled it.
+pub fn name_in(failure: &mut Failure, root: &Command, matches: &ArgMatches) {
+    let Some(field) = failure.field.clone() else {
+        return;
+    };
+    let (mut command, mut matches) = (root, matches);
+    while let Some((name, below)) = matches.subcommand() {
+        let Some(subcommand) = command.find_subcommand(name) else {
+            return;
+        };
+        (command, matches) = (subcommand, below);
+    }
+    let path = field.split('[').next().unwrap_or_default();
+    let is_within = |known: &str| path == known || known.ends_with("settings") && path.starts_with(known);
+    let known = ARGUMENTS.iter().find(|(known, _)| is_within(known));
+    let last = [path.rsplit('.').next().unwrap_or_default()];
+    let ids = known.map_or(&last[..], |(_, ids)| ids);
+    let arguments = command
+        .get_arguments()
+        .chain(root.get_arguments().filter(|arg| arg.is_global_set()));
+    let mut candidates: Vec<&Arg> = arguments
+        .filter(|arg| ids.contains(&arg.get_id().as_str()))
+        .collect();
+    candidates.retain(|arg| matches.value_source(arg.get_id().as_str()).is_some());
+    let name = |arg: &&Arg| {
+        arg.get_long()
+            .map_or_else(|| arg.get_id().to_string(), |long| format!("--{long}"))
+    };
+    let names = candidates.iter().map(name).collect::<Vec<_>>().join(" or ");
+    if names.is_empty() {
+        return;
+    }
+    // Keep which setting it was.
+    let names = match path.split_once("settings.") {
+        Some((_, setting)) => format!("{names} {setting}"),
+        None => names,
+    };
+    for text in [&mut failure.what, &mut failure.why] {
+        if let Some(rest) = text.strip_prefix(&format!("{field}: ")) {
+            *text = format!("{names}: {rest}");
+        }
+    }
+    failure.field = Some(names.into());
+}

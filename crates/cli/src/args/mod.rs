@@ -1,0 +1,7 @@
+//! Options and argument parsers that several commands share.
+
+pub(crate) mod claim;
+pub(crate) mod confirm;
+pub(crate) mod dry_run;
+pub(crate) mod flags;
+pub(crate) mod scheduling;

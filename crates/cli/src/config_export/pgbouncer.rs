@@ -1,0 +1,56 @@
+//! Renders the PgBouncer settings that `pgbouncer.ini` reads through `%include`.
+
+use std::path::Path;
+
+use super::{FileFormat, ServingTenant, UnsupportedValue};
+
+/// pgbouncer's own database, of which there is no other.
+const RESERVED: &str = "pgbouncer";
+
+const FIRST_LINE: &str =
+    ";; Written by `reeve pgbouncer-ini`, and written anew when anything changes. For [pgbouncer]:\n";
+
+/// A section of databases.
+pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
+
+/// A second [pgbouncer] section would reset the first, so TLS and authentication must be set in pgbouncer's own file.
+fn head(ca: &Path) -> String {
+    format!(
+        "{FIRST_LINE};; server_tls_sslmode = verify-full\n;; server_tls_ca_file = {}\n\
+         ;; auth_type = hba\n;; auth_hba_file = {}\n\n[databases]\n",
+        ca.display(),
+        ca.with_extension("hba").display(),
+    )
+}
+
+/// Every line must be one that `head` or `entry` writes.
+fn is_ours(text: &str) -> bool {
+    let is_line = |line: &str| {
+        let is_entry = line.contains(" = host='") && line.contains(" dbname='t_") && line.ends_with('\'');
+        let is_hint = line.starts_with(";; server_tls_") || line.starts_with(";; auth_");
+        is_entry || is_hint || matches!(line, "" | "[databases]")
+    };
+    text.strip_prefix(FIRST_LINE)
+        .is_some_and(|rest| rest.lines().all(is_line))
+}
+
+fn entry(one: &ServingTenant<'_>, _: &Path) -> Result<String, UnsupportedValue> {
+    let (write, of) = (one.write, one.resolution);
+    let quoted = |what, value: &str| {
+        let is_plain = !value.is_empty() && !value.contains(char::is_control);
+        let quoted = || format!("'{}'", value.replace('\'', "''"));
+        is_plain.then(quoted).ok_or(UnsupportedValue(what))
+    };
+    if of.slug == RESERVED {
+        return Err(UnsupportedValue("slug"));
+    }
+    Ok(format!(
+        "{} = host={} port={} dbname={} user={} password={}\n",
+        of.slug,
+        quoted("host", &write.host)?,
+        write.port,
+        quoted("dbname", &of.database)?,
+        quoted("user", &of.role)?,
+        quoted("password", one.password)?,
+    ))
+}

@@ -1,0 +1,15 @@
+//! The printable form of each API resource.
+
+pub mod alert;
+pub mod audit;
+pub mod cluster;
+pub mod group;
+pub mod group_config;
+pub mod health;
+pub mod isolation;
+pub mod operation;
+pub mod principal;
+pub mod region;
+pub mod resolution;
+pub mod secret;
+pub mod tenant;

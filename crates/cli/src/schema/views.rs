@@ -1,0 +1,285 @@
+//! Output of the `reeve schema` commands.
+
+use reeve_client::v1;
+use serde::Serialize;
+
+use crate::output::{Freshness, Page, Show, bytes, col, cut, lines, pairs, table, time, to_the_second, wide};
+
+/// Added versions that a table names; JSON has all.
+const NAMED_MAX: usize = 5;
+
+/// A channel without its files.
+#[derive(Debug, Serialize)]
+pub struct Summary {
+    name: String,
+    /// "pushed", or "folder" for one that only agents have.
+    source: &'static str,
+    layout: String,
+    newest_version: u32,
+    newest_version_name: String,
+    repeatables: u32,
+    seeds: u32,
+    tenants: u32,
+    folder_agents: Vec<String>,
+    revision: u64,
+    push_time: String,
+    pushed_by: String,
+}
+
+impl From<v1::SchemaSummary> for Summary {
+    fn from(wire: v1::SchemaSummary) -> Summary {
+        Summary {
+            name: wire.name,
+            source: if wire.pushed { "pushed" } else { "folder" },
+            layout: wire.layout,
+            newest_version: wire.newest_version,
+            newest_version_name: wire.newest_version_name,
+            repeatables: wire.repeatable_count,
+            seeds: wire.seed_count,
+            tenants: wire.tenant_count,
+            folder_agents: wire.folder_agents,
+            revision: wire.revision,
+            push_time: time(wire.push_time),
+            pushed_by: wire.pushed_by,
+        }
+    }
+}
+
+/// The result of `schema ls`.
+#[derive(Debug, Serialize)]
+pub struct Channels {
+    pub schemas: Vec<Summary>,
+    pub freshness: Freshness,
+}
+
+impl Show for Channels {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.schemas)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.schemas.iter().map(|schema| schema.name.clone()).collect()
+    }
+
+    fn page(&self) -> Page {
+        let head = [
+            col("CHANNEL"),
+            col("SOURCE"),
+            col("LAYOUT"),
+            col("VERSIONS"),
+            cut("NEWEST"),
+            col("TENANTS"),
+            cut("PUSHED"),
+            wide("PUSHED BY"),
+            wide("FOLDER ON"),
+        ];
+        let row = |schema: &Summary| {
+            vec![
+                schema.name.clone(),
+                schema.source.to_owned(),
+                schema.layout.clone(),
+                schema.newest_version.to_string(),
+                schema.newest_version_name.clone(),
+                schema.tenants.to_string(),
+                to_the_second(&schema.push_time),
+                schema.pushed_by.clone(),
+                schema.folder_agents.join(","),
+            ]
+        };
+        table(head, self.schemas.iter().map(row))
+            .or("no schema channels; create one with `reeve schema push CHANNEL DIR`")
+    }
+}
+
+/// The result of `schema push`.
+#[derive(Debug, Serialize)]
+pub struct PushResult {
+    #[serde(flatten)]
+    schema: Summary,
+    pub changed: bool,
+    added_versions: Vec<String>,
+    pub out_of_order_versions: Vec<String>,
+    replaced_versions: u32,
+    updated_down_scripts: u32,
+    repeatables_changed: bool,
+    seeds_changed: bool,
+    /// Compressed.
+    upload_bytes: u64,
+    #[serde(skip)]
+    dry_run: bool,
+}
+
+impl PushResult {
+    pub fn new(wire: v1::PushSchemaResponse, upload_bytes: u64, dry_run: bool) -> PushResult {
+        let out_of_order = wire.added_versions.iter().take(wire.out_of_order_count as usize);
+        PushResult {
+            schema: wire.schema.unwrap_or_default().into(),
+            changed: wire.changed,
+            out_of_order_versions: out_of_order.cloned().collect(),
+            added_versions: wire.added_versions,
+            replaced_versions: wire.replaced_count,
+            updated_down_scripts: wire.down_script_count,
+            repeatables_changed: wire.repeatables_changed,
+            seeds_changed: wire.seeds_changed,
+            upload_bytes,
+            dry_run,
+        }
+    }
+}
+
+impl Show for PushResult {
+    fn page(&self) -> Page {
+        let schema = &self.schema;
+        let added = match self.added_versions.as_slice() {
+            all @ [first, .., last] if all.len() > NAMED_MAX => {
+                format!("{} versions, {first} to {last}", all.len())
+            }
+            few => few.join(", "),
+        };
+        let unless_zero = |count: u64, text: String| if count > 0 { text } else { String::new() };
+        let list = |count: u32, changed: bool| match changed {
+            true => format!("{count} (updated)"),
+            false => unless_zero(count.into(), count.to_string()),
+        };
+        let (replaced, down_scripts) = (self.replaced_versions, self.updated_down_scripts);
+        let details = pairs([
+            ("layout", schema.layout.clone()),
+            ("versions", schema.newest_version.to_string()),
+            ("newest", schema.newest_version_name.clone()),
+            ("added", added),
+            ("replaced", unless_zero(replaced.into(), replaced.to_string())),
+            (
+                "down scripts",
+                unless_zero(down_scripts.into(), format!("{down_scripts} updated")),
+            ),
+            ("repeatables", list(schema.repeatables, self.repeatables_changed)),
+            ("seeds", list(schema.seeds, self.seeds_changed)),
+            ("upload", unless_zero(self.upload_bytes, bytes(self.upload_bytes))),
+        ]);
+        match (self.dry_run, self.changed) {
+            (true, _) => details,
+            (false, true) => details.under(format!("pushed {}", schema.name)),
+            (false, false) => details.under(format!("{} is up to date; nothing was changed", schema.name)),
+        }
+    }
+}
+
+/// One migration of a channel.
+#[derive(Debug, Serialize)]
+pub struct Entry {
+    /// "version", "repeatable" or "seed".
+    kind: &'static str,
+    /// Only versions have one.
+    pub number: Option<u32>,
+    pub name: String,
+    path: String,
+    checksum: String,
+    size_bytes: u64,
+    has_down: bool,
+}
+
+impl Entry {
+    /// A channel's migrations in the order in which they are applied.
+    pub fn all(schema: &v1::SchemaChannel) -> impl Iterator<Item = (Entry, &v1::SchemaMigration)> {
+        let versions = (1..)
+            .zip(&schema.versions)
+            .map(|(number, one)| ("version", Some(number), one));
+        let repeatables = schema.repeatables.iter().map(|one| ("repeatable", None, one));
+        let seeds = schema.seeds.iter().map(|one| ("seed", None, one));
+        versions
+            .chain(repeatables)
+            .chain(seeds)
+            .map(|(kind, number, migration)| {
+                let file = migration.file.clone().unwrap_or_default();
+                let entry = Entry {
+                    kind,
+                    number,
+                    name: migration.name.clone(),
+                    path: file.path,
+                    checksum: file.checksum,
+                    size_bytes: file.size_bytes,
+                    has_down: migration.has_down,
+                };
+                (entry, migration)
+            })
+    }
+}
+
+/// The result of `schema show CHANNEL`.
+#[derive(Debug, Serialize)]
+pub struct Channel {
+    name: String,
+    layout: String,
+    revision: u64,
+    push_time: String,
+    pushed_by: String,
+    migrations: Vec<Entry>,
+}
+
+impl From<&v1::SchemaChannel> for Channel {
+    fn from(wire: &v1::SchemaChannel) -> Channel {
+        Channel {
+            name: wire.name.clone(),
+            layout: wire.layout.clone(),
+            revision: wire.revision,
+            push_time: time(wire.push_time),
+            pushed_by: wire.pushed_by.clone(),
+            migrations: Entry::all(wire).map(|(entry, _)| entry).collect(),
+        }
+    }
+}
+
+impl Show for Channel {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.migrations)
+    }
+
+    fn page(&self) -> Page {
+        let head = [
+            col("VERSION"),
+            col("NAME"),
+            col("SIZE"),
+            col("DOWN"),
+            wide("FILE"),
+            wide("CHECKSUM"),
+        ];
+        let row = |entry: &Entry| {
+            vec![
+                entry
+                    .number
+                    .map_or(entry.kind.to_owned(), |number| number.to_string()),
+                entry.name.clone(),
+                bytes(entry.size_bytes),
+                if entry.has_down { "yes" } else { "no" }.to_owned(),
+                entry.path.clone(),
+                entry.checksum.clone(),
+            ]
+        };
+        pairs([
+            ("channel", self.name.clone()),
+            ("layout", self.layout.clone()),
+            (
+                "pushed",
+                format!("{} by {}", to_the_second(&self.push_time), self.pushed_by),
+            ),
+        ])
+        .and(table(head, self.migrations.iter().map(row)))
+    }
+}
+
+/// The result of `schema show CHANNEL VERSION`.
+#[derive(Debug, Serialize)]
+pub struct Source {
+    pub channel: String,
+    #[serde(flatten)]
+    pub entry: Entry,
+    pub sql: String,
+    /// Set when the down script is a file of its own.
+    pub down_sql: Option<String>,
+}
+
+impl Show for Source {
+    fn page(&self) -> Page {
+        Page::from(self.sql.clone())
+    }
+}

@@ -1,0 +1,42 @@
+//! Renews the certificate that a command used, so that an active user stays enrolled.
+
+use std::time::{Duration, SystemTime};
+
+use reeve_client::grpc::Api;
+use reeve_client::{Credentials, IdentityFiles};
+use reeve_pki::Kind;
+use reeve_pki::ca::CLI_RENEWS_AFTER;
+
+use crate::output::time;
+
+/// The command's result is already printed, and the next command tries again.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// People's certificates from before the CLI renewed them last this long. They are exchanged early.
+const OLD_LIFETIME: Duration = Duration::from_secs(8 * 3_600);
+const OLD_RENEWS_AFTER: Duration = Duration::from_secs(60);
+
+/// Renews if that is due. The error is a warning for the user.
+pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &IdentityFiles) -> Result<(), String> {
+    let expires = credentials.not_after();
+    // Nodes and agents have calls of their own for this.
+    let is_renewable = matches!(credentials.spiffe().kind(), Kind::Person(_) | Kind::Service(_));
+    if !is_renewable || !is_due(credentials.issued(), expires, SystemTime::now()) {
+        return Ok(());
+    }
+    let why = match tokio::time::timeout(TIMEOUT, files.renew(api, credentials)).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the registry did not answer in time".to_owned(),
+    };
+    Err(format!(
+        "warning: your certificate was not renewed and expires at {}: {why}",
+        time(Some(expires.into()))
+    ))
+}
+
+fn is_due(issued: SystemTime, expires: SystemTime, now: SystemTime) -> bool {
+    match expires == issued + OLD_LIFETIME {
+        true => now >= issued + OLD_RENEWS_AFTER,
+        false => now >= issued + CLI_RENEWS_AFTER,
+    }
+}

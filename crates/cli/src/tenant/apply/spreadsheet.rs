@@ -1,0 +1,141 @@
+//! Reads a tenant list from CSV as spreadsheets save it.
+
+use super::column::{Cell, Column, Position, Row, trim};
+use super::problems::Problems;
+
+const DELIMITERS: [u8; 4] = *b",;\t|";
+/// The header is looked for in this many non-empty rows.
+const HEADER_ROWS_MAX: usize = 20;
+/// Appended as a last row. The `csv` crate lets an unclosed quote swallow the rest of a file, and then this is missing.
+const END: &str = "\0";
+
+struct Record {
+    number: u64,
+    cells: Vec<String>,
+}
+
+pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, String> {
+    let (declared, text) = declared_delimiter(text);
+    let text = format!("{text}\n{END}");
+    let delimiters = declared.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
+    // The header is the row, and the delimiter the one, that gives the most known columns.
+    let mut best: Option<(usize, u8, usize)> = None;
+    for delimiter in delimiters {
+        for (at, record) in records(&text, delimiter).take(HEADER_ROWS_MAX).enumerate() {
+            let known = known_columns(&record);
+            if known > best.map_or(0, |(most, ..)| most) {
+                best = Some((known, delimiter, at));
+            }
+        }
+    }
+    let (_, delimiter, at) = best.ok_or("it has no header row with a slug column")?;
+    let mut records: Vec<Record> = records(&text, delimiter).skip(at).collect();
+    if let Some(last) = records.pop().filter(|last| last.cells != [END]) {
+        return Err(format!(
+            "row {} opens a quote (\") that is never closed",
+            last.number
+        ));
+    }
+    let Some((header, body)) = records.split_first() else {
+        return Ok(Vec::new());
+    };
+    let columns = columns(header, problems);
+    let body = body
+        .iter()
+        .filter(|record| record.cells != header.cells && !is_comment(record));
+    let rows = body.map(|record| row(record, &columns, problems));
+    Ok(rows.filter(|row| !row.cells.is_empty()).collect())
+}
+
+/// Takes off a first line such as `sep=;`. Excel hides that line, so it is not counted as a row.
+fn declared_delimiter(text: &str) -> (Option<u8>, &str) {
+    let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
+    match first.trim_start_matches('"').to_lowercase().as_bytes() {
+        [b's', b'e', b'p', b'=', delimiter, ..] => (Some(*delimiter), rest),
+        _ => (None, text),
+    }
+}
+
+/// The non-empty records, with trimmed cells.
+fn records(text: &str, delimiter: u8) -> impl Iterator<Item = Record> {
+    let reader = csv::ReaderBuilder::new()
+        .has_headers(false)
+        .flexible(true)
+        .delimiter(delimiter)
+        .from_reader(text.as_bytes());
+    let mut number = 0;
+    // Reading from memory with flexible lengths cannot fail; if it did, END would be missing.
+    let records = reader
+        .into_byte_records()
+        .map_while(Result::ok)
+        .map(move |record| {
+            // The crate skips blank lines, and a record's position is before them.
+            let start = record.position().map_or(0, |position| position.byte() as usize);
+            let blank = text
+                .as_bytes()
+                .iter()
+                .skip(start)
+                .take_while(|byte| **byte == b'\n');
+            number += blank.count() as u64 + 1;
+            let cells = record
+                .iter()
+                .map(|cell| trim(&String::from_utf8_lossy(cell)).to_owned());
+            Record {
+                number,
+                cells: cells.collect(),
+            }
+        });
+    records.filter(|record| record.cells.iter().any(|cell| !cell.is_empty()))
+}
+
+/// How many cells are column names; 0 if the slug is not among them.
+fn known_columns(record: &Record) -> usize {
+    let known = record.cells.iter().filter_map(|cell| Column::parse(cell).ok());
+    let known: Vec<Column> = known.collect();
+    if known.contains(&Column::Slug) {
+        known.len()
+    } else {
+        0
+    }
+}
+
+fn is_comment(record: &Record) -> bool {
+    matches!(&record.cells[..], [first, others @ ..] if first.starts_with('#') && others.iter().all(String::is_empty))
+}
+
+/// None for a column without a heading.
+fn columns(header: &Record, problems: &mut Problems) -> Vec<Option<Column>> {
+    let mut columns = Vec::new();
+    for heading in &header.cells {
+        let column = (!heading.is_empty()).then(|| Column::parse(heading));
+        let column = column.map(|column| match column {
+            Ok(column) if column != Column::Ignored && columns.contains(&Some(column.clone())) => {
+                Err(format!("there are two {} columns", column.name()))
+            }
+            other => other,
+        });
+        columns.push(column.map(|column| {
+            column.unwrap_or_else(|why| {
+                problems.add(Position::Row(header.number), why);
+                Column::Ignored
+            })
+        }));
+    }
+    columns
+}
+
+fn row(record: &Record, columns: &[Option<Column>], problems: &mut Problems) -> Row {
+    let place = Position::Row(record.number);
+    let mut cells = Vec::new();
+    for (at, text) in record.cells.iter().enumerate() {
+        match (columns.get(at).cloned().flatten(), Cell::text(text)) {
+            (_, None) | (Some(Column::Ignored), _) => {}
+            (Some(column), Some(cell)) => cells.push((column, cell)),
+            (None, Some(_)) => {
+                let why = "has no heading; add one, or put quotes around a cell that holds the delimiter";
+                problems.add(place, format!("column {} {why}", at + 1));
+            }
+        }
+    }
+    Row { place, cells }
+}

@@ -1,0 +1,500 @@
+//! As months pass under libfaketime, users stay enrolled and a fleet that was switched off recovers.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, ensure};
+use reeve_cli::context_file::{Context as CliContext, Contexts};
+use reeve_client::{Credentials, IdentityFiles, JoinToken, KeyRequest};
+use reeve_local::{Fleet, Node, program, until};
+use reeve_pki::{Authority, Issuer, SpiffeId, Usage, ca};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::fixtures::admin::onboard;
+use crate::fixtures::guide_steps::{self, Step};
+
+/// The sections of the guides whose commands are run here.
+pub const SECTIONS: [&str; 2] = [LONG_SHUTDOWN, ADMIN_ACCESS];
+const LONG_SHUTDOWN: &str = "Start a fleet after a long shutdown";
+const ADMIN_ACCESS: &str = "Recover admin access";
+const HOUR: u64 = 3_600;
+const DAY: u64 = 24 * HOUR;
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result<()> {
+    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
+    let builder = Fleet::builder().cluster("hospital").schema("ehr", examples);
+    let fleet = builder.direct().start().await?;
+    let agent = fleet.agent("vn-1")?;
+    let mut site = Site::of(&fleet)?;
+    symlink(agent.config(), site.path("agent.toml"))?;
+    onboard(&fleet, "cho-ray").await?;
+    site.enroll("service", "portal", "--dir portal")?;
+    site.psql("INSERT INTO patient (mrn, family_name, given_name, birth_date) VALUES ('OLD-1', 'Trần', 'An', '1990-01-01')")?;
+    site.ok("reeve cluster join-token --role admin --name late --ttl 24h --out late.token")?;
+    site.ok("reeve cluster join-token --role agent --name vn-1 --region vn --out early.token")?;
+    site.fails(
+        "reeve-agent --config agent.toml join --token-file early.token",
+        "joined already",
+    )?;
+    agent.stop().await?;
+    let rotation = site.json("reeve secret rotate cho-ray --no-wait")?;
+    for node in fleet.nodes() {
+        node.stop().await?;
+    }
+
+    site.set_clock(60 * DAY);
+    site.fails("reeve whoami", "admin-token")?;
+    site.fails(&registry(""), "renew-certificate")?;
+    site.fails(
+        &registry("--set keys.path=missing.key renew-certificate"),
+        "the root key is required",
+    )?;
+    let steps = guide_steps::steps(LONG_SHUTDOWN)?;
+    let (on_nodes, others) = steps.split_at(steps.iter().take_while(|step| step.machine == "n1").count());
+    for node in fleet.nodes() {
+        for step in on_nodes {
+            match step.words.as_str() {
+                "sudo systemctl start reeve-registry" => node.start()?,
+                words => drop(site.ok(&words.replace("n1", &format!("n{}", node.id())))?),
+            }
+        }
+    }
+    // The other nodes' proposals are forwarded, so ask each of them.
+    for node in fleet.nodes() {
+        site.ok(
+            &registry("admin-token --name ann --out ann.token").replace("n1", &format!("n{}", node.id()))
+        )?;
+    }
+    site.follow(&guide_steps::steps(ADMIN_ACCESS)?).await?;
+    site.fails(
+        "reeve cluster enroll --token-file late.token --name late",
+        "TOKEN_",
+    )?;
+    site.fails(
+        "reeve cluster check",
+        "the certificate of spiffe://hospital/agent/vn-1 expired 59 days ago",
+    )?;
+    site.ok("reeve cluster join-token --role agent --name vn-2 --region vn --out other.token")?;
+    fs::write(site.path("foreign.token"), JoinToken::mint([7; 32])?.to_string())?;
+    for (token, why) in [
+        ("other", "is for agent vn-2"),
+        ("foreign", "is for another cluster"),
+    ] {
+        site.fails(
+            &format!("reeve-agent --config agent.toml join --token-file {token}.token"),
+            why,
+        )?;
+    }
+    site.follow(others).await?;
+
+    // Each node has exchanged the certificate that it signed itself, and the audit log has all of it.
+    for node in fleet.nodes() {
+        let issued = site.audited("certificate.issue", &format!("node/{}", node.id()))?;
+        ensure!(
+            issued == if node.id() == 1 { 1 } else { 2 },
+            "node {}: {issued}",
+            node.id()
+        );
+    }
+    ensure!(site.audited("admin.recover", "person/ann")? == 4);
+    site.ok("reeve audit export audit.jsonl")?;
+    site.ok("reeve audit verify audit.jsonl")?;
+    // An operation that was open during the shutdown ends, and new ones run.
+    let id = rotation["id"]
+        .as_str()
+        .with_context(|| format!("no id in {rotation}"))?;
+    site.ok(&format!("reeve op wait {id} --timeout 90s"))?;
+    site.ok("reeve tenant create bach-mai --region vn --domain bach-mai.example --channel ehr")?;
+    ensure!(site.psql("SELECT family_name FROM patient WHERE mrn = 'OLD-1'")? == "Trần");
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<()> {
+    let builder = Fleet::builder().cluster("hospital").nodes(1).regions([""; 0]);
+    let fleet = builder.direct().start().await?;
+    let mut site = Site::of(&fleet)?;
+    site.enroll("auditor", "vera", "")?;
+    site.enroll("operator", "lan", "")?;
+    site.ok("reeve context use hospital")?;
+    site.reissue_as_the_last_release("lan")?;
+
+    site.travel(300).await?;
+    site.ok("reeve whoami --context lan")?;
+    ensure!(lifetime(&site.credentials("lan")?)? == 30 * DAY + HOUR);
+
+    site.travel(9 * HOUR).await?;
+    let at_once: Vec<_> = (0..8)
+        .map(|_| site.command("reeve whoami")?.spawn().context("spawn"))
+        .collect::<Result<_>>()?;
+    for command in at_once {
+        let output = command.wait_with_output()?;
+        ensure!(
+            output.status.success() && output.stderr.is_empty(),
+            "{}",
+            text(&output)
+        );
+    }
+    ensure!(site.audited("certificate.issue", "person/admin")? == 1);
+
+    // A certificate that cannot be replaced still works, and its owner is warned.
+    site.travel(29 * DAY).await?;
+    let vera = site.context("vera")?;
+    let both = fs::read_to_string(&vera.cert)? + &fs::read_to_string(&vera.key)?;
+    fs::write(site.path("both.pem"), &both)?;
+    site.wait_for_check("--context vera").await?;
+    let checked = site.ok("reeve cluster check --context vera --cert both.pem --key ./both.pem")?;
+    for expected in [
+        "your certificate expires in 2",
+        "your certificate was not renewed",
+    ] {
+        ensure!(checked.contains(expected), "{checked}");
+    }
+    ensure!(fs::read_to_string(site.path("both.pem"))? == both);
+    let checked = site.ok("reeve cluster check --context vera")?;
+    ensure!(
+        checked.contains("person/admin expires in 3") && checked.contains("no admin has longer"),
+        "{checked}"
+    );
+    ensure!(!checked.contains("your certificate"), "{checked}");
+
+    site.travel(30 * DAY + 9 * HOUR).await?;
+    site.ok("reeve whoami")?;
+    site.fails("reeve whoami --context lan", "it expired at")?;
+    // The registry refuses it too, when lan's own clock says that it is still valid.
+    let behind = site
+        .command("reeve whoami --context lan --timeout 2s")?
+        .env("FAKETIME", "+30d")
+        .output()?;
+    ensure!(
+        !behind.status.success() && !text(&behind).contains("it expired at"),
+        "{}",
+        text(&behind)
+    );
+
+    let before = site.credentials("vera")?.serial();
+    site.ok("reeve principal revoke spiffe://hospital/person/vera --confirm spiffe://hospital/person/vera")?;
+    site.fails("reeve whoami --context vera", "PRINCIPAL_REVOKED")?;
+    ensure!(
+        site.credentials("vera")?.serial() == before,
+        "a revoked person has renewed"
+    );
+
+    fleet
+        .node(1)?
+        .set_env("REEVE_REGISTRY_ACCESS__PERSON_IDLE_MS", "172800000");
+    site.travel(31 * DAY).await?;
+    site.ok("reeve whoami")?;
+    ensure!(lifetime(&site.credentials("hospital")?)? == 2 * DAY + HOUR);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_needs_the_root_key_and_enrolling_keeps_the_admins_context() -> Result<()> {
+    let builder = Fleet::builder().cluster("hospital").nodes(1).regions([""; 0]);
+    let fleet = builder.direct().start().await?;
+    let site = Site::of(&fleet)?;
+
+    site.enroll("service", "portal", "")?;
+    site.ok("reeve cluster join-token --role service --name kiosk --out kiosk.token")?;
+    let enrolled = site.json("reeve cluster enroll --token-file kiosk.token --name hospital")?;
+    ensure!(enrolled["context"] == "hospital-kiosk", "{enrolled}");
+    ensure!(site.ok("reeve whoami")?.contains("person/admin"));
+    site.ok("reeve cluster add-node --dir n2 --api n2.example:7400 --peer n2.example:7401")?;
+    let written: toml::Table = fs::read_to_string(site.path("n2/registry.toml"))?.parse()?;
+    ensure!(!written.contains_key("disk"), "development values in {written}");
+    site.enroll("auditor", "vera", "")?;
+    ensure!(site.ok("reeve whoami")?.contains("person/vera"));
+
+    fs::copy(fleet.dir().join("root.key"), site.path("other.key"))?;
+    fs::write(site.path("other.key"), "07".repeat(32))?;
+    fs::write(site.path("notes.txt"), "mine")?;
+    for (arguments, why) in [
+        (
+            "--set keys.path=missing.key admin-token --name ann --out ann.token",
+            "the root key is required",
+        ),
+        (
+            "--set keys.path=other.key admin-token --name ann --out ann.token",
+            "is not this node's root key",
+        ),
+        (
+            "admin-token --name vera --out ann.token",
+            "vera is enrolled as auditor",
+        ),
+        ("admin-token --name a/b --out ann.token", "--name"),
+        ("admin-token --name ann --out notes.txt", "is not a token"),
+        ("renew-certificate", "stop it first"),
+    ] {
+        site.fails(&registry(arguments), why)?;
+    }
+    ensure!(!site.path("ann.token").exists() && fs::read_to_string(site.path("notes.txt"))? == "mine");
+    ensure!(site.audited("admin.recover", "")? == 0);
+    fleet.shutdown().await
+}
+
+#[test]
+fn a_persisted_development_fleet_starts_again_after_10_days() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    // PostgreSQL's user must be able to pass through.
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
+    program("reeve-agent")?;
+    for ahead in [0, 10 * DAY] {
+        let mut dev = Command::new(env!("CARGO_BIN_EXE_reeve"))
+            .args("dev --nodes 1 --regions vn --tenants 0 --persist fleet".split(' '))
+            .current_dir(dir.path())
+            .envs(clock(ahead))
+            .env("REEVE_CONFIG", dir.path().join("config.toml"))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let mut lines = BufReader::new(dev.stdout.take().context("no stdout")?).lines();
+        let is_up = lines.any(|line| line.is_ok_and(|line| line.contains("Ctrl-C ends it")));
+        kill_process(Pid::from_child(&dev), Signal::TERM)?;
+        dev.wait()?;
+        ensure!(is_up, "the fleet did not start {ahead} s ahead");
+    }
+    Ok(())
+}
+
+/// A folder in which an operator runs commands, and the clock of every program.
+struct Site<'a> {
+    fleet: &'a Fleet,
+    dir: tempfile::TempDir,
+    clock: Vec<(&'static str, String)>,
+}
+
+impl<'a> Site<'a> {
+    /// With the folder and the context that `cluster init` leaves.
+    fn of(fleet: &'a Fleet) -> Result<Site<'a>> {
+        let site = Site {
+            fleet,
+            dir: tempfile::tempdir()?,
+            clock: Vec::new(),
+        };
+        symlink(fleet.dir(), site.path("reeve-hospital"))?;
+        let files = fleet.admin_files();
+        let context = CliContext::new(&fleet.addresses(), &files.ca, &files.cert, &files.key)?;
+        let contexts = Contexts {
+            current: Some("hospital".to_owned()),
+            contexts: [("hospital".to_owned(), context)].into(),
+        };
+        contexts.save(&site.path("home/config.toml"))?;
+        ensure!(
+            libfaketime().exists(),
+            "libfaketime is missing; scripts/setup.sh test installs it"
+        );
+        Ok(site)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Programs that start from now on are this many seconds ahead.
+    fn set_clock(&mut self, seconds: u64) {
+        self.clock = clock(seconds);
+        for (key, value) in &self.clock {
+            self.fleet
+                .nodes()
+                .iter()
+                .for_each(|node| node.set_env(key, value));
+            self.fleet
+                .agents()
+                .iter()
+                .for_each(|agent| agent.set_env(key, value));
+        }
+    }
+
+    /// Restarts the only node this many seconds ahead.
+    async fn travel(&mut self, seconds: u64) -> Result<()> {
+        let node = self.fleet.node(1)?;
+        node.stop().await?;
+        self.set_clock(seconds);
+        if expiry(node)? < SystemTime::now() + Duration::from_secs(seconds) {
+            self.ok(&registry("renew-certificate"))?;
+        }
+        node.start()?;
+        until("the node to be ready", TIMEOUT, async || {
+            reeve_local::http::get(node.http(), "/readyz").await?;
+            Ok(Some(()))
+        })
+        .await
+    }
+
+    /// Runs the commands of a guide.
+    async fn follow(&self, steps: &[Step]) -> Result<()> {
+        for step in steps {
+            match step.words.as_str() {
+                "reeve-agent --config agent.toml" => self.fleet.agent(&step.machine)?.start()?,
+                "reeve cluster check" => self.wait_for_check("--quiet").await?,
+                words => drop(self.ok(words)?),
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_for_check(&self, flags: &str) -> Result<()> {
+        until("`cluster check` to pass", TIMEOUT, async || {
+            self.ok(&format!("reeve cluster check {flags}")).map(|_| Some(()))
+        })
+        .await
+    }
+
+    fn command(&self, words: &str) -> Result<Command> {
+        let mut words = words.split_whitespace();
+        let mut command = Command::new(match words.next().context("no program")? {
+            "reeve" => PathBuf::from(env!("CARGO_BIN_EXE_reeve")),
+            other => program(other)?,
+        });
+        command
+            .args(words)
+            .current_dir(self.dir.path())
+            .envs(self.clock.iter().map(|(key, value)| (key, value)))
+            .env("REEVE_CONFIG", self.path("home/config.toml"))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        Ok(command)
+    }
+
+    /// Runs a command that must succeed, and returns all that it printed.
+    fn ok(&self, words: &str) -> Result<String> {
+        let output = self.command(words)?.output()?;
+        ensure!(output.status.success(), "{words}: {}", text(&output));
+        Ok(text(&output))
+    }
+
+    fn fails(&self, words: &str, why: &str) -> Result<()> {
+        let output = self.command(words)?.output()?;
+        let printed = text(&output);
+        ensure!(
+            !output.status.success() && printed.contains(why),
+            "{words}: expected {why:?} in {printed}"
+        );
+        Ok(())
+    }
+
+    fn json(&self, words: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&self.ok(&format!("{words} -q -o json"))?)?)
+    }
+
+    /// One statement as the service, over TLS that verifies PostgreSQL's certificate.
+    fn psql(&self, sql: &str) -> Result<String> {
+        let mut command = self.command("reeve psql cho-ray --context portal -- -XAtq -c")?;
+        let output = command.arg(sql).output()?;
+        ensure!(output.status.success(), "{sql}: {}", text(&output));
+        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+    }
+
+    fn enroll(&self, role: &str, name: &str, flags: &str) -> Result<()> {
+        self.ok(&format!(
+            "reeve cluster join-token --context hospital --role {role} --name {name} --out {name}.token"
+        ))?;
+        self.ok(&format!(
+            "reeve cluster enroll --token-file {name}.token --name {name} {flags}"
+        ))?;
+        Ok(())
+    }
+
+    /// How many audit records have this action and a resource that ends like this.
+    fn audited(&self, action: &str, resource: &str) -> Result<usize> {
+        let export = self.ok("reeve audit tail --shard fleet --limit 1000 -q -o jsonl")?;
+        let records: Vec<Value> = export
+            .lines()
+            .map(serde_json::from_str)
+            .collect::<Result<_, _>>()?;
+        let matches = |record: &&Value| {
+            record["action"] == action
+                && record["resource"]
+                    .as_str()
+                    .is_some_and(|text| text.ends_with(resource))
+        };
+        Ok(records.iter().filter(matches).count())
+    }
+
+    fn context(&self, name: &str) -> Result<CliContext> {
+        let mut contexts = Contexts::load(&self.path("home/config.toml"))?.contexts;
+        contexts
+            .remove(name)
+            .with_context(|| format!("no context {name}"))
+    }
+
+    fn credentials(&self, name: &str) -> Result<Credentials> {
+        let context = self.context(name)?;
+        Ok(IdentityFiles::new(context.cert, context.key, context.ca).credentials()?)
+    }
+
+    /// Replaces a person's certificate by one of 8 hours.
+    fn reissue_as_the_last_release(&self, name: &str) -> Result<()> {
+        let read = |file: &str| fs::read_to_string(self.fleet.dir().join("ca").join(file));
+        let root = Authority {
+            cert_pem: read("root.crt")?,
+            key_pem: read("root.key")?.into(),
+        };
+        let now = SystemTime::now();
+        let issuing = ca::issuing(&root, "hospital", now)?;
+        let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem)?;
+        let (key, id) = (
+            KeyRequest::generate()?,
+            SpiffeId::parse(&format!("spiffe://hospital/person/{name}"))?,
+        );
+        let issued = issuer.issue(
+            &key.csr_pem,
+            &id,
+            &Usage::Client,
+            Duration::from_secs(8 * HOUR),
+            now,
+        )?;
+        let context = self.context(name)?;
+        fs::write(context.cert, issued.chain_pem)?;
+        Ok(fs::write(context.key, key.key_pem.as_bytes())?)
+    }
+}
+
+fn registry(arguments: &str) -> String {
+    format!("reeve-registry --config reeve-hospital/n1/registry.toml {arguments}")
+}
+
+/// The environment of a program whose clock is this many seconds ahead.
+fn clock(seconds: u64) -> Vec<(&'static str, String)> {
+    vec![
+        ("LD_PRELOAD", libfaketime().display().to_string()),
+        ("FAKETIME", format!("+{seconds}")),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+        ("NO_FAKE_STAT", "1".to_owned()),
+        // PostgreSQL 15 reloads in a signal handler, where libfaketime returns the real time, so it would have two
+        // clocks. Its certificate is verified by psql and the agent, whose clocks do move.
+        ("FAKETIME_SKIP_CMDS", "postgres".to_owned()),
+    ]
+}
+
+fn libfaketime() -> PathBuf {
+    Path::new("/usr/lib").join(format!(
+        "{}-linux-gnu/faketime/libfaketimeMT.so.1",
+        std::env::consts::ARCH
+    ))
+}
+
+fn expiry(node: &Node) -> Result<SystemTime> {
+    let [key, root] = ["node.key.pem", "root.crt"].map(|name| node.config().with_file_name(name));
+    Ok(Credentials::from_files(&node.certificate(), &key, &root)?.not_after())
+}
+
+fn lifetime(credentials: &Credentials) -> Result<u64> {
+    Ok(credentials
+        .not_after()
+        .duration_since(credentials.issued())?
+        .as_secs())
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
+}

@@ -1,0 +1,9 @@
+//! Tests of operating the registry cluster.
+
+// Tests.
+pub(crate) mod alerts;
+pub(crate) mod certificate_expiry;
+pub(crate) mod debug_bundle;
+pub(crate) mod guides;
+pub(crate) mod http_proxy;
+pub(crate) mod membership;

@@ -1,0 +1,6 @@
+//! Tests of rotating credentials, passing them to other programs and keeping them secret.
+
+pub(crate) mod config_export;
+pub(crate) mod connect;
+pub(crate) mod leaks;
+pub(crate) mod rotation;

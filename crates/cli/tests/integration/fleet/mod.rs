@@ -1,0 +1,11 @@
+//! Tests of the commands that manage tenants, groups, schemas and operations.
+
+pub(crate) mod group_config;
+pub(crate) mod isolation;
+pub(crate) mod networks;
+pub(crate) mod scheduling;
+pub(crate) mod schema;
+pub(crate) mod tenant_files;
+pub(crate) mod tenant_health;
+pub(crate) mod tenant_lifecycle;
+pub(crate) mod tenants;

@@ -1,0 +1,174 @@
+//! Waiting for an operation on a terminal, interrupting the wait, and confirming a deletion.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1::operation::State;
+use reeve_local::{Fleet, examples_dir, tenants, until};
+use regex::Regex;
+
+use crate::fixtures::admin::Admin;
+use crate::fixtures::pty::Terminal;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// What people look at, and what must stand there.
+const LOOKS: [(&str, &str); 11] = [
+    ("tenant status hue", "hue"),
+    ("tenant ls", "hue"),
+    ("op ls", "hue"),
+    ("secret age", "hue"),
+    ("group ls", "vn-1"),
+    ("isolation report", "vn-1"),
+    ("cluster status", "quorum"),
+    ("principal ls", "spiffe://"),
+    ("alert ls --all", "Test"),
+    ("audit tail", "ACTION"),
+    ("audit tail --shard hue", "step.report"),
+];
+
+fn fits(text: &str, width: usize) -> Result<()> {
+    for line in text.lines() {
+        ensure!(
+            line.chars().count() <= width,
+            "over {width} columns: {line:?}\n{text}"
+        );
+    }
+    Ok(())
+}
+
+fn looks_fit(admin: &Admin<'_>) -> Result<()> {
+    for width in [80, 200] {
+        for (look, told) in LOOKS {
+            let (code, text) = Terminal::run(width, &mut admin.command(look))?.ended()?;
+            // An audit that has found something, or has not looked yet, ends with 10.
+            ensure!(matches!(code, Some(0 | 10)), "{look}: {code:?} {text}");
+            ensure!(text.contains(told), "{look} at {width}:\n{text}");
+            fits(&text, width.into())?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<()> {
+    let fleet = Fleet::builder()
+        .regions(["vn"])
+        .schema("ehr", examples_dir()?.join("ehr"))
+        .direct()
+        .start()
+        .await?;
+    let admin = Admin::of(&fleet)?;
+    let agent = fleet.agent("vn-1")?;
+    agent.kill9()?;
+    let create = "tenant create hue --region vn --channel ehr --wait";
+
+    // Nobody takes the first step: who has no patience leaves, and so does who presses Ctrl-C.
+    let (code, said) = admin.said(&format!("{create} --request-id hue-1 --timeout 2s"))?;
+    ensure!(code == Some(7), "{code:?} {said}");
+    let id = Regex::new("op_[0-9a-f]{16}")?;
+    let id = id.find(&said).context("no operation")?.as_str().to_owned();
+    let back = format!("come back with `reeve op watch {id}`");
+    ensure!(said.contains(&back), "{said}");
+
+    let watching = Terminal::run(80, &mut admin.command(&format!("op watch {id}")))?;
+    watching.wait_for("agent/vn-1")?;
+    watching.interrupt()?;
+    let (code, text) = watching.ended()?;
+    ensure!(code == Some(130), "{code:?} {text}");
+    ensure!(text.contains(&back), "{text}");
+    fits(&text, 80)?;
+
+    // A test of walls ends as well, and not with a case that nobody looked at.
+    let testing = Terminal::run(80, &mut admin.command("isolation test hue"))?;
+    testing.wait_for("waits for")?;
+    testing.interrupt()?;
+    let (code, text) = testing.ended()?;
+    ensure!(code == Some(130), "{code:?} {text}");
+    let scan = Regex::new("op_[0-9a-f]{16}")?;
+    let scan = scan.find(&text).context("no operation")?.as_str();
+    let (code, said) = admin.said(&format!("op cancel {scan}"))?;
+    ensure!(code == Some(0), "{code:?} {said}");
+
+    // The way back leads to the same operation, which is at work still; each step is shown as it comes.
+    let mut both = Vec::new();
+    for width in [80, 200] {
+        let watching = Terminal::run(width, &mut admin.command(&format!("op watch {id}")))?;
+        watching.wait_for("agent/vn-1")?;
+        both.push((width, watching));
+    }
+    agent.start()?;
+    for (width, watching) in both {
+        let (code, text) = watching.ended()?;
+        ensure!(code == Some(0), "{code:?} {text}");
+        fits(&text, width.into())?;
+        for step in ["create_roles", "create_database", "migrate", "audit", "activate"] {
+            ensure!(text.contains(&format!("✓ {step}")), "{step} at {width}:\n{text}");
+        }
+    }
+    let ended = tenants::ended(fleet.api(), &id, PATIENCE).await?;
+    ensure!(ended.state() == State::Done, "{ended:?}");
+
+    // Who has seen enough of the records goes away, and the next one ends it.
+    let mut following = admin.command("audit tail --follow");
+    let mut following = following.stdout(Stdio::piped()).spawn()?;
+    let records = following.stdout.take().context("no records")?;
+    BufReader::new(records).read_line(&mut String::new())?;
+    let (code, said) = admin.said("alert test --note a-drill-of-the-night-shift")?;
+    ensure!(code == Some(0), "{code:?} {said}");
+    let ended = until("nobody to follow", PATIENCE, async || Ok(following.try_wait()?)).await;
+    following.kill()?;
+    ensure!(ended?.success());
+    looks_fit(&admin)?;
+
+    // Who only tries types nothing, and nothing is destroyed.
+    let trying = Terminal::run(80, &mut admin.command("tenant delete hue --dry-run"))?;
+    let (code, text) = trying.ended()?;
+    ensure!(
+        code == Some(0) && text.contains("nothing was changed"),
+        "{code:?} {text}"
+    );
+
+    // Somebody keeps its data under another name. That is not dropped with it: a person has to look.
+    let tenant = admin.json("tenant get hue", 0)?;
+    let tenant = tenant["id"].as_str().context("no id")?;
+    let postgres = fleet.postgres("vn-1")?;
+    let keep = format!("CREATE DATABASE kept OWNER {tenant}_ddl");
+    postgres.ask("postgres", &keep).await?;
+
+    // What is typed must be the tenant's own name.
+    let mut said = String::new();
+    for (typed, expected) in [("hu", Some(2)), ("hue", Some(9))] {
+        let mut deleting = Terminal::run(80, &mut admin.command("tenant delete hue"))?;
+        deleting.wait_for("Type hue to go on: ")?;
+        ensure!(
+            deleting.text().contains("this destroys all data of hue"),
+            "{}",
+            deleting.text()
+        );
+        deleting.types(typed)?;
+        let (code, text) = deleting.ended()?;
+        ensure!(code == expected, "{typed}: {code:?} {text}");
+        let is_told = text.contains("what you typed is not hue");
+        ensure!(is_told == (expected == Some(2)), "{text}");
+        said = text;
+    }
+    ensure!(
+        said.contains("needs a person") && said.contains("database kept"),
+        "{said}"
+    );
+    let id = Regex::new("op_[0-9a-f]{16}")?;
+    let id = id.find(&said).context("no operation")?.as_str();
+    for again in ["op wait", "op retry"] {
+        let (code, said) = admin.said(&format!("{again} {id}"))?;
+        ensure!(code == Some(9), "{again}: {code:?} {said}");
+    }
+    postgres.ask("postgres", "DROP DATABASE kept").await?;
+    let (code, said) = admin.said(&format!("op retry {id}"))?;
+    ensure!(code == Some(0), "{code:?} {said}");
+    let (code, said) = admin.said("tenant get hue")?;
+    ensure!(code == Some(3) || said.contains("deleted"), "{code:?} {said}");
+    fleet.shutdown().await
+}

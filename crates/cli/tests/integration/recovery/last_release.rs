@@ -1,0 +1,216 @@
+//! Today's programs open a registry folder, a backup and exports that the last release wrote (`tests/releases`).
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use reeve_domain::version::Versions;
+use reeve_local::{free_ports, registry_program, until};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases/348cc66.tar.gz");
+/// Unix time shortly after the fleet stopped, when all its certificates were valid.
+const STOPPED_AT: i64 = 1_798_421_020;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The unpacked files, and the clock that programs see while they work on them.
+struct ReleaseData {
+    dir: TempDir,
+    libfaketime: PathBuf,
+    clock_offset: String,
+    api_address: String,
+}
+
+/// A registry process that is killed when dropped.
+struct Node(Child);
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+#[tokio::test]
+async fn a_node_serves_and_upgrades_its_stored_folder() -> Result<()> {
+    let stored = ReleaseData::unpack()?;
+    let node = stored.start_node().await?;
+    assert_eq!(
+        stored.list(
+            "tenant ls",
+            "tenants",
+            &["slug", "state", "database", "display_name"]
+        )?,
+        json!([
+            ["one", "active", "t_488207d41fbf", "Bệnh viện one"],
+            ["two", "suspended", "t_02f98eb81673", "Bệnh viện two"],
+        ])
+    );
+    assert_eq!(
+        stored.list("op ls", "operations", &["id", "kind", "state"])?,
+        json!([
+            ["op_59edffe8ddedf208", "onboard", "done"],
+            ["op_60c0c742fdbebde1", "onboard", "undone"],
+            ["op_86d6641f93d79c1f", "onboard", "done"],
+            ["op_8b55507b2134fd38", "onboard", "done"],
+            ["op_a92f7721da78e863", "rotate", "done"],
+            ["op_ccdf379097b80ed2", "offboard", "done"],
+        ])
+    );
+
+    stored.ask("tenant resume two")?;
+    drop(node);
+    let _node = stored.start_node().await?;
+    assert_eq!(
+        stored.list("tenant ls", "tenants", &["slug", "state", "schema_applied"])?,
+        json!([["one", "active", 6], ["two", "active", 6]])
+    );
+
+    stored.ask("audit export new.jsonl")?;
+    stored.reeve("audit verify new.jsonl")?;
+    let old = stored.audit_records("audit.jsonl")?;
+    let new = stored.audit_records("new.jsonl")?;
+    assert_eq!(old.len(), 62);
+    assert!(new.len() > old.len(), "the resume has no audit record");
+    for record in old {
+        assert!(new.contains(&record), "lost or changed: {record}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_stored_audit_export_verifies() -> Result<()> {
+    let report = ReleaseData::unpack()?.reeve("audit verify audit.jsonl")?;
+    assert_eq!(report["records"], 62);
+    assert_eq!(
+        report["shards"][0]["head"],
+        "814bc5acf6fa27147bb2dd6bd9a9f78803f14cb25e0069b991a6ed4a9a1b00c6"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_stored_backup_restores_with_the_agents_later_records() -> Result<()> {
+    let stored = ReleaseData::unpack()?;
+    let report = stored.reeve("cluster snapshot verify backup.snapshot --root-key root.key")?;
+    for (field, expected) in [("cluster_version", 8), ("tenants", 2), ("records", 61)] {
+        assert_eq!(report["inside"][field], expected, "{field}");
+    }
+
+    let restored = stored.reeve(
+        "cluster snapshot restore backup.snapshot --root-key root.key --records exported-records \
+         --dir restored --api 127.0.0.1:7400 --peer 127.0.0.1:7401",
+    )?;
+    assert_eq!(restored["from_revision"], 61);
+    assert_eq!(restored["tenants"], 2);
+    let merged = &restored["heard"];
+    assert_eq!(merged["records"], 5);
+    assert_eq!(merged["refused"], json!([]));
+    // It was suspended after the backup was saved.
+    assert_eq!(merged["verdicts"][0]["name"], "two");
+    assert_eq!(merged["verdicts"][0]["fate"], "updated");
+    Ok(())
+}
+
+impl ReleaseData {
+    fn unpack() -> Result<ReleaseData> {
+        // `reeve` starts the registry's program for work on backups, so that one must be up to date too.
+        registry_program()?;
+        let dir = tempfile::tempdir()?;
+        tar::Archive::new(flate2::read::GzDecoder::new(File::open(ARCHIVE)?)).unpack(dir.path())?;
+        let arch = std::env::consts::ARCH;
+        let libfaketime = PathBuf::from(format!("/usr/lib/{arch}-linux-gnu/faketime/libfaketimeMT.so.1"));
+        ensure!(
+            libfaketime.exists(),
+            "libfaketime is missing; scripts/setup.sh test installs it"
+        );
+        let now = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())?;
+        let ports = free_ports(3)?;
+        let [api, peer, http] = [0, 1, 2].map(|i| format!("127.0.0.1:{}", ports[i]));
+        let root = dir.path().display();
+        let config = format!(
+            r#"
+            cluster = "dev"
+            node_id = 1
+            data_dir = "{root}/n1/data"
+            listen = {{ api = "{api}", peer = "{peer}", http = "{http}" }}
+            advertise = {{ api = "{api}", peer = "{peer}" }}
+            disk = {{ ballast_mb = 0, reserve_mb = 32 }}
+            identity = {{ ca = "{root}/n1/root.crt", cert = "{root}/n1/node.crt", key = "{root}/n1/node.key.pem" }}
+            keys = {{ provider = "file", path = "{root}/root.key" }}
+            "#
+        );
+        fs::write(dir.path().join("registry.toml"), config)?;
+        Ok(ReleaseData {
+            dir,
+            libfaketime,
+            clock_offset: format!("{:+}", STOPPED_AT - now),
+            api_address: api,
+        })
+    }
+
+    /// Starts the node and waits until it has raised the cluster to the newest version.
+    async fn start_node(&self) -> Result<Node> {
+        let mut command = self.command(&registry_program()?);
+        let node = Node(command.args(["--config", "registry.toml"]).spawn()?);
+        until("the node to serve at the newest version", TIMEOUT, async || {
+            // A backup names the version too, and `cluster status` would dial the node's stored address.
+            self.ask("cluster snapshot save new.snapshot")?;
+            let report = self.reeve("cluster snapshot verify new.snapshot --root-key root.key")?;
+            fs::remove_file(self.dir.path().join("new.snapshot"))?;
+            let version = &report["inside"]["cluster_version"];
+            ensure!(*version == Versions::KNOWN.max, "it is at version {version}");
+            Ok(Some(()))
+        })
+        .await?;
+        Ok(node)
+    }
+
+    /// The given fields of each element of a listing, sorted.
+    fn list(&self, args: &str, key: &str, fields: &[&str]) -> Result<Value> {
+        let listing = self.ask(args)?;
+        let elements = listing[key].as_array().context("not a listing")?;
+        let row = |element: &Value| fields.iter().map(|field| element[field].clone()).collect();
+        let mut rows: Vec<Value> = elements.iter().map(row).collect();
+        rows.sort_by_key(Value::to_string);
+        Ok(rows.into())
+    }
+
+    fn audit_records(&self, file: &str) -> Result<Vec<String>> {
+        let export = fs::read_to_string(self.dir.path().join(file))?;
+        let records = export.lines().filter(|line| line.contains("\"canonical\""));
+        Ok(records.map(str::to_owned).collect())
+    }
+
+    /// Runs `reeve` against the node, with the stored identity of the administrator.
+    fn ask(&self, args: &str) -> Result<Value> {
+        self.reeve(&format!(
+            "{args} --nodes {} --ca admin/root.crt --cert admin/admin.crt --key admin/admin.key",
+            self.api_address
+        ))
+    }
+
+    fn reeve(&self, args: &str) -> Result<Value> {
+        let mut command = self.command(Path::new(env!("CARGO_BIN_EXE_reeve")));
+        let output = command.args(args.split(' ')).args(["-o", "json"]).output()?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "reeve {args}: {stderr}");
+        serde_json::from_slice(&output.stdout).with_context(|| format!("the output of reeve {args}"))
+    }
+
+    fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command
+            .current_dir(self.dir.path())
+            .env("REEVE_CONFIG", self.dir.path().join("context.toml"))
+            .env("LD_PRELOAD", &self.libfaketime)
+            .env("FAKETIME", &self.clock_offset)
+            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+            .env("NO_FAKE_STAT", "1")
+            .stdin(Stdio::null());
+        command
+    }
+}

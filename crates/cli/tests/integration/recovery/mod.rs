@@ -1,0 +1,5 @@
+//! Tests of restoring the registry and of opening data from the last release.
+
+pub(crate) mod agent_records;
+pub(crate) mod last_release;
+pub(crate) mod total_loss;

@@ -1,0 +1,375 @@
+//! The registry is restored from a snapshot, or from one node's data folder, after all nodes are lost.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1;
+use reeve_client::v1::watch_response::Event;
+use reeve_local::{Fleet, fake_agent, tenants, until};
+use reeve_support::s3::{Options, Server};
+
+use crate::fixtures::recovery::{self, Load, PATIENCE, RecoveryFixture, must_fail, reeve};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<()> {
+    let no_regions: [&str; 0] = [];
+    let fleet = Fleet::builder().regions(no_regions).direct().start().await?;
+    let _hands = fake_agent::region(&fleet, "vn", 2).await?;
+    let ashes = RecoveryFixture::of(&fleet)?;
+    let file = ashes.dir().join("hospital.snapshot");
+
+    let load = Load::start(&fleet, 3);
+    load.reach(6).await?;
+    let before = load.acked();
+    let saved = reeve(&ashes, "cluster snapshot save", &[&file])?;
+    ensure!(
+        saved["sha256"].as_str().is_some_and(|sum| sum.len() == 64),
+        "{saved}"
+    );
+    load.reach(before.len() + 3).await?;
+    let (_, watched) = recovery::listed(&fleet).await?;
+    let seen = recovery::newest_revision(&fleet).await?;
+    load.stop().await;
+    fleet.nodes().iter().try_for_each(|node| node.kill9())?;
+    ashes.lose_everything(&fleet)?;
+
+    // The file is all there is, and it is believed only whole.
+    let key = ashes.root_key();
+    let whole = reeve(
+        &ashes,
+        "cluster snapshot verify",
+        &[file.as_path(), Path::new("--root-key"), &key],
+    )?;
+    ensure!(whole["inside"]["revision"] == saved["revision"], "{whole}");
+    ensure!(
+        whole["inside"]["tenants"].as_u64() >= Some(before.len() as u64),
+        "{whole}"
+    );
+    let outside = reeve(&ashes, "cluster snapshot verify", &[&file])?;
+    ensure!(
+        outside["inside"].is_null() && outside["blocks"] == whole["blocks"],
+        "{outside}"
+    );
+    let place = |dir: &str| ashes.place(&fleet, dir);
+    let other = ashes.dir().join("other.key");
+    recovery::write_key(&other)?;
+    let told = must_fail(
+        &ashes,
+        "cluster snapshot verify",
+        &[file.as_path(), Path::new("--root-key"), &other],
+    )?;
+    ensure!(told.contains("was sealed under root key"), "{told}");
+
+    let asked = [vec![file.clone()], place("new").owned()].concat();
+    let made = reeve(&ashes, "cluster snapshot restore", &asked)?;
+    let again = must_fail(&ashes, "cluster snapshot restore", &asked)?;
+    ensure!(again.contains("is there already"), "{again}");
+    ensure!(
+        made["revision"].as_u64() > Some(seen),
+        "{made}, and {seen} was seen"
+    );
+    ensure!(made["cluster_id"] != made["from_cluster_id"], "{made}");
+    let mutant = [("REEVE_MUTANT", "restore_without_leap")];
+    let odd = [vec![file.clone()], place("odd").owned()].concat();
+    let odd = recovery::reeve_owned(&ashes, &mutant, "cluster snapshot restore", &odd)?;
+    ensure!(
+        odd["revision"].as_u64() <= Some(seen),
+        "the mutant went unnoticed: {odd}"
+    );
+
+    let first = ashes.start_restored(&made)?;
+    // A watcher goes on from where it stood, which is behind the copy: what it knows may never have been.
+    let told = recovery::resumed(&fleet, watched).await?;
+    ensure!(
+        matches!(&told, Event::Compacted(from) if from.oldest_revision > seen),
+        "it is not told to list anew: {told:?}"
+    );
+    let (listed, revision) = recovery::listed(&fleet).await?;
+    ensure!(revision > seen, "time went back: {revision}");
+    for (slug, _) in &before {
+        ensure!(listed.contains(slug), "{slug} is missing in {listed:?}");
+    }
+    // Hands, services and the old admin find it by themselves: the address is one that they know.
+    recovery::present(&fleet, &before).await?;
+    let operation = tenants::create(
+        fleet.api(),
+        tenants::order("born-after", "born-after.example", "vn", "ehr"),
+    );
+    let operation = tenants::ended(fleet.api(), &operation.await?.id, PATIENCE).await?;
+    ensure!(
+        operation.state() == reeve_client::v1::operation::State::Done,
+        "{operation:?}"
+    );
+    ensure!(
+        recovery::resolved_at(&fleet, "born-after.example").await? > seen,
+        "time went back"
+    );
+    for (slug, domain) in &before {
+        ensure!(
+            recovery::resolved_at(&fleet, domain).await? > seen,
+            "{slug} is from before"
+        );
+    }
+
+    // The audit log goes on in the same chains.
+    let export = ashes.dir().join("audit.jsonl");
+    reeve(&ashes, "audit export", &[&export])?;
+    reeve(&ashes, "audit verify", &[&export])?;
+    let told = recovery::text(&ashes, "audit tail", &[Path::new("--shard"), "fleet".as_ref()])?;
+    ensure!(
+        told.contains("cluster.restore") && told.contains("snapshot.save"),
+        "{told}"
+    );
+
+    // Others join as usual, and count as caught up although a million revisions never were.
+    let second = ashes.join(&fleet, 2).await?;
+    until("two voters", PATIENCE, async || {
+        let cluster = recovery::cluster(&fleet).await?;
+        let voters = cluster
+            .nodes
+            .iter()
+            .filter(|node| node.role() as i32 <= 2)
+            .count();
+        Ok((voters == 2).then_some(()))
+    })
+    .await?;
+    drop((first, second));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn everything_acknowledged_is_in_the_folder_of_the_last_survivor() -> Result<()> {
+    let no_regions: [&str; 0] = [];
+    let fleet = Fleet::builder().regions(no_regions).direct().start().await?;
+    let _hands = fake_agent::region(&fleet, "vn", 1).await?;
+    let ashes = RecoveryFixture::of(&fleet)?;
+    let load = Load::start(&fleet, 3);
+    load.reach(3).await?;
+    let leader = fleet.leader().await?;
+    let mut others = fleet.nodes().iter().filter(|node| node.id() != leader.id());
+    let (lost, survivor) = (
+        others.next().context("a follower")?,
+        others.next().context("another")?,
+    );
+
+    // One is destroyed; the two that are left go on, and then the leader is destroyed.
+    lost.kill9()?;
+    load.reach(load.acked().len() + 6).await?;
+    let seen = recovery::revision_of(survivor).await?;
+    leader.kill9()?;
+    survivor.kill9()?;
+    let acked = load.acked();
+    load.stop().await;
+    ashes.lose_all_but(&fleet, survivor.id())?;
+
+    let data = survivor.data_dir().to_owned();
+    let before = recovery::sum_of_folder(&data)?;
+    let from = |dir: &str| -> Result<Vec<_>> {
+        let flag: Vec<std::path::PathBuf> = vec!["--data-dir".into(), data.clone()];
+        Ok([flag, ashes.place_away_from(&fleet, dir, survivor.id()).owned()].concat())
+    };
+    let made = recovery::reeve_owned(&ashes, &[], "cluster recover", &from("new")?)?;
+    ensure!(made["revision"].as_u64() > Some(seen), "{made}");
+    ensure!(
+        recovery::sum_of_folder(&data)? == before,
+        "the survivor's folder was changed"
+    );
+    let mutant = [("REEVE_MUTANT", "recover_committed_only")];
+    let odd = recovery::reeve_owned(&ashes, &mutant, "cluster recover", &from("odd")?)?;
+    ensure!(
+        odd["from_revision"].as_u64() < made["from_revision"].as_u64(),
+        "the mutant went unnoticed: {odd}"
+    );
+
+    let _first = ashes.start_restored(&made)?;
+    recovery::present(&fleet, &acked).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees() -> Result<()> {
+    let no_regions: [&str; 0] = [];
+    let fleet = Fleet::builder()
+        .nodes(1)
+        .regions(no_regions)
+        .direct()
+        .start()
+        .await?;
+    let ashes = RecoveryFixture::of(&fleet)?;
+    for number in 0..20 {
+        let order = v1::CreateRegionRequest {
+            request_id: reeve_client::request_id(),
+            region: Some(v1::Region {
+                name: format!("r{number}"),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        fleet.api().groups().create_region(order).await?;
+    }
+    let survivor = &fleet.nodes()[0];
+    let seen = recovery::revision_of(survivor).await?;
+    survivor.stop().await?;
+    let data = survivor.data_dir().to_owned();
+    let asked = |dir: &str| -> Vec<PathBuf> {
+        let flag: Vec<PathBuf> = vec!["--data-dir".into(), data.clone()];
+        [flag, ashes.place(&fleet, dir).owned()].concat()
+    };
+    let word = format!("{}/{}", fleet.cluster(), survivor.id());
+    let confirm = |dir: &str, word: &str| [asked(dir), vec!["--confirm".into(), word.into()]].concat();
+
+    // What says how far the log went cannot be read, and the log is whole.
+    let mark = data.join("durable.json");
+    let whole = std::fs::read(&mark)?;
+    std::fs::write(&mark, b"{")?;
+    let told = must_fail(&ashes, "cluster recover", &asked("unmarked"))?;
+    ensure!(
+        told.contains("may have lost the end of its log: durable.json")
+            && told.contains(&format!("--confirm {word}")),
+        "{told}"
+    );
+    let made = reeve(&ashes, "cluster recover", &confirm("unmarked", &word))?;
+    ensure!(
+        made["from_revision"].as_u64() >= Some(seen),
+        "{seen} was seen: {made}"
+    );
+    std::fs::write(&mark, whole)?;
+
+    recovery::cut_log(&data, 4_000)?;
+    let told = must_fail(&ashes, "cluster recover", &asked("new"))?;
+    ensure!(
+        told.contains("has lost the end of its log") && told.contains(&format!("--confirm {word}")),
+        "{told}"
+    );
+    must_fail(&ashes, "cluster recover", &confirm("new", "yes"))?;
+    let made = reeve(&ashes, "cluster recover", &confirm("new", &word))?;
+    let left = made["from_revision"].as_u64().context("no revision")?;
+    ensure!((1..seen).contains(&left), "{seen} was seen: {made}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_keeps_copies_by_itself_and_the_next_one_goes_on() -> Result<()> {
+    let shelf = tempfile::tempdir()?;
+    let settings = format!(
+        "[backup]\nevery_ms = 1000\nkeep = 2\nurl = \"file://{}\"",
+        shelf.path().display()
+    );
+    let no_regions: [&str; 0] = [];
+    let fleet = Fleet::builder()
+        .regions(no_regions)
+        .direct()
+        .node_settings(settings.parse()?)
+        .start()
+        .await?;
+    let ashes = RecoveryFixture::of(&fleet)?;
+    let newest = || recovery::kept(shelf.path()).pop();
+    until("two copies, and no third", PATIENCE, async || {
+        Ok((recovery::kept(shelf.path()).len() == 2).then_some(()))
+    })
+    .await?;
+    fleet.leader().await?.kill9()?;
+    let before = newest();
+    until("a copy by another leader", PATIENCE, async || {
+        let files = recovery::kept(shelf.path());
+        Ok((files.last() > before.as_ref() && files.len() <= 3).then_some(()))
+    })
+    .await?;
+    let told = recovery::text(&ashes, "audit tail", &[Path::new("--shard"), "fleet".as_ref()])?;
+    ensure!(told.contains("snapshot.keep"), "{told}");
+    // Nobody takes away what is being read.
+    fleet.nodes().iter().try_for_each(|node| node.kill9())?;
+    let file = newest().context("no copy")?;
+    let whole = reeve(
+        &ashes,
+        "cluster snapshot verify",
+        &[file.as_path(), Path::new("--root-key"), &ashes.root_key()],
+    )?;
+    ensure!(
+        whole["inside"]["cluster"].as_str() == Some(fleet.cluster()),
+        "{whole}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<()> {
+    let server = Server::start(Options::default()).await?;
+    let no_regions: [&str; 0] = [];
+    let fleet = Fleet::builder()
+        .regions(no_regions)
+        .direct()
+        .node_settings(in_bucket(&server).parse()?)
+        .start()
+        .await?;
+    let _hands = fake_agent::region(&fleet, "vn", 1).await?;
+    let ashes = RecoveryFixture::of(&fleet)?;
+    let load = Load::start(&fleet, 2);
+    load.reach(4).await?;
+    let before = load.acked();
+    load.stop().await;
+    // One backup may have begun before; the one after it has all of them.
+    let marks = || -> Result<usize> {
+        let objects = server.objects("reeve")?.into_iter();
+        Ok(objects.filter(|name| name.ends_with(".kept")).count())
+    };
+    let enough = marks()? + 2;
+    until("two more backups", PATIENCE, async || {
+        Ok((marks()? >= enough).then_some(()))
+    })
+    .await?;
+
+    // What a person kept: the root key, and how the bucket is reached.
+    let settings = ashes.dir().join("registry.toml");
+    std::fs::copy(fleet.dir().join("n1/registry.toml"), &settings)?;
+    fleet.nodes().iter().try_for_each(|node| node.kill9())?;
+    ashes.lose_everything(&fleet)?;
+    let (url, flag) = (Path::new("s3://backups/reeve"), Path::new("--settings"));
+    let key = ashes.root_key();
+    let whole = reeve(
+        &ashes,
+        "cluster snapshot verify",
+        &[url, flag, &settings, Path::new("--root-key"), &key],
+    )?;
+    ensure!(
+        whole["inside"]["tenants"].as_u64() >= Some(before.len() as u64),
+        "{whole}"
+    );
+    let from = [url, flag, &settings].map(Path::to_owned).to_vec();
+    let asked = [from, ashes.place(&fleet, "new").owned()].concat();
+    let made = reeve(&ashes, "cluster snapshot restore", &asked)?;
+    ensure!(made["from_revision"] == whole["inside"]["revision"], "{made}");
+    let _first = ashes.start_restored(&made)?;
+    recovery::present(&fleet, &before).await
+}
+
+/// Backups each second, in the bucket of this server.
+fn in_bucket(server: &Server) -> String {
+    format!(
+        "[backup]\nevery_ms = 1000\nkeep = 50\nurl = \"s3://backups/reeve\"\n[backup.s3]\nendpoint = \"{}\"\n\
+         ca_file = \"{}\"\naccess_key_file = \"{}\"\nsecret_key_file = \"{}\"\n",
+        server.endpoint(),
+        server.ca_file().display(),
+        server.access_key_file().display(),
+        server.secret_key_file().display(),
+    )
+}
+
+/// The page that a person follows names the very options that the tests above use.
+#[test]
+fn the_page_says_what_is_done_here() -> Result<()> {
+    let restore = ["--root-key", "--dir", "--admin", "--api", "--peer", "--http"];
+    let recover = [&["--data-dir"], &restore[..]].concat();
+    for (verb, options) in [
+        ("cluster snapshot save", &[][..]),
+        ("cluster snapshot verify", &["--root-key"]),
+        ("cluster snapshot restore", &restore),
+        ("cluster recover", &recover),
+    ] {
+        ensure!(
+            recovery::documented(verb)? == options,
+            "docs/guides/disaster-recovery.md: {verb}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,55 @@
+//! Interns group endpoints, so that all tenants of a group share one copy.
+
+use std::{collections::HashSet, sync::Arc};
+
+use crate::resolution::GroupEndpoints;
+
+/// Groups as they are described by answers that are remembered.
+#[derive(Default)]
+pub(super) struct GroupInterner {
+    held: HashSet<Arc<GroupEndpoints>>,
+    /// As many as there were when those without tenants were last let go.
+    used: usize,
+}
+
+impl GroupInterner {
+    /// The one that is held already, if it is the same.
+    pub(super) fn share(&mut self, home: Arc<GroupEndpoints>) -> Arc<GroupEndpoints> {
+        if let Some(held) = self.held.get(&home) {
+            return held.clone();
+        }
+        if self.held.len() > 2 * self.used + 16 {
+            self.held.retain(|home| Arc::strong_count(home) > 1);
+            self.used = self.held.len();
+        }
+        self.held.insert(home.clone());
+        home
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn home(group: usize) -> Arc<GroupEndpoints> {
+        Arc::new(GroupEndpoints {
+            region: "vn".into(),
+            group: group.to_string(),
+            write: None,
+            read: Vec::new(),
+            server_ca_pem: String::new(),
+        })
+    }
+
+    #[test]
+    fn a_group_is_held_once_and_only_while_somebody_lives_there() {
+        let mut homes = GroupInterner::default();
+        let first = homes.share(home(1));
+        assert!(Arc::ptr_eq(&first, &homes.share(home(1))));
+        for former in 0..1_000 {
+            homes.share(home(former));
+        }
+        assert!(homes.held.len() < 50, "{}", homes.held.len());
+        assert!(Arc::ptr_eq(&first, &homes.share(home(1))));
+    }
+}

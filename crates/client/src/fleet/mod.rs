@@ -1,0 +1,432 @@
+//! `Fleet`, the entry point for a service: resolves tenants and returns their connection pools.
+
+mod builder;
+#[cfg(feature = "mock")]
+pub(crate) mod mock;
+pub(crate) mod reachability;
+pub(crate) mod warm_up;
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use reeve_proto::server_ca::ServerCaCache;
+use reeve_proto::v1::{ErrorReason, GetCredentialRequest, GetCredentialResponse, ResolveRequest};
+use sqlx::PgPool;
+use tokio::{
+    sync::{Semaphore, watch},
+    task::JoinHandle,
+    time::timeout,
+};
+use tonic::Request;
+
+pub use self::builder::Builder;
+#[cfg(feature = "mock")]
+use self::mock::MockRegistry;
+use self::reachability::{CallPermit, Reachability};
+#[cfg(feature = "mock")]
+use crate::Limits;
+use crate::cache::responses::{self, serving, unknown};
+use crate::cache::{Cache, Lookup};
+use crate::error::status::{reason, revision, unanswered};
+use crate::pools::{Pools, acknowledge};
+use crate::rpc::{AnsweredBy, Api};
+use crate::single_flight::SingleFlight;
+use crate::stats::counters::{Counters, Outcome, Source};
+use crate::trace::Span;
+#[cfg(feature = "stand")]
+use crate::watch::Watch;
+use crate::{Access, Error, Resolution, Selector};
+
+/// How long a resolve may look for a node that answers.
+const RESOLVE_PATIENCE: Duration = Duration::from_secs(3);
+/// Resolves that one process has under way at once.
+const ASKING_MAX: usize = 64;
+const CREDENTIAL_PATIENCE: Duration = Duration::from_secs(5);
+const FAREWELL_PATIENCE: Duration = Duration::from_secs(2);
+/// How often a tenant that has changed is resolved anew for one pool, and how long is waited in between.
+const RENEWALS_MAX: u32 = 5;
+const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
+
+/// A cloneable handle. The watch ends with the last clone.
+#[derive(Clone)]
+pub struct Fleet {
+    rooms: Arc<FleetInner>,
+}
+
+pub(crate) struct FleetInner {
+    api: Api,
+    network: String,
+    server_ca: ServerCaCache,
+    cache: Arc<Cache>,
+    pools: Arc<Pools>,
+    flights: SingleFlight<String>,
+    /// Seats for questions that are under way.
+    asking: Semaphore,
+    away: Reachability,
+    ready: watch::Receiver<bool>,
+    counts: Arc<Counters>,
+    tasks: Vec<JoinHandle<()>>,
+    /// Answers in the registry's stead.
+    #[cfg(feature = "mock")]
+    script: Option<Arc<MockRegistry>>,
+    /// Of every role, without asking the registry.
+    #[cfg(feature = "stand")]
+    password: Option<String>,
+}
+
+impl FleetInner {
+    #[cfg(feature = "mock")]
+    fn without_nodes(limits: Limits, ready: watch::Receiver<bool>) -> FleetInner {
+        let (said, _) = tokio::sync::mpsc::unbounded_channel();
+        let instance = "reeve-mock".to_owned();
+        FleetInner {
+            api: Api::nowhere(),
+            network: String::new(),
+            server_ca: ServerCaCache::default(),
+            cache: Arc::default(),
+            pools: Arc::new(Pools::new(limits, Arc::default(), instance, said)),
+            flights: SingleFlight::default(),
+            asking: Semaphore::new(ASKING_MAX),
+            away: Reachability::default(),
+            ready,
+            counts: Arc::default(),
+            tasks: Vec::new(),
+            script: None,
+            #[cfg(feature = "stand")]
+            password: None,
+        }
+    }
+
+    pub(crate) fn counts(&self) -> &Counters {
+        &self.counts
+    }
+
+    pub(crate) fn cache(&self) -> &Cache {
+        &self.cache
+    }
+
+    pub(crate) fn network(&self) -> &str {
+        &self.network
+    }
+
+    pub(crate) fn server_ca(&self) -> &ServerCaCache {
+        &self.server_ca
+    }
+
+    pub(crate) fn asking(&self) -> &Semaphore {
+        &self.asking
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn pools(&self) -> &Pools {
+        &self.pools
+    }
+
+    /// Calls for which a second node was asked, and those of them that it answered.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn hedges(&self) -> [u64; 2] {
+        self.api.channel().hedges()
+    }
+
+    #[cfg(feature = "mock")]
+    pub(crate) fn script(&self) -> Option<&MockRegistry> {
+        self.script.as_deref()
+    }
+}
+
+impl Drop for FleetInner {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+    }
+}
+
+impl Fleet {
+    /// A fleet of what a test wrote, without a node, a task or a runtime.
+    #[cfg(feature = "mock")]
+    pub(crate) fn played(script: Arc<MockRegistry>) -> Fleet {
+        let mut rooms = FleetInner::without_nodes(Limits::default(), watch::channel(true).1);
+        rooms.script = Some(script);
+        let rooms = Arc::new(rooms);
+        Fleet { rooms }
+    }
+
+    /// A fleet of what its watch is told, without a node, a task or a runtime.
+    #[cfg(feature = "stand")]
+    pub(crate) fn told(limits: Limits, password: String) -> (Fleet, Watch) {
+        let (ready, is_ready) = watch::channel(false);
+        let mut rooms = FleetInner::without_nodes(limits, is_ready);
+        rooms.password = Some(password);
+        let watch = Watch {
+            channel: rooms.api.channel().clone(),
+            cache: rooms.cache.clone(),
+            counts: rooms.counts.clone(),
+            network: String::new(),
+            ready,
+            pools: rooms.pools.clone(),
+        };
+        let rooms = Arc::new(rooms);
+        (Fleet { rooms }, watch)
+    }
+
+    /// Waits until the watch has listed everything once. Not needed for correctness, only for a warm start.
+    pub async fn ready(&self) -> Result<(), Error> {
+        let waited = self.rooms.ready.clone().wait_for(|ready| *ready).await.map(drop);
+        waited.map_err(|_| Error::Invalid {
+            what: "watch",
+            why: "it is switched off".to_owned(),
+        })
+    }
+
+    /// Finds the tenant. An ACTIVE one is served from memory for a while when no node answers; one that is
+    /// suspended, fenced or unknown is not.
+    pub async fn resolve(&self, selector: &Selector) -> Result<Arc<Resolution>, Error> {
+        let span = Span::resolve();
+        let (source, found) = match span.within(|| self.remembered(selector)) {
+            Some(settled) => (Source::Memory, settled),
+            // On the heap: a future that is large would be moved about by those who never come here.
+            None => span.around(Box::pin(self.find(selector))).await,
+        };
+        self.rooms.counts.resolved(source, Outcome::of(&found));
+        if !span.is_off() {
+            span.found(source, found.as_ref().ok().map(|found| &found.tenant));
+        }
+        found
+    }
+
+    async fn find(&self, selector: &Selector) -> (Source, Result<Arc<Resolution>, Error>) {
+        #[cfg(feature = "mock")]
+        if let Some(script) = &self.rooms.script {
+            return (Source::Registry, script.resolve(selector));
+        }
+        let leave = match self.leave(selector) {
+            Ok(leave) => leave,
+            Err(fallback) => return (Source::Fallback, Ok(fallback)),
+        };
+        // Whoever waits for another's answer waits as long as one who asks, and no longer.
+        let turn = self
+            .rooms
+            .flights
+            .enter(selector.key().to_owned(), RESOLVE_PATIENCE);
+        let Ok(_turn) = turn.await else {
+            return self.without_answer(selector, unanswered());
+        };
+        // Whoever went before may have found that nobody answers.
+        if let (CallPermit::Anybody, Err(fallback)) = (leave, self.leave(selector)) {
+            return (Source::Fallback, Ok(fallback));
+        }
+        if let Some(settled) = self.remembered(selector) {
+            return (Source::Memory, settled);
+        }
+        // Names that nobody has cost whoever sends them nothing, and must not take the registry from the others. That all
+        // seats are taken says nothing of whether nodes answer.
+        let Ok(Ok(_seat)) = timeout(RESOLVE_PATIENCE, self.rooms.asking.acquire()).await else {
+            return self.without_answer(selector, unanswered());
+        };
+        let asked_at = Instant::now();
+        let answer = self.ask(selector).await;
+        self.rooms.counts.asked.took(asked_at.elapsed());
+        match answer {
+            Err(error) if error.is_transient() => {
+                self.rooms.away.silent(Instant::now());
+                self.without_answer(selector, error)
+            }
+            answer => {
+                self.rooms.away.answered();
+                (Source::Registry, answer.and_then(serving))
+            }
+        }
+    }
+
+    /// What counts where no node has answered: what is remembered by now, if that may still be used.
+    fn without_answer(&self, selector: &Selector, error: Error) -> (Source, Result<Arc<Resolution>, Error>) {
+        match self.rooms.cache.look_up(selector, Instant::now()) {
+            Lookup::Fresh(known) => (Source::Memory, Ok(known)),
+            Lookup::Closed(known) => (Source::Memory, Err(known.not_serving())),
+            Lookup::Nobody => (Source::Memory, Err(unknown(selector))),
+            Lookup::Ask {
+                fallback: Some(fallback),
+            } => (Source::Fallback, Ok(fallback)),
+            Lookup::Ask { fallback: None } => (Source::Registry, Err(error)),
+        }
+    }
+
+    /// Whether a node may be asked; else what there is to fall back on, while nobody answers and another one tries.
+    fn leave(&self, selector: &Selector) -> Result<CallPermit, Arc<Resolution>> {
+        let now = Instant::now();
+        match self.rooms.cache.look_up(selector, now) {
+            Lookup::Ask {
+                fallback: Some(fallback),
+            } => self.rooms.away.leave(now).ok_or(fallback),
+            _ => Ok(CallPermit::Anybody),
+        }
+    }
+
+    /// The pool for a tenant just resolved. What has changed since is asked for anew; `Superseded` means that it changes
+    /// faster than that.
+    ///
+    /// When there is no room for a new pool, one that nobody needs is closed: it is idle, and was not lent just now. When
+    /// there is none for a tenth of [`Limits::patience`], the one that was lent longest ago goes: sessions in use come to
+    /// their end, and who waits for one hears `PoolClosed` from sqlx, before anything was sent, and asks for the pool again.
+    pub async fn pool(&self, tenant: &Resolution, access: Access) -> Result<PgPool, Error> {
+        let span = Span::pool(&tenant.tenant, access);
+        span.around(self.newest(tenant, access)).await
+    }
+
+    async fn newest(&self, tenant: &Resolution, access: Access) -> Result<PgPool, Error> {
+        let mut pool = self.open(tenant, access).await;
+        for _ in 0..RENEWALS_MAX {
+            let (Err(Error::Superseded { .. }), Some(selector)) = (&pool, tenant.selector()) else {
+                break;
+            };
+            let newer = self.resolve(&selector).await?;
+            if newer.tenant != tenant.tenant {
+                break;
+            }
+            pool = self.open(&newer, access).await;
+            if pool.is_err() {
+                // The node that answered has not heard of the change yet.
+                tokio::time::sleep(RENEWAL_PAUSE).await;
+            }
+        }
+        pool
+    }
+
+    async fn open(&self, tenant: &Resolution, access: Access) -> Result<PgPool, Error> {
+        #[cfg(feature = "mock")]
+        if let Some(script) = &self.rooms.script {
+            return Ok(script.pool(&tenant.tenant));
+        }
+        let unseal = || self.credential(tenant);
+        let pool = self.rooms.pools.get(tenant, access, unseal).await;
+        if let (Err(Error::Superseded { .. }), Some(selector)) = (&pool, tenant.selector()) {
+            // So that resolving again asks a node, instead of finding the same answer here.
+            self.rooms.cache.forget_former(&selector, tenant);
+        }
+        pool
+    }
+
+    /// How many requests named two tenants and were refused at a [`TenantLayer`](crate::TenantLayer) over this fleet.
+    pub fn mismatches(&self) -> u64 {
+        self.rooms.counts.mismatches()
+    }
+
+    pub(crate) fn count_mismatch(&self) {
+        self.rooms.counts.mismatched();
+    }
+
+    /// All services of the registry, over the same nodes.
+    pub fn api(&self) -> Api {
+        self.rooms.api.clone()
+    }
+
+    /// Closes all pools, waiting for connections in use, and tells the registry that no credential is held any more.
+    pub async fn close(&self) {
+        #[cfg(feature = "mock")]
+        if let Some(script) = &self.rooms.script {
+            return script.close().await;
+        }
+        let held = self.rooms.pools.close().await;
+        let told = held.iter().map(|one| {
+            // It is a courtesy: who is not told waits for the grace of the next change.
+            acknowledge::say(&self.rooms.api, one, FAREWELL_PATIENCE)
+        });
+        futures::future::join_all(told).await;
+    }
+
+    pub(crate) fn rooms(&self) -> &Arc<FleetInner> {
+        &self.rooms
+    }
+
+    pub(crate) fn remembered(&self, selector: &Selector) -> Option<Result<Arc<Resolution>, Error>> {
+        match self.rooms.cache.look_up_now(selector) {
+            Lookup::Fresh(known) => Some(Ok(known)),
+            Lookup::Closed(known) => Some(Err(known.not_serving())),
+            Lookup::Nobody => Some(Err(unknown(selector))),
+            Lookup::Ask { .. } => None,
+        }
+    }
+
+    async fn ask(&self, selector: &Selector) -> Result<Arc<Resolution>, Error> {
+        let ca = self.rooms.server_ca.known();
+        let mut request = Request::new(ResolveRequest {
+            claim: Some(selector.to_wire()),
+            network: self.rooms.network.clone(),
+            known_ca_pem_sha256: ca.sha256(),
+            ..Default::default()
+        });
+        request.set_timeout(RESOLVE_PATIENCE);
+        let asked_at = Instant::now();
+        let response = match self.rooms.api.resolver().resolve(request).await {
+            Ok(answer) => answer,
+            Err(status) => return self.refused(selector, status, asked_at),
+        };
+        let node = response.extensions().get::<AnsweredBy>().copied();
+        let response = response.into_inner();
+        let mut wire = response
+            .resolution
+            .ok_or_else(|| Error::Answer("a resolve without a resolution".into()))?;
+        self.rooms.server_ca.complete(&mut wire, &ca);
+        let freshness = response.freshness.unwrap_or_default();
+        if let (true, Some(node)) = (freshness.stale, node) {
+            // It hears no quorum; another node may.
+            self.rooms.api.channel().pass_over(node);
+        }
+        responses::found(&self.rooms.cache, selector, wire, &freshness, asked_at)
+    }
+
+    fn refused(
+        &self,
+        selector: &Selector,
+        status: tonic::Status,
+        asked_at: Instant,
+    ) -> Result<Arc<Resolution>, Error> {
+        let (reason, revision) = (reason(&status), revision(&status));
+        let told = match reason {
+            Some(ErrorReason::TenantNotFound) => unknown(selector),
+            Some(ErrorReason::TenantNotServing) => Error::NotServing {
+                tenant: selector.to_string(),
+                state: status.message().to_owned(),
+            },
+            _ => status.into(),
+        };
+        responses::refused(&self.rooms.cache, selector, reason, revision, asked_at, told)
+    }
+
+    async fn credential(&self, tenant: &Resolution) -> Result<GetCredentialResponse, Error> {
+        #[cfg(feature = "stand")]
+        if let Some(password) = &self.rooms.password {
+            return Ok(GetCredentialResponse {
+                role: tenant.role().to_owned(),
+                password: password.clone(),
+                version: tenant.credential_version,
+                server_ca_sha256: Vec::new(),
+            });
+        }
+        let (version, tenant) = (tenant.credential_version, &tenant.tenant);
+        let wanted = GetCredentialRequest {
+            tenant_id: tenant.to_string(),
+            version,
+            slot: String::new(),
+            instance: self.rooms.pools.held().instance(tenant),
+        };
+        let mut request = Request::new(wanted);
+        request.set_timeout(CREDENTIAL_PATIENCE);
+        let given = self.rooms.api.resolver().get_credential(request).await;
+        given
+            .map(tonic::Response::into_inner)
+            .map_err(|status| match reason(&status) {
+                // Another version is in force than the one that was resolved.
+                Some(ErrorReason::Fenced) => Error::Superseded {
+                    tenant: tenant.to_string(),
+                },
+                Some(ErrorReason::TenantNotServing) => Error::NotServing {
+                    tenant: tenant.to_string(),
+                    state: status.message().to_owned(),
+                },
+                Some(ErrorReason::TenantNotFound) => Error::Unknown(tenant.to_string()),
+                _ => status.into(),
+            })
+    }
+}

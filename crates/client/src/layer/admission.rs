@@ -1,0 +1,145 @@
+//! Reads a request's tenant selectors, resolves them, and rejects the request unless they agree.
+
+use futures::future::join_all;
+use http::{Extensions, HeaderMap, Uri};
+
+use super::peer;
+use crate::{
+    Error, Fleet, Refused, Resolution, TenantDb,
+    select::{Head, Kind, Mismatch, Select, SelectorCandidate, agree, is_known},
+    trace::{debug, warn},
+};
+
+/// How many of a token's tenants are resolved concurrently.
+const LOOKUPS_AT_ONCE: usize = 16;
+
+/// Whose tenants are let in, and how they are named.
+pub(crate) struct Admission {
+    fleet: Fleet,
+    select: Select,
+}
+
+impl Admission {
+    pub(crate) fn new(fleet: Fleet, select: Select) -> Admission {
+        Admission { fleet, select }
+    }
+
+    /// Whether the host that was asked for may name a tenant here.
+    pub(crate) fn reads_host(&self) -> bool {
+        self.select.reads_host()
+    }
+
+    pub(crate) fn read(
+        &self,
+        uri: &Uri,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+    ) -> Result<Vec<SelectorCandidate>, Refused> {
+        self.select.read(&Head {
+            uri,
+            headers,
+            peer: peer::of(extensions),
+        })
+    }
+
+    /// The tenant that all names lead to, and that another door has found, if there is one around this.
+    pub(crate) async fn admit(
+        &self,
+        wishes: Result<Vec<SelectorCandidate>, Refused>,
+        outer: Option<&TenantDb>,
+    ) -> Result<(TenantDb, Vec<SelectorCandidate>), Refused> {
+        let admitted = match wishes {
+            Ok(mut wishes) => self
+                .find(&mut wishes)
+                .await
+                .and_then(|tenant| beside(outer, tenant, &wishes))
+                .map(|tenant| (tenant, wishes)),
+            Err(refused) => Err(refused),
+        };
+        admitted.inspect_err(|refused| self.note(refused))
+    }
+
+    async fn find(&self, wishes: &mut [SelectorCandidate]) -> Result<TenantDb, Refused> {
+        let asked = wishes
+            .iter()
+            .filter(|wish| wish.alternatives.is_empty())
+            .map(async |wish| (wish.kind, self.fleet.resolve(&wish.selector).await));
+        let resolution = agree(join_all(asked).await)?;
+        let selecting = wishes.iter().find(|wish| wish.alternatives.is_empty());
+        let selected_by = selecting.ok_or(Refused::Unnamed)?.kind;
+        for wish in wishes {
+            if !wish.alternatives.is_empty() && !self.narrow(wish, &resolution).await? {
+                return Err(Refused::Mismatch(Mismatch {
+                    one: (selected_by, resolution.tenant.clone()),
+                    other: (wish.kind, None),
+                }));
+            }
+        }
+        Ok(TenantDb::new(self.fleet.clone(), resolution))
+    }
+
+    /// Narrows a token of several tenants to the one that the request selected; false if it does not name that one.
+    async fn narrow(&self, wish: &mut SelectorCandidate, selected: &Resolution) -> Result<bool, Refused> {
+        let mut names = vec![wish.selector.clone()];
+        names.append(&mut wish.alternatives);
+        let mut failure = None;
+        for batch in names.chunks(LOOKUPS_AT_ONCE) {
+            let answers = join_all(batch.iter().map(async |name| self.fleet.resolve(name).await)).await;
+            for (name, answer) in batch.iter().zip(answers) {
+                match answer {
+                    Ok(found) if found.tenant == selected.tenant => {
+                        wish.selector = name.clone();
+                        if let Some(token) = &mut wish.token {
+                            token.tenant = name.clone();
+                        }
+                        return Ok(true);
+                    }
+                    Err(error) if !is_known(&error) => failure = Some(error),
+                    _ => {}
+                }
+            }
+        }
+        // A name that could not be looked up may have been the right one.
+        failure.map_or(Ok(false), |error| Err(Refused::Failed(error)))
+    }
+
+    /// Counts and logs a refusal: ids and kinds, never what was sent.
+    fn note(&self, refused: &Refused) {
+        match refused {
+            Refused::Mismatch(Mismatch { one, other }) => {
+                self.fleet.count_mismatch();
+                let (first, tenant) = one;
+                let (second, elsewhere) = other;
+                warn!(
+                    %first, %tenant, %second,
+                    elsewhere = elsewhere.as_ref().map(tracing::field::display),
+                    "a request names two tenants and is refused"
+                );
+            }
+            // What these say repeats what was sent.
+            Refused::Failed(Error::Unknown(_) | Error::NotServing { .. }) => {
+                debug!(reason = refused.reason(), "a request's tenant is not served");
+            }
+            Refused::Failed(error) => {
+                warn!(%error, reason = refused.reason(), "a request's tenant cannot be found out");
+            }
+            _ => debug!(%refused, reason = refused.reason(), "a request is refused"),
+        }
+    }
+}
+
+/// A door around this one has found a tenant, too: the same, or the request is refused.
+fn beside(
+    outer: Option<&TenantDb>,
+    found: TenantDb,
+    wishes: &[SelectorCandidate],
+) -> Result<TenantDb, Refused> {
+    let (one, other) = (outer.map(|outer| &outer.tenant().tenant), &found.tenant().tenant);
+    match (one, wishes.first()) {
+        (Some(one), Some(wish)) if one != other => Err(Refused::Mismatch(Mismatch {
+            one: (Kind::Layer, one.clone()),
+            other: (wish.kind, Some(other.clone())),
+        })),
+        _ => Ok(found),
+    }
+}

@@ -1,0 +1,37 @@
+//! One copy of a frequently written value per core, to avoid contention on its cache line.
+
+use crossbeam_utils::CachePadded;
+
+/// Further cores share them.
+const LANES: usize = 32;
+
+#[derive(Debug, Default)]
+pub(crate) struct PerCore<T>([CachePadded<T>; LANES]);
+
+impl<T> PerCore<T> {
+    /// The one that others use least: a thread may be on another core the next moment.
+    #[inline]
+    pub(crate) fn own(&self) -> &T {
+        &self.0[core() % LANES]
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn all(&self) -> &[CachePadded<T>] {
+        &self.0
+    }
+}
+
+#[cfg(target_os = "linux")]
+use rustix::thread::sched_getcpu as core;
+
+/// Where nobody says which core it is, each thread counts as one.
+#[cfg(not(target_os = "linux"))]
+fn core() -> usize {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    static THREADS: AtomicUsize = AtomicUsize::new(0);
+    thread_local! {
+        static OWN: usize = THREADS.fetch_add(1, Ordering::Relaxed);
+    }
+    OWN.try_with(|own| *own).unwrap_or_default()
+}

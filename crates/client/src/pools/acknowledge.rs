@@ -1,0 +1,66 @@
+//! Reports to the registry that this process has released older credentials, retrying on failure.
+
+use std::time::Duration;
+
+use reeve_proto::v1::AcknowledgeCredentialRequest;
+use tokio::{
+    sync::mpsc::UnboundedReceiver,
+    time::{Instant, sleep, sleep_until},
+};
+use tonic::{Code, Request};
+
+use crate::Error;
+use crate::error::status::RpcError;
+use crate::pools::{Acknowledgement, CredentialTracker};
+use crate::rpc::Api;
+use crate::trace::debug;
+
+const PATIENCE: Duration = Duration::from_secs(5);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Farewells draw on the rate that credentials are given at: so they take a tenth of it, unless they fall behind.
+const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
+
+/// Carries them out in their order; a farewell when none is due, for a rotation may be waiting for those.
+pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedReceiver<Acknowledgement>) {
+    let mut rested = Instant::now();
+    loop {
+        let farewell = async {
+            if !held.is_crowded() {
+                sleep_until(rested).await;
+            }
+            let one = held.farewell().await;
+            rested = Instant::now() + FAREWELL_PAUSE;
+            one
+        };
+        let one = tokio::select! {
+            biased;
+            Some(one) = due.recv() => one,
+            one = farewell => one,
+        };
+        let mut pause = PAUSE_MIN;
+        while let Err(error) = say(&api, &one, PATIENCE).await {
+            // What was refused for what it says would be refused again; all else may be mended meanwhile.
+            let is_nodes_fault =
+                |said: &RpcError| said.status().code() == Code::Internal && pause < PAUSE_MAX;
+            if matches!(&error, Error::Refused(said) if !is_nodes_fault(said)) {
+                debug!(tenant = %one.tenant, %error, "an acknowledgement is not wanted");
+                break;
+            }
+            sleep(pause.mul_f64(0.5 + 0.5 * rand::random::<f64>())).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+}
+
+/// Says one.
+pub(crate) async fn say(api: &Api, one: &Acknowledgement, patience: Duration) -> Result<(), Error> {
+    let mut request = Request::new(AcknowledgeCredentialRequest {
+        tenant_id: one.tenant.to_string(),
+        version: one.version,
+        instance: one.instance.clone(),
+    });
+    request.set_timeout(patience);
+    api.resolver().acknowledge_credential(request).await?;
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! Counters and histograms of the pools: opening time, waits, evictions and session resets.
+//!
+//! sqlx reports neither when it connects nor which callers wait, so these are measured from outside.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::stats::latency::LatencyHistogram;
+
+#[derive(Debug, Default)]
+pub(crate) struct PoolCounters {
+    /// From asking for a pool that was not open, to having it.
+    pub(crate) openings: LatencyHistogram,
+    pub(crate) resets: LatencyHistogram,
+    sessions: AtomicU64,
+    room_waits: AtomicU64,
+    session_waits: AtomicU64,
+    evicted: AtomicU64,
+    superseded: AtomicU64,
+}
+
+impl PoolCounters {
+    pub(super) fn session_opened(&self) {
+        self.sessions.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A pool waits for room in the budget.
+    pub(super) fn waits_for_room(&self) {
+        self.room_waits.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A caller gets a pool of which every session is in use.
+    pub(super) fn waits_for_session(&self) {
+        self.session_waits.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A pool goes to make room for another tenant's.
+    pub(super) fn evicts(&self) {
+        self.evicted.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A pool goes because it leads to where its tenant is no more, or by a former credential.
+    pub(super) fn supersedes(&self) {
+        self.superseded.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(feature = "metrics")]
+impl PoolCounters {
+    pub(crate) fn sessions(&self) -> u64 {
+        self.sessions.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn room_waits(&self) -> u64 {
+        self.room_waits.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn session_waits(&self) -> u64 {
+        self.session_waits.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn evicted(&self) -> u64 {
+        self.evicted.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn superseded(&self) -> u64 {
+        self.superseded.load(Ordering::Relaxed)
+    }
+}

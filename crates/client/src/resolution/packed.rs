@@ -1,0 +1,239 @@
+//! Packs a tenant's slug, role, database and claims into one block of memory.
+//!
+//! ```text
+//! t_0123456789ab_aScho-ray⏎Dcho-ray.example⏎
+//! └ database ──┘   └ slug
+//! ```
+//! What is a part of another text already is held with it, as database and slug nearly always are.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use arrayvec::ArrayString;
+use reeve_domain::tenant::Setting;
+
+use crate::Selector;
+
+/// Texts up to this length need no memory elsewhere; those of most tenants do not.
+const INLINE_BYTES: usize = 76;
+/// Ends each name; no claim has one in it.
+const END: char = '\n';
+
+pub(crate) type Settings = BTreeMap<String, Setting>;
+
+/// Slug, role, database, the claims that lead here, and settings.
+#[derive(Clone, PartialEq)]
+pub(crate) enum PackedStrings {
+    Inline {
+        text: ArrayString<INLINE_BYTES>,
+        marks: Offsets<u8>,
+    },
+    Elsewhere {
+        text: Box<str>,
+        marks: Offsets<u16>,
+        /// Kept in this variant's spare room, so that tenants without settings take no more memory.
+        settings: Option<Arc<Settings>>,
+    },
+}
+
+/// Places in the text: where role, database and slug begin and end, and where the names begin.
+type Offsets<T> = [T; 7];
+
+const ROLE: usize = 0;
+const DATABASE: usize = 2;
+const SLUG: usize = 4;
+const NAMES: usize = 6;
+
+impl PackedStrings {
+    /// None when it is more than any registry would say.
+    pub(crate) fn new(
+        slug: &str,
+        role: &str,
+        database: &str,
+        names: impl IntoIterator<Item = Selector>,
+    ) -> Option<PackedStrings> {
+        let mut text = String::new();
+        let role = put(&mut text, role)?;
+        let database = put(&mut text, database)?;
+        let names: Vec<Selector> = names.into_iter().collect();
+        if !names.iter().any(|name| name.key().contains(slug)) {
+            put(&mut text, slug)?;
+        }
+        let names_at = u16::try_from(text.len()).ok()?;
+        for name in &names {
+            text.push_str(name.key());
+            text.push(END);
+        }
+        let slug = put(&mut text, slug)?;
+        let marks = [role.0, role.1, database.0, database.1, slug.0, slug.1, names_at];
+        Some(PackedStrings::of(text, marks))
+    }
+
+    pub(crate) fn slug(&self) -> &str {
+        self.within(SLUG)
+    }
+
+    pub(crate) fn role(&self) -> &str {
+        self.within(ROLE)
+    }
+
+    pub(crate) fn database(&self) -> &str {
+        self.within(DATABASE)
+    }
+
+    /// The keys of the claims that lead here, and where each begins.
+    pub(crate) fn names(&self) -> impl Iterator<Item = (u16, &str)> {
+        let mut at = usize::from(self.marks()[NAMES]);
+        let names = self.text()[at..].split_terminator(END);
+        names.filter_map(move |name| {
+            let begins = u16::try_from(at).ok()?;
+            at += name.len() + END.len_utf8();
+            Some((begins, name))
+        })
+    }
+
+    pub(crate) fn has_name(&self, key: &str) -> bool {
+        self.names().any(|(_, name)| name == key)
+    }
+
+    /// The name that begins there.
+    pub(crate) fn name(&self, at: u16) -> &str {
+        let rest = self.text().get(at.into()..).unwrap_or_default();
+        rest.split_once(END).map_or(rest, |(name, _)| name)
+    }
+
+    /// Whether the name that begins there is this one.
+    pub(crate) fn is_name(&self, at: u16, key: &str) -> bool {
+        let rest = self.text().as_bytes().get(at.into()..);
+        rest.and_then(|rest| rest.strip_prefix(key.as_bytes()))
+            .is_some_and(|rest| rest.first() == Some(&(END as u8)))
+    }
+
+    /// The same with one name more.
+    pub(crate) fn with(&self, name: &Selector) -> PackedStrings {
+        let more = PackedStrings::of(format!("{}{}{END}", self.text(), name.key()), self.marks());
+        more.with_settings(self.settings().cloned())
+    }
+
+    pub(crate) fn settings(&self) -> Option<&Arc<Settings>> {
+        match self {
+            PackedStrings::Inline { .. } => None,
+            PackedStrings::Elsewhere { settings, .. } => settings.as_ref(),
+        }
+    }
+
+    /// The same with these settings, if there are any.
+    pub(crate) fn with_settings(self, settings: Option<Arc<Settings>>) -> PackedStrings {
+        if settings.is_none() {
+            return self;
+        }
+        PackedStrings::Elsewhere {
+            text: self.text().into(),
+            marks: self.marks(),
+            settings,
+        }
+    }
+
+    fn of(text: String, marks: Offsets<u16>) -> PackedStrings {
+        match ArrayString::from(&text) {
+            // No mark lies behind the text.
+            Ok(text) => PackedStrings::Inline {
+                text,
+                marks: marks.map(|mark| mark as u8),
+            },
+            Err(_) => PackedStrings::Elsewhere {
+                text: text.into_boxed_str(),
+                marks,
+                settings: None,
+            },
+        }
+    }
+
+    fn text(&self) -> &str {
+        match self {
+            PackedStrings::Inline { text, .. } => text,
+            PackedStrings::Elsewhere { text, .. } => text,
+        }
+    }
+
+    fn marks(&self) -> Offsets<u16> {
+        match self {
+            PackedStrings::Inline { marks, .. } => marks.map(u16::from),
+            PackedStrings::Elsewhere { marks, .. } => *marks,
+        }
+    }
+
+    fn within(&self, word: usize) -> &str {
+        let marks = self.marks();
+        let span = usize::from(marks[word])..usize::from(marks[word + 1]);
+        self.text().get(span).unwrap_or_default()
+    }
+}
+
+/// Where a word begins and ends in the text, which grows by it if it is not there.
+fn put(text: &mut String, word: &str) -> Option<(u16, u16)> {
+    let at = text.find(word).unwrap_or(text.len());
+    if at == text.len() {
+        text.push_str(word);
+    }
+    Some((u16::try_from(at).ok()?, u16::try_from(at + word.len()).ok()?))
+}
+
+impl fmt::Debug for PackedStrings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Words")
+            .field("slug", &self.slug())
+            .field("role", &self.role())
+            .field("database", &self.database())
+            .field("names", &self.names().map(|(_, name)| name).collect::<Vec<_>>())
+            .finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_text_comes_back_whole() {
+        let (slug, domain) = (
+            Selector::slug("cho-ray").unwrap(),
+            Selector::domain("cho-ray.example").unwrap(),
+        );
+        let long = Selector::domain(&format!("{0}.{0}.example", "a".repeat(60))).unwrap();
+        for database in ["t_0123456789ab", "t_0123456789ab_a", "elsewhere", ""] {
+            for names in [
+                vec![],
+                vec![slug.clone(), domain.clone()],
+                vec![domain.clone()],
+                vec![long.clone(), slug.clone()],
+            ] {
+                let words =
+                    PackedStrings::new("cho-ray", "t_0123456789ab_a", database, names.clone()).unwrap();
+                assert_eq!(words.slug(), "cho-ray");
+                assert_eq!(words.role(), "t_0123456789ab_a");
+                assert_eq!(words.database(), database);
+                assert!(
+                    words
+                        .names()
+                        .map(|(_, name)| name)
+                        .eq(names.iter().map(Selector::key))
+                );
+                for (at, name) in words.names() {
+                    assert_eq!(words.name(at), name);
+                    assert!(words.is_name(at, name) && !words.is_name(at, &name[1..]));
+                    assert!(!words.is_name(at, &name[..3]) && !words.is_name(at + 1, name));
+                }
+                let ray = Selector::slug("ray").unwrap();
+                let more = words.with(&ray);
+                assert!(more.has_name(ray.key()) && !words.has_name(ray.key()));
+                assert_eq!((more.slug(), more.database()), ("cho-ray", database));
+            }
+        }
+        let nobody = PackedStrings::new("", "", "", []).unwrap();
+        assert_eq!(
+            (nobody.names().count(), nobody.database(), nobody.slug()),
+            (0, "", "")
+        );
+        assert_eq!(PackedStrings::new(&"x".repeat(70_000), "", "", []), None);
+    }
+}

@@ -1,0 +1,63 @@
+//! Resetting a session ends any transaction, and ordinary requests leave nothing in PostgreSQL's log.
+
+use anyhow::{Result, ensure};
+use reeve_client::{Access, Limits, Selector, stand};
+use sqlx::{Executor, Row};
+
+use crate::support::{
+    Cluster,
+    postgres::{PASSWORD, Server, slug},
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_reset_logs_no_warning_and_ends_open_and_failed_transactions() -> Result<()> {
+    let server = Server::start(&Cluster::new(), 20).await?;
+    server.populate(1, 1).await?;
+    let (fleet, feed) = stand::with_pools(Limits::default(), PASSWORD.to_owned());
+    feed.list([server.tenant(0, 1)], 9);
+    let tenant = fleet.resolve(&Selector::slug(&slug(0))?).await?;
+    let pool = fleet.pool(&tenant, Access::Write).await?;
+    let all_returned = async || {
+        let idle = async || Ok((pool.num_idle() == pool.size() as usize).then_some(()));
+        reeve_local::until("the reset", std::time::Duration::from_secs(60), idle).await
+    };
+
+    for request in 0..200 {
+        match request % 3 {
+            0 => drop(pool.fetch_one("SELECT 1").await?),
+            1 => pool.begin().await?.commit().await?,
+            _ => drop(pool.begin().await?),
+        }
+    }
+    all_returned().await?;
+    let log = server.log()?;
+    ensure!(!log.contains("WARNING") && !log.contains("ERROR"), "{log}");
+    // The server does log such warnings.
+    server.superuser().await?.execute("ROLLBACK").await?;
+    ensure!(server.log()?.contains("there is no transaction in progress"));
+
+    for (left, succeeds) in [
+        ("SET work_mem = '77MB'; COMMIT; BEGIN; SELECT 1", true),
+        ("SET work_mem = '77MB'; COMMIT; BEGIN; SELECT 1 / 0", false),
+    ] {
+        let mut session = pool.acquire().await?;
+        let pid: i32 = session.fetch_one("SELECT pg_backend_pid()").await?.get(0);
+        ensure!(session.execute(left).await.is_ok() == succeeds, "{left}");
+        drop(session);
+        all_returned().await?;
+        let mut sessions = Vec::new();
+        while let Some(session) = pool.try_acquire() {
+            sessions.push(session);
+        }
+        let mut is_reused = false;
+        for session in &mut sessions {
+            let state = "SELECT pg_backend_pid(), now() = statement_timestamp() \
+                AND current_setting('work_mem') <> '77MB'";
+            let row = session.fetch_one(state).await?;
+            is_reused |= row.get::<i32, _>(0) == pid;
+            ensure!(row.get::<bool, _>(1), "not reset after: {left}");
+        }
+        ensure!(is_reused, "the session was closed after: {left}");
+    }
+    Ok(())
+}

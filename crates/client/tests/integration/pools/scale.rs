@@ -1,0 +1,146 @@
+//! With more tenants than connections, no tenant gets another's session and the budget holds.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use reeve_client::{Access, Limits, Selector, stand};
+
+use crate::support::Cluster;
+use crate::support::load::{LoadGenerator, LoadSize};
+use crate::support::postgres::{PASSWORD, Server, slug};
+
+const SIZE: LoadSize = LoadSize {
+    tenants: 200,
+    databases: 10,
+    callers: 40,
+};
+const CONNECTIONS: usize = 20;
+const CALLS: usize = 15;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ten_times_as_many_tenants_as_connections_are_each_served_by_their_own() -> Result<()> {
+    let server = Server::start(&Cluster::new(), 2 * CONNECTIONS as u32 + 10).await?;
+    server.populate(SIZE.tenants, SIZE.databases).await?;
+    let limits = Limits {
+        connections_max: CONNECTIONS as u32,
+        connections_per_pool_max: 2,
+        ..Limits::default()
+    };
+    let crowd = LoadGenerator::new(&server, SIZE, limits);
+    let mut registry = prometheus_client::registry::Registry::default();
+    crowd.fleet.register_metrics(&mut registry);
+    let seen = crowd.work(&server, CALLS).await?;
+    let calls = SIZE.callers * CALLS;
+    ensure!(seen.sessions_max <= CONNECTIONS, "{} sessions", seen.sessions_max);
+    ensure!(seen.served.len() + seen.exhausted == calls as u64);
+    ensure!(seen.served.len() > 0);
+    // Far more tenants than pools that fit: the least lately used made room for them.
+    let pools_max = CONNECTIONS / 2;
+    ensure!(seen.tenants > 2 * pools_max, "{} tenants", seen.tenants);
+    let shown = metrics(&registry)?;
+    let of = |name: &str| {
+        shown
+            .iter()
+            .find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok())
+    };
+    ensure!(of("reeve_client_pools") == Some(pools_max as f64), "{shown:#?}");
+    let waits = of("reeve_client_pool_waits_total{wanted=\"room\"}");
+    let opened = of("reeve_client_pool_open_duration_seconds_count");
+    let sessions = of("reeve_client_sessions_opened_total");
+    let resets = of("reeve_client_session_reset_duration_seconds_count");
+    ensure!(opened >= Some(seen.tenants as f64), "{opened:?} pools");
+    ensure!(waits >= Some((seen.tenants - pools_max) as f64), "{waits:?}");
+    ensure!(sessions >= Some(seen.tenants as f64), "{sessions:?}");
+    ensure!(resets > Some(0.0), "{resets:?}");
+
+    crowd.fleet.close().await;
+    ensure!(server.open_sessions()? == 0, "something was left open");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_that_is_kept_for_long_keeps_nobody_from_the_room_that_others_have_left() -> Result<()> {
+    let server = Server::start(&Cluster::new(), 20).await?;
+    server.populate(3, 1).await?;
+    let limits = Limits {
+        connections_max: 2,
+        connections_per_pool_max: 1,
+        ..Limits::default()
+    };
+    let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
+    feed.list((0..3).map(|number| server.tenant(number, 1)), 9);
+    let pool = async |number| {
+        let tenant = fleet.resolve(&Selector::slug(&slug(number))?).await?;
+        anyhow::Ok(fleet.pool(&tenant, Access::Write).await?)
+    };
+    let oldest = pool(0).await?;
+    let kept = oldest.acquire().await?;
+    let brief = pool(1).await?.acquire().await?;
+    // The other one is idle only when the oldest has been told to go.
+    let given_back = async {
+        oldest.close_event().await;
+        drop(brief);
+    };
+    let (third, ()) = tokio::join!(pool(2), given_back);
+    drop((third?.acquire().await?, kept));
+    fleet.close().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_credential_changes_within_a_full_budget_and_turns_nobody_away_who_is_at_work() -> Result<()> {
+    let server = Server::start(&Cluster::new(), 20).await?;
+    server.populate(3, 1).await?;
+    let limits = Limits {
+        connections_max: 3,
+        connections_per_pool_max: 1,
+        patience: Duration::from_secs(60),
+        ..Limits::default()
+    };
+    let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
+    feed.list((0..3).map(|number| server.tenant(number, 1)), 9);
+    let pool = async |number| {
+        let tenant = fleet.resolve(&Selector::slug(&slug(number))?).await?;
+        anyhow::Ok(fleet.pool(&tenant, Access::Write).await?)
+    };
+    let rotate = |number, revision: u64| {
+        let mut tenant = server.tenant(number, 1);
+        tenant.mod_revision = revision;
+        tenant.credential_version += 1;
+        feed.change(tenant, revision);
+    };
+    let (first, second, resting) = (pool(0).await?, pool(1).await?, pool(2).await?);
+    let at_work = (first.begin().await?, second.begin().await?);
+    used(&resting).await?;
+
+    // The one that rests makes room, not the one that is in somebody's hand.
+    rotate(0, 10);
+    let successor = pool(0).await?;
+    let on_successor = successor.begin().await?;
+    ensure!(resting.is_closed() && !first.is_closed() && !second.is_closed());
+    at_work.0.commit().await?;
+    used(&first).await?;
+
+    // Nobody rests: one of a former credential makes room, and none that is in use.
+    rotate(1, 11);
+    let on_next = pool(1).await?.begin().await?;
+    ensure!(first.is_closed() && !second.is_closed() && !successor.is_closed());
+    for transaction in [at_work.1, on_successor, on_next] {
+        transaction.commit().await?;
+    }
+    fleet.close().await;
+    Ok(())
+}
+
+/// Has it answer, and waits until the session is as new again.
+async fn used(pool: &sqlx::PgPool) -> Result<()> {
+    sqlx::query("SELECT 1").execute(pool).await?;
+    let is_idle = async || Ok((pool.num_idle() >= pool.size() as usize).then_some(()));
+    reeve_local::until("a pool to be idle", Duration::from_secs(60), is_idle).await
+}
+
+fn metrics(registry: &prometheus_client::registry::Registry) -> Result<Vec<String>> {
+    let mut page = String::new();
+    prometheus_client::encoding::text::encode(&mut page, registry)?;
+    Ok(page.lines().map(str::to_owned).collect())
+}

@@ -1,0 +1,40 @@
+//! Hashes the changed object for an audit record, before and after the change.
+
+use serde_bytes::ByteArray;
+
+use crate::digest::{self, Hash};
+use crate::schema;
+use crate::state::pieces::TenantRow;
+use crate::state::{Change, State};
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// Of all that a change names, as this State has it.
+pub(crate) fn object(state: &State, change: &Change) -> Hash {
+    if let Some(name) = change.resource.strip_prefix(schema::RESOURCE_PREFIX) {
+        // The channel lists the hashes of its chunks, so this covers the content of every file.
+        let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));
+        return digest::of(&(&change.resource, channel));
+    }
+    let tenant = change.tenant.as_ref().and_then(|id| state.tenants.get(id));
+    let operation = change.operation.as_ref().and_then(|id| state.operations.get(id));
+    let group = change.group.as_ref().and_then(|name| state.groups.get(name));
+    let tenant = tenant.map(|tenant| ByteArray::new(of_row(tenant)));
+    let config = change
+        .group
+        .as_ref()
+        .and_then(|name| state.group_configs.get(name));
+    let locale = change.tenant.as_ref().and_then(|id| state.locales.get(id));
+    if config.is_some() || locale.is_some() {
+        return digest::of(&(&change.resource, tenant, operation, group, config, locale));
+    }
+    digest::of(&(&change.resource, tenant, operation, group))
+}
+
+/// Reckoned once for each edit: what one change leaves is what the next one finds, and most steps leave it alone.
+fn of_row(tenant: &Tenant) -> Hash {
+    let reckon = || digest::of(&TenantRow::of(tenant));
+    let hash = tenant.digest.get_or_reckon(reckon);
+    debug_assert_eq!(hash, reckon(), "{} was changed without a copy", tenant.id);
+    hash
+}

@@ -1,0 +1,169 @@
+//! Chooses the group for a new database, and explains why a group cannot take it.
+
+use std::fmt;
+
+use super::{Facts, Group, MemberStatus};
+use crate::refusal::Refusal;
+use crate::schema;
+use crate::state::State;
+use crate::tenant::{Class, Create};
+use crate::values::Name;
+
+/// Chooses where a new database goes: in its home region, ready, unfenced, with room, with an agent that can apply its
+/// schema and its locale, the emptiest first.
+pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&'a Group, Refusal> {
+    let (class, channel, target) = (order.class, &order.channel, order.target);
+    let pushed = state.schemas.get(channel);
+    if let Some(newest) = pushed.map(|pushed| pushed.versions.len())
+        && target as usize > newest
+    {
+        let why = format!(
+            "channel {channel} has no version {target}, its newest is {newest}; `reeve schema show {channel}` lists them"
+        );
+        return Err(Refusal::field("schema.target_version", why));
+    }
+    let gap =
+        |group: &'a Group| schema_gap(&group.primary_member()?.facts, pushed.is_some(), channel, target);
+    let lacks_locale = |group: &Group| {
+        order.locale.is_some() && !group.primary_member().is_some_and(|m| m.facts.icu_locales)
+    };
+    let fit = of_region(state, region).filter(|group| obstacle(state, group, class).is_none());
+    let best = fit.min_by_key(|group| {
+        let rank = gap(group).map(|gap| gap.rank());
+        (
+            rank,
+            lacks_locale(group),
+            state.databases_in(&group.name),
+            &group.name,
+        )
+    });
+    let best = best.ok_or_else(|| Refusal::NoCapacity {
+        region: region.clone(),
+        class: class.word().to_owned(),
+    })?;
+    match gap(best) {
+        Some(gap) => Err(gap.refusal(state, &best.primary, channel, target)),
+        None if lacks_locale(best) => {
+            let agent = &best.primary;
+            let why =
+                format!("agent {agent} is too old to create a database with a locale; upgrade agent {agent}");
+            Err(Refusal::field("locale", why))
+        }
+        None => Ok(best),
+    }
+}
+
+/// Why an agent cannot apply a schema.
+enum SchemaGap<'a> {
+    /// The channel is pushed, and the agent's release cannot fetch it.
+    CannotFetch,
+    UnusableFolder(&'a str),
+    /// Its folder ends at this version.
+    OldFolder(u32),
+    NoFolder,
+}
+
+fn schema_gap<'a>(facts: &'a Facts, is_pushed: bool, channel: &Name, target: u32) -> Option<SchemaGap<'a>> {
+    if is_pushed {
+        return facts.schemas.is_none().then_some(SchemaGap::CannotFetch);
+    }
+    if let Some(why) = facts.unusable_channels.get(channel) {
+        return Some(SchemaGap::UnusableFolder(why));
+    }
+    // An agent that does not list its folders is assumed to have this one.
+    match facts.schemas.as_ref()?.folders.get(channel) {
+        None => Some(SchemaGap::NoFolder),
+        Some(newest) => (*newest < target).then_some(SchemaGap::OldFolder(*newest)),
+    }
+}
+
+impl SchemaGap<'_> {
+    /// When no group fits, the refusal is about the agent that comes closest: the lowest rank.
+    fn rank(&self) -> u8 {
+        match self {
+            SchemaGap::CannotFetch | SchemaGap::UnusableFolder(_) => 0,
+            SchemaGap::OldFolder(_) => 1,
+            SchemaGap::NoFolder => 2,
+        }
+    }
+
+    fn refusal(&self, state: &State, agent: &Name, channel: &Name, target: u32) -> Refusal {
+        let push = format!("`reeve schema push {channel} DIR`");
+        let why = match self {
+            SchemaGap::CannotFetch => format!(
+                "channel {channel} is stored in the registry, and agent {agent} is too old to fetch it; \
+                 upgrade agent {agent}"
+            ),
+            SchemaGap::UnusableFolder(why) => format!("the folder of {channel} at agent {agent}: {why}"),
+            SchemaGap::OldFolder(newest) => {
+                let why = format!(
+                    "the folder of {channel} at agent {agent} has no version {target}, its newest is {newest}; \
+                     update the folder, or run {push}"
+                );
+                return Refusal::field("schema.target_version", why);
+            }
+            SchemaGap::NoFolder if schema::channel_names(state).contains(channel) => format!(
+                "agent {agent} has no folder for channel {channel}; run {push} to make it available to every agent"
+            ),
+            SchemaGap::NoFolder => schema::unknown_channel(state, channel),
+        };
+        Refusal::field("schema.channel", why)
+    }
+}
+
+/// What keeps a new database out of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PlacementObstacle {
+    Fenced,
+    /// Its primary has not said that its PostgreSQL answers, or has said that it does not.
+    NotReady(MemberStatus),
+    /// It holds what it may hold.
+    Full(u32),
+    /// A tenant has it for itself.
+    Dedicated,
+    /// Somebody is there, and the tenant wants to be alone.
+    NotEmpty,
+}
+
+impl fmt::Display for PlacementObstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PlacementObstacle::Fenced => f.write_str("is fenced"),
+            PlacementObstacle::NotReady(MemberStatus::Down) => {
+                f.write_str("is down: its PostgreSQL does not answer")
+            }
+            PlacementObstacle::NotReady(_) => f.write_str("is not ready yet"),
+            PlacementObstacle::Full(capacity) => write!(f, "is full: it holds {capacity} databases"),
+            PlacementObstacle::Dedicated => f.write_str("is one tenant's own"),
+            PlacementObstacle::NotEmpty => f.write_str("is not empty"),
+        }
+    }
+}
+
+/// Each group of a region with what keeps a new database out of it, by name; those that would take it are left out.
+pub fn obstacles<'a>(
+    state: &'a State,
+    region: &'a Name,
+    class: Class,
+) -> impl Iterator<Item = (&'a Name, PlacementObstacle)> {
+    of_region(state, region).filter_map(move |group| Some((&group.name, obstacle(state, group, class)?)))
+}
+
+fn of_region<'a>(state: &'a State, region: &'a Name) -> impl Iterator<Item = &'a Group> {
+    state.groups.values().filter(move |group| &group.region == region)
+}
+
+fn obstacle(state: &State, group: &Group, class: Class) -> Option<PlacementObstacle> {
+    let held = state.databases_in(&group.name);
+    let status = group.primary_member().map(|member| member.status);
+    match class {
+        _ if group.fenced => Some(PlacementObstacle::Fenced),
+        _ if status != Some(MemberStatus::Ready) => Some(PlacementObstacle::NotReady(
+            status.unwrap_or(MemberStatus::Joining),
+        )),
+        Class::Shared if state.has_dedicated(&group.name) => Some(PlacementObstacle::Dedicated),
+        Class::Shared if held >= group.capacity as usize => Some(PlacementObstacle::Full(group.capacity)),
+        Class::Dedicated if held > 0 => Some(PlacementObstacle::NotEmpty),
+        Class::Shared | Class::Dedicated => None,
+    }
+}

@@ -1,0 +1,159 @@
+//! The part of that log which bootstraps the cluster and joins its members.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use reeve_domain::access::{JoinKind, MintToken, NodeAddresses, RedeemToken};
+use reeve_domain::command::BootstrapCluster;
+use reeve_domain::group::{Endpoint, Facts, Region, ReportMember};
+use reeve_domain::ids::TokenId;
+use reeve_domain::policy::Role;
+use reeve_domain::version::RaiseVersion;
+use reeve_domain::{Actor, Command, NodeId, Versions};
+
+use super::tenant;
+use crate::fixture::{ADMIN, TestCluster, name};
+
+/// It begins a version lower, and rises.
+pub fn founded() -> TestCluster {
+    let mut other = TestCluster::default();
+    other.found(&["vn", "eu"]);
+    let Command::Found(found) = other.log.remove(0).command else {
+        panic!("it was not founded")
+    };
+    let (newest, mut world) = (
+        Versions::KNOWN.max,
+        TestCluster {
+            now: 1_000,
+            ..TestCluster::default()
+        },
+    );
+    let found = BootstrapCluster {
+        version: newest - 1,
+        ..found
+    };
+    world.say_as(Actor::Founder, Command::Found(found));
+    for to in [newest, newest + 1] {
+        let known = BTreeMap::from([(NodeId(1), Versions { min: 1, max: newest })]);
+        world.say_as(Actor::Pilot, Command::RaiseVersion(RaiseVersion { to, known }));
+    }
+    world
+}
+
+/// Who comes in, and who does not.
+pub fn joins(world: &mut TestCluster) {
+    for region in ["vn", "eu"] {
+        let agent = format!("{region}-1");
+        world.enrol(&agent, region);
+        world.up(&agent, true);
+    }
+    for region in ["eu", "us"] {
+        world.say(Command::CreateRegion(Region {
+            name: name(region),
+            display_name: String::new(),
+        }));
+    }
+    // The only node stays.
+    for node in [1, 9] {
+        world.say(Command::RemoveNode { node: NodeId(node) });
+    }
+    let node = |world: &mut TestCluster, token: &str, node: Option<NodeAddresses>| {
+        world.mint(token, Role::Node, "node", None);
+        let order = RedeemToken {
+            id: TokenId::parse(token).unwrap(),
+            secret_hash: [9; 32],
+            csr_hash: [1; 32],
+            node,
+            expect: JoinKind::Node,
+        };
+        world.say_as(Actor::Joiner, Command::RedeemToken(order));
+    };
+    let at = |known| {
+        Some(NodeAddresses {
+            api: "127.0.0.1:7410".into(),
+            peer: "127.0.0.1:7411".into(),
+            known,
+        })
+    };
+    node(world, "0000000000b1", None);
+    node(world, "0000000000b2", at(Versions { min: 1, max: 1 }));
+    node(world, "0000000000b3", at(Versions::KNOWN));
+    world.say(Command::RemoveNode { node: NodeId(2) });
+
+    // A token: once, by one, in time.
+    let mint = |change: &dyn Fn(&mut MintToken)| {
+        let mut order = MintToken {
+            id: TokenId::parse("0000000000c1").unwrap(),
+            secret_hash: [9; 32],
+            role: Role::Service,
+            name: name("lab"),
+            region: None,
+            group: None,
+            tenants: BTreeSet::new(),
+            ttl_ms: 600_000,
+            former: None,
+        };
+        change(&mut order);
+        Command::MintToken(order)
+    };
+    world.say(mint(&|order| order.ttl_ms = 0));
+    world.say(mint(&|order| order.role = Role::Agent));
+    world.say(mint(&|order| order.region = Some(name("mars"))));
+    world.say(mint(&|order| order.tenants = BTreeSet::from([tenant(99)])));
+    world.say(mint(&|_| {}));
+    world.say(mint(&|order| order.secret_hash = [8; 32]));
+    for (secret, csr) in [(8, 1), (9, 1), (9, 2)] {
+        world.redeem("0000000000c1", secret, csr, JoinKind::ServiceOrPerson);
+    }
+    let odd = [
+        (
+            "0000000000c2",
+            Role::Operator,
+            "ann",
+            None,
+            JoinKind::ServiceOrPerson,
+        ),
+        (
+            "0000000000c3",
+            Role::Agent,
+            "vn-1",
+            Some("elsewhere"),
+            JoinKind::Agent,
+        ),
+        ("0000000000c4", Role::Agent, "vn-2", Some("vn-1"), JoinKind::Agent),
+    ];
+    for (id, role, who, group, expect) in odd {
+        world.say(mint(&|order| {
+            (order.id, order.role, order.name) = (TokenId::parse(id).unwrap(), role, name(who));
+            order.region = group.map(|_| name("vn"));
+            order.group = group.map(name);
+        }));
+        world.redeem(id, 9, 1, expect);
+    }
+    world.mint("0000000000c5", Role::Service, "late", None);
+    world.now += 600_001;
+    world.redeem("0000000000c5", 9, 1, JoinKind::ServiceOrPerson);
+    world.mint("0000000000c6", Role::Service, "desk", None);
+    world.redeem("0000000000c6", 9, 1, JoinKind::ServiceOrPerson);
+    for who in [
+        "spiffe://hospital/svc/desk",
+        "spiffe://hospital/svc/nobody",
+        ADMIN,
+    ] {
+        world.say(Command::RevokePrincipal {
+            principal: who.into(),
+        });
+    }
+    let endpoint = Endpoint {
+        network: "default".into(),
+        host: "vn-1.db".into(),
+        port: 5432,
+    };
+    for (agent, count) in [("vn-1", 17), ("vn-9", 1)] {
+        let facts = Facts {
+            endpoints: vec![endpoint.clone(); count].into(),
+            ..Facts::default()
+        };
+        let agent = name(agent);
+        world.say(Command::ReportMember(ReportMember { agent, facts }));
+    }
+}

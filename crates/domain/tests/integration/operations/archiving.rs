@@ -1,0 +1,62 @@
+//! Finished operations move from State to the archive, oldest first.
+
+use reeve_domain::operation::{Outcome, Priority, Scan, SchedulingOptions};
+use reeve_domain::state::ENDED_MAX;
+use reeve_domain::{Applied, Command, Event, OperationId, TenantId};
+
+use crate::fixture::TestCluster;
+
+fn scan(world: &mut TestCluster, serial: u64) {
+    let order = Scan {
+        tenant: TenantId::from_random(1),
+        operation: OperationId::from_random(serial),
+        turn: SchedulingOptions {
+            queue: true,
+            priority: Priority::Normal,
+        },
+    };
+    world.say(Command::ScanTenant(order)).outcome.unwrap();
+}
+
+/// The change that has ended it.
+fn finish(world: &mut TestCluster, serial: u64) -> Applied {
+    let id = OperationId::from_random(serial);
+    std::iter::from_fn(|| world.report(&id, Outcome::Done))
+        .last()
+        .unwrap()
+}
+
+/// Every release has had it so, and nodes of two releases must archive the same events.
+#[test]
+fn one_that_leaves_with_the_change_that_ends_it_goes_to_the_archive_without_an_event() {
+    let mut world = TestCluster::hospital();
+    // Log time stands still from here on, so the lowest id is the oldest.
+    world.now += 1;
+    for serial in (1_000..).take(ENDED_MAX) {
+        scan(&mut world, serial);
+        finish(&mut world, serial);
+    }
+    world.delete(9_000, "cho-ray", "cho-ray").outcome.unwrap();
+    let (lowest, highest) = (OperationId::from_random(4), OperationId::from_random(9_001));
+    scan(&mut world, 4);
+    scan(&mut world, 9_001);
+
+    // With their tenant gone, both end in the same change.
+    let last = finish(&mut world, 9_000);
+    assert!(
+        last.retired
+            .iter()
+            .any(|left| left.id == lowest && left.ended.is_some())
+    );
+    assert_eq!(world.state.ended.len(), ENDED_MAX);
+    assert!(
+        last.events.contains(&Event::Operation(highest)),
+        "{:?}",
+        last.events
+    );
+    assert!(
+        !last.events.contains(&Event::Operation(lowest)),
+        "{:?}",
+        last.events
+    );
+}

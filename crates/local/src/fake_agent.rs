@@ -1,0 +1,168 @@
+//! A fake agent without PostgreSQL that reports every step as done, so that tenants become resolvable.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use reeve_client::v1::session_request::{Beat, Hello, Message as Up};
+use reeve_client::v1::session_response::Message as Down;
+use reeve_client::v1::step_report::Outcome;
+use reeve_client::v1::{
+    CreateRegionRequest, Endpoint, HeldRecord, ListGroupsRequest, MemberFacts, Region, Role, SessionRequest,
+    StepOrder, StepReport, member,
+};
+use reeve_client::{KeyRequest, grpc::Api, join};
+use reeve_pki::signed_record;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+
+use crate::fleet::Fleet;
+use crate::poll::until;
+
+const BEAT: Duration = Duration::from_secs(1);
+const DIAL_AGAIN: Duration = Duration::from_millis(200);
+/// No PostgreSQL listens there, and nobody asks it for anything.
+const PORT: u32 = 5432;
+
+/// As many as one page lists.
+const HANDS_MAX: u32 = 1_000;
+const READY_PATIENCE: Duration = Duration::from_secs(60);
+
+/// The revision of each record that it was handed, by subject: a real agent is not handed them again either.
+type RecordRevisions = BTreeMap<String, u64>;
+
+/// A region with so many hands, each of a group of its own. They work until what is given back is dropped.
+pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet<()>> {
+    ensure!(
+        count <= HANDS_MAX as usize,
+        "{count} hands; {HANDS_MAX} are the most"
+    );
+    let order = CreateRegionRequest {
+        request_id: reeve_client::request_id(),
+        region: Some(Region {
+            name: region.to_owned(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    fleet.api().groups().create_region(order).await?;
+    let mut hands = JoinSet::new();
+    for number in 1..=count {
+        let api = enlist(fleet, &format!("{region}-{number}"), region).await?;
+        hands.spawn(work(api));
+    }
+    until("every group to be ready", READY_PATIENCE, async || {
+        let listed = fleet
+            .api()
+            .groups()
+            .list_groups(ListGroupsRequest {
+                page_size: HANDS_MAX,
+                ..Default::default()
+            })
+            .await?;
+        let groups = listed.into_inner().groups;
+        let members = groups.iter().flat_map(|group| &group.members);
+        let ready = members
+            .filter(|member| member.state() == member::State::Ready)
+            .count();
+        Ok((ready == count).then_some(()))
+    })
+    .await?;
+    Ok(hands)
+}
+
+/// Joins as a real agent does.
+async fn enlist(fleet: &Fleet, name: &str, region: &str) -> Result<Api> {
+    let token = fleet.token(Role::Agent, name, region, &[]).await?;
+    let (own, postgres) = (KeyRequest::generate()?, KeyRequest::generate()?);
+    let hosts = ["127.0.0.1".to_owned()];
+    let joined = join::join_agent(&fleet.addresses(), &token, &own, &postgres, &hosts).await?;
+    Ok(Api::connect(&fleet.addresses(), &joined.identity.credentials)?)
+}
+
+/// Works until it is aborted.
+async fn work(api: Api) {
+    let mut held = RecordRevisions::new();
+    loop {
+        // A session ends with its node; the next node hears the same again.
+        let _ = session(&api, &mut held).await;
+        tokio::time::sleep(DIAL_AGAIN).await;
+    }
+}
+
+async fn session(api: &Api, held: &mut RecordRevisions) -> Result<()> {
+    let (up, outbound) = mpsc::unbounded_channel();
+    up.send(said(Up::Hello(hello(held))))?;
+    let dialled = api
+        .agents()
+        .session(UnboundedReceiverStream::new(outbound))
+        .await?;
+    let mut inbound = dialled.into_inner();
+    let mut beat = tokio::time::interval(BEAT);
+    let mut sequence = 0;
+    loop {
+        tokio::select! {
+            heard = inbound.message() => match heard?.and_then(|heard| heard.message) {
+                Some(Down::Order(order)) => up.send(said(Up::Report(done(order))))?,
+                Some(Down::Records(handed)) => {
+                    for signed in handed.records {
+                        let statement = signed_record::read(&signed.into())?;
+                        held.insert(statement.said.subject().to_string(), statement.revision.0);
+                    }
+                }
+                Some(_) => {}
+                None => return Ok(()),
+            },
+            _ = beat.tick() => {
+                sequence += 1;
+                up.send(said(Up::Beat(Beat { sequence, facts: Some(facts()), ..Default::default() })))?;
+            }
+        }
+    }
+}
+
+fn said(message: Up) -> SessionRequest {
+    SessionRequest {
+        message: Some(message),
+    }
+}
+
+fn hello(held: &RecordRevisions) -> Hello {
+    let record = |(subject, revision): (&String, &u64)| HeldRecord {
+        subject: subject.clone(),
+        revision: *revision,
+        gone: false,
+    };
+    Hello {
+        held_records: held.iter().map(record).collect(),
+        boot_id: reeve_client::request_id(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        facts: Some(facts()),
+        ..Default::default()
+    }
+}
+
+fn facts() -> MemberFacts {
+    MemberFacts {
+        endpoints: vec![Endpoint {
+            network: "default".to_owned(),
+            host: "127.0.0.1".to_owned(),
+            port: PORT,
+        }],
+        postgres_version: "16.4".to_owned(),
+        postgres_up: true,
+        system_identifier: "1".to_owned(),
+        ..Default::default()
+    }
+}
+
+fn done(order: StepOrder) -> StepReport {
+    StepReport {
+        key: order.key,
+        outcome: Outcome::Done.into(),
+        epoch: order.epoch,
+        schema_version: 1,
+        ..Default::default()
+    }
+}

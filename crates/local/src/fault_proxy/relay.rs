@@ -1,0 +1,165 @@
+//! Copies one connection's bytes in both directions, applying the proxy's current mode.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use super::{FaultState, ProxyMode};
+
+const CHUNK_BYTES: usize = 16 * 1024;
+/// Chunks on their way in one direction; a delayed link holds this much and then pushes back.
+const CHUNKS_MAX: usize = 256;
+
+#[derive(Clone, Copy)]
+enum Direction {
+    Forth,
+    Back,
+}
+
+/// The connection cannot go on: a socket failed, or the hop was cut.
+struct ConnectionLost;
+
+/// A chunk and when it is due.
+struct Chunk {
+    due: Instant,
+    bytes: Vec<u8>,
+}
+
+impl Direction {
+    fn loses(self, mode: ProxyMode) -> bool {
+        matches!(
+            (self, mode),
+            (Direction::Forth, ProxyMode::DropForth) | (Direction::Back, ProxyMode::DropBack)
+        )
+    }
+}
+
+/// Closes with a reset instead of a farewell.
+pub(super) fn reset(stream: &TcpStream) {
+    // A socket that is gone already needs no reset.
+    stream.set_zero_linger().ok();
+}
+
+/// Carries bytes both ways until both are done, one breaks, or the hop is cut.
+pub(super) async fn both(mut caller: TcpStream, mut callee: TcpStream, weather: watch::Receiver<FaultState>) {
+    for stream in [&caller, &callee] {
+        // Only speed is lost without it.
+        stream.set_nodelay(true).ok();
+    }
+    let ended = {
+        let (caller_read, caller_write) = caller.split();
+        let (callee_read, callee_write) = callee.split();
+        let forth = carry(caller_read, callee_write, Direction::Forth, weather.clone());
+        let back = carry(callee_read, caller_write, Direction::Back, weather.clone());
+        let carried = async { tokio::try_join!(forth, back).map(drop) };
+        tokio::select! {
+            ended = carried => Some(ended),
+            () = stranding(weather) => None,
+        }
+    };
+    if ended.is_none() {
+        swallow(&mut caller, &mut callee).await;
+    }
+    if !matches!(ended, Some(Ok(()))) {
+        reset(&caller);
+        reset(&callee);
+    }
+}
+
+/// Until a connection that is open now is stranded; never when its hop is gone before.
+async fn stranding(mut weather: watch::Receiver<FaultState>) {
+    let born = weather.borrow().stranded;
+    if weather.wait_for(|now| now.stranded > born).await.is_err() {
+        std::future::pending().await
+    }
+}
+
+/// Takes what either end still says, and gives it to nobody, until one of them gives up.
+async fn swallow(caller: &mut TcpStream, callee: &mut TcpStream) {
+    let (mut one, mut other) = (tokio::io::sink(), tokio::io::sink());
+    tokio::select! {
+        // However it ends, it is over.
+        _ = tokio::io::copy(caller, &mut one) => {}
+        _ = tokio::io::copy(callee, &mut other) => {}
+    }
+}
+
+async fn carry(
+    from: ReadHalf<'_>,
+    to: WriteHalf<'_>,
+    way: Direction,
+    weather: watch::Receiver<FaultState>,
+) -> Result<(), ConnectionLost> {
+    let (queue, queued) = mpsc::channel(CHUNKS_MAX);
+    tokio::try_join!(
+        read(from, queue, way, weather.clone()),
+        write(to, queued, weather)
+    )?;
+    Ok(())
+}
+
+async fn read(
+    mut from: ReadHalf<'_>,
+    queue: mpsc::Sender<Chunk>,
+    way: Direction,
+    mut weather: watch::Receiver<FaultState>,
+) -> Result<(), ConnectionLost> {
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut has_lost = false;
+    loop {
+        let now = weather.borrow_and_update().mode;
+        let loses = way.loses(now);
+        if now == ProxyMode::Cut || has_lost && !loses {
+            return Err(ConnectionLost);
+        }
+        let count = tokio::select! {
+            changed = weather.changed() => {
+                changed.map_err(|_| ConnectionLost)?;
+                continue;
+            }
+            count = from.read(&mut buffer), if now != ProxyMode::Freeze => count.map_err(|_| ConnectionLost)?,
+        };
+        if count == 0 {
+            return Ok(());
+        }
+        if loses {
+            has_lost = true;
+            continue;
+        }
+        let delay = match now {
+            ProxyMode::Delay(delay) => delay,
+            ProxyMode::Stutter { percent, pause } if rand::random_range(0..100) < percent => pause,
+            _ => Duration::ZERO,
+        };
+        let chunk = Chunk {
+            due: Instant::now() + delay,
+            bytes: buffer[..count].to_vec(),
+        };
+        queue.send(chunk).await.map_err(|_| ConnectionLost)?;
+    }
+}
+
+async fn write(
+    mut to: WriteHalf<'_>,
+    mut queued: mpsc::Receiver<Chunk>,
+    mut weather: watch::Receiver<FaultState>,
+) -> Result<(), ConnectionLost> {
+    while let Some(chunk) = queued.recv().await {
+        // Timers go by whole milliseconds: one that is due already would keep each chunk for up to another.
+        if chunk.due > Instant::now() {
+            tokio::time::sleep_until(chunk.due).await;
+        }
+        while weather.borrow_and_update().mode == ProxyMode::Freeze {
+            weather.changed().await.map_err(|_| ConnectionLost)?;
+        }
+        if weather.borrow().mode == ProxyMode::Cut {
+            return Err(ConnectionLost);
+        }
+        to.write_all(&chunk.bytes).await.map_err(|_| ConnectionLost)?;
+    }
+    to.shutdown().await.map_err(|_| ConnectionLost)
+}

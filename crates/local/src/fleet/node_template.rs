@@ -1,0 +1,110 @@
+//! The program, settings and environment from which each registry node is created.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Result;
+use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses, NodeConfig};
+use reeve_client::Credentials;
+use toml::Table;
+
+use crate::node::{Node, NodeSpec};
+use crate::port_plan::{NodePorts, PortPlan, local};
+use crate::system::pid_file::PidFile;
+
+/// What all nodes of a fleet are made of, kept for those that are added later.
+pub(super) struct NodeTemplate {
+    pub(super) program: PathBuf,
+    pub(super) settings: Table,
+    /// Variables: for one node, or for all.
+    pub(super) env: Vec<(Option<u64>, String, String)>,
+}
+
+impl NodeTemplate {
+    pub(super) fn make_all(
+        &self,
+        plan: &PortPlan,
+        dir: &Path,
+        admin: &Credentials,
+        ledger: &Arc<PidFile>,
+    ) -> Result<Vec<Arc<Node>>> {
+        let nodes = plan.nodes.iter();
+        nodes.map(|node| self.make(node, dir, admin, ledger)).collect()
+    }
+
+    pub(super) fn make(
+        &self,
+        node: &NodePorts,
+        dir: &Path,
+        admin: &Credentials,
+        ledger: &Arc<PidFile>,
+    ) -> Result<Arc<Node>> {
+        let parts = NodeSpec {
+            id: node.id,
+            program: &self.program,
+            config: config_path(dir, node),
+            dir,
+            address: node.address(),
+            http: local(node.http),
+            admin,
+            ledger: ledger.clone(),
+            env: self.env_of(node.id),
+        };
+        Ok(Arc::new(Node::new(parts)?))
+    }
+
+    /// The file of a node that joins the others.
+    pub(super) fn write_config(&self, plan: &PortPlan, node: &NodePorts, dir: &Path) -> Result<()> {
+        let own = dir.join(format!("n{}", node.id));
+        let others = plan.nodes.iter().filter(|other| other.id != node.id);
+        let config = NodeConfig {
+            cluster: plan.cluster.clone(),
+            node_id: node.id,
+            data_dir: own.join("data"),
+            dir: own,
+            listen: doors(node),
+            advertise: dial(node),
+            provider_key: dir.join("root.key"),
+            peers: peers(node),
+            seeds: others.map(NodePorts::address).collect(),
+            settings: self.settings.clone(),
+        };
+        config.write(&config_path(dir, node)).map(drop)
+    }
+
+    fn env_of(&self, node: u64) -> Vec<(String, String)> {
+        let meant = self
+            .env
+            .iter()
+            .filter(|(who, ..)| who.is_none_or(|who| who == node));
+        meant
+            .map(|(_, key, value)| (key.clone(), value.clone()))
+            .collect()
+    }
+}
+
+fn config_path(dir: &Path, node: &NodePorts) -> PathBuf {
+    dir.join(format!("n{}/registry.toml", node.id))
+}
+
+pub(super) fn doors(node: &NodePorts) -> ListenAddresses {
+    ListenAddresses {
+        api: local(node.api),
+        peer: local(node.peer),
+        http: local(node.http),
+    }
+}
+
+pub(super) fn dial(node: &NodePorts) -> AdvertisedAddresses {
+    AdvertisedAddresses {
+        api: node.address(),
+        peer: local(node.peer),
+    }
+}
+
+pub(super) fn peers(node: &NodePorts) -> Vec<(u64, String)> {
+    node.peer_hops
+        .iter()
+        .map(|(id, port)| (*id, local(*port)))
+        .collect()
+}

@@ -1,0 +1,199 @@
+//! Searches the files that a fleet wrote for passwords, tokens and private keys.
+//!
+//! Secrets are recognised by their format, so their values need not be known: passwords and token secrets are 256 bits
+//! in base64url, and all private keys share a prefix.
+//!
+//! Whoever runs all tests names a report in `REEVE_LEAK_REPORT`; each fleet adds to it as it ends, however it ends.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use reeve_client::JoinToken;
+
+/// 256 bits in base64url.
+const SECRET_CHARS: usize = 43;
+/// Letters of either case that all but one in 50 000 secrets have.
+const CASE_MIN: usize = 5;
+/// How a P-256 key begins, as PKCS #8 in base64.
+const KEY: &[u8] = b"MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEH";
+/// MessagePack's `str 8`.
+const SHORT_TEXT: u8 = 0xd9;
+/// Parts of the names of files whose purpose is to hold a secret, or a disk with such files.
+const HOMES: [&str; 4] = [".key", "token", "bootstrap.json", ".ext4"];
+
+/// Searches these files and folders. `root_key` is the key provider's, which has no shape.
+pub fn search(places: impl IntoIterator<Item = PathBuf>, root_key: Option<&str>) -> ScanResult {
+    let mut search = ScanResult::default();
+    places.into_iter().for_each(|place| search.look(&place, root_key));
+    search
+}
+
+/// Adds a search to the report. It is made only if a report is wanted.
+pub fn report(search: impl FnOnce() -> ScanResult) {
+    let Some(report) = std::env::var_os("REEVE_LEAK_REPORT") else {
+        return;
+    };
+    let search = search();
+    let lines = format!("searched {} {}\n{}", search.files, search.bytes, search.found);
+    let report = OpenOptions::new().create(true).append(true).open(report);
+    if let Err(error) = report.and_then(|mut report| report.write_all(lines.as_bytes())) {
+        eprintln!("the report of secrets cannot be written ({error}): {lines}");
+    }
+}
+
+/// How much was read, and what came of it.
+#[derive(Debug, Default)]
+pub struct ScanResult {
+    files: usize,
+    bytes: usize,
+    /// A line for each file that holds one.
+    pub found: String,
+}
+
+impl ScanResult {
+    /// What is gone holds none.
+    fn look(&mut self, path: &Path, root_key: Option<&str>) {
+        let Ok(about) = fs::symlink_metadata(path) else {
+            return;
+        };
+        if about.is_dir() {
+            let entries = fs::read_dir(path).into_iter().flatten().flatten();
+            return entries.for_each(|entry| self.look(&entry.path(), root_key));
+        }
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if !about.is_file() || HOMES.iter().any(|home| name.contains(home)) {
+            return;
+        }
+        let bytes = fs::read(path).unwrap_or_default();
+        self.files += 1;
+        self.bytes += bytes.len();
+        if let Some(at) = find(&bytes, root_key) {
+            let thread = std::thread::current();
+            let test = thread.name().unwrap_or_default();
+            self.found += &format!("found {} at byte {at}, in {test}\n", path.display());
+        }
+    }
+}
+
+/// Where the first one begins.
+fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
+    let mut at = 0;
+    while let Some(next) = log.get(at..at + SECRET_CHARS) {
+        // Half of what databases and logs have room for is empty.
+        if log[at..].starts_with(&[0; 1024]) {
+            at += 1024;
+            continue;
+        }
+        // Most words are short: looked at from behind, many are passed at once.
+        if let Some(gap) = next.iter().rposition(|byte| !is_letter(*byte)) {
+            at += gap + 1;
+            continue;
+        }
+        let letters = log[at..].iter().take_while(|byte| is_letter(**byte)).count();
+        let (word, rest) = log[at..].split_at(letters);
+        // What is padded is a certificate's or a SCRAM verifier's, also where the end of a page has cut it off.
+        let is_padded = rest.starts_with(b"=") || matches!(log[..at], [.., b'=', b'$' | b':']);
+        let holds = |part: &[u8]| word.windows(part.len()).any(|window| window == part);
+        let is_clear = (is_secret(word) || is_packed(word, log[..at].last())) && !is_padded;
+        if is_clear || holds(KEY) || root_key.is_some_and(|key| holds(key.as_bytes())) {
+            return Some(at);
+        }
+        at += letters;
+    }
+    None
+}
+
+/// Of any base64: a part of a certificate's line is no word.
+fn is_letter(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-_+/".contains(&byte)
+}
+
+/// MessagePack and protobuf write a text behind its length, which is a letter for a password: `+`. Before that stands the
+/// mark of a short text, or a field's tag. Whatever follows may begin with letters, too.
+fn is_packed(word: &[u8], before: Option<&u8>) -> bool {
+    let is_tag = |byte: &u8| byte & 7 == 2 && *byte > b'\n' && !byte.is_ascii_graphic();
+    let text = word.strip_prefix(b"+").and_then(|text| text.get(..SECRET_CHARS));
+    before.is_some_and(|byte| *byte == SHORT_TEXT || is_tag(byte)) && text.is_some_and(is_secret)
+}
+
+fn is_secret(word: &[u8]) -> bool {
+    if word.len() != SECRET_CHARS {
+        return std::str::from_utf8(word).is_ok_and(|word| JoinToken::parse(word).is_ok());
+    }
+    let count = |kind: fn(&u8) -> bool| word.iter().filter(|byte| kind(byte)).count();
+    // A name may be as long, or a piece of a checksum, but is not written like that.
+    let is_mixed = count(u8::is_ascii_lowercase).min(count(u8::is_ascii_uppercase)) >= CASE_MIN;
+    is_mixed && count(u8::is_ascii_digit) > 0 && count(|byte| b"+/".contains(byte)) == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECRET: &str = "Qs3Ga7ZxV0DH-k2mB_9tLw4uYcN8eRj1oPf6iXhT5aE";
+
+    #[test]
+    fn a_secret_is_found_wherever_it_stands() {
+        let token = JoinToken::mint([7; 32]).unwrap();
+        for (log, at) in [
+            (SECRET.to_owned(), 0),
+            (format!("a line\npassword={SECRET}\n"), 16),
+            (format!(r#"{{"password":"{SECRET}"}}"#), 13),
+            (format!("postgres://t_01_a:{SECRET}@db"), 18),
+            (format!("a new node came with {token}"), 21),
+            (
+                reeve_client::KeyRequest::generate().unwrap().key_pem.to_string(),
+                28,
+            ),
+            (format!("root key {}", "1e".repeat(32)), 9),
+            (format!("{}{SECRET}", "\0".repeat(2_040)), 2_040),
+        ] {
+            assert_eq!(find(log.as_bytes(), Some(&"1e".repeat(32))), Some(at), "{log}");
+        }
+    }
+
+    #[test]
+    fn a_secret_is_found_behind_its_length() {
+        // A credential in protobuf; a list of a password and the number 97 in MessagePack.
+        for (before, behind) in [(&b"\x12"[..], &b"\x18\x01"[..]), (b"\x92\xd9", b"a")] {
+            let packed = [before, &[SECRET.len() as u8], SECRET.as_bytes(), behind].concat();
+            assert_eq!(find(&packed, None), Some(before.len()));
+        }
+    }
+
+    #[test]
+    fn what_only_is_as_long_is_no_secret() {
+        for log in [
+            String::new(),
+            "a_name_that_is_as_long_as_a_secret_of_reeve".to_owned(),
+            format!("/{}", &SECRET[1..]),
+            format!("{SECRET}="),
+            format!("SCRAM-SHA-256$4096:c2FsdA==${SECRET}"),
+            format!("{SECRET}+{SECRET}"),
+            SECRET[1..].to_owned(),
+            "0f".repeat(32),
+        ] {
+            assert_eq!(find(log.as_bytes(), Some(&"1e".repeat(32))), None, "{log}");
+        }
+    }
+
+    #[test]
+    fn every_file_is_searched_but_a_secrets_home_and_the_secret_is_not_repeated() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("wal")).unwrap();
+        for (name, text) in [
+            ("n1.log", "it starts"),
+            ("token", SECRET),
+            ("wal/000.wal", SECRET),
+        ] {
+            fs::write(folder.path().join(name), text).unwrap();
+        }
+        let ScanResult { files, found, .. } = search([folder.path().to_owned()], None);
+        assert_eq!((files, found.lines().count()), (2, 1), "{found}");
+        assert!(
+            found.contains("wal/000.wal at byte 0") && !found.contains(SECRET),
+            "{found}"
+        );
+    }
+}

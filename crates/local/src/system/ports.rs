@@ -1,0 +1,87 @@
+//! Allocates free loopback TCP ports from blocks that this process has locked.
+//!
+//! A port that nobody listens at now may be another fleet's whose node is dead for a moment. So a process locks the
+//! blocks that it takes ports from, for as long as it lives.
+
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
+use rand::seq::SliceRandom;
+
+/// Below the range from which the kernel draws the ports of outgoing connections: a process that was
+/// killed finds its port still free when it comes back.
+const RANGE: std::ops::Range<u16> = 20_000..32_000;
+const BLOCK: u16 = 48;
+
+/// This process's blocks: the locks, and the ports in them that were not given yet.
+static OWN: Mutex<ReservedPorts> = Mutex::new(ReservedPorts {
+    locks: Vec::new(),
+    left: Vec::new(),
+});
+
+struct ReservedPorts {
+    locks: Vec<UnixDatagram>,
+    left: Vec<u16>,
+}
+
+/// Finds so many ports that nobody listens at, all different, and given to nobody else.
+pub fn free(count: usize) -> Result<Vec<u16>> {
+    let mut own = OWN.lock();
+    let mut blocks: Vec<u16> = RANGE.step_by(usize::from(BLOCK)).collect();
+    blocks.shuffle(&mut rand::rng());
+    let mut found = Vec::new();
+    loop {
+        while let Some(port) = own.left.pop() {
+            if is_free(port) {
+                found.push(port);
+            }
+            if found.len() == count {
+                return Ok(found);
+            }
+        }
+        let Some(first) = blocks.pop() else {
+            bail!("no {count} free ports between {} and {}", RANGE.start, RANGE.end);
+        };
+        if let Some(lock) = lock(first)? {
+            own.locks.push(lock);
+            own.left.extend((first..RANGE.end.min(first + BLOCK)).rev());
+        }
+    }
+}
+
+/// None when another process has it. The lock is an abstract socket address: like a port, it is shared by every process
+/// in the network namespace, whatever its user or `TMPDIR`.
+fn lock(first: u16) -> Result<Option<UnixDatagram>> {
+    let address = SocketAddr::from_abstract_name(format!("reeve-ports-{first}"))?;
+    match UnixDatagram::bind_addr(&address) {
+        Ok(socket) => Ok(Some(socket)),
+        Err(error) if error.kind() == ErrorKind::AddrInUse => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("locking the ports from {first}")),
+    }
+}
+
+/// Whether somebody could listen there now.
+pub(crate) fn is_free(port: u16) -> bool {
+    TcpListener::bind(("127.0.0.1", port)).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_port_is_given_twice_and_a_block_has_one_owner() {
+        let (one, two) = (free(60).unwrap(), free(60).unwrap());
+        assert!(one.iter().all(|port| !two.contains(port)));
+        // A lock belongs to its socket, so this process is as good as another one.
+        let block = RANGE
+            .step_by(usize::from(BLOCK))
+            .rfind(|first| *first <= one[0])
+            .unwrap();
+        assert!(lock(block).unwrap().is_none());
+    }
+}

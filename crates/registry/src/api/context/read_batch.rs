@@ -1,0 +1,197 @@
+//! Merges concurrent linearizable reads into one request to consensus.
+//!
+//! ```text
+//! the first opens a party ─► lets all others run that have come ─► closes it ─► asks consensus ─► hands the view round
+//! ```
+//! Alone, the first of them would wake consensus for a round of its own, and all others would wait for a second one.
+//! Nobody joins once the question is asked: its answer could miss what was acknowledged before that one came.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// A round costs all nodes about as much as so many answers do. After a party of as many the next one stays open until the
+/// runtime's clock ticks, within a millisecond; who reads alone waits for no clock.
+const MANY: usize = 8;
+const TICK: Duration = Duration::from_micros(1);
+
+/// Who asks for whom; cheap to clone.
+pub(crate) struct ReadBatcher<T>(Arc<Mutex<BatcherState<T>>>);
+
+struct BatcherState<T> {
+    open: Option<ReadBatch<T>>,
+    /// Whether the last one had many guests.
+    are_large: bool,
+}
+
+struct ReadBatch<T> {
+    /// When its host gives up.
+    deadline: Instant,
+    guests: Vec<oneshot::Sender<T>>,
+}
+
+enum BatchRole<'a, T> {
+    Host {
+        open: OpenBatchGuard<'a, T>,
+        expects_many: bool,
+    },
+    Guest(oneshot::Receiver<T>),
+    /// It cannot wait as long as the host may.
+    Alone,
+}
+
+/// A host that is gone leaves no party open.
+struct OpenBatchGuard<'a, T>(Option<&'a ReadBatcher<T>>);
+
+impl<T> OpenBatchGuard<'_, T> {
+    fn close(&mut self) -> Option<ReadBatch<T>> {
+        let mut parties = self.0.take()?.0.lock();
+        let party = parties.open.take()?;
+        parties.are_large = party.guests.len() >= MANY;
+        Some(party)
+    }
+}
+
+impl<T> Drop for OpenBatchGuard<'_, T> {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl<T> Default for ReadBatcher<T> {
+    fn default() -> ReadBatcher<T> {
+        ReadBatcher(Arc::new(Mutex::new(BatcherState {
+            open: None,
+            are_large: false,
+        })))
+    }
+}
+
+impl<T> Clone for ReadBatcher<T> {
+    fn clone(&self) -> ReadBatcher<T> {
+        ReadBatcher(self.0.clone())
+    }
+}
+
+impl<T: Clone> ReadBatcher<T> {
+    /// The answer to a question that was asked after this call began, by it or by another. `ask` does nothing until it is
+    /// waited for, and ends by the deadline. Guests of a host that fails or leaves ask for themselves.
+    pub(crate) async fn answer<E>(
+        &self,
+        deadline: Instant,
+        ask: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        match self.join(deadline) {
+            BatchRole::Host {
+                mut open,
+                expects_many,
+            } => {
+                if expects_many {
+                    tokio::time::sleep(TICK).await;
+                }
+                tokio::task::yield_now().await;
+                let guests = open.close().map(|party| party.guests);
+                let answer = ask.await?;
+                for guest in guests.into_iter().flatten() {
+                    // It may have left.
+                    drop(guest.send(answer.clone()));
+                }
+                Ok(answer)
+            }
+            BatchRole::Guest(handed) => match handed.await {
+                Ok(answer) => Ok(answer),
+                Err(_) => ask.await,
+            },
+            BatchRole::Alone => ask.await,
+        }
+    }
+
+    fn join(&self, deadline: Instant) -> BatchRole<'_, T> {
+        let mut parties = self.0.lock();
+        match &mut parties.open {
+            Some(party) if party.deadline > deadline => BatchRole::Alone,
+            Some(party) => {
+                let (guest, handed) = oneshot::channel();
+                party.guests.push(guest);
+                BatchRole::Guest(handed)
+            }
+            None => {
+                let guests = Vec::new();
+                parties.open = Some(ReadBatch { deadline, guests });
+                BatchRole::Host {
+                    open: OpenBatchGuard(Some(self)),
+                    expects_many: parties.are_large,
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use futures::future::{join_all, pending};
+    use futures::poll;
+
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    /// Answers how many have asked, itself included.
+    async fn ask(asked: &AtomicU64) -> Result<u64, ()> {
+        Ok(asked.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    #[tokio::test]
+    async fn those_who_come_together_ask_once_but_for_who_has_less_time() {
+        let (together, asked, deadline) =
+            (ReadBatcher::default(), AtomicU64::new(0), Instant::now() + MINUTE);
+        for round in 1..=3 {
+            let calls = (0..20).map(|_| together.answer(deadline, ask(&asked)));
+            assert_eq!(join_all(calls).await, [Ok(round); 20]);
+        }
+        let calls =
+            [deadline, deadline - MINUTE, deadline + MINUTE].map(|own| together.answer(own, ask(&asked)));
+        assert_eq!(join_all(calls).await, [Ok(5), Ok(4), Ok(5)]);
+    }
+
+    #[tokio::test]
+    async fn who_comes_after_the_question_does_not_get_its_answer() {
+        let (together, deadline) = (ReadBatcher::default(), Instant::now() + MINUTE);
+        let (asks, has_asked) = oneshot::channel();
+        let (answer, answered) = oneshot::channel();
+        let first = together.answer(deadline, async {
+            asks.send(()).unwrap();
+            answered.await
+        });
+        let late = async {
+            has_asked.await.unwrap();
+            let mut late = pin!(together.answer(deadline, async { Ok::<_, ()>("new") }));
+            assert!(poll!(&mut late).is_pending());
+            answer.send("old").unwrap();
+            late.await
+        };
+        assert_eq!(tokio::join!(first, late), (Ok("old"), Ok("new")));
+    }
+
+    #[tokio::test]
+    async fn guests_of_a_host_that_fails_or_leaves_ask_for_themselves() {
+        let (together, asked, deadline) =
+            (ReadBatcher::default(), AtomicU64::new(0), Instant::now() + MINUTE);
+        let fails = together.answer(deadline, async { Err(()) });
+        let guest = together.answer(deadline, ask(&asked));
+        assert_eq!(tokio::join!(biased; fails, guest), (Err(()), Ok(1)));
+
+        let mut leaves = Box::pin(together.answer(deadline, pending::<Result<u64, ()>>()));
+        let mut guest = pin!(together.answer(deadline, ask(&asked)));
+        assert!(poll!(&mut leaves).is_pending() && poll!(&mut guest).is_pending());
+        drop(leaves);
+        assert_eq!(guest.await, Ok(2));
+        assert_eq!(together.answer(deadline, ask(&asked)).await, Ok(3));
+    }
+}

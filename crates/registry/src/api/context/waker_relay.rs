@@ -1,0 +1,123 @@
+//! Batches wake-ups from another thread through one task on the calls' own thread.
+//!
+//! ```text
+//! consensus wakes a, b, c ─► one queue ─► the relay wakes a, b, c ─► their connection sends three answers at once
+//! ```
+//! A runtime takes what was woken from outside only when it has nothing of its own to do. So each call would be followed
+//! by its connection, and each answer would cost a TLS record and a system call, on both sides.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+
+use tokio::sync::mpsc;
+
+/// Calls that are woken in one go. The queue needs no bound of its own: each call that waits has a seat.
+const AT_ONCE_MAX: usize = 1_024;
+
+/// The way to the task that wakes. It ends with the last of these.
+#[derive(Clone)]
+pub(crate) struct WakerRelay(mpsc::UnboundedSender<Waker>);
+
+/// Wakes a call by way of the relay.
+struct RelayedWaker {
+    relay: WakerRelay,
+    call: Waker,
+}
+
+impl Wake for RelayedWaker {
+    fn wake(self: Arc<RelayedWaker>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<RelayedWaker>) {
+        if let Err(unsent) = self.relay.0.send(self.call.clone()) {
+            unsent.0.wake();
+        }
+    }
+}
+
+impl WakerRelay {
+    /// Begins it where the calls run.
+    pub(crate) fn begin() -> WakerRelay {
+        let (relay, mut woken) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            let mut calls = Vec::new();
+            while woken.recv_many(&mut calls, AT_ONCE_MAX).await > 0 {
+                calls.drain(..).for_each(Waker::wake);
+            }
+        });
+        WakerRelay(relay)
+    }
+
+    /// Waits for what another thread brings about.
+    pub(crate) async fn wait<F: Future + Unpin>(&self, mut work: F) -> F::Output {
+        poll_fn(|context| {
+            let via = Waker::from(Arc::new(RelayedWaker {
+                relay: self.clone(),
+                call: context.waker().clone(),
+            }));
+            Pin::new(&mut work).poll(&mut Context::from_waker(&via))
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    const CALLS: usize = 20;
+
+    /// How many answers a connection finds each time that it looks, when another thread has ended all calls at once.
+    async fn sent_together(relay: Option<WakerRelay>) -> Vec<usize> {
+        let (answer, mut answers) = mpsc::unbounded_channel();
+        let connection = tokio::spawn(async move {
+            let mut sent = Vec::new();
+            while let found @ 1.. = answers.recv_many(&mut Vec::new(), CALLS).await {
+                sent.push(found);
+            }
+            sent
+        });
+        let (waits, mut waiting) = mpsc::unbounded_channel();
+        for _ in 0..CALLS {
+            let (relay, answer, waits) = (relay.clone(), answer.clone(), waits.clone());
+            tokio::spawn(async move {
+                let (end, ended) = oneshot::channel::<()>();
+                waits.send(end).unwrap();
+                match relay {
+                    Some(relay) => relay.wait(ended).await.unwrap(),
+                    None => ended.await.unwrap(),
+                }
+                answer.send(()).unwrap();
+            });
+        }
+        drop(answer);
+        let mut ends = Vec::new();
+        while ends.len() < CALLS {
+            waiting.recv_many(&mut ends, CALLS).await;
+        }
+        let consensus = move || ends.into_iter().for_each(|end| end.send(()).unwrap());
+        std::thread::spawn(consensus).join().unwrap();
+        connection.await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn calls_that_end_together_are_answered_together() {
+        assert_eq!(sent_together(Some(WakerRelay::begin())).await, [CALLS]);
+        let alone = sent_together(None).await;
+        assert!(
+            alone.len() > CALLS / 2,
+            "the runtime needs no relay any more: {alone:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_call_is_woken_when_the_relay_has_ended() {
+        let ended = WakerRelay(mpsc::unbounded_channel().0);
+        assert_eq!(sent_together(Some(ended)).await.iter().sum::<usize>(), CALLS);
+    }
+}

@@ -1,0 +1,140 @@
+//! Has the leader sign a certificate, and writes its audit record before returning it.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use reeve_domain::access::Validity;
+use reeve_domain::command::AuditOnly;
+use reeve_domain::policy::Action;
+use reeve_domain::{Command, Stamp, version};
+use reeve_pki::{Certificate, SpiffeId, Usage, ca};
+use reeve_proto::error;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use tonic::Status;
+
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::status;
+use crate::authority::IssueError;
+use crate::policy::{self, CERTIFICATE_ISSUE, Intent};
+
+/// For a service, a person, or an agent's calls.
+pub(crate) async fn client(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    principal: &str,
+    csr: &str,
+) -> Result<String, Status> {
+    issue(desk, call, principal, csr, Usage::Client).await
+}
+
+/// For a registry node.
+pub(crate) async fn node(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    principal: &str,
+    csr: &str,
+    addresses: [&str; 2],
+) -> Result<String, Status> {
+    issue(desk, call, principal, csr, Usage::node_at(addresses)).await
+}
+
+/// For the PostgreSQL beside an agent.
+pub(crate) async fn postgres(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    principal: &str,
+    csr: &str,
+    hosts: Vec<String>,
+) -> Result<String, Status> {
+    issue(desk, call, principal, csr, Usage::Postgres { hosts }).await
+}
+
+async fn issue(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    principal: &str,
+    csr: &str,
+    usage: Usage,
+) -> Result<String, Status> {
+    let id = SpiffeId::parse(principal).map_err(|error| status::internal("naming a certificate", &error))?;
+    let what = match &usage {
+        Usage::Node { hosts } => format!("node {}", hosts.join(" ")),
+        Usage::Client => "client".to_owned(),
+        Usage::Postgres { hosts } => format!("postgres {}", hosts.join(" ")),
+    };
+    let is_tracked = usage == Usage::Client && desk.state().cluster.version >= version::CERTIFICATE_EXPIRY;
+    let signed = desk.rooms.authority.issue(csr, &id, usage);
+    let signed = tokio::time::timeout_at(call.deadline, signed)
+        .await
+        .map_err(|_| status::no_leader())?;
+    let chain = signed.map_err(not_signed)?;
+    let leaf = leaf(&chain)?;
+    let witness = AuditOnly {
+        action: CERTIFICATE_ISSUE.to_owned(),
+        resource: format!("principal/{principal}"),
+        tenant: None,
+        detail: format!("serial {} {what}", hex::encode(&leaf.serial)),
+        validity: is_tracked.then(|| validity(&leaf)),
+    };
+    record(desk, call, witness).await?;
+    Ok(chain)
+}
+
+fn not_signed(error: IssueError) -> Status {
+    match error {
+        IssueError::Refused(why) => error::field("csr_pem", why),
+        IssueError::Unanswered(_) | IssueError::NotLeader(_) => status::no_leader(),
+    }
+}
+
+/// Without its record committed, a certificate stays here and is forgotten.
+async fn record(desk: &HandlerContext, call: &AdmittedCall, witness: AuditOnly) -> Result<(), Status> {
+    let state = desk.state();
+    let permit = match call.caller.spiffe() {
+        Some(_) if call.action() != Action::Join => {
+            policy::decide(&state, &call.caller, call.action(), None)?
+        }
+        _ => policy::for_joiner(&state, &call.caller),
+    };
+    desk.propose(call, permit, Intent::new(Command::Witness(witness)))
+        .await?;
+    Ok(())
+}
+
+/// The first certificate of a chain.
+fn leaf(chain_pem: &str) -> Result<Certificate, Status> {
+    let unreadable =
+        |error: &(dyn std::error::Error + 'static)| status::internal("reading a certificate", error);
+    let leaf = CertificateDer::from_pem_slice(chain_pem.as_bytes()).map_err(|error| unreadable(&error))?;
+    Certificate::read(&leaf).map_err(|error| unreadable(&error))
+}
+
+fn validity(leaf: &Certificate) -> Validity {
+    let stamp =
+        |time: SystemTime| Stamp(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() * 1_000);
+    Validity {
+        issued: stamp(leaf.not_before + ca::SKEW),
+        expires: stamp(leaf.not_after),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_lose_port_and_brackets() {
+        let node = |hosts: &[&str]| Usage::Node {
+            hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
+        };
+        assert_eq!(
+            Usage::node_at(["n1.example:7400", "[::1]:7401"]),
+            node(&["n1.example", "::1"])
+        );
+        assert_eq!(
+            Usage::node_at(["127.0.0.1:7400", "127.0.0.1:7401"]),
+            node(&["127.0.0.1"])
+        );
+    }
+}

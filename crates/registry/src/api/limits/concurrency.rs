@@ -1,0 +1,357 @@
+//! Limits the calls in flight and their bytes, open streams and agent sessions.
+//!
+//! ```text
+//! door ─► which kind? ─► a seat for its principal ─► handler ─► answer ─► its last byte is on the wire: the seat is free
+//!            └ a call: its bytes are counted as they come in       full ─► RESOURCE_EXHAUSTED, and when to come back
+//! ```
+//! So nobody has more answers lying here than seats. What a large one takes is counted beside it (`answer`).
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
+use reeve_pki::Peer;
+use reeve_pki::keyed_semaphore::{KeyedPermit, KeyedSemaphore, LimitReached, PermitLimit};
+use reeve_proto::Rpc;
+use reeve_proto::error::{self, Reason};
+use tonic::Status;
+
+use super::body::{BodyLimits, BytesPermit};
+use super::response::{ResponseLimits, SMALL_BYTES_MAX, tie};
+use crate::config::Limits;
+
+/// Calls end soon, so a place is free soon.
+pub(crate) const CALL_PAUSE: Duration = Duration::from_millis(100);
+/// Streams and connections stay.
+const STREAM_PAUSE: Duration = Duration::from_secs(2);
+/// The largest schema push.
+const PUSH_BYTES: PermitLimit = PermitLimit {
+    setting: "the limit of a schema push",
+    most: reeve_pki::connector::MESSAGE_BYTES_MAX,
+};
+
+/// What a call takes while it is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallKind {
+    Call,
+    /// A call whose answer may be large.
+    Page,
+    /// A schema push, whose list of files may be larger than other requests.
+    Push,
+    /// Shows a join token, and perhaps no certificate.
+    Join,
+    /// Asks for health, by anybody's probe.
+    Health,
+    /// Asks what can be called, or for what cannot be.
+    Reflection,
+    /// Keeps an agent or a node among those who are let in.
+    Renewal,
+    /// Open for as long as its caller likes.
+    Stream,
+    Session,
+}
+
+impl CallKind {
+    pub(crate) fn of(rpc: Rpc) -> CallKind {
+        match rpc {
+            Rpc::AgentSession => CallKind::Session,
+            Rpc::ResolverWatch
+            | Rpc::OperationWatchOperation
+            | Rpc::OperationWaitOperation
+            | Rpc::ClusterSaveSnapshot
+            | Rpc::AuditTailRecords => CallKind::Stream,
+            Rpc::AgentJoin | Rpc::ClusterJoinNode | Rpc::AccessEnroll => CallKind::Join,
+            Rpc::AgentRenew | Rpc::ClusterRenewNode => CallKind::Renewal,
+            Rpc::ResolverBatchResolve
+            | Rpc::AccessListPrincipals
+            | Rpc::AlertListAlerts
+            | Rpc::AuditListShards
+            | Rpc::DatabaseListCredentials
+            | Rpc::DatabaseListFindings
+            | Rpc::GroupListGroups
+            | Rpc::GroupListRegions
+            | Rpc::OperationListOperations
+            | Rpc::SchemaGetSchema
+            | Rpc::SchemaGetSchemaChunks
+            | Rpc::SchemaListSchemas
+            | Rpc::TenantListTenants => CallKind::Page,
+            Rpc::SchemaPushSchema => CallKind::Push,
+            _ => CallKind::Call,
+        }
+    }
+
+    /// Whether it may go on for as long as its caller likes.
+    fn stays(self) -> bool {
+        match self {
+            CallKind::Call | CallKind::Page | CallKind::Push | CallKind::Join | CallKind::Renewal => false,
+            // Health can be watched, and reflection is asked question by question.
+            CallKind::Health | CallKind::Reflection | CallKind::Stream | CallKind::Session => true,
+        }
+    }
+}
+
+/// All seats of one node.
+pub(crate) struct ConcurrencyLimiter {
+    calls: KeyedSemaphore<Arc<str>>,
+    joins: KeyedSemaphore<Arc<str>>,
+    probes: KeyedSemaphore<Arc<str>>,
+    renewals: KeyedSemaphore<Arc<str>>,
+    streams: KeyedSemaphore<Arc<str>>,
+    sessions: KeyedSemaphore<Arc<str>>,
+    /// Of requests on their way in.
+    bytes: KeyedSemaphore<Arc<str>>,
+    /// The same of agents and nodes: no flood of other callers' requests takes them.
+    bytes_of_agents: KeyedSemaphore<Arc<str>>,
+    /// Of large answers on their way out.
+    answers: KeyedSemaphore<Arc<str>>,
+    answer_patience: Duration,
+    bytes_each: PermitLimit,
+    bytes_joiner: PermitLimit,
+    patience: PermitLimit,
+}
+
+/// A place in the room, until it is dropped.
+pub(crate) struct CallPermit {
+    kind: CallKind,
+    terms: BodyLimits,
+    /// Of a call that has one answer.
+    answer: Option<ResponseLimits>,
+    seat: KeyedPermit<Arc<str>>,
+}
+
+impl ConcurrencyLimiter {
+    pub(crate) fn new(limits: &Limits) -> ConcurrencyLimiter {
+        let bound = |setting, most| PermitLimit { setting, most };
+        let seats = |all, all_most, each, each_most| {
+            KeyedSemaphore::new(bound(all, all_most), bound(each, each_most))
+        };
+        ConcurrencyLimiter {
+            calls: seats(
+                "limits.calls",
+                limits.calls,
+                "limits.calls_per_principal",
+                limits.calls_per_principal,
+            ),
+            joins: seats(
+                "limits.joins",
+                limits.joins,
+                "limits.joins_per_address",
+                limits.joins_per_address,
+            ),
+            probes: seats(
+                "limits.probes",
+                limits.probes,
+                "limits.probes_per_caller",
+                limits.probes_per_caller,
+            ),
+            renewals: seats(
+                "limits.renewals",
+                limits.renewals,
+                "limits.renewals_per_principal",
+                limits.renewals_per_principal,
+            ),
+            streams: seats(
+                "limits.streams",
+                limits.streams,
+                "limits.streams_per_principal",
+                limits.streams_per_principal,
+            ),
+            sessions: seats(
+                "limits.sessions",
+                limits.sessions,
+                "limits.sessions_per_agent",
+                limits.sessions_per_agent,
+            ),
+            bytes: seats(
+                "limits.request_bytes_total",
+                limits.request_bytes_total,
+                "limits.request_bytes_per_principal",
+                limits.request_bytes_per_principal,
+            ),
+            bytes_of_agents: seats(
+                "limits.request_bytes_agents",
+                limits.request_bytes_agents,
+                "limits.request_bytes_per_principal",
+                limits.request_bytes_per_principal,
+            ),
+            answers: seats(
+                "limits.answer_bytes_total",
+                limits.answer_bytes_total,
+                "limits.answer_bytes_per_principal",
+                limits.answer_bytes_per_principal,
+            ),
+            answer_patience: Duration::from_millis(limits.answer_ms),
+            bytes_each: bound("limits.request_bytes", limits.request_bytes),
+            bytes_joiner: bound("limits.request_bytes_joiner", limits.request_bytes_joiner),
+            patience: bound("limits.request_ms", limits.request_ms as usize),
+        }
+    }
+
+    /// A place for a caller's call: a principal's, or that of the address of one who has no name.
+    pub(crate) fn enter(&self, kind: CallKind, who: &Arc<str>) -> Result<CallPermit, Status> {
+        let seats = match kind {
+            CallKind::Call | CallKind::Page | CallKind::Push => &self.calls,
+            CallKind::Join => &self.joins,
+            CallKind::Health | CallKind::Reflection => &self.probes,
+            CallKind::Renewal => &self.renewals,
+            CallKind::Stream => &self.streams,
+            CallKind::Session => &self.sessions,
+        };
+        let pause = match kind.stays() {
+            false => CALL_PAUSE,
+            true => STREAM_PAUSE,
+        };
+        let seat = seats.take(who.clone()).map_err(|full| refuse(full, pause))?;
+        let answer = self.answer(kind, who).map_err(|full| refuse(full, pause))?;
+        Ok(CallPermit {
+            kind,
+            terms: self.terms(kind, who),
+            answer,
+            seat,
+        })
+    }
+
+    fn answer(&self, kind: CallKind, who: &Arc<str>) -> Result<Option<ResponseLimits>, LimitReached> {
+        let bytes = match kind {
+            CallKind::Page | CallKind::Push => SMALL_BYTES_MAX,
+            CallKind::Call | CallKind::Join | CallKind::Renewal => 0,
+            CallKind::Health | CallKind::Reflection | CallKind::Stream | CallKind::Session => {
+                return Ok(None);
+            }
+        };
+        ResponseLimits::begin(&self.answers, who, bytes, self.answer_patience).map(Some)
+    }
+
+    fn terms(&self, kind: CallKind, who: &Arc<str>) -> BodyLimits {
+        let counted =
+            |bytes: &KeyedSemaphore<Arc<str>>| Some(BytesPermit::new(Mutex::new(bytes.none(who.clone()))));
+        let (message, weight) = match kind {
+            // So few are let in, and none may be long.
+            CallKind::Join | CallKind::Health | CallKind::Reflection => (self.bytes_joiner, None),
+            CallKind::Renewal | CallKind::Session => (self.bytes_each, counted(&self.bytes_of_agents)),
+            CallKind::Call | CallKind::Page | CallKind::Stream => (self.bytes_each, counted(&self.bytes)),
+            CallKind::Push => (PUSH_BYTES, counted(&self.bytes)),
+        };
+        let patience = match kind {
+            CallKind::Call
+            | CallKind::Page
+            | CallKind::Push
+            | CallKind::Join
+            | CallKind::Health
+            | CallKind::Renewal
+            | CallKind::Stream => Some(self.patience),
+            // A session bounds the time between two messages itself; reflection waits for the next question.
+            CallKind::Reflection | CallKind::Session => None,
+        };
+        BodyLimits {
+            message,
+            patience,
+            weight,
+        }
+    }
+}
+
+/// Too many at once; what stands against it, and when to come back. Not all come back at the same moment.
+pub(crate) fn refuse(full: LimitReached, pause: Duration) -> Status {
+    let after = pause.mul_f64(0.5 + rand::random::<f64>());
+    let message = format!(
+        "{} is {}, and all are taken; end some, or come back later",
+        full.setting, full.most
+    );
+    let most = full.most.to_string();
+    let metadata = [("limit", full.setting), ("most", most.as_str())];
+    error::retry_with(Reason::RateLimited, message, after, &metadata)
+}
+
+/// The same for a connection that found the door full.
+pub(crate) fn refuse_connection(full: LimitReached) -> Status {
+    refuse(full, STREAM_PAUSE)
+}
+
+impl CallPermit {
+    /// Lets a request in on the terms of its kind. What it weighs is given back once it was answered, or, where that may
+    /// go on, as soon as it was read.
+    pub(crate) fn let_in(&mut self, request: Request) -> Request {
+        if let Some(answer) = &mut self.answer {
+            answer.leaves_by(request.extensions().get::<Peer>());
+        }
+        let terms = match self.kind.stays() {
+            true => BodyLimits {
+                weight: self.terms.weight.take(),
+                ..self.terms.clone()
+            },
+            false => self.terms.clone(),
+        };
+        request.map(|body| terms.hold(body))
+    }
+
+    /// Keeps the place, and nothing else of it, until the last byte of the answer was sent or its caller is gone.
+    pub(crate) fn hold(self, response: Response) -> Response {
+        // A refusal is all head.
+        if response.body().is_end_stream() {
+            return response;
+        }
+        let CallPermit { answer, seat, .. } = self;
+        response.map(|body| match answer {
+            Some(answer) => answer.count(body, seat),
+            None => axum::body::Body::new(StreamBody {
+                body,
+                seat: Arc::new(seat),
+            }),
+        })
+    }
+}
+
+/// What goes on for as long as its caller likes. HTTP/2 may hold its last words when it is over.
+struct StreamBody {
+    body: axum::body::Body,
+    seat: Arc<KeyedPermit<Arc<str>>>,
+}
+
+impl Body for StreamBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        let hold = |frame: Frame<Bytes>| frame.map_data(|bytes| tie(bytes, self.seat.clone()));
+        Poll::Ready(frame.map(|frame| frame.map(hold)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_listing_may_be_large_and_resolving_one_is_not() {
+        let is_page = |rpc: Rpc| CallKind::of(rpc) == CallKind::Page;
+        for &rpc in Rpc::ALL {
+            let large = [
+                Rpc::ResolverBatchResolve,
+                Rpc::SchemaGetSchema,
+                Rpc::SchemaGetSchemaChunks,
+            ];
+            let lists = rpc.path().contains("/List") || large.contains(&rpc);
+            assert_eq!(is_page(rpc), lists, "{rpc:?}");
+        }
+        assert_eq!(CallKind::of(Rpc::ResolverResolve), CallKind::Call);
+    }
+}

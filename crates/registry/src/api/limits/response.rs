@@ -1,0 +1,154 @@
+//! Holds a call's permits until its response is sent, and disconnects a caller that does not read it.
+//!
+//! ```text
+//! let in ─► handler ─► large? room for all of it ─► HTTP/2 holds it ─► wire ─► its place and its room are free again
+//!                             └ RESOURCE_EXHAUSTED         └ not gone in time: the connection is closed
+//! ```
+//! HTTP/2 takes an answer whole, however little of it its caller has room for. So place and room go with the bytes, not
+//! with the call.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use reeve_pki::keyed_semaphore::{KeyedPermit, KeyedSemaphore, LimitReached};
+use reeve_pki::{ConnectionHandle, Peer, StallMonitor};
+use tonic::Status;
+
+use super::concurrency::{CALL_PAUSE, refuse};
+
+/// An answer that is no longer is bounded by its place alone. One that may be large counts as this much until it is
+/// known how long it is.
+pub(crate) const SMALL_BYTES_MAX: usize = 16 << 10;
+
+/// The room that an answer takes if it is large, and by which connection it leaves.
+pub(crate) struct ResponseLimits {
+    room: KeyedPermit<Arc<str>>,
+    patience: Duration,
+    line: Option<ConnectionHandle>,
+}
+
+impl ResponseLimits {
+    /// Takes so much room for now: who has left too many untaken is refused before anything was done.
+    pub(crate) fn begin(
+        room: &KeyedSemaphore<Arc<str>>,
+        who: &Arc<str>,
+        bytes: usize,
+        patience: Duration,
+    ) -> Result<ResponseLimits, LimitReached> {
+        let mut room = room.none(who.clone());
+        room.resize(bytes)?;
+        Ok(ResponseLimits {
+            room,
+            patience,
+            line: None,
+        })
+    }
+
+    /// It will leave by this connection.
+    pub(crate) fn leaves_by(&mut self, peer: Option<&Peer>) {
+        self.line = peer.map(|peer| peer.line.clone());
+    }
+
+    /// Has what an answer consists of keep its call's place, and counts it as soon as it is known.
+    pub(crate) fn count(self, body: Body, place: KeyedPermit<Arc<str>>) -> Body {
+        Body::new(CountedBody {
+            body,
+            answer: Some((self, place)),
+        })
+    }
+
+    /// The same bytes; when the last of them is gone, so is what they took.
+    fn carry(mut self, bytes: Bytes, place: KeyedPermit<Arc<str>>) -> Result<Bytes, Status> {
+        let size = match bytes.len() {
+            small if small <= SMALL_BYTES_MAX => 0,
+            large => large,
+        };
+        let room = self.room.resize(size);
+        room.map_err(|full| refuse(full, CALL_PAUSE))?;
+        let in_flight = self.line.map(|line| {
+            if let Some(watch) = line.watch() {
+                tokio::spawn(look_after(watch, self.patience, place.holder().clone()));
+            }
+            line.in_flight()
+        });
+        Ok(tie(bytes, (place, self.room, in_flight)))
+    }
+}
+
+/// Closes a connection that takes an answer too slowly or not at all, and ends with it. One task for each connection: one
+/// for each answer would cost more than many an answer does.
+async fn look_after(watch: StallMonitor, patience: Duration, who: Arc<str>) {
+    loop {
+        tokio::time::sleep(patience).await;
+        let Some(line) = watch.line() else { return };
+        if line.look() {
+            if line.cut() {
+                tracing::warn!(%who, "an answer was not taken; its connection is closed");
+            }
+            return;
+        }
+    }
+}
+
+/// Bytes that something is held for until they are on the wire, or their call is gone.
+pub(crate) fn tie<T: Send + 'static>(bytes: Bytes, held: T) -> Bytes {
+    Bytes::from_owner(GuardedBytes { bytes, _held: held })
+}
+
+struct GuardedBytes<T> {
+    bytes: Bytes,
+    _held: T,
+}
+
+impl<T> AsRef<[u8]> for GuardedBytes<T> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// The body of an answer: one message, which comes as one piece.
+struct CountedBody {
+    body: Body,
+    answer: Option<(ResponseLimits, KeyedPermit<Arc<str>>)>,
+}
+
+impl http_body::Body for CountedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+            Some(Ok(frame)) => frame,
+            end => return Poll::Ready(end),
+        };
+        let bytes = match (frame.into_data(), self.answer.take()) {
+            (Ok(bytes), Some((answer, place))) => answer.carry(bytes, place),
+            (Ok(bytes), None) => Ok(bytes),
+            (Err(trailers), _) => return Poll::Ready(Some(Ok(trailers))),
+        };
+        let frame = bytes.map(Frame::data).or_else(|refused| {
+            self.body = Body::empty();
+            let mut last_word = HeaderMap::new();
+            refused.add_header(&mut last_word).map_err(axum::Error::new)?;
+            Ok(Frame::trailers(last_word))
+        });
+        Poll::Ready(Some(frame))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,6 @@
+//! What runs around a handler: admission, request checks, forwarding to the leader and draining.
+
+pub(super) mod admission;
+pub(super) mod drain;
+pub(super) mod forward;
+pub(super) mod unknown_fields;

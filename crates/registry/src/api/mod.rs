@@ -1,0 +1,153 @@
+//! The gRPC API for clients, agents, people and joining nodes. Every handler takes the same steps.
+//!
+//! ```text
+//! middleware (authenticate, apply limits) ─► parse ─► authorize (policy) ─► propose or read ─► respond
+//! ```
+//! This module does not decide what a command does, and does not name the libraries behind consensus.
+
+mod context;
+mod enrollment;
+mod generate;
+mod limits;
+mod middleware;
+mod request;
+mod services;
+mod status;
+mod unary;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use reeve_pki::connector::MESSAGE_BYTES_MAX;
+use reeve_proto::v1::access_service_server::AccessServiceServer;
+use reeve_proto::v1::agent_service_server::AgentServiceServer;
+use reeve_proto::v1::alert_service_server::AlertServiceServer;
+use reeve_proto::v1::audit_service_server::AuditServiceServer;
+use reeve_proto::v1::cluster_service_server::ClusterServiceServer;
+use reeve_proto::v1::database_service_server::DatabaseServiceServer;
+use reeve_proto::v1::group_service_server::GroupServiceServer;
+use reeve_proto::v1::operation_service_server::OperationServiceServer;
+use reeve_proto::v1::resolver_service_server::ResolverServiceServer;
+use reeve_proto::v1::schema_service_server::SchemaServiceServer;
+use reeve_proto::v1::tenant_service_server::TenantServiceServer;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+
+use crate::config::Limits;
+use crate::node::context::NodeContext;
+use context::HandlerContext;
+
+pub use middleware::forward::ForwardedCallExecutor;
+
+const HEALTH_BYTES_MAX: usize = 4 << 10;
+
+/// How the doors are kept.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    pub limits: Limits,
+    /// Whether the empty call is served, which only measuring needs.
+    pub empty: bool,
+}
+
+/// Why the doors could not be built.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The descriptors that this program carries cannot be read.
+    #[error("reflection cannot be offered")]
+    Reflection(#[from] tonic_reflection::server::Error),
+}
+
+/// Describes the services of port 7400. The descriptors also hold the peer service, which is not served here.
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    let public = reeve_proto::Rpc::ALL
+        .iter()
+        .filter_map(|rpc| rpc.path().split('/').nth(1));
+    let services: std::collections::BTreeSet<&str> = public.chain(["grpc.health.v1.Health"]).collect();
+    let builder = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(reeve_proto::DESCRIPTORS)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+    services
+        .into_iter()
+        .fold(builder, |builder, name| builder.with_service_name(name))
+}
+
+/// All services of port 7400, for a server whose connections say who their peer is.
+///
+/// Once `leaving` is cancelled, what is open for as long as its caller likes ends; calls go on to their ends.
+pub fn routes(rooms: NodeContext, options: Options, leaving: CancellationToken) -> Result<Routes, Error> {
+    let (reporter, health) = tonic_health::server::health_reporter();
+    tokio::spawn(services::health::run(reporter, rooms.consensus.clone()));
+    // Many clients, such as Python's and Postman, know only the older version of the protocol.
+    let (reflection, reflection_v1alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
+    let desk = HandlerContext::new(rooms, &options.limits, leaving);
+
+    let request_bytes = options.limits.request_bytes;
+    macro_rules! serve {
+        ($server:ident, $handler:expr) => {
+            $server::new($handler).max_decoding_message_size(request_bytes)
+        };
+    }
+    let desk_of = || desk.clone();
+    let resolver = Arc::new(services::resolver::ResolverHandler::new(desk_of()));
+    // Nobody needs to be known to ask for health, and none of its questions is long.
+    let routes = Routes::new(health.max_decoding_message_size(HEALTH_BYTES_MAX))
+        .add_service(reflection.max_decoding_message_size(request_bytes))
+        .add_service(reflection_v1alpha.max_decoding_message_size(request_bytes))
+        .add_service(
+            ResolverServiceServer::from_arc(resolver.clone()).max_decoding_message_size(request_bytes),
+        )
+        .add_service(serve!(
+            TenantServiceServer,
+            services::tenant::TenantHandler { desk: desk_of() }
+        ))
+        .add_service(serve!(
+            DatabaseServiceServer,
+            services::database::DatabaseHandler { desk: desk_of() }
+        ))
+        .add_service(serve!(
+            GroupServiceServer,
+            services::group::GroupHandler { desk: desk_of() }
+        ))
+        .add_service(serve!(
+            OperationServiceServer,
+            services::operation::OperationHandler { desk: desk_of() }
+        ))
+        .add_service(serve!(
+            ClusterServiceServer,
+            services::cluster::ClusterHandler { desk: desk_of() }
+        ))
+        .add_service(serve!(
+            AccessServiceServer,
+            services::access::AccessHandler { desk: desk_of() }
+        ))
+        .add_service(serve!(
+            AlertServiceServer,
+            services::alert::AlertHandler { desk: desk_of() }
+        ))
+        // A push may be larger than other requests; `room` holds each call to its own limit.
+        .add_service(
+            SchemaServiceServer::new(services::schema::SchemaHandler { desk: desk_of() })
+                .max_decoding_message_size(request_bytes.max(MESSAGE_BYTES_MAX)),
+        )
+        .add_service(serve!(
+            AuditServiceServer,
+            services::audit::AuditHandler { desk: desk_of() }
+        ))
+        .add_service(serve!(
+            AgentServiceServer,
+            services::agent::AgentHandler { desk: desk_of() }
+        ));
+    let router = services::resolver::route(routes.into_axum_router(), desk.clone(), request_bytes);
+    let mut router = unary::route(router, resolver, request_bytes);
+    if options.empty {
+        router = unary::route(
+            router,
+            Arc::new(services::bench::BenchHandler { desk: desk_of() }),
+            request_bytes,
+        );
+    }
+    let door = axum::middleware::from_fn_with_state(Arc::new(desk), middleware::admission::door);
+    Ok(Routes::from(router.layer(door)))
+}

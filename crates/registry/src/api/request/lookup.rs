@@ -1,0 +1,100 @@
+//! Looks up the tenant that a request names. One that the caller may not see is reported as not found.
+
+use std::sync::Arc;
+
+use reeve_domain::request::Key;
+use reeve_domain::values::{Claim, Slug};
+use reeve_domain::{Answer, OperationId, State, Tenant, TenantId};
+use reeve_proto::convert::BadField;
+use tonic::Status;
+
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::status;
+use crate::policy::{self, Permit, RoleGrant};
+
+/// Holds that a word can name a tenant: it is an id, or a slug.
+pub(crate) fn check_word(field: &str, text: &str) -> Result<(), BadField> {
+    match TenantId::parse(text).is_ok() {
+        true => Ok(()),
+        false => Slug::parse(text)
+            .map(drop)
+            .map_err(|error| BadField::new(field, format!("is a tenant's id or slug: {error}"))),
+    }
+}
+
+/// The tenant that an id or slug names.
+pub(crate) fn tenant<'a>(
+    state: &'a State,
+    standing: &RoleGrant<'_>,
+    field: &str,
+    text: &str,
+) -> Result<&'a Tenant, Status> {
+    check_word(field, text)?;
+    let known = state.find_tenant(text).ok();
+    let seen = known.filter(|tenant| standing.sees(state, tenant));
+    seen.ok_or_else(|| status::no_tenant(text))
+}
+
+/// The tenant that a change is about, and the permit for it. What was asked before is answered as it was then, also when
+/// its tenant is gone since.
+pub(crate) async fn permit_for(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    key: &Key,
+    field: &str,
+    text: &str,
+) -> Result<(TenantId, Permit), Status> {
+    check_word(field, text)?;
+    let state = desk
+        .state_with(call, |state| state.find_tenant(text).is_ok())
+        .await?;
+    let standing = policy::standing(&state, &call.caller, call.action())?;
+    let id = match tenant(&state, &standing, field, text) {
+        Ok(known) => known.id.clone(),
+        Err(missing) => answered(&state, call, key).ok_or(missing)?,
+    };
+    let permit = standing.permit(&state, Some(&id))?;
+    Ok((id, permit))
+}
+
+/// The tenant of an operation that this very request has begun.
+fn answered(state: &State, call: &AdmittedCall, key: &Key) -> Option<TenantId> {
+    let known = state.requests.recall(call.caller.id(), key)?.ok()?;
+    match known.outcome.as_ref().ok()? {
+        Answer::Operation { tenant, .. } => Some(tenant.clone()),
+        _ => None,
+    }
+}
+
+/// The tenant with this very id.
+pub(crate) fn tenant_by_id<'a>(
+    state: &'a State,
+    standing: &RoleGrant<'_>,
+    id: &TenantId,
+) -> Result<&'a Tenant, Status> {
+    let seen = state
+        .tenants
+        .get(id)
+        .map(Arc::as_ref)
+        .filter(|tenant| standing.sees(state, tenant));
+    seen.ok_or_else(|| status::no_tenant(id.as_str()))
+}
+
+/// The tenant that a claim leads to.
+pub(crate) fn by_claim<'a>(
+    state: &'a State,
+    standing: &RoleGrant<'_>,
+    claim: &Claim,
+) -> Result<&'a Tenant, Status> {
+    let known = state.claims.get(claim).and_then(|id| state.tenants.get(id));
+    let seen = known
+        .map(Arc::as_ref)
+        .filter(|tenant| standing.sees(state, tenant));
+    seen.ok_or_else(|| status::no_tenant(&claim.to_string()))
+}
+
+/// Reads an operation's id.
+pub(crate) fn operation_id(text: &str) -> Result<OperationId, BadField> {
+    OperationId::parse(text).map_err(|error| BadField::new("operation", error))
+}

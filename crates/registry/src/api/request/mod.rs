@@ -1,0 +1,7 @@
+//! Interprets request fields: values, tenant names, page tokens, read levels and request ids.
+
+pub(super) mod idempotency;
+pub(super) mod lookup;
+pub(super) mod pagination;
+pub(super) mod parse;
+pub(super) mod read_level;

@@ -1,0 +1,117 @@
+//! AlertService: lists and acknowledges alerts, and raises test alerts.
+
+use reeve_domain::alert::{Acknowledge, TestAlert};
+use reeve_domain::ids::AlertId;
+use reeve_domain::{Answer, Command, Refusal, State};
+use reeve_proto::convert::BadField;
+use reeve_proto::error::Reason;
+use reeve_proto::v1::alert_service_server::AlertService;
+use reeve_proto::{convert, error, v1};
+use tonic::{Request, Response, Status};
+
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::pagination::{self, Page};
+use crate::api::request::parse;
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::status;
+use crate::policy::{self, Intent};
+
+pub(crate) struct AlertHandler {
+    pub desk: HandlerContext,
+}
+
+#[tonic::async_trait]
+impl AlertService for AlertHandler {
+    async fn list_alerts(
+        &self,
+        request: Request<v1::ListAlertsRequest>,
+    ) -> Result<Response<v1::ListAlertsResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let query = format!("alerts resolved={}", wire.include_resolved);
+        let page = Page::parse(wire.page_size, &wire.page_token, query)?;
+        let after = pagination::key(page.after.as_deref(), AlertId::parse)?;
+
+        let reading = self.desk.read(&call, level).await?;
+        let state = &reading.state;
+        check(state, &call)?;
+        let entries = pagination::behind(&state.alerts, after.as_ref())
+            .map(|(_, alert)| alert)
+            .filter(|alert| wire.include_resolved || alert.is_open());
+        let (shown, next_page_token) = page.cut(entries, |alert| alert.id.to_string());
+        Ok(Response::new(v1::ListAlertsResponse {
+            alerts: shown
+                .into_iter()
+                .map(|alert| convert::alert(state, alert))
+                .collect(),
+            next_page_token,
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn acknowledge_alert(
+        &self,
+        request: Request<v1::AcknowledgeAlertRequest>,
+    ) -> Result<Response<v1::AcknowledgeAlertResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let alert = AlertId::parse(&wire.alert).map_err(|error| BadField::new("alert", error))?;
+        let order = Acknowledge {
+            alert,
+            note: parse::note(wire.note)?,
+            undo: wire.undo,
+        };
+        let intent = Intent::new(Command::AcknowledgeAlert(order)).once(key);
+        let alert = self.change(&call, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::AcknowledgeAlertResponse { alert: Some(alert) }))
+    }
+
+    async fn test_alert(
+        &self,
+        request: Request<v1::TestAlertRequest>,
+    ) -> Result<Response<v1::TestAlertResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let order = TestAlert {
+            note: parse::note(wire.note)?,
+        };
+        let intent = Intent::new(Command::TestAlert(order)).once(key);
+        let alert = self.change(&call, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::TestAlertResponse { alert: Some(alert) }))
+    }
+}
+
+impl AlertHandler {
+    /// Changes an alert, or only tries to; what it looks like then.
+    async fn change(
+        &self,
+        call: &AdmittedCall,
+        intent: Intent,
+        validate_only: bool,
+    ) -> Result<v1::Alert, Status> {
+        let state = self.desk.state();
+        let permit = policy::decide(&state, &call.caller, call.action(), None)?;
+        check(&state, call)?;
+        let answered = self
+            .desk
+            .propose_or_rehearse(call, permit, intent, validate_only)
+            .await?;
+        let Answer::Alert(id) = &answered.answer else {
+            return Err(status::odd_answer("an alert"));
+        };
+        let found = answered.state.alerts.get(id);
+        let found = found.ok_or_else(|| error::refusal(&Refusal::AlertNotFound(id.to_string())))?;
+        Ok(convert::alert(&answered.state, found))
+    }
+}
+
+/// Any alert may name tenants: they are for who sees all of them.
+fn check(state: &State, call: &AdmittedCall) -> Result<(), Status> {
+    if !policy::standing(state, &call.caller, call.action())?.sees_everything() {
+        let why =
+            "alerts are of the whole fleet, and you may see some tenants of it; ask somebody who sees all";
+        return Err(error::status(Reason::PermissionDenied, why, &[]));
+    }
+    Ok(())
+}

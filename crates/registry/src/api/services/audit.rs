@@ -1,0 +1,278 @@
+//! AuditService: serves audit records, in the exact bytes that were hashed.
+
+use std::sync::Arc;
+
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use reeve_domain::audit::{self, Head, Record};
+use reeve_domain::values::Slug;
+use reeve_domain::{Revision, State, TenantId};
+use reeve_proto::convert::{self, BadField};
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use reeve_proto::v1::audit_service_server::AuditService;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::status;
+use crate::policy;
+
+/// Records read at once.
+const CHUNK: usize = 256;
+/// Records that wait for the network.
+const QUEUE_MAX: usize = 64;
+/// Between two looks of a follower that no event woke.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const FLEET: &str = "fleet";
+/// Stands for all shards.
+const ALL: &str = "*";
+
+#[derive(Clone)]
+pub(crate) struct AuditHandler {
+    pub desk: HandlerContext,
+}
+
+/// What one stream still wants.
+struct TailCursor {
+    shard: String,
+    /// A sequence number of the shard; for all shards, a revision.
+    next: u64,
+    left: u64,
+    follow: bool,
+}
+
+#[tonic::async_trait]
+impl AuditService for AuditHandler {
+    type TailRecordsStream = BoxStream<'static, Result<v1::TailRecordsResponse, Status>>;
+
+    async fn tail_records(
+        &self,
+        request: Request<v1::TailRecordsRequest>,
+    ) -> Result<Response<Self::TailRecordsStream>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let mut tail = TailCursor::parse(&wire)?;
+        // What was acknowledged before the call is in the answer.
+        let reading = self.desk.read(&call, ReadConsistency::Linearizable).await?;
+        policy::standing(&reading.state, &call.caller, call.action())?;
+        if tail.shard != FLEET && Slug::parse(&tail.shard).is_ok() {
+            tail.shard = self
+                .tenant_by_slug(&reading.state, &tail.shard)
+                .await?
+                .to_string();
+        }
+        if wire.newest > 0 {
+            tail.next = tail.start_of_newest(&reading.state, wire.newest);
+        }
+        let (send, receive) = mpsc::channel(QUEUE_MAX);
+        let own = self.clone();
+        tokio::spawn(async move {
+            if let Err(status) = own.run(&call, tail, &send).await {
+                // The reader may be gone, and then nobody is there to be told.
+                let _ = send.send(Err(status)).await;
+            }
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(receive))))
+    }
+
+    async fn list_shards(
+        &self,
+        request: Request<v1::ListShardsRequest>,
+    ) -> Result<Response<v1::ListShardsResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let reading = self.desk.read(&call, level).await?;
+        policy::standing(&reading.state, &call.caller, call.action())?;
+        let shard = |(name, head): (&Arc<str>, &Head)| v1::list_shards_response::Shard {
+            name: name.to_string(),
+            last_sequence: head.sequence,
+            chain_hash: head.chain.to_vec(),
+        };
+        Ok(Response::new(v1::ListShardsResponse {
+            shards: reading.state.heads.iter().map(shard).collect(),
+            freshness: Some(reading.freshness),
+        }))
+    }
+}
+
+impl TailCursor {
+    fn parse(wire: &v1::TailRecordsRequest) -> Result<TailCursor, BadField> {
+        let shard = match wire.shard.as_str() {
+            "" | FLEET => FLEET.to_owned(),
+            name if name == ALL || TenantId::parse(name).is_ok() || Slug::parse(name).is_ok() => {
+                name.to_owned()
+            }
+            _ => {
+                return Err(BadField::new(
+                    "shard",
+                    "is \"fleet\", \"*\", or a tenant's id or slug",
+                ));
+            }
+        };
+        Ok(TailCursor {
+            shard,
+            next: wire.from_sequence.max(1),
+            left: match wire.limit {
+                0 => u64::MAX,
+                limit => u64::from(limit),
+            },
+            follow: wire.follow,
+        })
+    }
+
+    /// The position of the last record.
+    fn head(&self, state: &State) -> u64 {
+        match self.shard.as_str() {
+            ALL => state.revision.0,
+            shard => state.heads.get(shard).map_or(0, |head| head.sequence),
+        }
+    }
+
+    /// The position of the first of the newest `count` records.
+    fn start_of_newest(&self, state: &State, count: u64) -> u64 {
+        let mut start = self.head(state).saturating_sub(count) + 1;
+        // Each revision has one record, except those that a restore skipped.
+        for skipped in state.leaps.iter().rev().filter(|_| self.shard == ALL) {
+            if start <= skipped.to.0 {
+                start = start.saturating_sub(skipped.to.0 - skipped.from.0 + 1);
+            }
+        }
+        start.max(1)
+    }
+}
+
+type Sender = mpsc::Sender<Result<v1::TailRecordsResponse, Status>>;
+
+impl AuditHandler {
+    async fn run(&self, call: &AdmittedCall, mut tail: TailCursor, send: &Sender) -> Result<(), Status> {
+        loop {
+            let reading = self.desk.stale();
+            policy::standing(&reading.state, &call.caller, call.action())?;
+            let head = tail.head(&reading.state);
+            // Only what State's own head confirms: a record is never shown before its change.
+            while tail.next <= head && tail.left > 0 {
+                let wanted = CHUNK.min(usize::try_from(head - tail.next + 1).unwrap_or(CHUNK));
+                let found = self.records(&tail.shard, tail.next, wanted).await?;
+                if found.is_empty() {
+                    return Err(incomplete(&tail.shard, tail.next));
+                }
+                for (position, record) in found
+                    .iter()
+                    .take_while(|(position, _)| *position <= head)
+                    .take(usize::try_from(tail.left).unwrap_or(usize::MAX))
+                {
+                    // A reader may take its time, and lose its rights meanwhile.
+                    policy::standing(&self.desk.state(), &call.caller, call.action())?;
+                    let message = v1::TailRecordsResponse {
+                        record: Some(convert::record(record)),
+                        freshness: Some(reading.freshness),
+                    };
+                    if send.send(Ok(message)).await.is_err() {
+                        return Ok(());
+                    }
+                    tail.next = position + 1;
+                    tail.left -= 1;
+                }
+            }
+            if !tail.follow || tail.left == 0 {
+                return Ok(());
+            }
+            tokio::select! {
+                () = send.closed() => return Ok(()),
+                () = self.desk.leaving.cancelled() => return Err(status::stopping()),
+                () = self.desk.newer_than(reading.state.revision) => {}
+                () = tokio::time::sleep(LOOK_AGAIN) => {}
+            }
+        }
+    }
+
+    /// Records from a position on, each with its position.
+    async fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<(u64, Record)>, Status> {
+        let (archive, shard) = (self.desk.rooms.archive.clone(), shard.to_owned());
+        let read = move || {
+            if shard != ALL {
+                let records = archive.records(&shard, from, limit)?.into_iter();
+                return Ok(records.map(|record| (record.sequence, record)).collect());
+            }
+            let changes = archive.changes(Revision(from), limit)?.into_iter();
+            Ok(changes
+                .filter_map(|change| Some((change.revision.0, Arc::unwrap_or_clone(change.record?))))
+                .collect())
+        };
+        self.desk.archived(read).await
+    }
+
+    /// The tenant that has this slug, or else the last deleted one that had it. Only the first record of a deleted
+    /// tenant's shard still holds its slug.
+    async fn tenant_by_slug(&self, state: &State, slug: &str) -> Result<TenantId, Status> {
+        if let Ok(tenant) = state.find_tenant(slug) {
+            return Ok(tenant.id.clone());
+        }
+        let (archive, tombstones) = (self.desk.rooms.archive.clone(), state.tombstones.clone());
+        let wanted = slug.to_owned();
+        let search = move || {
+            let mut deleted: Vec<_> = tombstones.iter().map(|(id, at)| (at, id)).collect();
+            deleted.sort();
+            for (_, id) in deleted.into_iter().rev() {
+                let first = archive.records(id.as_str(), 1, 1)?.pop();
+                let first = first.and_then(|record| audit::decode(&record.canonical).ok());
+                // Operations that began with the same change follow the slug, after a ';'.
+                if first.is_some_and(|first| {
+                    first.action == "tenant.create" && first.reason.split(';').next() == Some(&wanted)
+                }) {
+                    return Ok(Some(id.clone()));
+                }
+            }
+            Ok(None)
+        };
+        let found = self.desk.archived(search).await?;
+        found.ok_or_else(|| status::no_tenant(slug))
+    }
+}
+
+fn incomplete(shard: &str, sequence: u64) -> Status {
+    let message =
+        format!("record {sequence} of shard {shard} is not on this node yet; ask another node or later");
+    error::retry(Reason::ArchiveIncomplete, message, LOOK_AGAIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::restore::RevisionBump;
+
+    use super::*;
+
+    #[test]
+    fn the_newest_records_are_counted_across_restores() {
+        let skipped = |from, to| RevisionBump {
+            from: Revision(from),
+            to: Revision(to),
+        };
+        // Records exist for revisions 1 to 5, 100, 101, 200 and 201.
+        let state = State {
+            revision: Revision(201),
+            leaps: vec![skipped(6, 99), skipped(102, 199)],
+            ..State::default()
+        };
+        let request = v1::TailRecordsRequest {
+            shard: ALL.into(),
+            ..Default::default()
+        };
+        let tail = TailCursor::parse(&request).unwrap();
+        for (count, start) in [
+            (1, 201),
+            (2, 200),
+            (3, 101),
+            (4, 100),
+            (5, 5),
+            (9, 1),
+            (u64::MAX, 1),
+        ] {
+            assert_eq!(tail.start_of_newest(&state, count), start, "{count}");
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! BenchService: an empty call, which measures the overhead that every other call has too.
+
+use std::sync::Arc;
+
+use reeve_proto::{Rpc, v1};
+use tonic::{Request, Response, Status};
+
+use crate::api::context::HandlerContext;
+use crate::api::unary::UnaryHandler;
+use crate::policy;
+
+pub(crate) struct BenchHandler {
+    pub desk: HandlerContext,
+}
+
+#[tonic::async_trait]
+impl UnaryHandler for BenchHandler {
+    const RPC: Rpc = Rpc::BenchEmpty;
+    type Asked = v1::EmptyRequest;
+    type Answer = v1::EmptyResponse;
+
+    /// Routed, admitted and permitted as a Resolve is, and then answered.
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<v1::EmptyRequest>,
+    ) -> Result<Response<v1::EmptyResponse>, Status> {
+        let (call, _) = self.desk.admit(request)?;
+        policy::standing(&self.desk.state(), &call.caller, call.action())?;
+        Ok(Response::new(v1::EmptyResponse {}))
+    }
+}

@@ -1,0 +1,106 @@
+//! SaveSnapshot: streams a backup of the registry in chunks, as fast as the caller reads them.
+
+use std::io;
+use std::time::SystemTime;
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use reeve_domain::command::AuditOnly;
+use reeve_domain::{Command, Revision, State};
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::status;
+use crate::archive::LIMIT_MAX;
+use crate::backup::{BackupError, BackupSource, ChunkWriter, Header, header, save};
+use crate::policy::{self, Intent, SNAPSHOT_SAVE};
+
+/// Pieces that wait for the network.
+const QUEUE_MAX: usize = 8;
+
+type Sender = mpsc::Sender<Result<v1::SaveSnapshotResponse, Status>>;
+pub(crate) type Stream = BoxStream<'static, Result<v1::SaveSnapshotResponse, Status>>;
+
+/// Writes down who takes a copy, then streams the State that has that record, and the archive behind it.
+pub(crate) async fn stream(desk: &HandlerContext, call: &AdmittedCall) -> Result<Stream, Status> {
+    let permit = policy::decide(&desk.state(), &call.caller, call.action(), None)?;
+    let witness = AuditOnly {
+        action: SNAPSHOT_SAVE.to_owned(),
+        resource: "cluster".to_owned(),
+        tenant: None,
+        detail: format!("through node {}", desk.node_id()),
+        validity: None,
+    };
+    let witnessed = desk
+        .propose(call, permit, Intent::new(Command::Witness(witness)))
+        .await?;
+    let (send, receive) = mpsc::channel(QUEUE_MAX);
+    let desk = desk.clone();
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = write(&desk, &witnessed.state, &send) {
+            // The caller may be gone, and then nobody is there to be told.
+            let _ = send.blocking_send(Err(told(error)));
+        }
+    });
+    Ok(ReceiverStream::new(receive).boxed())
+}
+
+fn write(desk: &HandlerContext, state: &State, to: &Sender) -> Result<(), BackupError> {
+    let rooms = &desk.rooms;
+    let header = header(state, rooms.node_id.0, SystemTime::now());
+    let gone = || io::Error::new(io::ErrorKind::BrokenPipe, "the caller has left");
+    let first = v1::SaveSnapshotResponse {
+        about: Some(about(&header)),
+        ..Default::default()
+    };
+    to.blocking_send(Ok(first)).map_err(|_| gone())?;
+    let saved = std::cell::Cell::new(0);
+    let pieces = ChunkWriter::new(|data| {
+        let message = v1::SaveSnapshotResponse {
+            data,
+            saved_changes: saved.get(),
+            ..Default::default()
+        };
+        to.blocking_send(Ok(message)).map_err(|_| gone())
+    });
+    let copy = BackupSource {
+        state,
+        changes: &mut |from: Revision| Ok(rooms.archive.changes(from, LIMIT_MAX)?),
+        said: &mut |changes| saved.set(changes),
+    };
+    let sum = save(pieces, rooms.authority.root().as_ref(), &header, copy)?;
+    let last = v1::SaveSnapshotResponse {
+        saved_changes: saved.get(),
+        sha256: sum.to_vec(),
+        ..Default::default()
+    };
+    Ok(to.blocking_send(Ok(last)).map_err(|_| gone())?)
+}
+
+fn about(header: &Header) -> v1::save_snapshot_response::About {
+    v1::save_snapshot_response::About {
+        cluster: header.cluster.clone(),
+        cluster_id: header.cluster_id.clone(),
+        revision: header.revision,
+        tenants: header.tenants,
+        changes: header.changes,
+        node_id: header.node,
+        state_hash: header.state_hash.to_vec(),
+    }
+}
+
+fn told(error: BackupError) -> Status {
+    match error {
+        BackupError::Archive(error) if error.passes() => error::retry(
+            Reason::ArchiveIncomplete,
+            error.to_string(),
+            crate::api::context::ARCHIVE_PAUSE,
+        ),
+        other => status::internal("saving a snapshot", &other),
+    }
+}

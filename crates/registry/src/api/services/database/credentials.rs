@@ -1,0 +1,103 @@
+//! Lists tenants' credentials with their age and holders, and starts a rotation.
+
+use std::time::Duration;
+
+use reeve_domain::operation::Rotate;
+use reeve_domain::{Answer, Command, OperationId, TenantId};
+use reeve_proto::convert::{self, BadField};
+use reeve_proto::v1;
+use tonic::Status;
+
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::pagination::{self, Page};
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::request::{lookup, parse};
+use crate::api::status;
+use crate::policy::{self, Intent};
+
+const GRACE_DEFAULT: Duration = Duration::from_secs(600);
+
+/// Opens the change of one tenant's credential.
+pub(crate) async fn rotate(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::RotateCredentialRequest,
+) -> Result<v1::RotateCredentialResponse, Status> {
+    let key = desk.key(call, &wire)?;
+    if wire.leaked && wire.grace.is_some() {
+        return Err(BadField::new(
+            "grace",
+            "is not waited for when the credential is leaked; leave one out",
+        )
+        .into());
+    }
+    // What is too long is refused where it is written down, and not made shorter here.
+    let grace = parse::length("grace", wire.grace.as_ref(), GRACE_DEFAULT, Duration::MAX)?;
+    let turn = convert::turn_from_wire(wire.turn.as_ref())?;
+    let etag = parse::etag("etag", wire.etag)?;
+    let (tenant, permit) = lookup::permit_for(desk, call, &key, "tenant", &wire.tenant).await?;
+    let state = desk.state();
+    let known = state
+        .tenants
+        .get(&tenant)
+        .ok_or_else(|| status::no_tenant(tenant.as_str()))?;
+    let next = desk.rooms.authority.next_credential(&tenant, &known.credential);
+    let order = Rotate {
+        next: next.map_err(|error| status::internal("sealing a credential", &error))?,
+        tenant,
+        operation: OperationId::from_random(rand::random()),
+        etag,
+        leaked: wire.leaked,
+        grace_ms: u64::try_from(grace.as_millis()).unwrap_or(u64::MAX),
+        turn,
+    };
+    let intent = Intent::new(Command::RotateCredential(order)).once(key);
+    let answered = desk
+        .propose_or_rehearse(call, permit, intent, wire.validate_only)
+        .await?;
+    let Answer::Operation { operation, .. } = &answered.answer else {
+        return Err(status::odd_answer("an operation"));
+    };
+    let found = desk.find_operation(&answered.state, operation).await?;
+    let sight = desk.sight().await;
+    Ok(v1::RotateCredentialResponse {
+        operation: found.map(|operation| sight.operation(&operation)),
+    })
+}
+
+/// A page of credentials.
+pub(crate) async fn list(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::ListCredentialsRequest,
+) -> Result<v1::ListCredentialsResponse, Status> {
+    let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+    let query = format!(
+        "credentials tenant={} clients={}",
+        wire.tenant, wire.include_clients
+    );
+    let page = Page::parse(wire.page_size, &wire.page_token, query)?;
+    let after = pagination::key(page.after.as_deref(), TenantId::parse)?;
+
+    let reading = desk.read(call, level).await?;
+    let state = &reading.state;
+    let standing = policy::standing(state, &call.caller, call.action())?;
+    let only = match wire.tenant.as_str() {
+        "" => None,
+        text => Some(lookup::tenant(state, &standing, "tenant", text)?.id.clone()),
+    };
+    let entries = pagination::behind(&state.tenants, after.as_ref())
+        .map(|(_, tenant)| tenant.as_ref())
+        .filter(|tenant| only.as_ref().is_none_or(|id| id == &tenant.id))
+        .filter(|tenant| standing.sees(state, tenant));
+    let (shown, next_page_token) = page.cut(entries, |tenant| tenant.id.to_string());
+    Ok(v1::ListCredentialsResponse {
+        credentials: shown
+            .into_iter()
+            .map(|tenant| convert::credential(state, tenant, wire.include_clients))
+            .collect(),
+        next_page_token,
+        freshness: Some(reading.freshness),
+    })
+}

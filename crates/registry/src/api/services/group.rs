@@ -1,0 +1,245 @@
+//! GroupService: regions, groups of PostgreSQL instances, their fences and their settings.
+
+use reeve_domain::group::Region;
+use reeve_domain::values::Name;
+use reeve_domain::{Answer, Command, Refusal, State};
+use reeve_proto::convert::{self, BadField};
+use reeve_proto::v1::group_service_server::GroupService;
+use reeve_proto::{error, v1};
+use tonic::{Request, Response, Status};
+
+use crate::api::context::{HandlerContext, ProposalOutcome};
+use crate::api::request::pagination::{self, Page};
+use crate::api::request::parse;
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::status;
+use crate::policy::{self, Intent};
+
+pub(crate) struct GroupHandler {
+    pub desk: HandlerContext,
+}
+
+#[tonic::async_trait]
+impl GroupService for GroupHandler {
+    async fn list_regions(
+        &self,
+        request: Request<v1::ListRegionsRequest>,
+    ) -> Result<Response<v1::ListRegionsResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let reading = self.desk.read(&call, level).await?;
+        policy::standing(&reading.state, &call.caller, call.action())?;
+        Ok(Response::new(v1::ListRegionsResponse {
+            regions: reading.state.regions.values().map(convert::region).collect(),
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn create_region(
+        &self,
+        request: Request<v1::CreateRegionRequest>,
+    ) -> Result<Response<v1::CreateRegionResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let region = region(wire.region)?;
+        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let intent = Intent::new(Command::CreateRegion(region)).once(key);
+        let answered = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        let Answer::Region(name) = &answered.answer else {
+            return Err(status::odd_answer("a region"));
+        };
+        Ok(Response::new(v1::CreateRegionResponse {
+            region: answered.state.regions.get(name).map(convert::region),
+        }))
+    }
+
+    async fn list_groups(
+        &self,
+        request: Request<v1::ListGroupsRequest>,
+    ) -> Result<Response<v1::ListGroupsResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let region = parse::name_or_none("region", &wire.region)?;
+        let query = format!("groups region={}", wire.region);
+        let page = Page::parse(wire.page_size, &wire.page_token, query)?;
+        let after = pagination::key(page.after.as_deref(), Name::parse)?;
+
+        let reading = self.desk.read(&call, level).await?;
+        policy::standing(&reading.state, &call.caller, call.action())?;
+        let entries = pagination::behind(&reading.state.groups, after.as_ref())
+            .map(|(_, group)| group)
+            .filter(|group| region.as_ref().is_none_or(|region| &group.region == region));
+        let (shown, next_page_token) = page.cut(entries, |group| group.name.to_string());
+        let sight = self.desk.sight().await;
+        let seen = |group| convert::group(&reading.state, group, &sight.sightings, sight.now);
+        Ok(Response::new(v1::ListGroupsResponse {
+            groups: shown.into_iter().map(seen).collect(),
+            next_page_token,
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn get_group(
+        &self,
+        request: Request<v1::GetGroupRequest>,
+    ) -> Result<Response<v1::GetGroupResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let name = parse::name("group", &wire.group)?;
+        let reading = self.desk.read(&call, level).await?;
+        policy::standing(&reading.state, &call.caller, call.action())?;
+        let group = self.shown(&reading.state, &name).await;
+        Ok(Response::new(v1::GetGroupResponse {
+            group: Some(group.ok_or_else(|| error::refusal(&Refusal::GroupNotFound(name.to_string())))?),
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn fence_group(
+        &self,
+        request: Request<v1::FenceGroupRequest>,
+    ) -> Result<Response<v1::FenceGroupResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let group = parse::name("group", &wire.group)?;
+        let reason = parse::reason(wire.reason)?;
+        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        parse::confirmed(&wire.confirm, group.as_str(), "the group")?;
+        let intent = Intent::new(Command::FenceGroup { group })
+            .once(key)
+            .because(reason);
+        let answered = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::FenceGroupResponse {
+            group: self.changed(&answered).await?,
+        }))
+    }
+
+    async fn unfence_group(
+        &self,
+        request: Request<v1::UnfenceGroupRequest>,
+    ) -> Result<Response<v1::UnfenceGroupResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let group = parse::name("group", &wire.group)?;
+        let reason = parse::reason(wire.reason)?;
+        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let intent = Intent::new(Command::UnfenceGroup { group })
+            .once(key)
+            .because(reason);
+        let answered = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::UnfenceGroupResponse {
+            group: self.changed(&answered).await?,
+        }))
+    }
+
+    async fn get_group_config(
+        &self,
+        request: Request<v1::GetGroupConfigRequest>,
+    ) -> Result<Response<v1::GetGroupConfigResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let name = parse::name("group", &wire.group)?;
+        let reading = self.desk.read(&call, level).await?;
+        policy::standing(&reading.state, &call.caller, call.action())?;
+        Ok(Response::new(v1::GetGroupConfigResponse {
+            config: Some(convert::group_config(&reading.state, &name)),
+            members: self.member_configs(&reading.state, &name).await?,
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn update_group_config(
+        &self,
+        request: Request<v1::UpdateGroupConfigRequest>,
+    ) -> Result<Response<v1::UpdateGroupConfigResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let order = convert::config_update_from_wire(&wire, parse::reason(wire.reason.clone())?)?;
+        let name = order.group.clone();
+        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let intent = Intent::new(Command::UpdateGroupConfig(order)).once(key);
+        let answered = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::UpdateGroupConfigResponse {
+            config: Some(convert::group_config(&answered.state, &name)),
+            members: self.member_configs(&answered.state, &name).await?,
+        }))
+    }
+
+    async fn restart_group(
+        &self,
+        request: Request<v1::RestartGroupRequest>,
+    ) -> Result<Response<v1::RestartGroupResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let name = parse::name("group", &wire.group)?;
+        let reason = parse::reason(wire.reason)?;
+        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let intent = Intent::new(Command::RestartGroup { group: name.clone() })
+            .once(key)
+            .because(reason);
+        let answered = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::RestartGroupResponse {
+            config: Some(convert::group_config(&answered.state, &name)),
+            members: self.member_configs(&answered.state, &name).await?,
+        }))
+    }
+}
+
+impl GroupHandler {
+    async fn member_configs(&self, state: &State, name: &Name) -> Result<Vec<v1::MemberConfig>, Status> {
+        let group = state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+        let sight = self.desk.sight().await;
+        let members = convert::group(state, group, &sight.sightings, sight.now).members;
+        let configs = members
+            .into_iter()
+            .zip(&group.members)
+            .map(|(member, stored)| v1::MemberConfig {
+                member: Some(member),
+                status: stored.facts.config.as_ref().map(convert::config_status),
+            });
+        Ok(configs.collect())
+    }
+
+    async fn shown(&self, state: &State, name: &Name) -> Option<v1::Group> {
+        let group = state.groups.get(name)?;
+        let sight = self.desk.sight().await;
+        Some(convert::group(state, group, &sight.sightings, sight.now))
+    }
+
+    async fn changed(&self, answered: &ProposalOutcome) -> Result<Option<v1::Group>, Status> {
+        match &answered.answer {
+            Answer::Group(name) => Ok(self.shown(&answered.state, name).await),
+            _ => Err(status::odd_answer("a group")),
+        }
+    }
+}
+
+fn region(wire: Option<v1::Region>) -> Result<Region, BadField> {
+    let wire = wire.ok_or_else(|| BadField::new("region", "is required"))?;
+    let name = parse::name("region.name", &wire.name)?;
+    convert::line(
+        "region.display_name",
+        &wire.display_name,
+        convert::DISPLAY_NAME_BYTES_MAX,
+    )?;
+    let display_name = match wire.display_name.is_empty() {
+        true => name.to_string(),
+        false => wire.display_name,
+    };
+    Ok(Region { name, display_name })
+}

@@ -1,0 +1,15 @@
+//! The gRPC handlers, one module per service.
+
+pub(super) mod access;
+pub(super) mod agent;
+pub(super) mod alert;
+pub(super) mod audit;
+pub(super) mod bench;
+pub(super) mod cluster;
+pub(super) mod database;
+pub(super) mod group;
+pub(super) mod health;
+pub(super) mod operation;
+pub(super) mod resolver;
+pub(super) mod schema;
+pub(super) mod tenant;

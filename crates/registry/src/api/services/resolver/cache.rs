@@ -1,0 +1,145 @@
+//! Caches recently encoded resolutions, because the processes of a service request the same tenants.
+//!
+//! One is sent again only from a State whose claims, groups and tenant are the very ones that it was made of, so it is
+//! what would be made anew. Who may see it is not kept: that is decided for each call.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use imbl::OrdMap;
+use parking_lot::RwLock;
+use reeve_domain::group::Group;
+use reeve_domain::values::{Claim, Name};
+use reeve_domain::{State, Tenant, TenantId};
+
+/// When so many are kept, all are forgotten. Each takes about 500 bytes; one with dozens of claims is not kept, so all take
+/// 16 MB at the very most.
+const KEPT_MAX: usize = 8_192;
+const BYTES_MAX: usize = 1 << 10;
+
+/// A claim, and the network that it is asked from.
+pub(super) type CacheKey = (Claim, String);
+
+#[derive(Default)]
+pub(super) struct ResolutionCache(RwLock<CacheContents>);
+
+#[derive(Default)]
+struct CacheContents {
+    claims: OrdMap<Claim, TenantId>,
+    groups: OrdMap<Name, Group>,
+    answers: HashMap<CacheKey, CachedResolution>,
+}
+
+struct CachedResolution {
+    id: TenantId,
+    /// Keeps its address from being used again, and not its keys.
+    tenant: Weak<Tenant>,
+    bytes: Bytes,
+}
+
+impl CacheContents {
+    fn is_of(&self, state: &State) -> bool {
+        self.claims.ptr_eq(&state.claims) && self.groups.ptr_eq(&state.groups)
+    }
+}
+
+impl ResolutionCache {
+    /// The tenant and its resolution in this State, if that is kept.
+    pub(super) fn get<'a>(&self, state: &'a State, question: &CacheKey) -> Option<(&'a Tenant, Bytes)> {
+        let kept = self.0.read();
+        let answer = kept.answers.get(question).filter(|_| kept.is_of(state))?;
+        let tenant = state.tenants.get(&answer.id)?;
+        let is_same = std::ptr::eq(Arc::as_ptr(tenant), answer.tenant.as_ptr());
+        is_same.then(|| (&**tenant, answer.bytes.clone()))
+    }
+
+    /// Keeps what was made of this State.
+    pub(super) fn keep(&self, state: &State, question: CacheKey, id: TenantId, bytes: Bytes) {
+        let tenant = state.tenants.get(&id).filter(|_| bytes.len() <= BYTES_MAX);
+        let Some(tenant) = tenant.map(Arc::downgrade) else {
+            return;
+        };
+        let anew = || CacheContents {
+            claims: state.claims.clone(),
+            groups: state.groups.clone(),
+            answers: HashMap::new(),
+        };
+        let mut kept = self.0.write();
+        let is_over = !kept.is_of(state) || kept.answers.len() >= KEPT_MAX;
+        let forgotten = is_over.then(|| std::mem::replace(&mut *kept, anew()));
+        kept.answers
+            .insert(question, CachedResolution { id, tenant, bytes });
+        // In this order: to free them takes a while, and other calls wait for the lock.
+        drop(kept);
+        drop(forgotten);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::values::Slug;
+
+    use super::*;
+
+    const BYTES: Bytes = Bytes::from_static(b"there");
+
+    /// A State, and a question whose answer in it is kept.
+    fn kept() -> (State, ResolutionCache, CacheKey, TenantId) {
+        let golden = include_str!("../../../../../domain/tests/golden/state.v4/busy.hex");
+        let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
+        let state: State = rmp_serde::from_slice(&bytes).unwrap();
+        let question = (Claim::Slug(Slug::parse("cho-ray").unwrap()), String::new());
+        let (id, encoded) = (state.claims[&question.0].clone(), ResolutionCache::default());
+        encoded.keep(&state, question.clone(), id.clone(), BYTES);
+        (state, encoded, question, id)
+    }
+
+    #[test]
+    fn it_is_sent_again_until_anything_that_it_was_made_of_is_touched() {
+        let (state, encoded, question, id) = kept();
+        let after = |change: &dyn Fn(&mut State)| {
+            let mut later = state.clone();
+            change(&mut later);
+            encoded.get(&later, &question).map(|(_, bytes)| bytes)
+        };
+        assert_eq!(after(&|state| state.revision.0 += 1), Some(BYTES));
+        let group = state.tenants[&id].placement.group.clone();
+        assert_eq!(after(&|state| state.groups[&group].fenced = true), None);
+        assert_eq!(
+            after(&|state| state.claims = state.claims.without(&question.0)),
+            None
+        );
+        assert_eq!(after(&|state| drop(state.tenants.remove(&id))), None);
+        let hold = |state: &mut State| Arc::make_mut(&mut state.tenants[&id]).legal_hold = true;
+        assert_eq!(after(&hold), None);
+        assert!(encoded.get(&state, &(question.0.clone(), "dmz".into())).is_none());
+
+        // Where no other State holds the tenant any more, too.
+        let mut alone = state;
+        hold(&mut alone);
+        assert!(encoded.get(&alone, &question).is_none());
+    }
+
+    #[test]
+    fn what_is_kept_of_a_later_state_does_not_bring_older_answers_back() {
+        let (mut state, encoded, question, id) = kept();
+        state.groups.clear();
+        let other = (question.0.clone(), "dmz".to_owned());
+        encoded.keep(&state, other.clone(), id, BYTES);
+        assert!(encoded.get(&state, &other).is_some());
+        assert!(encoded.get(&state, &question).is_none());
+    }
+
+    #[test]
+    fn no_more_than_so_many_are_kept_and_no_large_one() {
+        let (state, encoded, (claim, _), id) = kept();
+        let large = (claim.clone(), "large".to_owned());
+        encoded.keep(&state, large.clone(), id.clone(), vec![0; BYTES_MAX + 1].into());
+        assert!(encoded.get(&state, &large).is_none());
+        for network in 0..2 * KEPT_MAX {
+            encoded.keep(&state, (claim.clone(), network.to_string()), id.clone(), BYTES);
+            assert!(encoded.0.read().answers.len() <= KEPT_MAX);
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! ResolverService: finds a tenant's database. Any node serves it from memory.
+
+mod bookmark;
+mod cache;
+mod credential;
+mod resolve_one;
+mod watch;
+mod watch_codec;
+
+use futures::stream::BoxStream;
+use reeve_domain::values::Claim;
+use reeve_domain::{Resolution, resolve, tenant};
+use reeve_proto::convert::{self, BadField};
+use reeve_proto::error::Reason;
+use reeve_proto::server_ca::ServerCaCache;
+use reeve_proto::v1;
+use reeve_proto::v1::resolver_service_server::ResolverService;
+use tonic::{Request, Response, Status};
+
+use crate::api::context::HandlerContext;
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::request::{lookup, parse};
+use crate::policy;
+use cache::ResolutionCache;
+
+/// Claims in one batch.
+const BATCH_MAX: usize = 1_000;
+const KNOWN_CA: &str = "known_ca_pem_sha256";
+
+pub(in crate::api) use watch_codec::route;
+
+pub(crate) struct ResolverHandler {
+    desk: HandlerContext,
+    server_ca: ServerCaCache,
+    encoded: ResolutionCache,
+}
+
+impl ResolverHandler {
+    pub(crate) fn new(desk: HandlerContext) -> ResolverHandler {
+        ResolverHandler {
+            desk,
+            server_ca: ServerCaCache::default(),
+            encoded: ResolutionCache::default(),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl ResolverService for ResolverHandler {
+    async fn resolve(
+        &self,
+        _request: Request<v1::ResolveRequest>,
+    ) -> Result<Response<v1::ResolveResponse>, Status> {
+        // Its own route stands before this one.
+        Err(Status::unimplemented("single resolves are served elsewhere"))
+    }
+
+    async fn batch_resolve(
+        &self,
+        request: Request<v1::BatchResolveRequest>,
+    ) -> Result<Response<v1::BatchResolveResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read_level::level(
+            wire.read.as_ref(),
+            ReadConsistency::Bounded(read_level::BOUND_DEFAULT),
+        )?;
+        if wire.claims.len() > BATCH_MAX {
+            let why = format!("has {}; at most {BATCH_MAX} are allowed", wire.claims.len());
+            return Err(BadField::new("claims", why).into());
+        }
+        let mut claims = Vec::with_capacity(wire.claims.len());
+        for (i, claim) in wire.claims.iter().enumerate() {
+            claims.push(convert::claim_from_wire(&format!("claims[{i}]"), Some(claim))?);
+        }
+        let network = parse::network(wire.network)?;
+        let known_ca = parse::sha256(KNOWN_CA, &wire.known_ca_pem_sha256)?;
+        let reading = self.desk.read(&call, level).await?;
+        read_level::check_staleness(&reading, level)?;
+        let state = &reading.state;
+        let standing = policy::standing(state, &call.caller, call.action())?;
+        let ca = self.server_ca.unless_known(&state.cluster.root_ca_pem, known_ca);
+        let found = |claim: &Claim| {
+            let tenant = lookup::by_claim(state, &standing, claim).map_err(|_| Reason::TenantNotFound)?;
+            if reading.freshness.stale && tenant.status != tenant::Status::Active {
+                return Err(Reason::TenantNotServing);
+            }
+            let resolution = resolve::of(state, tenant);
+            match wire.require_ready {
+                // As Resolve says it: who does not serve is not asked whether services would come in.
+                true if !resolution.serves() => Err(Reason::TenantNotServing),
+                true if resolution.unready.is_some() => Err(Reason::TenantNotReady),
+                _ => Ok(shown(&resolution, &network, ca)),
+            }
+        };
+        let item = |claim: &Claim| {
+            let found = found(claim);
+            v1::batch_resolve_response::Item {
+                claim: Some(convert::claim(claim)),
+                reason: found.as_ref().err().map_or(0, |reason| *reason as i32),
+                resolution: found.ok(),
+            }
+        };
+        Ok(Response::new(v1::BatchResolveResponse {
+            items: claims.iter().map(item).collect(),
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
+
+    async fn watch(
+        &self,
+        _request: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        // Its own route stands before this one.
+        Err(Status::unimplemented("watches are served elsewhere"))
+    }
+
+    async fn get_credential(
+        &self,
+        request: Request<v1::GetCredentialRequest>,
+    ) -> Result<Response<v1::GetCredentialResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let given = credential::give(&self.desk, &call, wire).await?;
+        Ok(Response::new(given))
+    }
+
+    async fn acknowledge_credential(
+        &self,
+        request: Request<v1::AcknowledgeCredentialRequest>,
+    ) -> Result<Response<v1::AcknowledgeCredentialResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        credential::acknowledge(&self.desk, &call, wire).await?;
+        Ok(Response::new(v1::AcknowledgeCredentialResponse {}))
+    }
+}
+
+/// A resolution as one network sees it. What does not serve names no host.
+fn shown(resolution: &Resolution, network: &str, server_ca_pem: &str) -> v1::Resolution {
+    let mut shown = convert::resolution(resolution, network, server_ca_pem);
+    if !resolution.serves() {
+        shown.write = None;
+    }
+    shown
+}

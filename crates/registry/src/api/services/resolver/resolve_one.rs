@@ -1,0 +1,162 @@
+//! Resolve: looks up one claim. It has its own route, so that it can send an already encoded resolution.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use reeve_domain::{Resolution, resolve, tenant};
+use reeve_proto::convert::{self, BadField};
+use reeve_proto::error::{self, Reason};
+use reeve_proto::{Rpc, v1};
+use tonic::{Request, Response, Status};
+
+use super::cache::CacheKey;
+use super::{KNOWN_CA, ResolverHandler, shown};
+use crate::api::context::StateRead;
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::request::{lookup, parse};
+use crate::api::status;
+use crate::api::unary::UnaryHandler;
+use crate::policy::{self, RoleGrant};
+
+/// A `ResolveResponse`: on the wire a message in a message is its bytes.
+#[derive(Message)]
+pub(in crate::api) struct EncodedResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    resolution: Bytes,
+    #[prost(message, optional, tag = "2")]
+    freshness: Option<v1::Freshness>,
+    #[prost(string, repeated, tag = "3")]
+    explanation: Vec<String>,
+}
+
+#[tonic::async_trait]
+impl UnaryHandler for ResolverHandler {
+    const RPC: Rpc = Rpc::ResolverResolve;
+    type Asked = v1::ResolveRequest;
+    type Answer = EncodedResponse;
+
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<v1::ResolveRequest>,
+    ) -> Result<Response<EncodedResponse>, Status> {
+        let (call, mut wire) = self.desk.admit(request)?;
+        let level = read_level::level(
+            wire.read.as_ref(),
+            ReadConsistency::Bounded(read_level::BOUND_DEFAULT),
+        )?;
+        let claim = convert::claim_from_wire("claim", wire.claim.as_ref())?;
+        let question = (claim, parse::network(std::mem::take(&mut wire.network))?);
+        let known_ca = parse::sha256(KNOWN_CA, &wire.known_ca_pem_sha256)?;
+        let reading = self.desk.read(&call, level).await?;
+        read_level::check_staleness(&reading, level)?;
+        let state = &reading.state;
+        let standing = policy::standing(state, &call.caller, call.action())?;
+        let (resolution, explanation) = match self.encoded.get(state, &question) {
+            Some((tenant, bytes)) if standing.sees(state, tenant) && !wire.explain => (bytes, Vec::new()),
+            _ => self.anew(&reading, &standing, question, &wire)?,
+        };
+        let ca = self.server_ca.unless_known(&state.cluster.root_ca_pem, known_ca);
+        Ok(Response::new(EncodedResponse {
+            resolution: with_ca(resolution, ca),
+            freshness: Some(reading.freshness),
+            explanation,
+        }))
+    }
+}
+
+impl ResolverHandler {
+    /// A resolution without its CA, and the explanation. It is kept when nobody who may see it is refused it, whatever they ask.
+    fn anew(
+        &self,
+        reading: &StateRead,
+        standing: &RoleGrant<'_>,
+        question: CacheKey,
+        wire: &v1::ResolveRequest,
+    ) -> Result<(Bytes, Vec<String>), Status> {
+        let (state, (claim, network)) = (&reading.state, &question);
+        let tenant = lookup::by_claim(state, standing, claim)
+            .map_err(|_| status::no_tenant_at(&claim.to_string(), state.revision, reading.freshness.stale))?;
+        let resolution = resolve::of(state, tenant);
+        let explanation = match wire.explain {
+            true => resolve::explain(state, claim),
+            false => Vec::new(),
+        };
+        check_serving(&resolution, reading, &explanation)?;
+        check_ready(&resolution, wire.require_ready)?;
+        check_network(&resolution, network)?;
+        let bytes = Bytes::from(shown(&resolution, network, "").encode_to_vec());
+        if resolution.unready.is_none() {
+            self.encoded
+                .keep(state, question, resolution.tenant, bytes.clone());
+        }
+        Ok((bytes, explanation))
+    }
+}
+
+/// Two messages behind each other are one with the fields of both.
+fn with_ca(resolution: Bytes, server_ca_pem: &str) -> Bytes {
+    if server_ca_pem.is_empty() {
+        return resolution;
+    }
+    let ca = v1::Resolution {
+        server_ca_pem: server_ca_pem.to_owned(),
+        ..Default::default()
+    };
+    [&resolution[..], &ca.encode_to_vec()].concat().into()
+}
+
+/// Only an active tenant with a place to write is resolved.
+fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[String]) -> Result<(), Status> {
+    if resolution.serves() {
+        return Ok(());
+    }
+    let state = match resolution.status {
+        tenant::Status::Active => "without a place to write: its group is fenced or not ready",
+        status => status.word(),
+    };
+    let message = format!("tenant {} is {state}", resolution.slug);
+    let explanation = explanation.join("; ");
+    let revision = reading.state.revision.to_string();
+    let mut metadata = vec![
+        ("revision", revision.as_str()),
+        ("tenant", resolution.tenant.as_str()),
+        ("state", resolution.status.word()),
+    ];
+    metadata.extend(reading.freshness.stale.then_some(status::STALE));
+    if !explanation.is_empty() {
+        metadata.push(("explanation", &explanation));
+    }
+    Err(error::status(Reason::TenantNotServing, message, &metadata))
+}
+
+/// Who asks for it is not sent where nobody comes in.
+fn check_ready(resolution: &Resolution, required: bool) -> Result<(), Status> {
+    let Some(unready) = resolution.unready.as_ref().filter(|_| required) else {
+        return Ok(());
+    };
+    let message = format!(
+        "tenant {} is not ready: {}; ask again, or without require_ready",
+        resolution.slug,
+        unready.cause.word()
+    );
+    let metadata = [
+        ("tenant", resolution.tenant.as_str()),
+        ("cause", convert::cause(unready.cause).as_str_name()),
+    ];
+    Err(error::status(Reason::TenantNotReady, message, &metadata))
+}
+
+fn check_network(resolution: &Resolution, network: &str) -> Result<(), BadField> {
+    if resolution.endpoint(network).is_some() {
+        return Ok(());
+    }
+    let mut known: Vec<_> = resolution.write.iter().map(|e| e.network.as_str()).collect();
+    known.dedup();
+    let why = format!(
+        "group {} has no endpoint in network {network}; it has {}",
+        resolution.group,
+        known.join(", ")
+    );
+    Err(BadField::new("network", why))
+}

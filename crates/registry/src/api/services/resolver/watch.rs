@@ -1,0 +1,348 @@
+//! One watcher's stream: `INITIAL* → INITIAL_DONE → DELTA | BOOKMARK`, in revision order, nothing skipped.
+//!
+//! ```text
+//! caught up ─► (a turn) ─► State at r ─► initial* ─► done(r) ─► hub after r ─► delta | bookmark … ─► lagged | compacted | revoked
+//! ```
+//! A watcher believes that what it hears is of now. So a node that hears no quorum, or is not there yet, begins none: whoever
+//! asks is sent to another one.
+//!
+//! When a node comes back, everybody lists at once: so many listings are sent at a time, and the others wait in order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use prost::Message;
+use reeve_domain::{Event, Revision, State, resolve};
+use reeve_proto::v1::{WatchRequest, WatchResponse, watch_response};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::bookmark::{Bookmarks, ViewPosition};
+use super::shown;
+use super::watch_codec::WatchFrame;
+use crate::api::context::HandlerContext;
+use crate::api::limits::fair_semaphore::FairPermit;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::parse;
+use crate::api::request::read_level::ReadConsistency;
+use crate::api::status;
+use crate::policy::{self, RoleGrant};
+use crate::watch::{Batch, Subscription, WatchItem};
+use reeve_consensus::mutant::Mutant;
+
+const BOOKMARK_DEFAULT: Duration = Duration::from_secs(1);
+const BOOKMARK_MIN: Duration = Duration::from_millis(100);
+const BOOKMARK_MAX: Duration = Duration::from_secs(60);
+/// Messages that wait for the network; behind them waits the cursor in the hub, not memory.
+const QUEUE_MAX: usize = 64;
+/// Tenants of a listing between two looks at whoever else wants to run.
+const CHUNK: usize = 256;
+/// A listing of which nothing was taken for so long gives up its turn, and so does one that takes longer in all.
+const LISTING_STALL: Duration = Duration::from_secs(5);
+const LISTING_MAX: Duration = Duration::from_secs(120);
+/// A node that is behind is waited for so long: another one may be there already.
+const BEHIND_PATIENCE: Duration = Duration::from_secs(2);
+
+type Sender = mpsc::Sender<Result<WatchFrame, Status>>;
+
+/// What one stream works with.
+pub(super) struct Watcher {
+    desk: HandlerContext,
+    call: AdmittedCall,
+    network: String,
+    after: Revision,
+    bookmark_every: Duration,
+    /// The rights the stream began with; others need another listing.
+    rev: u64,
+}
+
+/// The stream is over.
+enum StreamEnd {
+    /// Nobody listens, or this node stops: there is no last word.
+    Left,
+    /// Too slow; all up to this revision was delivered.
+    Lagged(Revision),
+    /// To be begun again from 0; this is the oldest revision that can be had.
+    Again(Revision),
+    Refused(Status),
+}
+
+impl StreamEnd {
+    /// Why the watcher has to begin again, if it has to.
+    fn resyncs(&self) -> Option<&'static str> {
+        match self {
+            StreamEnd::Left | StreamEnd::Refused(_) => None,
+            StreamEnd::Lagged(_) => Some("lagged"),
+            StreamEnd::Again(_) => Some("compacted"),
+        }
+    }
+
+    fn last_word(self) -> Option<Result<WatchFrame, Status>> {
+        let event = match self {
+            StreamEnd::Left => return None,
+            StreamEnd::Refused(status) => return Some(Err(status)),
+            StreamEnd::Lagged(after) => watch_response::Event::Lagged(watch_response::Lagged {
+                resume_after_revision: after.0,
+            }),
+            StreamEnd::Again(oldest) => watch_response::Event::Compacted(watch_response::Compacted {
+                oldest_revision: oldest.0,
+            }),
+        };
+        Some(Ok(own(event)))
+    }
+}
+
+impl From<Status> for StreamEnd {
+    fn from(status: Status) -> StreamEnd {
+        StreamEnd::Refused(status)
+    }
+}
+
+impl Watcher {
+    /// Reads what is wanted, and by whom.
+    pub(super) fn begin(
+        desk: HandlerContext,
+        call: AdmittedCall,
+        wire: WatchRequest,
+    ) -> Result<Watcher, Status> {
+        let every = wire.bookmark_interval.as_ref();
+        let every = parse::length("bookmark_interval", every, BOOKMARK_DEFAULT, BOOKMARK_MAX)?;
+        let rev = policy::standing(&desk.state(), &call.caller, call.action())?
+            .principal()
+            .rev;
+        Ok(Watcher {
+            network: parse::network(wire.network)?,
+            after: Revision(wire.after_revision),
+            bookmark_every: every.max(BOOKMARK_MIN),
+            rev,
+            desk,
+            call,
+        })
+    }
+
+    /// Runs until the caller leaves, is too slow, or loses its rights.
+    pub(super) fn spawn(self) -> BoxStream<'static, Result<WatchFrame, Status>> {
+        let (send, receive) = mpsc::channel(QUEUE_MAX);
+        tokio::spawn(async move {
+            let Err(over) = self.run(&send).await;
+            if let Some(reason) = over.resyncs() {
+                self.desk.rooms.metrics.resynced(reason);
+            }
+            if let Some(last) = over.last_word() {
+                // The watcher may be gone, and then nobody is there to be told.
+                let _ = send.send(last).await;
+            }
+        });
+        ReceiverStream::new(receive).boxed()
+    }
+
+    async fn run(&self, send: &Sender) -> Result<std::convert::Infallible, StreamEnd> {
+        let (mut ticks, mut marks) = (ticks(self.bookmark_every), Bookmarks::default());
+        let (mut cursor, mut news) = match self.after {
+            Revision(0) => {
+                self.catch_up().await?;
+                let turn = self.turn(send, &mut ticks, &mut marks).await?;
+                let listed = tokio::time::timeout(LISTING_MAX, self.list(send)).await;
+                drop(turn);
+                listed.map_err(|_| StreamEnd::Lagged(Revision(0)))??
+            }
+            after => {
+                let news = self.subscribe(after)?;
+                self.catch_up().await?;
+                (after, news)
+            }
+        };
+        let mut spoke = Instant::now();
+        loop {
+            let frame = tokio::select! {
+                biased;
+                () = send.closed() => return Err(StreamEnd::Left),
+                item = news.next() => {
+                    let batch = batch(item)?;
+                    // The rights of a change's own moment, or later ones.
+                    self.desk.reach(batch.revision).await;
+                    cursor = batch.revision;
+                    match self.delta(&batch)? {
+                        // What concerns others must not keep the stream silent.
+                        None if spoke.elapsed() > self.bookmark_every => {
+                            Some(own(self.bookmark(cursor, &mut marks)?))
+                        }
+                        delta => delta,
+                    }
+                }
+                // It fires only while no batch is there: what the stream has not seen, nobody has.
+                _ = ticks.tick() => Some(own(self.bookmark(cursor, &mut marks)?)),
+            };
+            if let Some(frame) = frame {
+                send.send(Ok(frame)).await.map_err(|_| StreamEnd::Left)?;
+                spoke = Instant::now();
+            }
+            if marks.is_owed(cursor) {
+                put(send, self.bookmark(cursor, &mut marks)?).await?;
+            }
+        }
+    }
+
+    /// Waits for a turn to list, and proves meanwhile that the stream lives: nothing was delivered yet.
+    async fn turn(
+        &self,
+        send: &Sender,
+        ticks: &mut Interval,
+        marks: &mut Bookmarks,
+    ) -> Result<FairPermit, StreamEnd> {
+        let mut turn = std::pin::pin!(self.desk.listings.take(self.call.caller.id()));
+        loop {
+            tokio::select! {
+                biased;
+                () = send.closed() => return Err(StreamEnd::Left),
+                turn = &mut turn => return turn.map_err(|_| StreamEnd::Left),
+                _ = ticks.tick() => put(send, self.bookmark(Revision(0), marks)?).await?,
+            }
+        }
+    }
+
+    /// Returns once this node has all that was committed when it was asked, and what the watcher has. One that started a
+    /// moment ago goes through old changes, which would be taken for new ones.
+    async fn catch_up(&self) -> Result<(), StreamEnd> {
+        let deadline = Instant::now() + BEHIND_PATIENCE;
+        let call = AdmittedCall {
+            deadline,
+            ..self.call.clone()
+        };
+        self.desk.read(&call, ReadConsistency::Linearizable).await?;
+        let reached = tokio::time::timeout_at(deadline, self.desk.reach(self.after)).await;
+        reached.map_err(|_| {
+            let message = format!(
+                "this node has not reached revision {}; ask another node",
+                self.after
+            );
+            StreamEnd::Refused(status::behind(message))
+        })
+    }
+
+    /// The present state, and a place in the hub right behind it. Its turn may have come long after it caught up.
+    async fn list(&self, send: &Sender) -> Result<(Revision, Subscription), StreamEnd> {
+        let reading = self.desk.stale();
+        if reading.freshness.stale {
+            let message = "this node has heard no quorum for too long; ask another node";
+            return Err(StreamEnd::Refused(status::behind(message)));
+        }
+        let state = reading.state;
+        let standing = self.standing(&state)?;
+        let news = self.subscribe(state.revision)?;
+        for (number, tenant) in state.tenants.values().enumerate() {
+            if number % CHUNK == CHUNK - 1 {
+                tokio::task::yield_now().await;
+            }
+            if standing.sees(&state, tenant) {
+                let resolution = resolve::of(&state, tenant);
+                let initial = shown(&resolution, &self.network, &state.cluster.root_ca_pem);
+                let initial = watch_response::Event::Initial(initial);
+                let taken = tokio::time::timeout(LISTING_STALL, put(send, initial)).await;
+                taken.map_err(|_| StreamEnd::Lagged(Revision(0)))??;
+            }
+        }
+        let revision = state.revision;
+        let done = watch_response::InitialDone { revision: revision.0 };
+        put(send, watch_response::Event::InitialDone(done)).await?;
+        Ok((revision, news))
+    }
+
+    fn subscribe(&self, after: Revision) -> Result<Subscription, StreamEnd> {
+        self.desk
+            .rooms
+            .hub
+            .watch(after)
+            .map_err(|compacted| StreamEnd::Again(compacted.oldest))
+    }
+
+    /// What one change means for this caller; nothing when it concerns others.
+    fn delta(&self, batch: &Arc<Batch>) -> Result<Option<WatchFrame>, StreamEnd> {
+        let state = self.desk.state();
+        let standing = self.standing(&state)?;
+        if standing.sees_everything() {
+            let encode = || Some(self.seen(batch, &state, &standing)?.encode_to_vec().into());
+            return Ok(batch.wire(&self.network, encode).map(WatchFrame::Shared));
+        }
+        let own = self.seen(batch, &state, &standing);
+        Ok(own.map(|message| WatchFrame::Own(Box::new(message))))
+    }
+
+    fn seen(&self, batch: &Batch, state: &State, standing: &RoleGrant<'_>) -> Option<WatchResponse> {
+        let mut delta = watch_response::Delta {
+            revision: batch.revision.0,
+            ..Default::default()
+        };
+        for event in &*batch.events {
+            match event {
+                Event::Resolves(resolution) if standing.sees_id(&resolution.tenant) => {
+                    let ca = &state.cluster.root_ca_pem;
+                    delta.changed.push(shown(resolution, &self.network, ca));
+                }
+                Event::Gone(tenant) if standing.sees_id(tenant) => {
+                    delta.removed_tenant_ids.push(tenant.to_string());
+                }
+                _ => {}
+            }
+        }
+        let is_empty = delta.changed.is_empty() && delta.removed_tenant_ids.is_empty();
+        let event = Some(watch_response::Event::Delta(delta));
+        (!is_empty).then_some(WatchResponse { event })
+    }
+
+    fn bookmark(&self, cursor: Revision, marks: &mut Bookmarks) -> Result<watch_response::Event, StreamEnd> {
+        // The time first: who is stopped for a while between the two calls the view older than it is.
+        let now = Instant::now();
+        let reading = self.desk.stale();
+        self.standing(&reading.state)?;
+        let view = ViewPosition {
+            revision: reading.state.revision,
+            as_of: reading.staleness.and_then(|age| now.checked_sub(age)),
+        };
+        // Never ahead of what was delivered, a stream resumes from here; and never younger.
+        let age = marks.age(cursor, view, Instant::now());
+        let mut freshness = self.desk.freshness(cursor, age);
+        if Mutant::BookmarkAhead.is_planted() {
+            freshness.revision += 5;
+        }
+        Ok(watch_response::Event::Bookmark(watch_response::Bookmark {
+            freshness: Some(freshness),
+        }))
+    }
+
+    /// The rights of now: revoked ones end the stream, changed ones need another listing.
+    fn standing<'a>(&'a self, state: &'a State) -> Result<RoleGrant<'a>, StreamEnd> {
+        let standing =
+            policy::standing(state, &self.call.caller, self.call.action()).map_err(Status::from)?;
+        if standing.principal().rev != self.rev {
+            return Err(StreamEnd::Again(state.revision.next()));
+        }
+        Ok(standing)
+    }
+}
+
+fn batch(item: Option<WatchItem>) -> Result<Arc<Batch>, StreamEnd> {
+    match item {
+        Some(WatchItem::Batch(batch)) => Ok(batch),
+        Some(WatchItem::Lagged { resume_after }) => Err(StreamEnd::Lagged(resume_after)),
+        None => Err(StreamEnd::Left),
+    }
+}
+
+async fn put(send: &Sender, event: watch_response::Event) -> Result<(), StreamEnd> {
+    send.send(Ok(own(event))).await.map_err(|_| StreamEnd::Left)
+}
+
+fn own(event: watch_response::Event) -> WatchFrame {
+    WatchFrame::Own(Box::new(WatchResponse { event: Some(event) }))
+}
+
+fn ticks(every: Duration) -> Interval {
+    let mut ticks = tokio::time::interval(every);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}

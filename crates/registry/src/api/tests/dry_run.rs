@@ -1,0 +1,387 @@
+//! A dry run changes nothing, reports what would change, and leaves its request id usable.
+
+use std::collections::BTreeSet;
+
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use reeve_proto::Rpc;
+use reeve_proto::v1::alert_service_client::AlertServiceClient;
+use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use reeve_proto::v1::database_service_client::DatabaseServiceClient;
+use reeve_proto::v1::group_service_client::GroupServiceClient;
+use reeve_proto::v1::operation_service_client::OperationServiceClient;
+use reeve_proto::v1::schema_service_client::SchemaServiceClient;
+use reeve_proto::v1::step_report::Outcome;
+use reeve_proto::v1::tenant_service_client::TenantServiceClient;
+
+use super::fake_agent::{ONBOARD, onboarding, wait_for};
+use super::*;
+use crate::policy;
+
+/// How calls that only look are named.
+const LOOKS: [&str; 9] = [
+    "Get",
+    "List",
+    "Resolve",
+    "BatchResolve",
+    "Watch",
+    "Wait",
+    "Tail",
+    "WhoAmI",
+    "Empty",
+];
+/// What is written down and cannot be tried, and why.
+const NOT_TRIED: [(&str, &str); 9] = [
+    (
+        "ClusterService/SaveSnapshot",
+        "a copy changes nothing; the audit log says who took it",
+    ),
+    (
+        "ClusterService/JoinNode",
+        "a program's: its token is good for one certificate",
+    ),
+    (
+        "ClusterService/RenewNode",
+        "a program's: nothing but a certificate comes of it",
+    ),
+    ("AccessService/Enroll", "a token is good for one certificate"),
+    (
+        "AccessService/RenewCertificate",
+        "nothing but a certificate comes of it",
+    ),
+    (
+        "AgentService/Join",
+        "a program's: its token is good for one certificate",
+    ),
+    (
+        "AgentService/Renew",
+        "a program's: nothing but a certificate comes of it",
+    ),
+    (
+        "AgentService/Session",
+        "a program's: what an agent has seen and done",
+    ),
+    (
+        "ResolverService/AcknowledgeCredential",
+        "a program's: what it holds",
+    ),
+];
+
+fn name(rpc: Rpc) -> &'static str {
+    rpc.path().trim_start_matches("/reeve.v1.")
+}
+
+/// All calls whose request can say `validate_only`.
+fn tried() -> BTreeSet<&'static str> {
+    let set = FileDescriptorSet::decode(reeve_proto::DESCRIPTORS).unwrap();
+    let is_tried = |rpc: &&Rpc| {
+        let (service, method) = name(**rpc).split_once('/').unwrap();
+        let files = || set.file.iter().filter(|file| file.package() == "reeve.v1");
+        let services = files().flat_map(|file| &file.service);
+        let mut methods = services.filter(|s| s.name() == service).flat_map(|s| &s.method);
+        let input = methods.find(|m| m.name() == method).unwrap().input_type();
+        let mut messages = files().flat_map(|file| &file.message_type);
+        let request = messages
+            .find(|m| input == format!(".reeve.v1.{}", m.name()))
+            .unwrap();
+        request.field.iter().any(|field| field.name() == "validate_only")
+    };
+    Rpc::ALL.iter().filter(is_tried).map(|rpc| name(*rpc)).collect()
+}
+
+#[test]
+fn every_change_can_be_tried_or_says_why_not() {
+    let tried = tried();
+    for rpc in Rpc::ALL {
+        let name = name(*rpc);
+        let (_, method) = name.split_once('/').unwrap();
+        let only_looks = LOOKS.iter().any(|verb| method.starts_with(verb));
+        let is_excused = NOT_TRIED.iter().any(|(call, _)| *call == name);
+        assert_eq!(
+            tried.contains(name),
+            !only_looks && !is_excused,
+            "{name}: give its request validate_only, or say here why it has none"
+        );
+        // What a node would pass over may be just that.
+        let is_read_whole = policy::is_change(policy::action(*rpc));
+        assert!(
+            is_read_whole || !tried.contains(name),
+            "{name} is not read as a change"
+        );
+        assert!(
+            !is_read_whole || !only_looks,
+            "{name} is read as a change, and is named like a look"
+        );
+    }
+    for (call, why) in NOT_TRIED {
+        assert!(
+            Rpc::ALL.iter().any(|rpc| name(*rpc) == call),
+            "{call} ({why}) is no call"
+        );
+    }
+}
+
+/// Tries a change, then means it under the same id. What would have come of it, and what came.
+macro_rules! try_and_mean {
+    ($world:expr, $seen:expr, $client:ident.$call:ident($request:expr)) => {{
+        let mut request = $request;
+        request.request_id = id();
+        request.validate_only = true;
+        let before = $world.rooms.consensus.published();
+        let would = $client.$call(request.clone()).await.unwrap().into_inner();
+        let after = $world.rooms.consensus.published();
+        assert_eq!(
+            (after.applied_index, after.state.hash()),
+            (before.applied_index, before.state.hash()),
+            "{} was only tried",
+            stringify!($call)
+        );
+        request.validate_only = false;
+        let did = $client.$call(request.clone()).await.unwrap().into_inner();
+        let changed = $world.state();
+        assert!(
+            changed.revision > after.state.revision,
+            "{} was meant",
+            stringify!($call)
+        );
+        request.validate_only = true;
+        // It was carried out under this id, and would be answered as it was then.
+        assert!($client.$call(request).await.is_ok());
+        $seen.insert(stringify!($call));
+        (would, did)
+    }};
+}
+
+#[tokio::test]
+async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id() {
+    let (world, mut hand, _) = onboarding("allowed").await;
+    hand.carry_out(&ONBOARD).await;
+    let mut seen = BTreeSet::new();
+    let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
+    for slug in ["rotated", "scanned", "deleted"] {
+        tenants.create_tenant(wanted(slug)).await.unwrap();
+        hand.carry_out(&ONBOARD).await;
+    }
+    wait_for(&world, |state| state.open.is_empty()).await;
+    enrol(&world, v1::Role::Service, "ehr", &[]).await;
+
+    let (_, made) = try_and_mean!(world, seen, tenants.create_tenant(wanted("hue")));
+    let operation = made.operation.unwrap().id;
+    assert_eq!(hand.order().await.name, "create_roles");
+    let mut operations = OperationServiceClient::new(world.channel_as(ADMIN));
+    let cancel = v1::CancelOperationRequest {
+        operation: operation.clone(),
+        ..Default::default()
+    };
+    let (would, _) = try_and_mean!(world, seen, operations.cancel_operation(cancel));
+    assert_eq!(would.operation.unwrap().state(), v1::operation::State::Undoing);
+    let undo = hand.order().await;
+    assert_eq!(hand.report(&undo, Outcome::Failed, undo.epoch).await, "");
+    let retry = v1::RetryOperationRequest {
+        operation,
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, operations.retry_operation(retry));
+    let limits = v1::SetOperationLimitsRequest {
+        limits: Some(v1::OperationLimits {
+            per_server: 9,
+            per_region: 65,
+        }),
+        ..Default::default()
+    };
+    let (would, did) = try_and_mean!(world, seen, operations.set_operation_limits(limits));
+    assert_eq!(would, did);
+
+    let update = v1::UpdateTenantRequest {
+        tenant: Some(v1::Tenant {
+            slug: "allowed".into(),
+            display_name: "Allowed".into(),
+            ..Default::default()
+        }),
+        update_mask: vec!["display_name".into()],
+        ..Default::default()
+    };
+    let (would, did) = try_and_mean!(world, seen, tenants.update_tenant(update));
+    assert_eq!(would.tenant.unwrap().display_name, "Allowed");
+    assert_eq!(would.revision, did.revision);
+    let suspend = v1::SuspendTenantRequest {
+        tenant: "allowed".into(),
+        ..Default::default()
+    };
+    let (would, _) = try_and_mean!(world, seen, tenants.suspend_tenant(suspend));
+    assert_eq!(would.tenant.unwrap().state(), v1::tenant::State::Suspended);
+    let resume = v1::ResumeTenantRequest {
+        tenant: "allowed".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, tenants.resume_tenant(resume));
+    let allow = v1::SetAllowlistRequest {
+        tenant: "allowed".into(),
+        allowlist_cidrs: vec!["10.0.0.0/8".into()],
+        ..Default::default()
+    };
+    let (would, did) = try_and_mean!(world, seen, tenants.set_allowlist(allow));
+    let kind = |operation: Option<v1::Operation>| operation.unwrap().kind();
+    assert_eq!(kind(would.operation), kind(did.operation));
+    let delete = v1::DeleteTenantRequest {
+        tenant: "deleted".into(),
+        confirm: "deleted".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, tenants.delete_tenant(delete));
+
+    let mut databases = DatabaseServiceClient::new(world.channel_as(ADMIN));
+    let rotate = v1::RotateCredentialRequest {
+        tenant: "rotated".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, databases.rotate_credential(rotate));
+    let scan = v1::ScanIsolationRequest {
+        tenant: "scanned".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, databases.scan_isolation(scan));
+
+    let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
+    let region = v1::CreateRegionRequest {
+        region: Some(v1::Region {
+            name: "eu".into(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let (would, did) = try_and_mean!(world, seen, groups.create_region(region));
+    assert_eq!(would, did);
+    let fence = v1::FenceGroupRequest {
+        group: "vn-1".into(),
+        confirm: "vn-1".into(),
+        ..Default::default()
+    };
+    let (would, _) = try_and_mean!(world, seen, groups.fence_group(fence));
+    assert!(would.group.unwrap().fenced);
+    let unfence = v1::UnfenceGroupRequest {
+        group: "vn-1".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, groups.unfence_group(unfence));
+    let configure = v1::UpdateGroupConfigRequest {
+        group: "vn-1".into(),
+        set: vec![v1::PostgresSetting {
+            name: "work_mem".into(),
+            value: "8MB".into(),
+            revision: 0,
+        }],
+        ..Default::default()
+    };
+    let (would, _) = try_and_mean!(world, seen, groups.update_group_config(configure));
+    assert_eq!(would.config.unwrap().settings[0].value, "8MB");
+    let restart = v1::RestartGroupRequest {
+        group: "vn-1".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, groups.restart_group(restart));
+
+    let mut schemas = SchemaServiceClient::new(world.channel_as(ADMIN));
+    let upload = v1::UploadSchemaChunksRequest {
+        chunks: vec![vec![1]],
+        ..Default::default()
+    };
+    let push = super::services::schema::push_of(&upload.chunks);
+    try_and_mean!(world, seen, schemas.upload_schema_chunks(upload));
+    let (would, did) = try_and_mean!(world, seen, schemas.push_schema(push));
+    assert_eq!(would.added_versions, did.added_versions);
+
+    let mut alerts = AlertServiceClient::new(world.channel_as(ADMIN));
+    let (_, raised) = try_and_mean!(
+        world,
+        seen,
+        alerts.test_alert(v1::TestAlertRequest {
+            validate_only: true,
+            ..Default::default()
+        })
+    );
+    let acknowledge = v1::AcknowledgeAlertRequest {
+        alert: raised.alert.unwrap().id,
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, alerts.acknowledge_alert(acknowledge));
+
+    let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
+    let token = v1::CreateJoinTokenRequest {
+        role: v1::Role::Auditor.into(),
+        name: "vera".into(),
+        ..Default::default()
+    };
+    let (would, did) = try_and_mean!(world, seen, access.create_join_token(token));
+    assert!(would.token.is_empty() && would.expire_time.is_some() && !did.token.is_empty());
+    let service = "spiffe://hospital/svc/ehr";
+    let revoke = v1::RevokePrincipalRequest {
+        principal_id: service.into(),
+        confirm: service.into(),
+        ..Default::default()
+    };
+    let (would, did) = try_and_mean!(world, seen, access.revoke_principal(revoke));
+    assert!(would.principal.unwrap().revoked && did.principal.unwrap().revoked);
+
+    // The only node can neither leave nor hand over: that is said to who tries, too.
+    let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));
+    let remove = v1::RemoveNodeRequest {
+        request_id: id(),
+        node_id: 1,
+        confirm: "hospital/1".into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let refused = cluster.remove_node(remove).await.unwrap_err();
+    assert_eq!(reason(&refused), "WRONG_STATE");
+    let transfer = v1::TransferLeaderRequest {
+        validate_only: true,
+        ..Default::default()
+    };
+    let refused = cluster.transfer_leader(transfer).await.unwrap_err();
+    assert_eq!(reason(&refused), "WRONG_STATE");
+    assert_eq!(seen.len() + 2, tried().len(), "{seen:?} of {:?}", tried());
+}
+
+#[tokio::test]
+async fn who_tries_is_refused_as_who_means_it() {
+    let (world, mut hand, _) = onboarding("cho-ray").await;
+    hand.carry_out(&ONBOARD).await;
+    wait_for(&world, |state| state.open.is_empty()).await;
+    let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
+    let suspend = |request_id: &str, etag: &str, validate_only| v1::SuspendTenantRequest {
+        request_id: request_id.into(),
+        tenant: "cho-ray".into(),
+        etag: etag.into(),
+        validate_only,
+        ..Default::default()
+    };
+    let refused = tenants
+        .suspend_tenant(suspend("stale", "t.1", true))
+        .await
+        .unwrap_err();
+    assert_eq!(reason(&refused), "ETAG_MISMATCH");
+    tenants.suspend_tenant(suspend("used", "", false)).await.unwrap();
+    let resume = v1::ResumeTenantRequest {
+        request_id: "used".into(),
+        tenant: "cho-ray".into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let refused = tenants.resume_tenant(resume).await.unwrap_err();
+    assert_eq!(reason(&refused), "REQUEST_ID_REUSED");
+    let mut others = TenantServiceClient::new(enrol(&world, v1::Role::Service, "ehr", &[]).await);
+    let refused = others
+        .suspend_tenant(suspend("mine", "", true))
+        .await
+        .unwrap_err();
+    assert_eq!(reason(&refused), "PERMISSION_DENIED");
+    let delete = v1::DeleteTenantRequest {
+        request_id: id(),
+        tenant: "cho-ray".into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let refused = tenants.delete_tenant(delete).await.unwrap_err();
+    assert_eq!(reason(&refused), "CONFIRMATION_MISSING");
+}

@@ -1,0 +1,6 @@
+//! Tests of the limits on concurrency, size and rate.
+
+pub(super) mod each_limit;
+pub(super) mod request_bodies;
+pub(super) mod reserved_capacity;
+pub(super) mod unread_responses;

@@ -1,0 +1,203 @@
+//! Unread responses use only their own caller's share, and only until a timeout.
+
+use std::time::Instant;
+
+use axum::http::uri::PathAndQuery;
+use prost::Message;
+use reeve_proto::error::info;
+use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
+use tonic::{Code, Streaming};
+use tonic_prost::ProstCodec;
+
+use crate::api::tests::*;
+use crate::config::Limits;
+
+const BATCH: &str = "/reeve.v1.ResolverService/BatchResolve";
+const WHO: &str = "/reeve.v1.AccessService/WhoAmI";
+const TAIL: &str = "/reeve.v1.AuditService/TailRecords";
+const EACH: &str = "limits.answer_bytes_per_principal";
+/// Questions at once, and about how many bytes the answer to them has.
+const ASKED: usize = 1_000;
+const ONE: usize = 42 * ASKED;
+
+fn batch() -> v1::BatchResolveRequest {
+    let claims = (0..ASKED).map(|number| slug(&format!("a-hospital-with-a-long-name-{number:04}")).unwrap());
+    v1::BatchResolveRequest {
+        claims: claims.collect(),
+        ..Default::default()
+    }
+}
+
+/// Asks, and does not look at the answer: its first bytes came, and no more than those have room.
+async fn leave<Q, A>(channel: &Channel, path: &'static str, question: Q) -> Result<Streaming<A>, Status>
+where
+    Q: Message + 'static,
+    A: Message + Default + 'static,
+{
+    let mut client = tonic::client::Grpc::new(channel.clone());
+    client.ready().await.unwrap();
+    let codec: ProstCodec<Q, A> = ProstCodec::default();
+    let path = PathAndQuery::from_static(path);
+    let answer = client.server_streaming(tonic::Request::new(question), path, codec);
+    Ok(answer.await?.into_inner())
+}
+
+/// The same with a large answer.
+async fn ask(channel: &Channel) -> Result<Streaming<v1::BatchResolveResponse>, Status> {
+    leave(channel, BATCH, batch()).await
+}
+
+/// The same with one of some hundred bytes.
+async fn ask_little(channel: &Channel) -> Result<Streaming<v1::WhoAmIResponse>, Status> {
+    leave(channel, WHO, v1::WhoAmIRequest {}).await
+}
+
+/// The same with one record, after which the stream is over.
+async fn ask_record(channel: &Channel) -> Result<Streaming<v1::TailRecordsResponse>, Status> {
+    let tail = v1::TailRecordsRequest {
+        limit: 1,
+        ..Default::default()
+    };
+    leave(channel, TAIL, tail).await
+}
+
+async fn read(channel: Channel) -> Result<usize, Status> {
+    let answer = ResolverServiceClient::new(channel).batch_resolve(batch()).await?;
+    Ok(answer.into_inner().items.len())
+}
+
+/// Two answers fit into a share. The third one is refused before it is made, or as soon as it is known how long it is.
+#[tokio::test]
+async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
+    for share in [2 * ONE + 5_000, 2 * ONE + 25_000] {
+        let limits = Limits {
+            answer_bytes_per_principal: share,
+            ..Limits::default()
+        };
+        let world = TestNode::with_limits(limits).await;
+        let other = enrol(&world, v1::Role::Service, "other", &[]).await;
+        let stuck = world.narrow_channel_as(ADMIN);
+        let mut unread = vec![ask(&stuck).await.unwrap(), ask(&stuck).await.unwrap()];
+        let refused = match ask(&stuck).await {
+            Ok(mut answer) => answer.message().await.map(drop),
+            Err(refused) => Err(refused),
+        };
+        is_refused(&refused.expect_err("nobody counts what is not read"), EACH);
+        assert_eq!(
+            read(other).await.unwrap(),
+            ASKED,
+            "another principal has its own share"
+        );
+
+        // To read is to make room, and so is to end the call.
+        let first = unread.remove(0).message().await.unwrap().unwrap();
+        assert_eq!(first.items.len(), ASKED);
+        finds_room(&stuck).await;
+        let again = ask(&stuck).await.unwrap();
+        drop((unread, again));
+        finds_room(&world.channel_as(ADMIN)).await;
+    }
+}
+
+/// There are as many small ones as there are places for calls.
+#[tokio::test]
+async fn a_small_answer_keeps_its_place_until_it_is_read() {
+    let limits = Limits {
+        calls_per_principal: 2,
+        ..Limits::default()
+    };
+    let world = TestNode::with_limits(limits).await;
+    let other = enrol(&world, v1::Role::Service, "other", &[]).await;
+    let stuck = world.narrow_channel_as(ADMIN);
+    let mut unread = vec![
+        ask_little(&stuck).await.unwrap(),
+        ask_little(&stuck).await.unwrap(),
+    ];
+    let refused = ask_little(&stuck).await.map(drop);
+    is_refused(
+        &refused.expect_err("nobody counts them"),
+        "limits.calls_per_principal",
+    );
+    assert_eq!(read(other).await.unwrap(), ASKED, "another principal has its own");
+
+    let first = unread.remove(0).message().await.unwrap().unwrap();
+    assert_eq!(first.principal.unwrap().id, ADMIN);
+    finds_room(&stuck).await;
+    drop(unread);
+    finds_room(&world.channel_as(ADMIN)).await;
+}
+
+#[tokio::test]
+async fn a_stream_that_is_over_keeps_its_place_until_its_last_word_is_read() {
+    let limits = Limits {
+        streams_per_principal: 1,
+        ..Limits::default()
+    };
+    let world = TestNode::with_limits(limits).await;
+    let stuck = world.narrow_channel_as(ADMIN);
+    let mut unread = ask_record(&stuck).await.unwrap();
+    // By then the node has said all.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    let refused = ask_record(&stuck).await.map(drop);
+    is_refused(
+        &refused.expect_err("nobody counts it"),
+        "limits.streams_per_principal",
+    );
+
+    assert!(unread.message().await.unwrap().is_some());
+    assert!(unread.message().await.unwrap().is_none());
+    let begun = Instant::now();
+    while let Err(refused) = ask_record(&stuck).await {
+        is_refused(&refused, "limits.streams_per_principal");
+        assert!(begun.elapsed() < PATIENCE, "what was read is still counted");
+    }
+}
+
+fn is_refused(refused: &Status, limit: &str) {
+    let said = info(refused);
+    assert_eq!(
+        (refused.code(), reason(refused), said.metadata["limit"].as_str()),
+        (Code::ResourceExhausted, "RATE_LIMITED", limit),
+        "{refused}"
+    );
+    assert!(said.retry_after.is_some_and(|after| !after.is_zero()));
+}
+
+/// The node hears a moment later that room was made.
+async fn finds_room(channel: &Channel) {
+    let begun = Instant::now();
+    while let Err(refused) = read(channel.clone()).await {
+        assert_eq!(reason(&refused), "RATE_LIMITED", "{refused}");
+        assert!(begun.elapsed() < PATIENCE, "what was let go is still counted");
+    }
+}
+
+#[tokio::test]
+async fn a_connection_whose_answer_nobody_takes_is_closed_and_others_go_on() {
+    let limits = Limits {
+        answer_ms: 500,
+        ..Limits::default()
+    };
+    let world = TestNode::with_limits(limits).await;
+    let reads = world.channel_as(ADMIN);
+    assert_eq!(read(reads.clone()).await.unwrap(), ASKED);
+
+    let (stuck, also_stuck) = (world.narrow_channel_as(ADMIN), world.narrow_channel_as(ADMIN));
+    is_closed(&stuck, ask(&stuck).await.unwrap()).await;
+    is_closed(&also_stuck, ask_little(&also_stuck).await.unwrap()).await;
+    assert_eq!(read(reads).await.unwrap(), ASKED);
+}
+
+/// A watch on the same connection notices that it ends.
+async fn is_closed<A>(stuck: &Channel, mut unread: Streaming<A>) {
+    let mut beside = ResolverServiceClient::new(stuck.clone())
+        .watch(v1::WatchRequest::default())
+        .await
+        .unwrap()
+        .into_inner();
+    let ended = async { while let Ok(Some(_)) = beside.message().await {} };
+    tokio::time::timeout(PATIENCE, ended)
+        .await
+        .expect("its connection stays open");
+    assert!(unread.message().await.is_err(), "it came to its end");
+}

@@ -1,0 +1,97 @@
+//! Which records an agent is sent, and which are not sent again.
+
+use futures::FutureExt;
+use reeve_domain::agent_record::StatementBody;
+use reeve_domain::values::Name;
+use reeve_domain::{Revision, State, TenantId};
+use reeve_proto::v1::tenant_service_client::TenantServiceClient;
+
+use crate::api::services::agent::records::DeliveredRecords;
+use crate::api::tests::fake_agent::{ONBOARD, onboarding, wait_for};
+use crate::api::tests::*;
+
+/// The tenants that a look finds to be told anew, each with its revision.
+fn look(told: &mut DeliveredRecords, state: &State) -> Vec<(TenantId, Revision)> {
+    let agent = Name::parse("vn-1").unwrap();
+    let group = state.group_of_agent(&agent).unwrap();
+    let lacking = told.lacking(state, group, &agent).into_iter().flatten();
+    let tenants = lacking.filter_map(|(revision, said)| match said {
+        StatementBody::Hosts(hosted) => Some((hosted.id, revision)),
+        StatementBody::Group(_) | StatementBody::Gone(_) => None,
+    });
+    tenants.collect()
+}
+
+#[tokio::test]
+async fn a_host_is_told_again_only_of_what_its_record_holds() {
+    let (world, mut hand, created) = onboarding("cho-ray").await;
+    hand.carry_out(&ONBOARD).await;
+    let id = TenantId::parse(&created.tenant.unwrap().id).unwrap();
+    let is_free = |state: &State| state.tenants[&id].operation.is_none();
+    wait_for(&world, is_free).await;
+    let mut told = DeliveredRecords::parse(&[]).unwrap();
+    assert_eq!(
+        look(&mut told, &world.state()).len(),
+        1,
+        "the first look tells all"
+    );
+    assert!(look(&mut told, &world.state()).is_empty());
+
+    let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
+    let renamed = v1::UpdateTenantRequest {
+        request_id: crate::api::tests::id(),
+        tenant: Some(v1::Tenant {
+            id: id.to_string(),
+            display_name: "Chợ Rẫy".into(),
+            ..Default::default()
+        }),
+        update_mask: vec!["display_name".into()],
+        ..Default::default()
+    };
+    let before = world.state().tenants[&id].modified;
+    tenants.update_tenant(renamed).await.unwrap();
+    assert!(world.state().tenants[&id].modified > before);
+    assert!(
+        look(&mut told, &world.state()).is_empty(),
+        "no record has its display name"
+    );
+
+    let suspended = v1::SuspendTenantRequest {
+        request_id: crate::api::tests::id(),
+        tenant: id.to_string(),
+        reason: "its contract ended".into(),
+        ..Default::default()
+    };
+    tenants.suspend_tenant(suspended).await.unwrap();
+    let now = world.state().tenants[&id].modified;
+    assert_eq!(look(&mut told, &world.state()), [(id.clone(), now)]);
+}
+
+#[tokio::test]
+async fn sessions_are_woken_by_work_and_by_nothing_else() {
+    let (world, mut hand, created) = onboarding("cho-ray").await;
+    let wakes = |since| {
+        world
+            .rooms
+            .consensus
+            .wait_for_work(since)
+            .now_or_never()
+            .is_some()
+    };
+    let before = world.state().revision;
+    hand.carry_out(&ONBOARD).await;
+    assert!(wakes(before), "steps have ended");
+
+    let before = world.state().revision;
+    let suspended = v1::SuspendTenantRequest {
+        request_id: crate::api::tests::id(),
+        tenant: created.tenant.unwrap().id,
+        ..Default::default()
+    };
+    let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
+    tenants.suspend_tenant(suspended).await.unwrap();
+    assert!(world.state().revision > before && !wakes(before));
+
+    enrol(&world, v1::Role::Auditor, "minh", &[]).await;
+    assert!(wakes(before), "rights have changed");
+}

@@ -1,0 +1,345 @@
+//! Joining with a token, and rejoining with a node's previous certificate.
+
+use std::path::{Path, PathBuf};
+
+use reeve_proto::v1;
+use reeve_proto::v1::access_service_client::AccessServiceClient;
+use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
+use tonic::Code;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+
+use crate::api::tests::*;
+use crate::bootstrap::{join, rejoin};
+use crate::config::{Config, Identity, Seeds};
+use reeve_consensus::Consensus;
+
+#[tokio::test]
+async fn without_a_certificate_only_joining_and_health_are_open() {
+    let world = TestNode::founded().await;
+    let nobody = world.channel_as_nobody();
+    let refused = AccessServiceClient::new(nobody.clone())
+        .who_am_i(v1::WhoAmIRequest {})
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (refused.code(), reason(&refused)),
+        (Code::Unauthenticated, "UNAUTHENTICATED")
+    );
+    let refused = ResolverServiceClient::new(nobody.clone())
+        .resolve(v1::ResolveRequest::default())
+        .await;
+    assert_eq!(reason(&refused.unwrap_err()), "UNAUTHENTICATED");
+
+    let healthy = HealthClient::new(nobody)
+        .check(HealthCheckRequest::default())
+        .await
+        .unwrap();
+    assert_eq!(healthy.into_inner().status, 1);
+}
+
+#[tokio::test]
+async fn a_certificate_of_somebody_unknown_is_not_enough() {
+    let world = TestNode::founded().await;
+    let stranger = world.channel_as("spiffe://hospital/svc/stranger");
+    let refused = AccessServiceClient::new(stranger)
+        .who_am_i(v1::WhoAmIRequest {})
+        .await
+        .unwrap_err();
+    assert_eq!(reason(&refused), "UNAUTHENTICATED");
+}
+
+#[tokio::test]
+async fn a_token_brings_in_one_request_once_and_a_lost_answer_may_be_asked_again() {
+    let world = TestNode::founded().await;
+    let wanted = v1::CreateJoinTokenRequest {
+        role: v1::Role::Operator as i32,
+        name: "lan".into(),
+        ..Default::default()
+    };
+    let (token_id, token_secret) = token(&world, wanted).await;
+    let ask = |csr_pem: String| v1::EnrollRequest {
+        token_id: token_id.clone(),
+        token_secret: token_secret.clone(),
+        csr_pem,
+    };
+    let mut nobody = AccessServiceClient::new(world.channel_as_nobody());
+    let (first, second) = (request().csr_pem, request().csr_pem);
+    let enrolled = nobody.enroll(ask(first.clone())).await.unwrap().into_inner();
+    assert_eq!(enrolled.principal_id, "spiffe://hospital/person/lan");
+    assert_eq!(enrolled.api_addresses, ["127.0.0.1:7400"]);
+    assert!(nobody.enroll(ask(first)).await.is_ok());
+    let refused = nobody.enroll(ask(second)).await.unwrap_err();
+    assert_eq!(reason(&refused), "TOKEN_USED");
+
+    let mut lan = AccessServiceClient::new(world.channel_as(&enrolled.principal_id));
+    let me = lan.who_am_i(v1::WhoAmIRequest {}).await.unwrap().into_inner();
+    assert!(me.actions.contains(&"tenant.create".to_owned()));
+    assert!(!me.actions.contains(&"credential.read".to_owned()));
+    let fresh = me.freshness.unwrap();
+    assert_eq!((fresh.node_id, fresh.stale), (1, false));
+    assert!(fresh.revision >= me.principal.unwrap().mod_revision);
+    let refused = lan
+        .list_principals(v1::ListPrincipalsRequest::default())
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (refused.code(), reason(&refused)),
+        (Code::PermissionDenied, "PERMISSION_DENIED")
+    );
+    let page = world.rooms.metrics.page().unwrap();
+    for reason in ["TOKEN_USED", "PERMISSION_DENIED"] {
+        let counted = format!("reeve_auth_failures_total{{reason=\"{reason}\"}} 1\n");
+        assert!(page.contains(&counted), "{counted} is missing in\n{page}");
+    }
+}
+
+/// The settings of a node that is to join, with all that it has in this folder.
+fn second_node(world: &TestNode, folder: &Path) -> Config {
+    let data_dir = folder.join("data");
+    std::fs::create_dir(&data_dir).unwrap();
+    Config {
+        cluster: "hospital".into(),
+        data_dir,
+        identity: Identity {
+            cert: folder.join("node.crt"),
+            key: folder.join("node.pem"),
+            ca: folder.join("ca.crt"),
+        },
+        seeds: Seeds {
+            api: vec![world.address.to_string()],
+        },
+        ..Config::default()
+    }
+}
+
+async fn node_token(world: &TestNode, file: PathBuf) -> PathBuf {
+    let wanted = v1::CreateJoinTokenRequest {
+        role: v1::Role::Node as i32,
+        ..Default::default()
+    };
+    let mut admin = AccessServiceClient::new(world.channel_as(ADMIN));
+    let token = admin.create_join_token(wanted).await.unwrap().into_inner().token;
+    std::fs::write(&file, token).unwrap();
+    file
+}
+
+/// Its certificate stands for a token and for an admin's word, once: with the old id its rights are gone.
+#[tokio::test]
+async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll() {
+    let world = TestNode::founded().await;
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let config = second_node(&world, folder.path());
+    let roll = || world.state().nodes.keys().map(|id| id.0).collect::<Vec<_>>();
+    let token = node_token(&world, path("token")).await;
+    assert_eq!(join::join(&config, &token).await.unwrap().id, 2);
+    assert_eq!(roll(), [1, 2]);
+    let stolen = ["node.crt", "node.pem"].map(|name| std::fs::read(path(name)).unwrap());
+
+    // Where nobody answers, its folder may be all that is left of the cluster.
+    let mut alone = config.clone();
+    alone.seeds.api = vec!["127.0.0.1:1".into()];
+    rejoin::rejoin(&alone, None).await.unwrap_err();
+    rejoin::check(&config.data_dir).unwrap();
+    assert_eq!(Consensus::owner_of(&config.data_dir).unwrap(), 2);
+
+    // It is cut off between the answer and its new certificate. The same command asks again, and brings no third id.
+    std::fs::create_dir(path("ca.crt.tmp")).unwrap();
+    rejoin::rejoin(&config, None).await.unwrap_err();
+    assert_eq!(roll(), [1, 3]);
+    std::fs::remove_dir(path("ca.crt.tmp")).unwrap();
+    let done = rejoin::rejoin(&config, None).await.unwrap();
+    assert_eq!((done.id, done.was, done.listed), (3, Some(2), vec![]));
+    assert_eq!(Consensus::owner_of(&done.quarantine).unwrap(), 2);
+    assert_eq!(roll(), [1, 3]);
+    let left = [
+        config.data_dir.join("rejoin.token"),
+        done.quarantine.join("identity.key"),
+    ];
+    assert!(left.iter().all(|secret| !secret.exists()), "{left:?}");
+
+    // Whoever has the old one brings nobody in.
+    for (name, bytes) in ["node.crt", "node.pem"].into_iter().zip(stolen) {
+        std::fs::write(path(name), bytes).unwrap();
+    }
+    let refused = format!("{:#}", rejoin::rejoin(&config, None).await.unwrap_err());
+    assert!(refused.contains("--token-file"), "{refused}");
+    assert_eq!(roll(), [1, 3]);
+}
+
+/// What a node asks with a token that it drew itself.
+fn comeback() -> v1::JoinNodeRequest {
+    let token = reeve_pki::JoinToken::mint([0; 32]).unwrap();
+    v1::JoinNodeRequest {
+        token_id: token.id().to_owned(),
+        token_secret: token.secret_text().to_string(),
+        csr_pem: request().csr_pem,
+        api_address: "127.0.0.1:1".into(),
+        peer_address: "127.0.0.1:2".into(),
+        version_min: 1,
+        version_max: u32::MAX,
+    }
+}
+
+#[tokio::test]
+async fn a_node_whose_vote_is_still_needed_lets_in_one_successor() {
+    let world = TestNode::founded().await;
+    let mut thief = ClusterServiceClient::new(world.channel_as("spiffe://hospital/node/1"));
+    let first = comeback();
+    for _ in 0..2 {
+        let joined = thief.join_node(first.clone()).await.unwrap();
+        assert_eq!(joined.into_inner().node_id, 2);
+    }
+    let successor = ClusterServiceClient::new(world.channel_as("spiffe://hospital/node/2"));
+    for mut thief in [thief, successor] {
+        let refused = thief.join_node(comeback()).await.unwrap_err();
+        assert_eq!(reason(&refused), "TOKEN_USED");
+    }
+    assert_eq!(world.state().nodes.len(), 2);
+}
+
+#[tokio::test]
+async fn a_removed_node_has_no_token_to_come_back_with() {
+    const STOLEN: &str = "spiffe://hospital/node/2";
+    let world = TestNode::founded().await;
+    let folder = tempfile::tempdir().unwrap();
+    let token = node_token(&world, folder.path().join("token")).await;
+    join::join(&second_node(&world, folder.path()), &token)
+        .await
+        .unwrap();
+
+    // A program that is unfit leaves its token written down, and not spent.
+    let mut thief = ClusterServiceClient::new(world.channel_as(STOLEN));
+    let stock = [comeback(), comeback(), comeback()];
+    for mut unfit in stock.clone() {
+        unfit.version_max = 1;
+        let refused = thief.join_node(unfit).await.unwrap_err();
+        assert_eq!(reason(&refused), "PROGRAM_VERSION_UNFIT");
+    }
+    let state = world.state();
+    assert_eq!(
+        state
+            .tokens
+            .values()
+            .filter(|token| token.spent.is_none())
+            .count(),
+        1
+    );
+
+    // Revoking would leave it its vote, and the door for peers.
+    let revoke = v1::RevokePrincipalRequest {
+        request_id: "revoke".into(),
+        principal_id: STOLEN.into(),
+        confirm: STOLEN.into(),
+        ..Default::default()
+    };
+    let mut admin = AccessServiceClient::new(world.channel_as(ADMIN));
+    let refused = admin.revoke_principal(revoke).await.unwrap_err();
+    assert!(refused.message().contains("remove-node 2"), "{refused}");
+    let remove = v1::RemoveNodeRequest {
+        request_id: "remove".into(),
+        node_id: 2,
+        confirm: "hospital/2".into(),
+        ..Default::default()
+    };
+    let mut admin = ClusterServiceClient::new(world.channel_as(ADMIN));
+    admin.remove_node(remove).await.unwrap();
+
+    let mut nobody = ClusterServiceClient::new(world.channel_as_nobody());
+    for kept in stock {
+        assert_eq!(
+            reason(&nobody.join_node(kept).await.unwrap_err()),
+            "TOKEN_INVALID"
+        );
+    }
+    assert_eq!(world.state().nodes.len(), 1);
+}
+
+/// A token that is spent is answered as it was the first time. A rejoin that was cut off, beside a request that the old
+/// node left behind, must not take the old id for the new one.
+#[tokio::test]
+async fn a_rejoin_never_takes_an_id_that_the_node_had() {
+    let world = TestNode::founded().await;
+    let folder = tempfile::tempdir().unwrap();
+    let config = second_node(&world, folder.path());
+    let data = config.data_dir.clone();
+    let mint = async |name: &str| node_token(&world, folder.path().join(name)).await;
+    let shown = request();
+    let leave_request = || {
+        std::fs::write(data.join("join.key"), shown.key_pem.as_bytes()).unwrap();
+        std::fs::write(data.join("join.csr"), &shown.csr_pem).unwrap();
+    };
+    let first = mint("first.token").await;
+    leave_request();
+    assert_eq!(join::join(&config, &first).await.unwrap().id, 2);
+
+    // It was cut off before its request was gone.
+    leave_request();
+    let refused = rejoin::rejoin(&config, Some(&first)).await.unwrap_err();
+    assert!(!data.join("owner.json").exists(), "{refused:#}");
+    // That was cut off as well, in a release that left the request where it was.
+    leave_request();
+    let refused = format!("{:#}", rejoin::rejoin(&config, Some(&first)).await.unwrap_err());
+    assert!(refused.contains("the id 2 again"), "{refused}");
+    assert!(!data.join("owner.json").exists() && !data.join("join.key").exists());
+
+    let second = mint("second.token").await;
+    let done = rejoin::rejoin(&config, Some(&second)).await.unwrap();
+    assert_eq!((done.id, done.was), (3, Some(2)));
+    assert_eq!(rejoin::former(&data).unwrap(), [2].into());
+
+    // Cut off between its new id and its end: nobody is asked again.
+    let note = r#"{"was":2,"quarantine":"quarantine-1","former":[],"joined":3}"#;
+    std::fs::write(data.join("rejoin.json"), note).unwrap();
+    leave_request();
+    let done = rejoin::rejoin(&config, Some(&second)).await.unwrap();
+    assert_eq!((done.id, done.was, done.listed), (3, Some(2), vec![2]));
+    assert!(!data.join("join.key").exists() && !data.join("rejoin.json").exists());
+    assert!(data.join("owner.json").exists());
+}
+
+#[tokio::test]
+async fn a_token_opens_only_the_door_it_was_made_for() {
+    let world = TestNode::founded().await;
+    let wanted = v1::CreateJoinTokenRequest {
+        role: v1::Role::Admin as i32,
+        name: "second".into(),
+        ..Default::default()
+    };
+    let (token_id, token_secret) = token(&world, wanted).await;
+    let mut nobody = ClusterServiceClient::new(world.channel_as_nobody());
+    let refused = nobody.join_node(v1::JoinNodeRequest {
+        token_id,
+        token_secret,
+        csr_pem: request().csr_pem,
+        api_address: "127.0.0.1:1".into(),
+        peer_address: "127.0.0.1:2".into(),
+        version_min: 1,
+        version_max: 1,
+    });
+    assert_eq!(reason(&refused.await.unwrap_err()), "TOKEN_INVALID");
+}
+
+#[tokio::test]
+async fn every_certificate_is_written_down_with_its_serial() {
+    let world = TestNode::founded().await;
+    enrol(&world, v1::Role::Auditor, "minh", &[]).await;
+    let records = world.rooms.archive.records("fleet", 1, 100).unwrap();
+    let shown: Vec<_> = records
+        .iter()
+        .map(|r| reeve_domain::audit::decode(&r.canonical).unwrap())
+        .collect();
+    let issued = shown.iter().find(|s| s.action == "certificate.issue").unwrap();
+    assert_eq!(issued.resource, "principal/spiffe://hospital/person/minh");
+    assert!(
+        issued.reason.starts_with("serial ") && issued.reason.ends_with(" client"),
+        "{}",
+        issued.reason
+    );
+    assert!(
+        !issued.personal.is_empty(),
+        "the source address is sealed into the record"
+    );
+}

@@ -1,0 +1,11 @@
+//! Tests of the services other than the resolver.
+
+pub(super) mod agent_findings;
+pub(super) mod agent_records;
+pub(super) mod bench;
+pub(super) mod join;
+pub(super) mod membership;
+pub(super) mod rotation;
+pub(super) mod save_snapshot;
+pub(super) mod schema;
+pub(super) mod tenant_lifecycle;

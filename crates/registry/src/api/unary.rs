@@ -1,0 +1,45 @@
+//! Routes a unary call to a handler that a generated service cannot express.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::routing::post;
+use futures::future::BoxFuture;
+use prost::Message;
+use reeve_proto::Rpc;
+use reeve_proto::codec::Protobuf;
+use tonic::server::{Grpc, UnaryService};
+use tonic::{Request, Response, Status};
+
+/// What answers one call.
+#[tonic::async_trait]
+pub(super) trait UnaryHandler: Send + Sync + 'static {
+    const RPC: Rpc;
+    type Asked: Message + Default + 'static;
+    /// On the wire it is the call's response.
+    type Answer: Message + 'static;
+
+    async fn answer(self: Arc<Self>, request: Request<Self::Asked>)
+    -> Result<Response<Self::Answer>, Status>;
+}
+
+/// Serves it, before any generated service.
+pub(super) fn route<U: UnaryHandler>(router: Router, handler: Arc<U>, request_bytes: usize) -> Router {
+    let serve = move |request: axum::extract::Request| async move {
+        let mut grpc =
+            Grpc::new(Protobuf::default()).apply_max_message_size_config(Some(request_bytes), None);
+        grpc.unary(UnaryAdapter(handler), request).await
+    };
+    router.route(U::RPC.path(), post(serve))
+}
+
+struct UnaryAdapter<U>(Arc<U>);
+
+impl<U: UnaryHandler> UnaryService<U::Asked> for UnaryAdapter<U> {
+    type Response = U::Answer;
+    type Future = BoxFuture<'static, Result<Response<U::Answer>, Status>>;
+
+    fn call(&mut self, request: Request<U::Asked>) -> Self::Future {
+        self.0.clone().answer(request)
+    }
+}

@@ -1,0 +1,60 @@
+//! Fetches the ranges that this node's archive lacks from peers, after a snapshot install or a quarantine.
+
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::NodeContext;
+use crate::node::peer_rpc::fetch_changes;
+use reeve_consensus::NodeRole;
+
+/// A look without being told, for what a peer could not give the last time.
+const EVERY: Duration = Duration::from_secs(5);
+
+/// Fills gaps until told to stop.
+pub async fn run(rooms: NodeContext, stop: CancellationToken) {
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = rooms.archive.missing() => {}
+            () = tokio::time::sleep(EVERY) => {}
+        }
+        while !stop.is_cancelled() && fill_once(&rooms).await {}
+    }
+}
+
+/// Fetches a piece of the first gap from any peer; false when there is none, nobody had it, or it could not be kept.
+async fn fill_once(rooms: &NodeContext) -> bool {
+    let archive = rooms.archive.clone();
+    let Ok(Ok(Some((from, to)))) = tokio::task::spawn_blocking(move || archive.wanted()).await else {
+        return false;
+    };
+    let me = rooms.node_id.0;
+    let peers = rooms
+        .consensus
+        .status()
+        .nodes
+        .into_iter()
+        .filter(|n| n.id != me && n.role != NodeRole::Joining);
+    for peer in peers {
+        let changes = match fetch_changes(&rooms.consensus, peer.id, from).await {
+            Ok(changes) if !changes.is_empty() => changes,
+            Ok(_) => continue,
+            Err(error) => {
+                warn!(peer = peer.id, %error, "a peer could not fill a gap of the archive");
+                continue;
+            }
+        };
+        let count = changes.len();
+        for change in changes.into_iter().filter(|change| change.revision <= to) {
+            if let Err(error) = rooms.archive.write(change) {
+                warn!(%error, "the archive did not take a fetched change");
+                return false;
+            }
+        }
+        info!(peer = peer.id, count, "fetched what the archive lacked");
+        return true;
+    }
+    false
+}

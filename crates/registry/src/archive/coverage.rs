@@ -1,0 +1,98 @@
+//! Which revisions the archive holds and lacks, and the stored form of that metadata.
+
+use serde::{Deserialize, Serialize};
+
+use super::gaps::Gaps;
+
+/// Blocks, and one entry of the index for each record. Layout 1 had no blocks.
+pub(super) const SINGLES: u32 = 2;
+/// The index has pages, too.
+pub(super) const PAGES: u32 = 3;
+
+#[derive(Clone, Debug)]
+pub(super) struct Coverage {
+    /// How the trees are laid out.
+    pub layout: u32,
+    pub last: u64,
+    pub gaps: Gaps,
+    /// Revisions that never were: they are neither here nor missing.
+    pub leaps: Gaps,
+}
+
+/// The same as it is kept.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct StoredCoverage {
+    #[serde(default = "first")]
+    layout: u32,
+    last: u64,
+    gaps: Vec<(u64, u64)>,
+    #[serde(default)]
+    leaps: Vec<(u64, u64)>,
+}
+
+fn first() -> u32 {
+    1
+}
+
+impl Default for Coverage {
+    fn default() -> Coverage {
+        Coverage {
+            layout: SINGLES,
+            last: 0,
+            gaps: Gaps::default(),
+            leaps: Gaps::default(),
+        }
+    }
+}
+
+impl From<StoredCoverage> for Coverage {
+    fn from(meta: StoredCoverage) -> Coverage {
+        Coverage {
+            layout: meta.layout,
+            last: meta.last,
+            gaps: Gaps::from_pairs(meta.gaps),
+            leaps: Gaps::from_pairs(meta.leaps),
+        }
+    }
+}
+
+impl Coverage {
+    pub(super) fn to_meta(&self) -> StoredCoverage {
+        StoredCoverage {
+            layout: self.layout,
+            last: self.last,
+            gaps: self.gaps.to_pairs(),
+            leaps: self.leaps.to_pairs(),
+        }
+    }
+
+    /// A revision has come; whether it was not here before.
+    pub(super) fn take(&mut self, revision: u64) -> bool {
+        if revision <= self.last && !self.gaps.holds(revision) {
+            return false;
+        }
+        if revision > self.last {
+            self.miss(self.last + 1, revision - 1);
+            self.last = revision;
+        }
+        self.gaps.fill(revision);
+        true
+    }
+
+    pub(super) fn miss(&mut self, from: u64, to: u64) {
+        self.gaps.add(from, to);
+        self.leave_out_leaps();
+    }
+
+    pub(super) fn leave_out_leaps(&mut self) {
+        for (from, to) in self.leaps.to_pairs() {
+            self.gaps.remove(from, to);
+        }
+    }
+
+    /// The first revision from one on that ever was.
+    pub(super) fn real(&self, revision: u64) -> u64 {
+        self.leaps.end_of(revision).map_or(revision, |to| to + 1)
+    }
+}

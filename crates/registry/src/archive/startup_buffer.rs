@@ -1,0 +1,43 @@
+//! Buffers the writes that arrive before the store is open.
+
+use std::sync::mpsc::{Receiver, TryRecvError};
+use std::thread;
+
+use super::ArchiveError;
+use super::worker::{Job, LINGER};
+
+/// Changes that wait for the store to be opened; beyond them the queue fills, and then applying waits.
+pub(super) const EARLY_MAX: usize = if cfg!(test) { 10_000 } else { 200_000 };
+
+/// What came before the store was open.
+#[derive(Default)]
+pub(super) struct StartupBuffer {
+    pub(super) jobs: Vec<Job>,
+    pub(super) changes: usize,
+}
+
+impl StartupBuffer {
+    fn is_full(&self) -> bool {
+        self.changes >= EARLY_MAX
+    }
+
+    /// Whether somebody cannot go on before the store is open.
+    pub(super) fn keeps_waiting(&self) -> bool {
+        self.is_full() || matches!(self.jobs.last(), Some(Job::Flush(_)))
+    }
+
+    /// Takes the next job, or waits a moment.
+    pub(super) fn take(&mut self, inbox: &Receiver<Job>) -> Result<(), ArchiveError> {
+        match (!self.is_full()).then(|| inbox.try_recv()) {
+            Some(Ok(job)) => {
+                if let Job::Write(changes) = &job {
+                    self.changes += changes.len();
+                }
+                self.jobs.push(job);
+            }
+            Some(Err(TryRecvError::Disconnected)) => return Err(ArchiveError::Stopped),
+            Some(Err(TryRecvError::Empty)) | None => thread::park_timeout(LINGER),
+        }
+        Ok(())
+    }
+}

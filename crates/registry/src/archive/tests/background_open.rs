@@ -1,0 +1,130 @@
+//! A large archive opens while its node is already serving.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use reeve_domain::Revision;
+
+use super::{ChangeGenerator, ChecksumCipher, close, follow, open, write};
+use crate::archive::startup_buffer::EARLY_MAX;
+use crate::archive::{Archive, ArchiveError, Cipher, QUEUE_MAX, SMALL_BYTES_MAX};
+
+fn open_behind(dir: &Path, cipher: Arc<dyn Cipher>) -> Archive {
+    Archive::open_behind(dir.join("archive"), cipher, |error| panic!("{error}")).unwrap()
+}
+
+/// Opens nothing before it is let.
+struct BlockingCipher(std::sync::OnceLock<()>);
+
+impl Cipher for BlockingCipher {
+    fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+        ChecksumCipher.seal(place, plain)
+    }
+
+    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
+        self.0.wait();
+        ChecksumCipher.open(place, sealed)
+    }
+}
+
+#[test]
+fn one_that_is_being_opened_takes_changes_keeps_no_reader_waiting_and_is_not_whole() {
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
+    let mut changes = fleet.changes(5);
+    let archive = open(dir.path());
+    write(&archive, &changes);
+    archive.flush_durable().unwrap();
+    close(archive);
+
+    let slow = Arc::new(BlockingCipher(Default::default()));
+    let archive = open_behind(dir.path(), slow.clone());
+    assert!(!archive.seems_whole() && !archive.is_whole());
+    // More than the queue holds.
+    changes.extend(fleet.changes(QUEUE_MAX + 5));
+    write(&archive, &changes[3..]);
+    follow(&archive, &fleet);
+    assert!(matches!(
+        archive.records("fleet", 1, 10),
+        Err(ArchiveError::Opening)
+    ));
+    assert!(archive.changes(Revision(1), 10).unwrap_err().passes());
+
+    slow.0.set(()).unwrap();
+    futures::executor::block_on(archive.opened());
+    assert_eq!(archive.changes(Revision(1), 20).unwrap(), changes[..20]);
+    let last = &changes[changes.len() - 1..];
+    assert_eq!(archive.changes(last[0].revision, 20).unwrap(), last);
+    assert!(archive.is_whole());
+}
+
+#[test]
+fn a_large_one_that_cannot_be_opened_says_so_later_and_nothing_of_it_is_durable() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("archive");
+    // Somebody else has it.
+    let _other = open(dir.path());
+    assert!(Archive::open_soon(folder.clone(), Arc::new(ChecksumCipher), drop).is_err());
+
+    let file = std::fs::File::options().write(true).open(folder.join("sled/db"));
+    file.unwrap().set_len(SMALL_BYTES_MAX + 1).unwrap();
+    let (failed, has_failed) = std::sync::mpsc::channel();
+    let archive = Archive::open_soon(folder, Arc::new(ChecksumCipher), move |error| {
+        failed.send(error).unwrap()
+    })
+    .unwrap();
+    follow(&archive, &ChangeGenerator::default());
+    assert!(matches!(has_failed.recv().unwrap(), ArchiveError::Store(_)));
+    assert!(matches!(archive.flush_durable(), Err(ArchiveError::Stopped)));
+}
+
+/// A snapshot may be due while the log is replayed, before any State is followed.
+#[test]
+fn who_needs_it_durable_has_it_opened_at_once() {
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
+    let changes = fleet.changes(700);
+    let archive = open_behind(dir.path(), Arc::new(ChecksumCipher));
+    write(&archive, &changes);
+    archive.flush_durable().unwrap();
+    close(archive);
+    assert_eq!(open(dir.path()).changes(Revision(1), 1_000).unwrap(), changes);
+}
+
+/// Else a log that is longer than all that may wait would never be replayed to its end.
+#[test]
+fn more_changes_than_may_wait_have_it_opened_and_none_is_lost() {
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
+    let changes = fleet.changes(EARLY_MAX + QUEUE_MAX + 5);
+    let archive = open_behind(dir.path(), Arc::new(ChecksumCipher));
+    write(&archive, &changes);
+    futures::executor::block_on(archive.opened());
+    follow(&archive, &fleet);
+    for part in changes.chunks(1_000) {
+        assert_eq!(archive.changes(part[0].revision, 1_000).unwrap(), part);
+    }
+}
+
+#[test]
+fn what_waited_when_its_node_stopped_is_taken_from_the_log_again_and_leaves_no_gap() {
+    let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
+    let changes = fleet.changes(20);
+    let archive = open(dir.path());
+    write(&archive, &changes[..5]);
+    archive.flush_durable().unwrap();
+    close(archive);
+
+    let archive = open_behind(dir.path(), Arc::new(ChecksumCipher));
+    write(&archive, &changes[5..]);
+    let Archive { shared, jobs } = archive;
+    drop(jobs);
+    while Arc::strong_count(&shared) > 1 {
+        std::thread::yield_now();
+    }
+    assert!(!shared.opened.is_cancelled(), "it was opened for nobody");
+
+    let archive = open(dir.path());
+    assert_eq!(archive.changes(Revision(1), 20).unwrap(), changes[..5]);
+    write(&archive, &changes[3..]);
+    follow(&archive, &fleet);
+    assert_eq!(archive.changes(Revision(1), 20).unwrap(), changes);
+    assert!(archive.seems_whole());
+}

@@ -1,0 +1,71 @@
+//! The durable watermark: the revision up to which everything has been flushed to disk.
+//!
+//! It is kept outside the store, so that a store that lost its tail is detected.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use reeve_storage::files::AtomicWrite;
+
+const NAME: &str = "durable";
+
+/// Where the mark lies.
+fn path(dir: &Path) -> PathBuf {
+    let own = dir.join(NAME);
+    if own.is_dir() { own.join("revision") } else { own }
+}
+
+/// Moves the mark into a folder of its own name. A program that knows no block file would take every extent for damage and
+/// set the archive aside, also one of another layout; at a mark that it cannot read it stops, and touches nothing.
+pub(super) fn shut_out_earlier_programs(dir: &Path) -> io::Result<()> {
+    let own = dir.join(NAME);
+    if !own.is_dir() {
+        // A crash in between leaves no mark, which promises nothing.
+        let mark = read(dir)?.unwrap_or_default();
+        if own.exists() {
+            fs::remove_file(&own)?;
+        }
+        fs::create_dir(&own)?;
+        write(dir, mark)?;
+    }
+    File::open(dir)?.sync_all()
+}
+
+/// Reads the mark; none was set in a new archive. What was changed afterwards is told, and not believed.
+pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
+    let path = path(dir);
+    let bytes = match fs::read(&path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Ok(0)),
+        Err(error) => return Err(error),
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let read = text
+        .trim_end_matches('\n')
+        .split_once(' ')
+        .and_then(|(revision, sum)| {
+            let is_whole = sum == sum_of(revision);
+            is_whole.then(|| revision.parse().ok()).flatten()
+        });
+    Ok(read.ok_or_else(|| {
+        format!(
+            "{} is damaged: its {} bytes have another sum",
+            path.display(),
+            bytes.len()
+        )
+    }))
+}
+
+/// Sets the mark; it is on the disk when this returns.
+pub(super) fn write(dir: &Path, revision: u64) -> io::Result<()> {
+    let path = path(dir);
+    let revision = revision.to_string();
+    AtomicWrite::new(&path)
+        .mode(0o666)
+        .write(format!("{revision} {}\n", sum_of(&revision)).as_bytes())
+}
+
+fn sum_of(revision: &str) -> String {
+    format!("{:08x}", crc32c::crc32c(revision.as_bytes()))
+}

@@ -1,0 +1,152 @@
+//! Finds, verifies and downloads the backup that a URL names, or the newest below it, without a node.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::Path as File;
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+use object_store::ObjectStoreExt;
+use object_store::path::Path;
+use reeve_storage::store::{Location, Reason, S3Settings, Store, StoreError};
+
+use super::names::{earlier_of_any, mark_of_any};
+use super::{BackupStoreError, CompletionMarker, Slot, read, read_mark};
+use crate::backup::{BackupError, VerifyReport};
+use crate::keys::KeyProvider;
+
+/// Objects that are looked at below a URL.
+const OBJECTS_MAX: usize = 100_000;
+
+/// A backup in a folder or a bucket.
+pub struct StoredBackup {
+    store: Store,
+    path: Path,
+    mark: Option<CompletionMarker>,
+}
+
+impl StoredBackup {
+    pub async fn find(url: &str, s3: &S3Settings) -> Result<StoredBackup, BackupStoreError> {
+        let wrong = |why| StoreError::new(Reason::Settings, why);
+        s3.validate()
+            .map_err(|(field, why)| wrong(format!("{field}: {why}")))?;
+        let location = Location::parse(url).map_err(wrong)?;
+        match location.split() {
+            Some((parent, name)) if name.ends_with(".snapshot") || name.ends_with(".kept") => {
+                StoredBackup::named(Store::open(&parent, s3)?, &name).await
+            }
+            _ => {
+                let store = Store::open(&location, s3)?;
+                let name = newest(&store, url).await?;
+                StoredBackup::named(store, &name).await
+            }
+        }
+    }
+
+    async fn named(store: Store, name: &str) -> Result<StoredBackup, BackupStoreError> {
+        let path = store.path(name);
+        if !name.ends_with(".kept") {
+            let mark = None;
+            return Ok(StoredBackup { store, path, mark });
+        }
+        let missing = || StoreError::new(Reason::Missing, format!("{path} is not there"));
+        let mark = read_mark(store.objects(), &path).await?.ok_or_else(missing)?;
+        if mark.file.contains('/') || !mark.file.ends_with(".snapshot") {
+            let what = format!("{path} names {:?}, which is no snapshot beside it", mark.file);
+            return Err(StoreError::new(Reason::Damaged, what).into());
+        }
+        Ok(StoredBackup {
+            path: store.path(&mark.file),
+            store,
+            mark: Some(mark),
+        })
+    }
+
+    /// Its name in the store.
+    pub fn name(&self) -> &str {
+        self.path.filename().unwrap_or_default()
+    }
+
+    /// What its mark says its sum is.
+    pub fn sum(&self) -> Option<&str> {
+        self.mark.as_ref().map(|mark| mark.sha256.as_str())
+    }
+
+    /// Reads it whole, as it comes; nothing reaches a disk.
+    pub async fn verify(&self, root: Option<Arc<dyn KeyProvider>>) -> Result<VerifyReport, BackupStoreError> {
+        let report = read(self.store.objects(), &self.path, root).await?;
+        is_meant(self.sum(), &report)?;
+        Ok(report)
+    }
+
+    /// Copies it, sealed as it is, into a file that is not there yet.
+    pub async fn fetch(&self, to: &File) -> Result<(), BackupStoreError> {
+        let wrong = |error: std::io::Error| BackupError::file(to, error);
+        let mut file = std::fs::File::create_new(to).map_err(wrong)?;
+        let mut stream = self.store.objects().get(&self.path).await?.into_stream();
+        while let Some(piece) = stream.try_next().await? {
+            file.write_all(&piece).map_err(wrong)?;
+        }
+        file.sync_all().map_err(wrong)?;
+        Ok(())
+    }
+}
+
+/// Holds what was read to what its mark says.
+pub fn is_meant(sum: Option<&str>, report: &VerifyReport) -> Result<(), BackupError> {
+    match sum {
+        Some(sum) if sum != report.sum => Err(BackupError::Odd(format!(
+            "its mark says that its sum is {sum}, and it is {}",
+            report.sum
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The newest that counts, when all below a URL are of one cluster.
+async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
+    let mut clusters: BTreeMap<String, (Slot, String)> = BTreeMap::new();
+    let mut all = store.objects().list(store.prefix());
+    let mut count = 0;
+    while let Some(object) = all.try_next().await? {
+        count += 1;
+        if count > OBJECTS_MAX {
+            let what = format!("more than {OBJECTS_MAX} objects lie below {url}; name the file itself");
+            return Err(StoreError::new(Reason::Settings, what).into());
+        }
+        let Some(name) = store.name_of(&object.location) else {
+            continue;
+        };
+        let Some((cluster, slot)) = mark_of_any(&name).or_else(|| earlier_of_any(&name)) else {
+            continue;
+        };
+        // Programs of before wrote the beginning of the cluster's id.
+        let same = clusters
+            .keys()
+            .find(|known| known.starts_with(&cluster) || cluster.starts_with(*known))
+            .cloned();
+        let entry = clusters
+            .entry(same.unwrap_or(cluster))
+            .or_insert((slot, name.clone()));
+        if slot >= entry.0 {
+            *entry = (slot, name);
+        }
+    }
+    let mut newest: Vec<_> = clusters.into_values().collect();
+    match (newest.pop(), newest.len()) {
+        (Some((_, name)), 0) => Ok(name),
+        (None, _) => {
+            let what = format!("no backup that counts lies below {url}");
+            Err(StoreError::new(Reason::Missing, what).into())
+        }
+        (Some(last), _) => {
+            newest.push(last);
+            let names: Vec<_> = newest.into_iter().map(|(_, name)| name).collect();
+            let what = format!(
+                "backups of several clusters lie below {url}; name one: {}",
+                names.join(", ")
+            );
+            Err(StoreError::new(Reason::Settings, what).into())
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! Gets a new node's first certificate from any member with a join token, over TLS that the token pins.
+//!
+//! A node that comes back as a new one shows the certificate that it had instead.
+//!
+//! Key and request are on disk before they are shown, so that a lost answer is fetched by asking again.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
+use reeve_pki::{
+    Connector, Credentials, ExpectedNode, JoinToken, KeyRequest, Tuning, ca, channel, connector, pinned,
+};
+use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use reeve_proto::v1::read_level::Level;
+use reeve_proto::v1::{GetClusterRequest, JoinNodeRequest, ReadLevel};
+use reeve_storage::files;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateSigningRequestDer, PrivatePkcs8KeyDer};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+use zeroize::Zeroizing;
+
+use crate::config::Config;
+use reeve_consensus::Consensus;
+use reeve_consensus::release;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Key and request, in the data folder until the answer is there.
+pub const REQUEST: [&str; 2] = ["join.key", "join.csr"];
+
+/// Who this node is from now on.
+pub struct JoinOutcome {
+    pub id: u64,
+    /// The nodes that were on the roll then.
+    pub roll: Vec<u64>,
+}
+
+/// Holds to it what can be held before anybody is asked.
+pub fn check(config: &Config, token_file: &Path) -> anyhow::Result<()> {
+    read_token(config, token_file).map(drop)
+}
+
+fn read_token(config: &Config, token_file: &Path) -> anyhow::Result<JoinToken> {
+    let text = std::fs::read_to_string(token_file)
+        .with_context(|| format!("cannot read the join token in {}", token_file.display()))?;
+    let token = JoinToken::parse(Zeroizing::new(text).trim())
+        .context("the join token cannot be read; copy it whole")?;
+    check_seeds(config)?;
+    Ok(token)
+}
+
+/// Somebody must be there to be asked.
+pub fn check_seeds(config: &Config) -> anyhow::Result<()> {
+    if config.seeds.api.is_empty() {
+        bail!(
+            "seeds.api: must name at least one node to ask, as host:port; \
+             in the configuration, or with --set 'seeds.api=[\"HOST:PORT\"]'"
+        );
+    }
+    Ok(())
+}
+
+/// A quorum must be there without this node, still know it, and take its word.
+pub async fn check_quorum(config: &Config, former: &Credentials) -> anyhow::Result<()> {
+    let asked = GetClusterRequest {
+        read: Some(ReadLevel {
+            level: Some(Level::Linearizable(Default::default())),
+        }),
+        ..Default::default()
+    };
+    let dial = connector(former, ExpectedNode::AnyNode)?;
+    ask(config, &dial, async |mut seed| seed.get_cluster(asked).await).await?;
+    Ok(())
+}
+
+/// Joins, and says under which id.
+pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<JoinOutcome> {
+    join_if(config, token_file, None, |_| Ok(())).await
+}
+
+/// The same, unless the id that came back is none to take. Nothing of it is on the disk before that is decided. A node
+/// that shows its former identity needs no token but its own, and gives that id up.
+pub async fn join_if(
+    config: &Config,
+    token_file: &Path,
+    former: Option<&Credentials>,
+    accept: impl FnOnce(u64) -> anyhow::Result<()>,
+) -> anyhow::Result<JoinOutcome> {
+    if let Some(id) = known_id(&config.data_dir)? {
+        bail!("this node has joined already, as node {id}");
+    }
+    let token = read_token(config, token_file)?;
+    let request = request(&config.data_dir)?;
+    let order = JoinNodeRequest {
+        token_id: token.id().to_owned(),
+        token_secret: token.secret_text().to_string(),
+        csr_pem: request.csr_pem.clone(),
+        api_address: config.api_address(),
+        peer_address: config.peer_address(),
+        version_min: release::known().min,
+        version_max: release::known().max,
+    };
+    let dial = match former {
+        Some(former) => connector(former, ExpectedNode::AnyNode)?,
+        None => pinned(token.pin())?,
+    };
+    let answer = ask(config, &dial, async |mut seed| {
+        seed.join_node(order.clone()).await
+    })
+    .await?;
+    if answer.cluster != config.cluster {
+        bail!(
+            "cluster: the token is of cluster {}, the configuration says {}",
+            answer.cluster,
+            config.cluster
+        );
+    }
+    let root = root_of(&answer.certificate_chain_pem)?;
+    let credentials = Credentials::from_pem(&answer.certificate_chain_pem, &request.key_pem, &root)
+        .context("the certificate that came back does not fit")?;
+    let pin = reeve_pki::token::pin_of(&root)?;
+    if pin != token.pin() {
+        bail!("the certificate does not lead to the root that the token names");
+    }
+    accept(answer.node_id)?;
+    Consensus::make_folder(&config.data_dir, &config.cluster, answer.node_id)?;
+    files::write(&config.identity.ca, root.as_bytes())?;
+    files::write(&config.identity.key, request.key_pem.as_bytes())?;
+    files::write(&config.identity.cert, answer.certificate_chain_pem.as_bytes())?;
+    files::write(&id_path(&config.data_dir), answer.node_id.to_string().as_bytes())?;
+    wipe_request(&config.data_dir)?;
+    let spiffe = credentials.spiffe();
+    tracing::info!(%spiffe, "joined");
+    // One that is off the roll is shown without its address until the group has let it go.
+    let listed = answer.nodes.iter().filter(|node| !node.api_address.is_empty());
+    Ok(JoinOutcome {
+        id: answer.node_id,
+        roll: listed.map(|node| node.id).collect(),
+    })
+}
+
+/// Takes key and request away, should they be there: nobody is to be shown them again.
+pub fn wipe_request(data_dir: &Path) -> anyhow::Result<()> {
+    for left_over in request_paths(data_dir) {
+        if left_over.exists() {
+            files::wipe(&left_over)?;
+        }
+    }
+    Ok(())
+}
+
+/// The id that joining gave.
+pub fn known_id(data_dir: &Path) -> anyhow::Result<Option<u64>> {
+    let path = id_path(data_dir);
+    if !path.exists() {
+        return Ok(None);
+    }
+    let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = String::from_utf8_lossy(&bytes);
+    text.trim()
+        .parse()
+        .map(Some)
+        .with_context(|| format!("{} holds no node id, but {text:?}", path.display()))
+}
+
+pub(crate) fn id_path(data_dir: &Path) -> PathBuf {
+    data_dir.join("node_id")
+}
+
+fn request_paths(data_dir: &Path) -> [PathBuf; 2] {
+    REQUEST.map(|name| data_dir.join(name))
+}
+
+fn request(data_dir: &Path) -> anyhow::Result<KeyRequest> {
+    let [key, csr] = request_paths(data_dir);
+    if key.exists() && csr.exists() {
+        return shown(&key, &csr);
+    }
+    let made = KeyRequest::generate()?;
+    files::write(&key, made.key_pem.as_bytes())?;
+    files::write(&csr, made.csr_pem.as_bytes())?;
+    Ok(made)
+}
+
+/// What an earlier try left. A request that is not of this key would cost a token and an id, and bring nothing.
+fn shown(key: &Path, csr: &Path) -> anyhow::Result<KeyRequest> {
+    let damaged = |path: &Path| {
+        format!(
+            "{} is damaged; remove it, and run the same command again with another token",
+            path.display()
+        )
+    };
+    let csr_pem = std::fs::read_to_string(csr).with_context(|| damaged(csr))?;
+    ca::check_request(&csr_pem).with_context(|| damaged(csr))?;
+    let key_pem = std::fs::read_to_string(key).map(Zeroizing::new);
+    let key_pem = key_pem.with_context(|| damaged(key))?;
+    if !is_of(&csr_pem, &key_pem).with_context(|| damaged(key))? {
+        bail!("{}: {} is of another key", damaged(key), csr.display());
+    }
+    Ok(KeyRequest { key_pem, csr_pem })
+}
+
+/// Whether a request is of this key. It is signed by the one whose public half stands in it.
+fn is_of(csr_pem: &str, key_pem: &str) -> anyhow::Result<bool> {
+    let request = CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes())?;
+    let key = PrivatePkcs8KeyDer::from_pem_slice(key_pem.as_bytes())?;
+    let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, key.secret_pkcs8_der())?;
+    let public: &[u8] = key.public_key().as_ref();
+    Ok(request.windows(public.len()).any(|part| part == public))
+}
+
+/// Asks each seed in turn until one answers; a clear no ends it.
+async fn ask<T>(
+    config: &Config,
+    dial: &Connector,
+    call: impl AsyncFn(ClusterServiceClient<Channel>) -> Result<Response<T>, Status>,
+) -> anyhow::Result<T> {
+    let mut last = None;
+    for seed in &config.seeds.api {
+        let client = ClusterServiceClient::new(channel(seed, dial.clone(), &Tuning::default())?);
+        match tokio::time::timeout(PATIENCE, call(client)).await {
+            Ok(Ok(answer)) => return Ok(answer.into_inner()),
+            Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
+                last = Some(format!("{seed}: {}", status.message()));
+            }
+            Ok(Err(status)) => bail!("{}", status.message()),
+            Err(_) => last = Some(format!("{seed}: no answer within {} s", PATIENCE.as_secs())),
+        }
+    }
+    bail!("no seed answered; {}", last.unwrap_or_default())
+}
+
+/// The last certificate of a chain.
+fn root_of(chain_pem: &str) -> anyhow::Result<String> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    let at = chain_pem.rfind(BEGIN).context("no certificate came back")?;
+    Ok(chain_pem[at..].to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use reeve_pki::{Issuer, SpiffeId, Usage};
+
+    use super::*;
+
+    #[test]
+    fn each_bit_of_what_was_shown_is_harmless_or_missed_by_name() {
+        let now = SystemTime::now();
+        let root = ca::root("hospital", now).unwrap();
+        let issuing = ca::issuing(&root, "hospital", now).unwrap();
+        let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem).unwrap();
+        let id = SpiffeId::parse("spiffe://hospital/node/4").unwrap();
+        // Whether the certificate that comes back can be used.
+        let is_good = |asked: &KeyRequest| {
+            let issued = issuer.issue(&asked.csr_pem, &id, &Usage::Client, ca::NODE_TTL, now);
+            Credentials::from_pem(&issued.unwrap().chain_pem, &asked.key_pem, &root.cert_pem).is_ok()
+        };
+        let folder = tempfile::tempdir().unwrap();
+        let made = request(folder.path()).unwrap();
+        assert!(is_good(&made));
+        assert_eq!(request(folder.path()).unwrap().csr_pem, made.csr_pem);
+        for (file, name) in request_paths(folder.path()).iter().zip(REQUEST) {
+            let whole = std::fs::read(file).unwrap();
+            for (at, bit) in (0..whole.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+                let mut odd = whole.clone();
+                odd[at] ^= 1 << bit;
+                std::fs::write(file, odd).unwrap();
+                match request(folder.path()) {
+                    Ok(asked) => assert!(is_good(&asked), "{name} byte {at} bit {bit}: it was believed"),
+                    Err(error) => assert!(
+                        format!("{error:#}").contains(name),
+                        "{name} byte {at} bit {bit}: {error:#}"
+                    ),
+                }
+            }
+            std::fs::write(file, whole).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_request_of_another_key_is_not_shown() {
+        let folder = tempfile::tempdir().unwrap();
+        request(folder.path()).unwrap();
+        let [key, csr] = request_paths(folder.path());
+        std::fs::write(&key, KeyRequest::generate().unwrap().key_pem.as_bytes()).unwrap();
+        let refused = format!("{:#}", request(folder.path()).unwrap_err());
+        assert!(
+            refused.contains("join.key is damaged") && refused.contains("another token"),
+            "{refused}"
+        );
+        // As it says.
+        std::fs::remove_file(key).unwrap();
+        let before = std::fs::read_to_string(&csr).unwrap();
+        assert_ne!(request(folder.path()).unwrap().csr_pem, before);
+    }
+}

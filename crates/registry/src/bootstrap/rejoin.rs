@@ -1,0 +1,495 @@
+//! Quarantines the data of a node that can no longer trust it, and joins again under a new node id.
+//!
+//! ```text
+//! lock ─► note (rejoin.json) ─► everything into quarantine-<time> ─► ask ─► the new id into the note ─► joined
+//!                                                                                 └─ the old id counts as a former one
+//! ```
+//! The old id is never used again: what it voted and promised is what cannot be believed any more. Its certificate can:
+//! the others let the new node in by it, and then take the old id off the roll. Each step can be cut off anywhere, and the
+//! same command goes on from there.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use anyhow::{Context, bail};
+use reeve_pki::{Credentials, JoinToken, Kind, token};
+use reeve_storage::files;
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+use zeroize::Zeroizing;
+
+use super::join;
+use crate::authority::renew;
+use crate::config::Config;
+use reeve_consensus::Consensus;
+
+/// What was begun and has not ended.
+const NOTE: &str = "rejoin.json";
+/// Which ids this node had before.
+pub const FORMER: &str = "former_ids.json";
+const QUARANTINE: &str = "quarantine-";
+/// It holds room and nothing else.
+const BALLAST: &str = "ballast";
+/// Certificate and key of the old id, in the quarantine.
+const IDENTITY: [&str; 2] = ["identity.crt", "identity.key"];
+/// The token that this node draws for itself when it is given none.
+const TOKEN: &str = "rejoin.token";
+const MAKE_TOKEN: &str =
+    "make a token with `reeve cluster join-token --role node`, and run `rejoin` with --token-file";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RejoinProgress {
+    was: Option<u64>,
+    quarantine: String,
+    former: BTreeSet<u64>,
+    /// The new id, once it is known. Only an id that stands here was given to this rejoin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    joined: Option<u64>,
+    /// Over all of it: whoever is told to remove the old id must be told the right one. Programs of before wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    crc32c: Option<u32>,
+}
+
+impl RejoinProgress {
+    fn sum(&self) -> u32 {
+        let said = format!(
+            "{:?}/{}/{:?}/{:?}",
+            self.was, self.quarantine, self.former, self.joined
+        );
+        crc32c::crc32c(said.as_bytes())
+    }
+
+    fn write(&self, data_dir: &Path) -> anyhow::Result<()> {
+        let crc32c = Some(self.sum());
+        let whole = RejoinProgress {
+            crc32c,
+            ..self.clone()
+        };
+        Ok(files::write(&data_dir.join(NOTE), &serde_json::to_vec(&whole)?)?)
+    }
+
+    /// Takes a new id. A token that was spent on a request is answered as it was the first time, so an old request
+    /// would bring the old id back.
+    fn accept(&self, data_dir: &Path, id: u64) -> anyhow::Result<()> {
+        if self.was == Some(id) || self.former.contains(&id) {
+            join::wipe_request(data_dir)?;
+            bail!(
+                "the token gives this node the id {id} again, which it had before: that token is spent; make another \
+                 one with `reeve cluster join-token --role node`, and run `rejoin` again with it"
+            );
+        }
+        let joined = Some(id);
+        RejoinProgress {
+            joined,
+            ..self.clone()
+        }
+        .write(data_dir)
+    }
+}
+
+/// What came of it.
+#[derive(Debug)]
+pub struct RejoinOutcome {
+    pub id: u64,
+    /// Which node it was, if that can still be read.
+    pub was: Option<u64>,
+    /// Its earlier ids that may still be on the roll: that one, and one that a try was given which was cut off.
+    pub listed: Vec<u64>,
+    pub quarantine: PathBuf,
+}
+
+/// Sets everything aside and joins as a new node: with a token, or else by the certificate that this node had.
+pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Result<RejoinOutcome> {
+    let data_dir = &config.data_dir;
+    if !data_dir.is_dir() {
+        bail!(
+            "data_dir: {} is not there; a node without any data comes in by `join`",
+            data_dir.display()
+        );
+    }
+    let _alone = Consensus::lock_folder(data_dir).context("data_dir")?;
+    let begun = read_note(data_dir)?;
+    // Whatever can be wrong with what was given is told before anything is moved.
+    check_keys_apart(config)?;
+    if begun.is_none() {
+        renew::finish(&config.identity)
+            .context("identity: a renewal that was cut short cannot be finished")?;
+    }
+    let former = match token_file {
+        Some(file) => {
+            join::check(config, file)?;
+            None
+        }
+        None => Some(former_identity(config, begun.as_ref())?),
+    };
+    // Without a quorum this folder may be what the cluster is recovered from. Whoever has a token has just seen one.
+    if let (None, Some(former)) = (&begun, &former) {
+        join::check_quorum(config, former).await.with_context(|| {
+            format!(
+                "no quorum takes the old certificate, and nothing was moved; bring the other nodes back if they are \
+                 away, or else {MAKE_TOKEN}"
+            )
+        })?;
+    }
+    let (note, is_new) = match begun {
+        Some(note) => (note, false),
+        None => (begin(config)?, true),
+    };
+    let aside = data_dir.join(&note.quarantine);
+    let joined = match join::known_id(data_dir) {
+        // It had joined already, and was cut off then.
+        Ok(Some(id)) if note.joined == Some(id) => {
+            join::wipe_request(data_dir)?;
+            // Nobody is asked again, so the old id counts as listed.
+            let roll = note.was.into_iter().collect();
+            join::JoinOutcome { id, roll }
+        }
+        _ => {
+            set_aside(data_dir, &aside, is_new)?;
+            let token_file = match token_file {
+                Some(file) => file.to_owned(),
+                None => own_token(config)?,
+            };
+            let accept = |id| note.accept(data_dir, id);
+            let joined = join::join_if(config, &token_file, former.as_ref(), accept).await;
+            match former {
+                Some(_) => joined.with_context(|| {
+                    format!("the old certificate did not let this node in; try again, or {MAKE_TOKEN}")
+                })?,
+                None => joined?,
+            }
+        }
+    };
+    let former: BTreeSet<u64> = note.former.iter().copied().chain(note.was).collect();
+    files::write(&data_dir.join(FORMER), &serde_json::to_vec(&former)?)?;
+    fs::remove_file(data_dir.join(NOTE))?;
+    File::open(data_dir)?.sync_all()?;
+    for spent in [data_dir.join(TOKEN), aside.join(IDENTITY[1])] {
+        if spent.exists()
+            && let Err(error) = files::wipe(&spent)
+        {
+            warn!(%error, path = %spent.display(), "it is of no use any more, and left over; remove it");
+        }
+    }
+    let earlier = note.was.into_iter().chain(note.joined);
+    let is_listed = |id: &u64| *id != joined.id && joined.roll.contains(id);
+    Ok(RejoinOutcome {
+        id: joined.id,
+        was: note.was,
+        listed: earlier.filter(is_listed).collect(),
+        quarantine: aside,
+    })
+}
+
+/// The ids that this node had before: its configuration may still say one of them.
+pub fn former(data_dir: &Path) -> anyhow::Result<BTreeSet<u64>> {
+    let path = data_dir.join(FORMER);
+    match path.exists() {
+        true => serde_json::from_slice(&fs::read(&path)?)
+            .with_context(|| format!("{} is damaged", path.display())),
+        false => Ok(BTreeSet::new()),
+    }
+}
+
+/// Refuses to run a node that is only half of one.
+pub fn check(data_dir: &Path) -> anyhow::Result<()> {
+    if data_dir.join(NOTE).exists() {
+        bail!(
+            "data_dir: a rejoin was cut off ({}); run the same `rejoin` again",
+            data_dir.join(NOTE).display()
+        );
+    }
+    Ok(())
+}
+
+/// All that is in the data folder is set aside, to be deleted one day.
+fn check_keys_apart(config: &Config) -> anyhow::Result<()> {
+    let identity = &config.identity;
+    let needed = [&identity.cert, &identity.key, &identity.ca, &config.keys.path];
+    if let Some(inside) = needed.iter().find(|file| file.starts_with(&config.data_dir)) {
+        bail!(
+            "{} lies in data_dir, all of which is set aside; move it elsewhere first, and say so in the configuration",
+            inside.display()
+        );
+    }
+    Ok(())
+}
+
+fn read_note(data_dir: &Path) -> anyhow::Result<Option<RejoinProgress>> {
+    let path = data_dir.join(NOTE);
+    if !path.exists() {
+        return Ok(None);
+    }
+    let told = || format!("{} is damaged; remove it and run `rejoin` again", path.display());
+    let note: RejoinProgress = serde_json::from_slice(&fs::read(&path)?).with_context(told)?;
+    if note.crc32c.is_some_and(|sum| sum != note.sum()) {
+        bail!(told());
+    }
+    Ok(Some(note))
+}
+
+/// What this node was known by. Since a rejoin began it is in the quarantine.
+fn former_identity(config: &Config, begun: Option<&RejoinProgress>) -> anyhow::Result<Credentials> {
+    join::check_seeds(config)?;
+    let files = &config.identity;
+    let [cert, key] = match begun {
+        Some(note) => IDENTITY.map(|name| config.data_dir.join(&note.quarantine).join(name)),
+        None => [files.cert.clone(), files.key.clone()],
+    };
+    let former = Credentials::from_files(&cert, &key, &files.ca)
+        .with_context(|| format!("the old certificate cannot be used; {MAKE_TOKEN}"))?;
+    if former.not_after() <= SystemTime::now() {
+        bail!("the old certificate has ended; {MAKE_TOKEN}");
+    }
+    Ok(former)
+}
+
+/// A token that nobody made yet: the others write it down when the old certificate comes with it. One that was shown is
+/// shown again.
+fn own_token(config: &Config) -> anyhow::Result<PathBuf> {
+    let path = config.data_dir.join(TOKEN);
+    let pin = token::pin_of(&fs::read_to_string(&config.identity.ca)?)?;
+    let kept = fs::read_to_string(&path).map(Zeroizing::new).ok();
+    let kept = kept.and_then(|text| JoinToken::parse(&text).ok());
+    if kept.is_none_or(|kept| kept.pin() != pin) {
+        let drawn = Zeroizing::new(JoinToken::mint(pin)?.to_string());
+        files::write(&path, drawn.as_bytes())?;
+    }
+    Ok(path)
+}
+
+/// Writes down what is about to happen.
+fn begin(config: &Config) -> anyhow::Result<RejoinProgress> {
+    let data_dir = &config.data_dir;
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    let note = RejoinProgress {
+        was: old_id(config),
+        quarantine: format!("{QUARANTINE}{}", since.unwrap_or_default().as_secs()),
+        former: former(data_dir).unwrap_or_default(),
+        joined: None,
+        crc32c: None,
+    };
+    let aside = data_dir.join(&note.quarantine);
+    files::make_private(&aside).with_context(|| format!("cannot make {}", aside.display()))?;
+    // Its certificate tells who it was, and speaks for it; it is written over when the new one comes.
+    let identity = [&config.identity.cert, &config.identity.key];
+    for (file, name) in identity.into_iter().zip(IDENTITY) {
+        let bytes = fs::read(file).map(Zeroizing::new);
+        if let Err(error) = bytes.and_then(|bytes| files::write(&aside.join(name), &bytes)) {
+            warn!(%error, file = %file.display(), "the old certificate is not kept whole");
+        }
+    }
+    // A request that the old node left behind is not this rejoin's.
+    for name in join::REQUEST.into_iter().chain([TOKEN]) {
+        let left_over = data_dir.join(name);
+        if left_over.exists() {
+            files::rename(&left_over, &aside.join(name))?;
+        }
+    }
+    note.write(data_dir)?;
+    Ok(note)
+}
+
+/// Who this node was: its certificate knows best, because the data folder is what is doubted.
+fn old_id(config: &Config) -> Option<u64> {
+    let files = &config.identity;
+    let own = Credentials::from_files(&files.cert, &files.key, &files.ca).ok();
+    let certified = own.and_then(|own| match own.spiffe().kind() {
+        Kind::Node(id) => Some(*id),
+        _ => None,
+    });
+    certified
+        .or_else(|| Consensus::owner_of(&config.data_dir).ok())
+        .or_else(|| join::known_id(&config.data_dir).ok().flatten())
+        .or(Some(config.node_id).filter(|id| *id > 0))
+}
+
+/// Moves all there is out of the way, but for earlier quarantines and what this command itself keeps there.
+fn set_aside(data_dir: &Path, aside: &Path, is_new: bool) -> anyhow::Result<()> {
+    let mut moved = 0;
+    for entry in fs::read_dir(data_dir)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // A request that was shown already is shown again: the token is spent on it.
+        let is_request = !is_new && (name == TOKEN || join::REQUEST.contains(&name.as_str()));
+        let is_kept = name == NOTE || name == Consensus::LOCK || name.starts_with(QUARANTINE) || is_request;
+        if is_kept {
+            continue;
+        }
+        if name == BALLAST {
+            fs::remove_file(entry.path())?;
+            continue;
+        }
+        // What a try left that was cut off must not take the place of what the old node left.
+        let mut to = aside.join(&name);
+        while to.exists() {
+            to.as_mut_os_string().push(".later");
+        }
+        fs::rename(entry.path(), &to)
+            .with_context(|| format!("cannot move {} to {}", entry.path().display(), to.display()))?;
+        moved += 1;
+    }
+    // Keys are in it, and whoever looks into it later may not be careful.
+    files::restrict(aside).with_context(|| format!("cannot close {} to others", aside.display()))?;
+    File::open(aside)?.sync_all()?;
+    File::open(data_dir)?.sync_all()?;
+    info!(moved, kept = %aside.display(), "the old data is set aside");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+    use reeve_storage::files::open_to_others;
+
+    fn names(folder: &Path) -> BTreeSet<String> {
+        let entries = fs::read_dir(folder).unwrap();
+        entries
+            .map(|e| e.unwrap().file_name().into_string().unwrap())
+            .collect()
+    }
+
+    fn set(names: &[&str]) -> BTreeSet<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn everything_is_kept_but_what_holds_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let (data, aside) = (folder.path(), folder.path().join("quarantine-7"));
+        for name in [
+            "owner.json",
+            "node_id",
+            "node.key",
+            "durable.json",
+            "ballast",
+            "lock",
+            NOTE,
+            "join.key",
+        ] {
+            fs::write(data.join(name), name).unwrap();
+        }
+        for name in ["wal", "archive", "quarantine-3", "quarantine-7"] {
+            fs::create_dir(data.join(name)).unwrap();
+        }
+        fs::write(data.join("wal/000.log"), "entries").unwrap();
+        set_aside(data, &aside, true).unwrap();
+        assert_eq!(open_to_others(&aside).unwrap(), Vec::<String>::new());
+        assert_eq!(names(data), set(&["lock", NOTE, "quarantine-3", "quarantine-7"]));
+        let kept = [
+            "archive",
+            "durable.json",
+            "join.key",
+            "node.key",
+            "node_id",
+            "owner.json",
+            "wal",
+        ];
+        assert_eq!(names(&aside), set(&kept));
+
+        // It goes on after it was cut off: a request that was shown stays.
+        fs::write(data.join("join.key"), "shown").unwrap();
+        fs::write(data.join("stray"), "").unwrap();
+        set_aside(data, &aside, false).unwrap();
+        assert_eq!(
+            names(data),
+            set(&["join.key", "lock", NOTE, "quarantine-3", "quarantine-7"])
+        );
+        assert!(
+            check(data)
+                .unwrap_err()
+                .to_string()
+                .contains("run the same `rejoin` again")
+        );
+    }
+
+    #[test]
+    fn what_is_kept_is_its_owners_alone_from_the_first_moment() {
+        let folder = tempfile::tempdir().unwrap();
+        let cert = folder.path().join("node.crt");
+        fs::write(&cert, "its certificate").unwrap();
+        fs::set_permissions(&cert, fs::Permissions::from_mode(0o644)).unwrap();
+        let mut config = Config {
+            data_dir: folder.path().join("data"),
+            ..Config::default()
+        };
+        config.identity.key = cert.clone();
+        config.identity.cert = cert;
+        fs::create_dir(&config.data_dir).unwrap();
+        let note = begin(&config).unwrap();
+        let aside = config.data_dir.join(note.quarantine);
+        assert_eq!(names(&aside), set(&IDENTITY));
+        assert_eq!(open_to_others(&aside).unwrap(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn each_bit_of_what_was_begun_is_missed_by_name() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut note = RejoinProgress {
+            was: Some(3),
+            quarantine: "quarantine-1764000000".to_owned(),
+            former: [1, 2].into(),
+            joined: Some(4),
+            crc32c: None,
+        };
+        let file = folder.path().join(NOTE);
+        fs::write(&file, serde_json::to_vec(&note).unwrap()).unwrap();
+        // As programs of before wrote it.
+        assert_eq!(read_note(folder.path()).unwrap().unwrap().was, Some(3));
+        note.crc32c = Some(note.sum());
+        let whole = serde_json::to_vec(&note).unwrap();
+        for (at, bit) in (0..whole.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+            let mut odd = whole.clone();
+            odd[at] ^= 1 << bit;
+            fs::write(&file, odd).unwrap();
+            match read_note(folder.path()) {
+                Ok(read) => assert_eq!(
+                    read.unwrap().sum(),
+                    note.sum(),
+                    "byte {at} bit {bit}: it was believed"
+                ),
+                Err(error) => assert!(
+                    format!("{error:#}").contains(NOTE),
+                    "byte {at} bit {bit}: {error:#}"
+                ),
+            }
+        }
+    }
+
+    #[test]
+    fn nothing_is_moved_for_what_cannot_work_or_while_a_process_is_there() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("owner.json"), "x").unwrap();
+        let config = Config {
+            data_dir: folder.path().to_owned(),
+            ..Config::default()
+        };
+        let said = |config: &Config| {
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            format!(
+                "{:#}",
+                runtime
+                    .block_on(rejoin(config, Some(Path::new("/no/token"))))
+                    .unwrap_err()
+            )
+        };
+        assert!(said(&config).contains("/no/token"));
+        assert_eq!(names(folder.path()), set(&["lock", "owner.json"]));
+        let held = Consensus::lock_folder(folder.path()).unwrap();
+        assert!(said(&config).contains("another process uses"));
+        drop(held);
+        let mut keys_inside = config.clone();
+        keys_inside.keys.path = folder.path().join("root.key");
+        assert!(said(&keys_inside).contains("root.key lies in data_dir"));
+        let gone = Config {
+            data_dir: folder.path().join("gone"),
+            ..config
+        };
+        assert!(said(&gone).contains("comes in by `join`"));
+    }
+}

@@ -1,0 +1,125 @@
+//! The database statistics that agents last reported.
+//!
+//! They are held in the leader's memory only, and lost when the leader changes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use reeve_domain::health::DatabaseMeasurements;
+use reeve_domain::{Stamp, TenantId};
+use serde::{Deserialize, Serialize};
+
+use super::{Shared, wall};
+use crate::node::peer_rpc::{LeaderRequest, LeaderResponse, ask_leader};
+use reeve_consensus::Consensus;
+
+/// A leader that takes longer to answer has other worries.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// What was said longer ago is forgotten.
+const KEPT_MS: u64 = 600_000;
+/// That is seen to no more often: it reads all of them, on the thread of calls.
+const SWEEP_MS: u64 = 60_000;
+
+/// What an agent measured of one database, without a time of its own: whoever hears it knows when.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DatabaseSample {
+    pub tenant: TenantId,
+    pub tried_ago_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audited_ago_ms: Option<u64>,
+    pub vitals: DatabaseMeasurements,
+}
+
+/// A cloneable handle on the board of one node.
+#[derive(Clone)]
+pub struct DatabaseStatsTracker {
+    consensus: Consensus,
+    own: Shared<TermStats>,
+}
+
+/// What this node heard while it led in this term.
+#[derive(Default)]
+struct TermStats {
+    term: u64,
+    swept: Stamp,
+    vitals: BTreeMap<TenantId, DatabaseMeasurements>,
+}
+
+impl DatabaseStatsTracker {
+    pub fn new(consensus: Consensus) -> DatabaseStatsTracker {
+        DatabaseStatsTracker {
+            consensus,
+            own: Shared::default(),
+        }
+    }
+
+    /// Passes what was measured on to the leader. When nobody leads it is lost, and said again in the next round.
+    pub async fn report(&self, measured: Vec<DatabaseSample>) {
+        if self.consensus.is_leader() {
+            return self.note(measured);
+        }
+        let question = LeaderRequest::Measured(measured);
+        let asked = tokio::time::timeout(PATIENCE, ask_leader(&self.consensus, &question)).await;
+        if let Ok(Err(error)) = asked {
+            tracing::debug!(%error, "what was measured is not with the leader");
+        }
+    }
+
+    /// What was last measured of a tenant's database, as the leader knows it.
+    pub async fn read(&self, tenant: &TenantId) -> Option<DatabaseMeasurements> {
+        if self.consensus.is_leader() {
+            return self.own(tenant);
+        }
+        let question = LeaderRequest::Vitals(tenant.clone());
+        let asked = tokio::time::timeout(PATIENCE, ask_leader(&self.consensus, &question)).await;
+        match asked {
+            Ok(Ok(LeaderResponse::Vitals(vitals))) => vitals,
+            _ => None,
+        }
+    }
+
+    /// What this node itself heard as the leader of the present term.
+    pub fn own(&self, tenant: &TenantId) -> Option<DatabaseMeasurements> {
+        self.this_term(|own| own.vitals.get(tenant).cloned())
+    }
+
+    /// Looks at all that this node heard as the leader of the present term.
+    pub fn look<T>(&self, look: impl FnOnce(&BTreeMap<TenantId, DatabaseMeasurements>) -> T) -> T {
+        self.this_term(|own| look(&own.vitals))
+    }
+
+    /// Writes it down in this node's own memory.
+    pub fn note(&self, measured: Vec<DatabaseSample>) {
+        let now = wall();
+        self.this_term(|own| {
+            if now.0.abs_diff(own.swept.0) >= SWEEP_MS {
+                own.swept = now;
+                own.vitals
+                    .retain(|_, known| now.millis_since(known.at) <= KEPT_MS);
+            }
+            let at = |ago_ms: u64| Stamp(now.0.saturating_sub(ago_ms));
+            for one in measured {
+                let vitals = DatabaseMeasurements {
+                    at: now,
+                    tried: one.tried_ago_ms.map(at),
+                    audited: one.audited_ago_ms.map(at),
+                    ..one.vitals
+                };
+                own.vitals.insert(one.tenant, vitals);
+            }
+        });
+    }
+
+    fn this_term<T>(&self, look: impl FnOnce(&mut TermStats) -> T) -> T {
+        let term = self.consensus.term();
+        let mut own = self.own.lock();
+        if own.term != term {
+            *own = TermStats {
+                term,
+                ..TermStats::default()
+            };
+        }
+        look(&mut own)
+    }
+}

@@ -1,0 +1,48 @@
+//! Control loops that run on the leader, each a thin wrapper around a function of `domain::plan`.
+//!
+//! ```text
+//! State + heartbeats + now ──► plan ──► leadership confirmed? ──► propose
+//! ```
+//! A controller has no side effects of its own: it only proposes. Audit records name it as the actor `pilot`.
+
+mod alerts;
+mod cluster_version;
+mod database_stats;
+mod liveness;
+mod operations;
+mod rotation;
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use reeve_domain::{Stamp, State};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use database_stats::{DatabaseSample, DatabaseStatsTracker};
+pub use liveness::{AgentHeartbeat, LivenessTracker};
+
+use crate::NodeContext;
+use crate::config::Rotation;
+
+/// Starts all loops; they end with the token.
+pub fn spawn(rooms: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: &CancellationToken) {
+    tasks.spawn(alerts::run(rooms.clone(), stop.clone()));
+    tasks.spawn(operations::run(rooms.clone(), stop.clone()));
+    tasks.spawn(rotation::run(rooms.clone(), rotation, stop.clone()));
+    tasks.spawn(cluster_version::run(rooms.clone(), stop.clone()));
+    tasks.spawn(liveness::refresh(rooms.sightings.clone(), stop.clone()));
+}
+
+/// The leader's time: this machine's clock, never behind the log's.
+pub fn now(state: &State) -> Stamp {
+    wall().max(state.clock)
+}
+
+/// This machine's clock.
+pub fn wall() -> Stamp {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Stamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}
+
+type Shared<T> = Arc<parking_lot::Mutex<T>>;

@@ -1,0 +1,106 @@
+//! Starts scheduled credential rotations, a few at a time, on the leader only.
+
+use std::time::Duration;
+
+use reeve_domain::operation::{Priority, Rotate, SchedulingOptions};
+use reeve_domain::plan::rotation::{Schedule, due};
+use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::{Command, OperationId, State, TenantId};
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+
+use crate::config::Rotation;
+use crate::{NodeContext, controllers, policy};
+use reeve_consensus::threads;
+
+const EVERY: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(5);
+
+pub(super) async fn run(rooms: NodeContext, settings: Rotation, stop: CancellationToken) {
+    rooms
+        .metrics
+        .rotation_every_seconds
+        .set((settings.every_ms / 1_000) as i64);
+    if settings.every_ms == 0 {
+        return;
+    }
+    let mut ticks = interval(EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut census = TenantCounts::default();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            _ = ticks.tick() => round(&rooms, settings, &mut census).await,
+        }
+    }
+}
+
+async fn round(rooms: &NodeContext, settings: Rotation, census: &mut TenantCounts) {
+    let mut counted = std::mem::take(census);
+    if !rooms.consensus.is_leader() {
+        return;
+    }
+    let published = rooms.consensus.published();
+    let state = &published.state;
+    let schedule = Schedule {
+        every_ms: settings.every_ms,
+        at_once_max: settings.at_once,
+    };
+    // It may read every tenant, and no call shall wait for that. Without a thread the next round looks again.
+    let (seen, sightings) = (published.clone(), rooms.sightings.own());
+    let due = threads::in_background(move || {
+        counted.take(&seen.state);
+        let now = controllers::now(&seen.state);
+        (due(&seen.state, &counted, &sightings, now, schedule), counted)
+    });
+    let (due, counted) = due.await.unwrap_or_default();
+    *census = counted;
+    if due.is_empty() {
+        return;
+    }
+    let permit = match policy::for_pilot(&rooms.consensus).await {
+        Ok(permit) => permit,
+        Err(error) => return warn!(%error, "leadership is not confirmed; the pilot waits"),
+    };
+    for tenant in due {
+        let Some(order) = order(rooms, state, &tenant, settings.grace_ms) else {
+            continue;
+        };
+        info!(%tenant, version = order.next.version, "a credential is due");
+        let command = Command::RotateCredential(order);
+        match policy::propose(rooms, permit.clone(), command, PATIENCE).await {
+            Ok(committed) => {
+                if let Err(refusal) = committed.outcome {
+                    warn!(%tenant, %refusal, "the credential is not changed now; the next round looks again");
+                }
+            }
+            Err(error) => {
+                warn!(%tenant, %error, "the credential is not changed now; the next round tries again")
+            }
+        }
+    }
+}
+
+/// Drawn and sealed on the leader, before anything is proposed.
+fn order(rooms: &NodeContext, state: &State, id: &TenantId, grace_ms: u64) -> Option<Rotate> {
+    let tenant = state.tenants.get(id)?;
+    match rooms.authority.next_credential(id, &tenant.credential) {
+        Ok(next) => Some(Rotate {
+            tenant: id.clone(),
+            operation: OperationId::from_random(rand::random()),
+            etag: String::new(),
+            next,
+            leaked: false,
+            grace_ms,
+            turn: SchedulingOptions {
+                queue: false,
+                priority: Priority::Background,
+            },
+        }),
+        Err(cause) => {
+            error!(tenant = %id, %cause, "a credential cannot be sealed");
+            None
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Handles to one node's components, shared by handlers and background tasks. Cheap to clone.
+
+use std::sync::Arc;
+
+use reeve_domain::NodeId;
+use reeve_domain::health::AgeLimits;
+use reeve_pki::Credentials;
+
+use crate::archive::Archive;
+use crate::authority::Authority;
+use crate::controllers::{DatabaseStatsTracker, LivenessTracker};
+use crate::telemetry::Metrics;
+use crate::watch::WatchHub;
+use reeve_consensus::Consensus;
+
+/// The rooms of one node.
+#[derive(Clone)]
+pub struct NodeContext {
+    /// Proposals, reads, leadership.
+    pub consensus: Consensus,
+    /// What changed, in order.
+    pub hub: WatchHub,
+    /// What has left State: audit records, ended operations, old events.
+    pub archive: Archive,
+    /// Seals secrets and signs certificates.
+    pub authority: Authority,
+    pub metrics: Arc<Metrics>,
+    /// Who was heard lately.
+    pub sightings: LivenessTracker,
+    /// How databases fare.
+    pub vitals: DatabaseStatsTracker,
+    /// How old what is trusted may be.
+    pub terms: AgeLimits,
+    /// Signs what this node says to agents, with its own key.
+    pub signer: Credentials,
+    pub node_id: NodeId,
+    /// The cluster's name, which is the trust domain.
+    pub cluster: String,
+}

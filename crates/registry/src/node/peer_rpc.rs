@@ -1,0 +1,396 @@
+//! Node-to-node calls outside Raft.
+//!
+//! They carry agent heartbeats and statistics, certificate signing, calls forwarded to the leader, and archive fetches.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use reeve_domain::Revision;
+use reeve_domain::health::DatabaseMeasurements;
+use reeve_domain::plan::{AgentLiveness, HeartbeatSample};
+use reeve_domain::values::Name;
+use reeve_domain::{Refusal, Stamp, State, TenantId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tonic::{Code, Status};
+
+use crate::archive::{Archive, Change, LIMIT_MAX};
+use crate::authority::{Authority, IssueError, SigningRequest};
+use crate::controllers::{AgentHeartbeat, DatabaseSample, DatabaseStatsTracker, LivenessTracker};
+use crate::policy::LeaderCheck;
+use reeve_consensus::{Consensus, ForwardedProposal, PeerHandlers};
+
+/// A question to the leader.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum LeaderRequest {
+    /// Sign a certificate.
+    Issue(SigningRequest),
+    /// An agent was heard.
+    Sight(AgentHeartbeat),
+    /// Who was heard lately?
+    Sightings,
+    /// Carry out a call that only the leader can.
+    Carry(ForwardedCall),
+    /// What an agent measured.
+    Measured(Vec<DatabaseSample>),
+    /// What was last measured of a tenant's database?
+    Vitals(TenantId),
+}
+
+/// A call as another node took it at its door.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ForwardedCall {
+    /// The path of its RPC.
+    pub rpc: String,
+    /// The verified caller, in policy's own words.
+    #[serde(with = "serde_bytes")]
+    pub caller: Vec<u8>,
+    #[serde(with = "serde_bytes")]
+    pub message: Vec<u8>,
+    /// How long somebody waits for the answer.
+    pub patience_ms: u64,
+    pub trace_id: String,
+}
+
+/// Its answer.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum LeaderResponse {
+    Issued(String),
+    Heard,
+    Sightings(Vec<LastHeartbeat>),
+    Vitals(Option<DatabaseMeasurements>),
+    /// The answer to a call that was carried out.
+    Carried(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// Why it was not.
+    Failed(ForwardedStatus),
+    /// It will not work this way; asking again will not help.
+    Refused(String),
+}
+
+/// A status on its way to another node.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ForwardedStatus {
+    code: i32,
+    message: String,
+    #[serde(with = "serde_bytes")]
+    details: Vec<u8>,
+}
+
+impl From<Status> for ForwardedStatus {
+    fn from(status: Status) -> ForwardedStatus {
+        ForwardedStatus {
+            code: status.code() as i32,
+            message: status.message().to_owned(),
+            details: status.details().to_vec(),
+        }
+    }
+}
+
+impl From<ForwardedStatus> for Status {
+    fn from(failed: ForwardedStatus) -> Status {
+        Status::with_details(Code::from_i32(failed.code), failed.message, failed.details.into())
+    }
+}
+
+/// Carries out here what another node took at its door.
+#[tonic::async_trait]
+pub trait ForwardedCallHandler: Send + Sync {
+    async fn carry(&self, call: ForwardedCall) -> Result<Vec<u8>, Status>;
+}
+
+/// A sighting on its way to another node.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LastHeartbeat {
+    agent: Name,
+    seen: Stamp,
+    lag_bytes: u64,
+    connections: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    audited: Option<Stamp>,
+}
+
+/// A question was not answered.
+#[derive(Debug, thiserror::Error)]
+pub enum PeerRpcError {
+    #[error("the leader did not answer: {0}")]
+    Unanswered(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error("the nodes do not understand each other; run the same version on all of them")]
+    Garbled,
+}
+
+/// Asks the leader, wherever it is.
+pub async fn ask_leader(
+    consensus: &Consensus,
+    question: &LeaderRequest,
+) -> Result<LeaderResponse, PeerRpcError> {
+    let told = consensus
+        .ask(pack(question)?)
+        .await
+        .map_err(|error| PeerRpcError::Unanswered(error.to_string()))?;
+    match unpack(&told)? {
+        LeaderResponse::Refused(why) => Err(PeerRpcError::Refused(why)),
+        reply => Ok(reply),
+    }
+}
+
+/// The revisions that a peer's archive holds from one on.
+pub async fn fetch_changes(
+    consensus: &Consensus,
+    node: u64,
+    from: Revision,
+) -> Result<Vec<Change>, PeerRpcError> {
+    let range = ArchiveRequest { from };
+    let told = consensus.fetch_archive(node, pack(&range)?).await;
+    let told = told.map_err(|error| PeerRpcError::Unanswered(error.to_string()))?;
+    told.iter().map(|bytes| unpack(bytes)).collect()
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ArchiveRequest {
+    from: Revision,
+}
+
+/// Answers what other nodes ask. The other rooms need consensus, which needs this: they come second.
+pub struct PeerRpcHandler {
+    archive: Archive,
+    rooms: OnceLock<LeaderServices>,
+}
+
+/// Who knows what the leader is asked.
+pub struct LeaderServices {
+    pub authority: Authority,
+    pub sightings: LivenessTracker,
+    pub vitals: DatabaseStatsTracker,
+    pub carrier: Arc<dyn ForwardedCallHandler>,
+}
+
+impl PeerRpcHandler {
+    pub fn new(archive: Archive) -> PeerRpcHandler {
+        PeerRpcHandler {
+            archive,
+            rooms: OnceLock::new(),
+        }
+    }
+
+    /// From now on questions to the leader are answered.
+    pub fn open(&self, asked: LeaderServices) {
+        // Only the first call counts, and there is only one.
+        let _ = self.rooms.set(asked);
+    }
+
+    async fn answer(&self, question: LeaderRequest) -> LeaderResponse {
+        let Some(asked) = self.rooms.get() else {
+            return LeaderResponse::Refused("this node is still starting".to_owned());
+        };
+        match question {
+            LeaderRequest::Issue(order) => match asked.authority.sign(&order).await {
+                Ok(chain) => LeaderResponse::Issued(chain),
+                Err(error @ IssueError::Refused(_)) => LeaderResponse::Refused(error.to_string()),
+                Err(error) => LeaderResponse::Failed(Status::unavailable(error.to_string()).into()),
+            },
+            LeaderRequest::Sight(beat) => {
+                asked.sightings.note(beat);
+                LeaderResponse::Heard
+            }
+            LeaderRequest::Sightings => LeaderResponse::Sightings(seen(&asked.sightings.own())),
+            LeaderRequest::Measured(measured) => {
+                asked.vitals.note(measured);
+                LeaderResponse::Heard
+            }
+            LeaderRequest::Vitals(tenant) => LeaderResponse::Vitals(asked.vitals.own(&tenant)),
+            LeaderRequest::Carry(call) => match asked.carrier.carry(call).await {
+                Ok(answer) => LeaderResponse::Carried(answer),
+                Err(status) => LeaderResponse::Failed(status.into()),
+            },
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl PeerHandlers for PeerRpcHandler {
+    fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
+        LeaderCheck.admit(state, proposal)
+    }
+
+    async fn ask(&self, question: Bytes) -> Result<Bytes, String> {
+        let question = unpack(&question).map_err(|error| error.to_string())?;
+        pack(&self.answer(question).await).map_err(|error| error.to_string())
+    }
+
+    fn archive_is_whole(&self) -> bool {
+        self.archive.seems_whole()
+    }
+
+    fn archive_is_open(&self) -> bool {
+        self.archive.is_open()
+    }
+
+    async fn fetch_archive(&self, range: Bytes) -> Result<Vec<Bytes>, String> {
+        let range: ArchiveRequest = unpack(&range).map_err(|error| error.to_string())?;
+        let archive = self.archive.clone();
+        let read = tokio::task::spawn_blocking(move || archive.changes(range.from, LIMIT_MAX)).await;
+        let changes = read
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())?;
+        changes
+            .iter()
+            .map(|change| pack(change).map_err(|error| error.to_string()))
+            .collect()
+    }
+}
+
+fn seen(sightings: &AgentLiveness) -> Vec<LastHeartbeat> {
+    let all = sightings.agents.iter().map(|(agent, sighting)| LastHeartbeat {
+        agent: agent.clone(),
+        seen: sighting.seen,
+        lag_bytes: sighting.lag_bytes,
+        connections: sighting.connections,
+        audited: sighting.audited,
+    });
+    all.collect()
+}
+
+impl FromIterator<LastHeartbeat> for LeaderHeartbeats {
+    fn from_iter<T: IntoIterator<Item = LastHeartbeat>>(all: T) -> LeaderHeartbeats {
+        let agents = all.into_iter().map(|seen| {
+            let LastHeartbeat {
+                agent,
+                seen,
+                lag_bytes,
+                connections,
+                audited,
+            } = seen;
+            (
+                agent,
+                HeartbeatSample {
+                    seen,
+                    lag_bytes,
+                    connections,
+                    audited,
+                },
+            )
+        });
+        LeaderHeartbeats(AgentLiveness {
+            agents: agents.collect(),
+        })
+    }
+}
+
+/// Sightings as they came from the leader.
+pub struct LeaderHeartbeats(pub AgentLiveness);
+
+fn pack<T: Serialize>(value: &T) -> Result<Bytes, PeerRpcError> {
+    rmp_serde::to_vec_named(value)
+        .map(Bytes::from)
+        .map_err(|_| PeerRpcError::Garbled)
+}
+
+fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PeerRpcError> {
+    rmp_serde::from_slice(bytes).map_err(|_| PeerRpcError::Garbled)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gold;
+
+    /// A question that is not understood is not answered: nodes of two releases ask each other, too.
+    #[test]
+    fn every_question_and_reply_is_read_as_it_was_written() {
+        let agent = Name::parse("vn-1").unwrap();
+        let order = r#"{"csr_pem":"csr","principal":"spiffe://hospital/svc/portal","usage":"Client"}"#;
+        let beat = AgentHeartbeat {
+            agent: agent.clone(),
+            lag_bytes: 7,
+            connections: 3,
+            last_audit_ms: None,
+        };
+        let vitals = DatabaseMeasurements {
+            at: Stamp(9),
+            tried: Some(Stamp(8)),
+            audited: None,
+            tried_ms: Some(12),
+            connections: 3,
+            slow_statements: 1,
+            oldest_transaction_s: 7,
+            hits_permille: Some(998),
+            deadlocks: 2,
+            xid_age: 1_000,
+            size_bytes: Some(1 << 20),
+            live_rows: Some(10),
+            dead_rows: Some(1),
+        };
+        let measured = DatabaseSample {
+            tenant: TenantId::from_random(1),
+            tried_ago_ms: Some(5),
+            audited_ago_ms: None,
+            vitals: vitals.clone(),
+        };
+        let questions = [
+            LeaderRequest::Issue(serde_json::from_str(order).unwrap()),
+            LeaderRequest::Sight(beat),
+            LeaderRequest::Sightings,
+            LeaderRequest::Carry(ForwardedCall {
+                rpc: "/reeve.v1.ClusterService/RemoveNode".to_owned(),
+                caller: vec![1, 2],
+                message: vec![3, 4],
+                patience_ms: 5,
+                trace_id: "4bf92f3577b34da6a3ce929d0e0e4736".to_owned(),
+            }),
+            LeaderRequest::Measured(vec![measured]),
+            LeaderRequest::Vitals(TenantId::from_random(1)),
+        ];
+        let seen = LastHeartbeat {
+            agent,
+            seen: Stamp(9),
+            lag_bytes: 7,
+            connections: 3,
+            audited: None,
+        };
+        let replies = [
+            LeaderResponse::Issued("chain".to_owned()),
+            LeaderResponse::Heard,
+            LeaderResponse::Sightings(vec![seen]),
+            LeaderResponse::Vitals(Some(vitals)),
+            LeaderResponse::Carried(vec![1, 2]),
+            LeaderResponse::Failed(
+                Status::with_details(Code::NotFound, "no node 9", vec![3, 4].into()).into(),
+            ),
+            LeaderResponse::Refused("no".to_owned()),
+        ];
+        keep("question.v1", &questions);
+        keep("reply.v1", &replies);
+        let beat = r#"{"agent":"vn-1","lag_bytes":7,"connections":3,"last_audit_ms":1500}"#;
+        gold::kept(
+            "message.v2/beat",
+            &serde_json::from_str::<AgentHeartbeat>(beat).unwrap(),
+        );
+        let seen = r#"{"agent":"vn-1","seen":9,"lag_bytes":7,"connections":3,"audited":8}"#;
+        gold::kept(
+            "message.v2/seen",
+            &serde_json::from_str::<LastHeartbeat>(seen).unwrap(),
+        );
+        gold::kept("message.v1/archive_range", &ArchiveRequest { from: Revision(9) });
+    }
+
+    fn keep<T: Serialize + DeserializeOwned + std::fmt::Debug>(name: &str, all: &[T]) {
+        for one in all {
+            let read = gold::kept(&format!("{name}/{}", gold::word(one)), one);
+            assert_eq!(format!("{read:?}"), format!("{one:?}"));
+        }
+        let words: Vec<String> = all.iter().map(gold::word).collect();
+        assert_eq!(
+            words,
+            gold::variants::<T>(),
+            "{name}: a variant without its golden file"
+        );
+    }
+}

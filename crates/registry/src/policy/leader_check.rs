@@ -1,0 +1,268 @@
+//! Authorizes every proposal again on the leader, with the same policy and the leader's own State.
+//!
+//! What the other node says of the caller is taken (it saw the certificate); what it says of the action is
+//! not: the action follows from the command itself, so that no proposal can be called something harmless.
+
+use std::net::SocketAddr;
+
+use reeve_domain::access::MintToken;
+use reeve_domain::command::AuditOnly;
+use reeve_domain::policy::{Action, Role};
+use reeve_domain::values::Name;
+use reeve_domain::{Actor, Command, NodeId, Refusal, State, TenantId};
+use reeve_pki::SpiffeId;
+use serde::{Deserialize, Serialize};
+
+use crate::policy::{Caller, Denied, Permit, decide};
+use reeve_consensus::{ForwardedProposal, Unavailable};
+
+/// Decides again, as the leader.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LeaderCheck;
+
+/// The verified caller, on its way to the leader.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ForwardedCaller {
+    spiffe: Option<String>,
+    certificate: Option<[u8; 32]>,
+    source: SocketAddr,
+    /// See `for_root_key`. Left out otherwise, because older nodes reject unknown fields.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_root_key: bool,
+}
+
+/// Writes down who was seen at this node's door; empty for what no caller asked for.
+pub(super) fn pack(permit: &Permit) -> Result<Vec<u8>, Unavailable> {
+    match &permit.caller {
+        Some(caller) => write(caller, permit.has_root_key),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// Writes down who was seen at this node's door.
+pub fn write_caller(caller: &Caller) -> Result<Vec<u8>, Unavailable> {
+    write(caller, false)
+}
+
+fn write(caller: &Caller, has_root_key: bool) -> Result<Vec<u8>, Unavailable> {
+    let seen = ForwardedCaller {
+        spiffe: caller.spiffe().map(ToString::to_string),
+        certificate: caller.certificate,
+        source: caller.address,
+        has_root_key,
+    };
+    rmp_serde::to_vec_named(&seen).map_err(|error| Unavailable::Broken(error.to_string()))
+}
+
+/// Who was seen at another node's door.
+pub fn read_caller(bytes: &[u8]) -> Result<Caller, Refusal> {
+    let seen: ForwardedCaller = rmp_serde::from_slice(bytes)
+        .map_err(|_| Refusal::Unauthenticated("whom another node saw".to_owned()))?;
+    seen.caller()
+}
+
+/// Whether a permit is for this command: one for another action, or another tenant, is worth nothing.
+pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
+    match needs(command) {
+        Requirement::Founding | Requirement::Nobody => false,
+        Requirement::Pilot => permit.actor == Actor::Pilot,
+        Requirement::Token => permit.action == Action::Join,
+        Requirement::Action(action, tenant) => permit.action == action && permit.tenant.as_ref() == tenant,
+        Requirement::PilotOr(action, tenant) => {
+            permit.actor == Actor::Pilot || (permit.action == action && permit.tenant.as_ref() == tenant)
+        }
+        Requirement::ActionOrNode(action, node) => {
+            let is_own = permit.caller.as_ref().is_some_and(|caller| is_node(caller, node));
+            permit.tenant.is_none()
+                && (permit.action == action || (permit.action == Action::KnowSelf && is_own))
+        }
+        Requirement::RootKeyOr(action) => {
+            permit.has_root_key || (Some(permit.action) == action && permit.tenant.is_none())
+        }
+        Requirement::Agent(_) => permit.action == Action::ServeAsAgent,
+        Requirement::Certificate => {
+            matches!(
+                permit.action,
+                Action::Join | Action::KnowSelf | Action::ServeAsAgent
+            )
+        }
+    }
+}
+
+/// What a command is to policy.
+enum Requirement<'a> {
+    /// The state machine's beginning.
+    Founding,
+    /// The leader's own loops.
+    Pilot,
+    /// A join token, which the state machine judges itself.
+    Token,
+    Action(Action, Option<&'a TenantId>),
+    /// The leader's own loops as well as who may do this.
+    PilotOr(Action, Option<&'a TenantId>),
+    /// Who may do this, or this node, when it comes back as a new one.
+    ActionOrNode(Action, NodeId),
+    /// A node that was given the root key, or a caller who may do this action.
+    RootKeyOr(Option<Action>),
+    /// An agent that speaks of itself.
+    Agent(&'a Name),
+    /// A certificate of the caller's own; whose it may be was decided where it was signed.
+    Certificate,
+    /// Nobody may propose it.
+    Nobody,
+}
+
+impl LeaderCheck {
+    /// Lets a proposal pass, or says what the state machine would say.
+    pub fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
+        let entry = &proposal.entry;
+        let needs = needs(&entry.command);
+        match (&entry.actor, needs) {
+            // Apply lets the founder in only before there is anybody.
+            (Actor::Founder, Requirement::Founding)
+            | (Actor::Pilot, Requirement::Pilot | Requirement::PilotOr(..)) => Ok(()),
+            (Actor::Joiner, Requirement::Token | Requirement::Certificate) => Ok(()),
+            (
+                Actor::Principal(id),
+                Requirement::Action(action, tenant) | Requirement::PilotOr(action, tenant),
+            ) => {
+                let caller = unpack(id, proposal)?.caller()?;
+                decided(id, decide(state, &caller, action, tenant))
+            }
+            (Actor::Principal(id), Requirement::ActionOrNode(action, node)) => {
+                let caller = unpack(id, proposal)?.caller()?;
+                let action = match is_node(&caller, node) {
+                    true => Action::KnowSelf,
+                    false => action,
+                };
+                decided(id, decide(state, &caller, action, None))
+            }
+            (Actor::Principal(id), Requirement::RootKeyOr(action)) => {
+                let seen = unpack(id, proposal)?;
+                let caller = seen.caller()?;
+                let action = match seen.has_root_key && caller.node().is_some() {
+                    true => Action::KnowSelf,
+                    false => action.ok_or_else(|| Refusal::PrincipalRevoked(id.clone()))?,
+                };
+                decided(id, decide(state, &caller, action, None))
+            }
+            (Actor::Principal(id), Requirement::Certificate) => {
+                let caller = unpack(id, proposal)?.caller()?;
+                decided(id, decide(state, &caller, Action::KnowSelf, None))
+            }
+            (Actor::Principal(id), Requirement::Agent(name)) => {
+                let caller = unpack(id, proposal)?.caller()?;
+                if caller.agent().as_ref() != Some(name) {
+                    return Err(Refusal::Fenced(format!("{id} may not speak for agent {name}")));
+                }
+                decided(id, decide(state, &caller, Action::ServeAsAgent, None))
+            }
+            (actor, _) => Err(Refusal::PrincipalRevoked(actor.name().to_owned())),
+        }
+    }
+}
+
+fn is_node(caller: &Caller, node: NodeId) -> bool {
+    caller.node() == Some(node.0)
+}
+
+fn needs(command: &Command) -> Requirement<'_> {
+    match command {
+        Command::Found(_) => Requirement::Founding,
+        Command::TimeoutStep(_)
+        | Command::RaiseVersion(_)
+        | Command::BeginOperation(_)
+        | Command::ReportAlerts(_)
+        | Command::NoteTold(_) => Requirement::Pilot,
+        Command::RedeemToken(_) => Requirement::Token,
+        Command::CreateRegion(_) | Command::FenceGroup { .. } | Command::UnfenceGroup { .. } => {
+            Requirement::Action(Action::ChangeGroup, None)
+        }
+        Command::MintToken(MintToken {
+            role: Role::Node,
+            former: Some(former),
+            ..
+        }) => Requirement::ActionOrNode(Action::ChangeAccess, *former),
+        Command::MintToken(MintToken {
+            role: Role::Admin, ..
+        }) => Requirement::RootKeyOr(Some(Action::ChangeAccess)),
+        Command::MintToken(_) | Command::RevokePrincipal { .. } => {
+            Requirement::Action(Action::ChangeAccess, None)
+        }
+        Command::RemoveNode { node } => Requirement::ActionOrNode(Action::ChangeCluster, *node),
+        Command::SetOperationLimits(_) => Requirement::Action(Action::ChangeCluster, None),
+        Command::CreateTenant(_) => Requirement::Action(Action::CreateTenant, None),
+        Command::UpdateTenant(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
+        Command::SuspendTenant { tenant, .. } | Command::ResumeTenant { tenant, .. } => {
+            Requirement::Action(Action::ChangeTenant, Some(tenant))
+        }
+        Command::DeleteTenant(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
+        Command::CancelOperation(_) | Command::RetryOperation(_) => {
+            Requirement::Action(Action::CancelOperation, None)
+        }
+        Command::AcknowledgeAlert(_) | Command::TestAlert(_) => {
+            Requirement::Action(Action::ChangeAlert, None)
+        }
+        Command::UploadSchemaChunks(_) | Command::PushSchema(_) => {
+            Requirement::Action(Action::PushSchema, None)
+        }
+        Command::UpdateGroupConfig(_) | Command::RestartGroup { .. } => {
+            Requirement::Action(Action::ChangeGroup, None)
+        }
+        Command::ReportMember(order) => Requirement::Agent(&order.agent),
+        Command::ReportStep(report) => Requirement::Agent(&report.agent),
+        Command::ReportFindings(order) => Requirement::Agent(&order.agent),
+        Command::ReportReadiness(order) => Requirement::Agent(&order.agent),
+        Command::SetAllowlist(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
+        Command::RotateCredential(order) => Requirement::PilotOr(Action::ChangeTenant, Some(&order.tenant)),
+        Command::ReadCredential(order) => Requirement::Action(Action::ReadCredential, Some(&order.tenant)),
+        Command::AcknowledgeCredential(order) => {
+            Requirement::Action(Action::ReadCredential, Some(&order.tenant))
+        }
+        Command::ScanTenant(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
+        Command::Witness(witness) => witnessed(witness),
+        #[cfg(feature = "mutants")]
+        Command::Rehearse(_) => Requirement::Action(Action::ChangeGroup, None),
+    }
+}
+
+/// Only what is known to happen may be written down as happening.
+fn witnessed(witness: &AuditOnly) -> Requirement<'_> {
+    match (witness.action.as_str(), &witness.tenant) {
+        (super::CREDENTIAL_READ, Some(tenant)) => Requirement::Action(Action::ReadCredential, Some(tenant)),
+        (super::CERTIFICATE_ISSUE, None) => Requirement::Certificate,
+        (super::LEADER_TRANSFER | super::SNAPSHOT_SAVE, None) => {
+            Requirement::Action(Action::ChangeCluster, None)
+        }
+        (super::ADMIN_RECOVER, None) => Requirement::RootKeyOr(None),
+        (super::SNAPSHOT_KEEP, None) => Requirement::Pilot,
+        _ => Requirement::Nobody,
+    }
+}
+
+fn decided(id: &str, decision: Result<Permit, Denied>) -> Result<(), Refusal> {
+    decision.map(drop).map_err(|denied| match denied {
+        Denied::NoIdentity | Denied::Unknown(_) => Refusal::Unauthenticated(id.to_owned()),
+        // It was allowed where it was asked, a moment ago.
+        Denied::Revoked(_) | Denied::WrongRole { .. } => Refusal::PrincipalRevoked(id.to_owned()),
+        Denied::OutOfScope => Refusal::TenantNotFound("of this id".to_owned()),
+    })
+}
+
+fn unpack(id: &str, proposal: &ForwardedProposal) -> Result<ForwardedCaller, Refusal> {
+    let seen: Option<ForwardedCaller> = rmp_serde::from_slice(&proposal.caller).ok();
+    // The actor that will be written down is the one whose certificate was seen.
+    let own = seen.filter(|seen| {
+        seen.spiffe.as_deref() == Some(id) && seen.certificate == proposal.entry.seed.certificate
+    });
+    own.ok_or_else(|| Refusal::Unauthenticated(id.to_owned()))
+}
+
+impl ForwardedCaller {
+    fn caller(&self) -> Result<Caller, Refusal> {
+        let text = self.spiffe.clone().unwrap_or_default();
+        let spiffe = SpiffeId::parse(&text).map_err(|_| Refusal::Unauthenticated(text))?;
+        Ok(Caller::new(Some(spiffe), self.certificate, self.source))
+    }
+}

@@ -1,0 +1,92 @@
+//! Maps each RPC to its action. The match is exhaustive, so a new RPC fails the build here.
+
+use reeve_domain::policy::Action;
+use reeve_proto::Rpc;
+
+/// Whether an action changes something because somebody ordered it. All others only look, or are what programs say of
+/// themselves.
+pub fn is_change(action: Action) -> bool {
+    match action {
+        Action::CreateTenant
+        | Action::ChangeTenant
+        | Action::DeleteTenant
+        | Action::ChangeGroup
+        | Action::CancelOperation
+        | Action::ChangeCluster
+        | Action::ChangeAccess
+        | Action::ChangeAlert
+        | Action::PushSchema => true,
+        Action::ResolveTenant
+        | Action::ReadCredential
+        | Action::ReadTenant
+        | Action::ReadGroup
+        | Action::ReadOperation
+        | Action::ReadCluster
+        | Action::ReadAccess
+        | Action::ReadAudit
+        | Action::ReadAlert
+        | Action::ReadSchema
+        | Action::ServeAsAgent
+        | Action::KnowSelf
+        | Action::Join => false,
+    }
+}
+
+/// The action that a call of this RPC is.
+pub fn action(rpc: Rpc) -> Action {
+    match rpc {
+        Rpc::ResolverResolve | Rpc::ResolverBatchResolve | Rpc::ResolverWatch => Action::ResolveTenant,
+        Rpc::ResolverGetCredential | Rpc::ResolverAcknowledgeCredential => Action::ReadCredential,
+
+        Rpc::TenantCreateTenant => Action::CreateTenant,
+        Rpc::TenantGetTenant | Rpc::TenantListTenants => Action::ReadTenant,
+        Rpc::TenantUpdateTenant
+        | Rpc::TenantSuspendTenant
+        | Rpc::TenantResumeTenant
+        | Rpc::TenantSetAllowlist => Action::ChangeTenant,
+        Rpc::TenantDeleteTenant => Action::DeleteTenant,
+
+        Rpc::DatabaseListFindings | Rpc::DatabaseListCredentials | Rpc::DatabaseGetHealth => {
+            Action::ReadTenant
+        }
+        Rpc::DatabaseScanIsolation | Rpc::DatabaseRotateCredential => Action::ChangeTenant,
+
+        Rpc::GroupListRegions | Rpc::GroupListGroups | Rpc::GroupGetGroup => Action::ReadGroup,
+        Rpc::GroupCreateRegion | Rpc::GroupFenceGroup | Rpc::GroupUnfenceGroup => Action::ChangeGroup,
+        Rpc::GroupGetGroupConfig => Action::ReadGroup,
+        Rpc::GroupUpdateGroupConfig | Rpc::GroupRestartGroup => Action::ChangeGroup,
+
+        Rpc::OperationGetOperation
+        | Rpc::OperationListOperations
+        | Rpc::OperationWaitOperation
+        | Rpc::OperationWatchOperation
+        | Rpc::OperationGetOperationLimits => Action::ReadOperation,
+        Rpc::OperationCancelOperation | Rpc::OperationRetryOperation => Action::CancelOperation,
+
+        Rpc::ClusterGetCluster => Action::ReadCluster,
+        Rpc::ClusterRemoveNode
+        | Rpc::ClusterTransferLeader
+        | Rpc::ClusterSaveSnapshot
+        | Rpc::OperationSetOperationLimits => Action::ChangeCluster,
+        Rpc::ClusterRenewNode => Action::KnowSelf,
+
+        Rpc::AccessCreateJoinToken | Rpc::AccessRevokePrincipal => Action::ChangeAccess,
+        Rpc::AccessListPrincipals => Action::ReadAccess,
+        Rpc::AccessRenewCertificate | Rpc::AccessWhoAmI => Action::KnowSelf,
+
+        Rpc::AlertListAlerts => Action::ReadAlert,
+        Rpc::AlertAcknowledgeAlert | Rpc::AlertTestAlert => Action::ChangeAlert,
+
+        Rpc::SchemaListSchemas | Rpc::SchemaGetSchema | Rpc::SchemaGetSchemaChunks => Action::ReadSchema,
+        Rpc::SchemaUploadSchemaChunks | Rpc::SchemaPushSchema => Action::PushSchema,
+
+        Rpc::AuditTailRecords | Rpc::AuditListShards => Action::ReadAudit,
+
+        // What a Resolve costs before it does anything is measured as what a Resolve is.
+        Rpc::BenchEmpty => Action::ResolveTenant,
+
+        Rpc::AgentSession | Rpc::AgentRenew => Action::ServeAsAgent,
+
+        Rpc::AgentJoin | Rpc::ClusterJoinNode | Rpc::AccessEnroll => Action::Join,
+    }
+}

@@ -1,0 +1,139 @@
+//! Flips a bit in the files of a stopped node.
+//!
+//! The node either starts and catches up from the others, or names the damaged file and stays down until `rejoin`
+//! brings it back as a new node.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use reeve_local::{Node, registry_program};
+
+use super::full::run;
+use crate::chaos_fleet::ChaosFleet;
+use crate::invariants::audit_chain_whole;
+use crate::mixed_version::{NEW, RELEASE};
+
+/// The node that founded the cluster. It never joined, so `join` would not know it again.
+const FOUNDER: u64 = 1;
+
+/// False when no further node was planned for: a damaged one may need a new id.
+pub async fn strike(world: &mut ChaosFleet) -> Result<bool> {
+    if !world.fleet.can_grow() {
+        return Ok(false);
+    }
+    // When everybody votes, any one of them can be missed.
+    world.fleet.wait_whole().await?;
+    let others = world.others(FOUNDER);
+    let id = *others.choose(&mut world.chance).context("nobody can be missed")?;
+    // One draw, however many files there are: what is drawn after it stays the same.
+    let mut chance = StdRng::seed_from_u64(world.chance.random());
+    let node = world.fleet.node(id)?;
+    node.stop().await?;
+    let file = flip_any(node.data_dir(), &mut chance)?;
+    let name = file.strip_prefix(node.data_dir())?.display().to_string();
+
+    let before = std::fs::read_to_string(node.log())?.len();
+    node.start()?;
+    let whole = world.fleet.wait_whole().await;
+    if node.is_running() {
+        whole.with_context(|| format!("node {id}, after a bit of {name} flipped"))?;
+        println!("node {id} goes on after a bit of {name} flipped");
+    } else {
+        let said = std::fs::read_to_string(node.log())?.split_off(before);
+        ensure!(said.contains(&name), "node {id} does not name {name}: {said}");
+        let new = come_back(world, id).await;
+        let new = new.with_context(|| format!("node {id}, which a bit of {name} kept out"))?;
+        println!("node {id} came back as node {new} after a bit of {name} flipped");
+    }
+    audit_chain_whole::hold(&world.fleet).await?;
+    Ok(true)
+}
+
+/// Flips one of the bits that are written in a folder, and says in which file.
+fn flip_any(folder: &Path, chance: &mut StdRng) -> Result<PathBuf> {
+    let files = written(folder)?;
+    let file = files.choose(chance).context("nothing is written there")?;
+    let at = chance.random_range(0..used(file)?);
+    flip(file, at, chance.random_range(0..8))?;
+    Ok(file.clone())
+}
+
+/// Every file in a folder, and in those below it, that holds more than zeros.
+fn written(folder: &Path) -> Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            found.extend(written(&path)?);
+        } else if used(&path)? > 0 {
+            found.push(path);
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+/// The bytes of a file up to the last that is not zero.
+pub fn used(path: &Path) -> Result<usize> {
+    let bytes = std::fs::read(path)?;
+    Ok(bytes
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .map_or(0, |last| last + 1))
+}
+
+/// In place: the file may be in use.
+pub fn flip(path: &Path, at: usize, bit: usize) -> Result<()> {
+    let file = File::options().read(true).write(true).open(path);
+    let (file, mut byte) = (file.with_context(|| path.display().to_string())?, [0]);
+    file.read_exact_at(&mut byte, at as u64)?;
+    Ok(file.write_all_at(&[byte[0] ^ 1 << bit], at as u64)?)
+}
+
+/// Brings a damaged node back as a new one, and says which. The fleet knows its nodes by the ids that were planned, so
+/// the folder is carried to the place of the next one. There `join` must refuse it, for it is no new node, and `rejoin`
+/// takes it.
+async fn come_back(world: &mut ChaosFleet, damaged: u64) -> Result<u64> {
+    let fleet = &mut world.fleet;
+    let dir = fleet.dir().to_owned();
+    let home = |id: u64| dir.join(format!("n{id}"));
+    let next = (damaged..).find(|id| !home(*id).exists());
+    let next = next.context("no id is left")?;
+    run(Command::new("cp").arg("-a").args([home(damaged), home(next)]))?;
+    let refused = fleet.add_node().await.err();
+    let refused = refused.with_context(|| format!("node {damaged} joined once more"))?;
+    if !refused.to_string().contains("could not join") {
+        return Err(refused);
+    }
+
+    let told = rejoin(fleet.node(next)?).await?;
+    let wanted = format!("joined as node {next} (it was node {damaged})");
+    ensure!(told.contains(&wanted), "{wanted:?} is missing in {told}");
+    fleet.ask_to_remove(damaged).await?;
+    fleet.node(next)?.start()?;
+    fleet.forget_node(damaged).await?;
+    world.disks.remove(&damaged);
+    fleet.wait_whole().await?;
+    Ok(next)
+}
+
+/// Runs the one command, and gives back what it says. The token that `join` was given is not spent.
+async fn rejoin(node: &Node) -> Result<String> {
+    let mut command = tokio::process::Command::new(registry_program()?);
+    command
+        .arg("--config")
+        .arg(node.config())
+        .args(["rejoin", "--token-file"])
+        .arg(node.config().with_file_name("token"))
+        // Either release may have it: the new one knows both versions.
+        .env(RELEASE, NEW.to_string());
+    let ended = command.kill_on_drop(true).output().await?;
+    let said = [ended.stdout, ended.stderr].concat();
+    Ok(String::from_utf8_lossy(&said).into_owned())
+}

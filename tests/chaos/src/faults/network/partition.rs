@@ -1,0 +1,88 @@
+//! Cuts links between nodes: both ways, one way, all but one node's, or intermittently.
+//!
+//! Clients still reach every node, including a partitioned leader, unless it is isolated.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use reeve_local::ProxyMode;
+
+use crate::chaos_fleet::{ChaosFleet, NodeRole};
+
+const FLAP_EVERY: Duration = Duration::from_millis(100);
+
+/// From the other nodes, both ways.
+pub async fn cut(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
+    let id = world.id(who).await?;
+    apart(world, id, ProxyMode::Cut);
+    tokio::time::sleep(long).await;
+    world.fleet.hops().heal();
+    Ok(())
+}
+
+/// From everybody, clients too.
+pub async fn isolate(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
+    let id = world.id(who).await?;
+    world.fleet.hops().set_around(&format!("n{id}"), ProxyMode::Cut);
+    tokio::time::sleep(long).await;
+    world.fleet.hops().heal();
+    Ok(())
+}
+
+/// What other nodes say does not arrive; what it says does.
+pub async fn hears_nobody(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
+    let id = world.id(who).await?;
+    for other in world.others(id) {
+        world.fleet.hops().silence(other, id);
+    }
+    tokio::time::sleep(long).await;
+    world.fleet.hops().heal();
+    Ok(())
+}
+
+/// What it says does not arrive at other nodes; what they say does.
+pub async fn reaches_nobody(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
+    let id = world.id(who).await?;
+    for other in world.others(id) {
+        world.fleet.hops().silence(id, other);
+    }
+    tokio::time::sleep(long).await;
+    world.fleet.hops().heal();
+    Ok(())
+}
+
+/// The leader and one follower reach each other only through a third: neither hears of the other, both hear the third.
+pub async fn bridge(world: &mut ChaosFleet, long: Duration) -> Result<()> {
+    let leader = world.id(NodeRole::Leader).await?;
+    let bridge = world.id(NodeRole::Follower).await?;
+    let ends: Vec<u64> = world.others(bridge);
+    for one in &ends {
+        for other in ends.iter().filter(|other| one < *other) {
+            world.fleet.hops().set_between(*one, *other, ProxyMode::Cut);
+        }
+    }
+    debug_assert!(ends.contains(&leader));
+    tokio::time::sleep(long).await;
+    world.fleet.hops().heal();
+    Ok(())
+}
+
+/// Its links to other nodes are cut and mended ten times a second.
+pub async fn flap(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
+    let id = world.id(who).await?;
+    let end = Instant::now() + long;
+    while Instant::now() < end {
+        for mode in [ProxyMode::Cut, ProxyMode::Pass] {
+            apart(world, id, mode);
+            tokio::time::sleep(FLAP_EVERY).await;
+        }
+    }
+    world.fleet.hops().heal();
+    Ok(())
+}
+
+fn apart(world: &ChaosFleet, id: u64, mode: ProxyMode) {
+    for other in world.others(id) {
+        world.fleet.hops().set_between(id, other, mode);
+    }
+}

@@ -1,0 +1,24 @@
+//! Lets a node run for only a tenth of the time, which delays its applies, flushes, responses and votes.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use crate::chaos_fleet::{ChaosFleet, NodeRole};
+
+const RUNS: Duration = Duration::from_millis(5);
+/// Shorter than any patience of the others: it is slow, and not gone.
+const STANDS: Duration = Duration::from_millis(45);
+
+pub async fn strike(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
+    let id = world.id(who).await?;
+    let node = world.fleet.node(id)?;
+    let end = Instant::now() + long;
+    while Instant::now() < end {
+        node.pause();
+        tokio::time::sleep(STANDS).await;
+        node.resume();
+        tokio::time::sleep(RUNS).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,33 @@
+//! Checks whether a history of concurrent operations is linearizable.
+//!
+//! ```text
+//! history: calls and responses with their times ─► by key ─► wgl: finds an order that the model allows, or none
+//!                                                            brute_force: the same, for small histories
+//! ```
+
+pub mod brute_force;
+pub mod history;
+pub mod register;
+#[cfg(test)]
+mod tests;
+pub mod wgl;
+
+use std::fmt::Debug;
+use std::hash::Hash;
+
+pub use history::{Completion, Event};
+pub use wgl::{Verdict, check};
+
+/// What one key does when operations come one after the other.
+pub trait Model {
+    type State: Clone + Debug + Default + Eq + Hash;
+    type Op: Clone + Debug;
+    type Said: Clone + Debug;
+
+    /// The state after an operation that was answered so; none when it cannot be answered so in this state. An
+    /// operation that nobody heard of again is given without an answer, and has been done.
+    fn step(state: &Self::State, op: &Self::Op, said: Option<&Self::Said>) -> Option<Self::State>;
+}
+
+/// An event of this model's.
+pub type EventOf<M> = Event<<M as Model>::Op, <M as Model>::Said>;

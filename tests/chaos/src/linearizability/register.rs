@@ -1,0 +1,97 @@
+//! The model of a register with read, write and compare-and-set, whose revision grows with each change.
+
+use serde::{Deserialize, Serialize};
+
+use super::Model;
+
+pub struct Register;
+
+/// A value, and where it changed last.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct RegisterState {
+    value: String,
+    /// None after a change that nobody was told the revision of.
+    changed: Option<u64>,
+    /// No change since was at this revision or before.
+    after: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Op {
+    Read,
+    Write(String),
+    /// Writes only if the last change was at this revision.
+    CompareAndSet {
+        changed: u64,
+        value: String,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OpResult {
+    Value {
+        value: String,
+        changed: u64,
+    },
+    Done {
+        revision: u64,
+    },
+    /// It had changed since.
+    Stale,
+}
+
+impl RegisterState {
+    /// What a read would have said had it changed last at this revision.
+    fn read_at(&self, changed: u64) -> OpResult {
+        OpResult::Value {
+            value: self.value.clone(),
+            changed,
+        }
+    }
+
+    fn written(&self, value: &str, revision: Option<u64>) -> Option<RegisterState> {
+        let is_later = revision.is_none_or(|revision| revision > self.after);
+        is_later.then(|| RegisterState {
+            value: value.to_owned(),
+            changed: revision,
+            after: revision.unwrap_or(self.after),
+        })
+    }
+}
+
+impl Model for Register {
+    type State = RegisterState;
+    type Op = Op;
+    type Said = OpResult;
+
+    fn step(held: &RegisterState, op: &Op, said: Option<&OpResult>) -> Option<RegisterState> {
+        match (op, said) {
+            (Op::Read, None) => Some(held.clone()),
+            (Op::Read, Some(OpResult::Value { value, changed })) => {
+                let fits = match held.changed {
+                    Some(known) => known == *changed,
+                    None => *changed > held.after || held.after == 0,
+                };
+                (fits && *value == held.value).then(|| RegisterState {
+                    changed: Some(*changed),
+                    after: *changed,
+                    ..held.clone()
+                })
+            }
+            (Op::Write(value), None) => held.written(value, None),
+            (Op::Write(value), Some(OpResult::Done { revision })) => held.written(value, Some(*revision)),
+            (Op::CompareAndSet { changed, value }, None) => match held.changed {
+                Some(known) if known != *changed => Some(held.clone()),
+                _ => held.written(value, None),
+            },
+            (Op::CompareAndSet { changed, value }, Some(OpResult::Done { revision })) => {
+                let known = Register::step(held, &Op::Read, Some(&held.read_at(*changed)))?;
+                known.written(value, Some(*revision))
+            }
+            (Op::CompareAndSet { changed, .. }, Some(OpResult::Stale)) => {
+                (held.changed != Some(*changed)).then(|| held.clone())
+            }
+            _ => None,
+        }
+    }
+}

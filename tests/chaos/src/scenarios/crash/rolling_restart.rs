@@ -1,0 +1,24 @@
+//! Each node is restarted twice with SIGTERM: no call fails and no acknowledged write is missed.
+
+use anyhow::Result;
+
+use crate::chaos_fleet::registry;
+use crate::faults::node::restart;
+use crate::invariants::nodes_agree;
+use crate::workloads::availability::AvailabilityWorkload;
+
+const CALLERS: usize = 6;
+
+pub async fn play() -> Result<()> {
+    let fleet = registry().start().await?;
+    let mut callers = AvailabilityWorkload::begin(&fleet, vec![fleet.addresses(); CALLERS]).await?;
+    for _ in 0..2 {
+        callers.progress().await?;
+        restart::rolling(&fleet).await?;
+    }
+    callers.progress().await?;
+    let done = callers.end().await?;
+    println!("{done} values written and read back");
+    nodes_agree::hold(&fleet).await?;
+    fleet.shutdown().await
+}

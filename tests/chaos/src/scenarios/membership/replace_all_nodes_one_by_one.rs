@@ -1,0 +1,45 @@
+//! Every node is replaced in turn, while each client knows one old and one new address.
+//!
+//! No call fails, no acknowledged write is lost, and the old ids are gone.
+
+use anyhow::{Result, ensure};
+use reeve_client::v1::GetClusterRequest;
+
+use crate::chaos_fleet::registry;
+use crate::invariants::nodes_agree;
+use crate::workloads::availability::AvailabilityWorkload;
+
+pub async fn play() -> Result<()> {
+    let mut fleet = registry().start().await?;
+    let (old, new) = (fleet.addresses(), fleet.future_addresses());
+    // The first to go is n1, and the first to come stands in for it.
+    let lists: Vec<_> = old
+        .into_iter()
+        .zip(new)
+        .map(|(old, new)| vec![old, new])
+        .collect();
+    let mut callers = AvailabilityWorkload::begin(&fleet, lists).await?;
+    for gone in 1..=3 {
+        callers.progress().await?;
+        let added = fleet.add_node().await?.id();
+        ensure!(added == gone + 3, "node {added} has an id that was not planned");
+        fleet.wait_whole().await?;
+        callers.progress().await?;
+        fleet.remove_node(gone).await?;
+        fleet.wait_whole().await?;
+    }
+    callers.progress().await?;
+    let done = callers.end().await?;
+    println!("{done} values written and read back");
+
+    nodes_agree::hold(&fleet).await?;
+    let cluster = fleet
+        .api()
+        .cluster()
+        .get_cluster(GetClusterRequest::default())
+        .await?;
+    let mut ids: Vec<u64> = cluster.into_inner().nodes.iter().map(|node| node.id).collect();
+    ids.sort_unstable();
+    ensure!(ids == [4, 5, 6], "the cluster is {ids:?}");
+    fleet.shutdown().await
+}

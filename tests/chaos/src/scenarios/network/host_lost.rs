@@ -1,0 +1,44 @@
+//! The leader's host, then a follower's, vanishes without a reset.
+//!
+//! Clients that know the other nodes see no failed call, and responses stay linearizable.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use crate::chaos_fleet::NodeRole::{Follower, Leader};
+use crate::chaos_fleet::registry;
+use crate::faults::Fault;
+use crate::faults::network::packet_loss;
+use crate::workloads::availability::AvailabilityWorkload;
+
+/// Past what a caller waits for a silent node, and past two elections.
+const LONG: Duration = Duration::from_secs(4);
+const CALLERS: usize = 3;
+
+pub async fn play() -> Result<()> {
+    if let Some(why) = packet_loss::missing() {
+        return crate::scenarios::not_played("host_lost", &why);
+    }
+    crate::scenarios::as_one_copy(24, &[Fault::LoseHost(Leader), Fault::LoseHost(Follower)]).await?;
+
+    let fleet = registry().start().await?;
+    let mut callers = AvailabilityWorkload::begin(&fleet, vec![fleet.addresses(); CALLERS]).await?;
+    for _ in 0..2 {
+        callers.progress().await?;
+        let gone = fleet.leader().await?.id();
+        let loss = packet_loss::lose_host(&fleet, gone)?;
+        fleet.node(gone)?.kill9()?;
+        callers.progress().await?;
+        tokio::time::sleep(LONG).await;
+        callers.progress().await?;
+        ensure!(loss.lost() > 0, "nobody missed node {gone}");
+        drop(loss);
+        fleet.node(gone)?.start()?;
+        fleet.wait_whole().await?;
+    }
+    callers.progress().await?;
+    let done = callers.end().await?;
+    println!("{done} values written and read back");
+    fleet.shutdown().await
+}

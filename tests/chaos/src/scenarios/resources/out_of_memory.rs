@@ -1,0 +1,54 @@
+//! The kernel kills the leader, then a follower, for lack of memory while it writes snapshots.
+//!
+//! No acknowledged write is lost, no partial snapshot is loaded, and the node restarts from its data folder.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use reeve_local::until;
+
+use crate::chaos_fleet::NodeRole::{Follower, Leader};
+use crate::chaos_fleet::{ChaosFleet, registry};
+use crate::faults::node::out_of_memory::{self, MemoryCgroup};
+use crate::nemesis::{play_while, registers};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+pub async fn play() -> Result<()> {
+    if let Some(why) = out_of_memory::missing() {
+        return crate::scenarios::not_played("out_of_memory", &why);
+    }
+    let busy = registry()
+        .node_env("REEVE_REGISTRY_RAFT__SNAPSHOT_ENTRIES", "20")
+        .node_env("REEVE_REGISTRY_RAFT__TRAILING_ENTRIES", "10");
+    let mut world = ChaosFleet::start(busy, 27).await?;
+    let mut registers = registers(&world).await?;
+    let played = play_while(&mut world, &mut registers, 27, async |world, _| {
+        for who in [Leader, Follower] {
+            let id = world.id(who).await?;
+            let node = world.fleet.node(id)?;
+            let group = MemoryCgroup::around(node)?;
+            until("the end of a node without memory", PATIENCE, async || {
+                Ok((!node.is_running()).then_some(()))
+            })
+            .await?;
+            ensure!(
+                node.exit_code().is_none(),
+                "it ended by itself: {:?}",
+                node.exit_code()
+            );
+            ensure!(group.ended()? > 0, "somebody else has ended it");
+            drop(group);
+            node.start()?;
+            world
+                .fleet
+                .wait_whole()
+                .await
+                .context("when it has memory again")?;
+        }
+        Ok(())
+    })
+    .await?;
+    played.judge()?;
+    world.shutdown().await
+}

@@ -1,0 +1,40 @@
+//! The leader, then a follower, runs for only a tenth of the time.
+//!
+//! Responses stay correct, callers wait instead of filling its memory, and it converges to the same state.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use crate::chaos_fleet::NodeRole::{Follower, Leader};
+use crate::chaos_fleet::{ChaosFleet, registry};
+use crate::faults::node::slow;
+use crate::nemesis::{play_while, registers};
+use crate::probes::memory::resident_bytes;
+
+const LONG: Duration = Duration::from_secs(4);
+/// What a node may come to hold meanwhile.
+const RESIDENT_MAX: u64 = 512 << 20;
+
+pub async fn play() -> Result<()> {
+    let mut world = ChaosFleet::start(registry(), 28).await?;
+    let mut registers = registers(&world).await?;
+    let played = play_while(&mut world, &mut registers, 28, async |world, _| {
+        for who in [Leader, Follower] {
+            slow::strike(world, who, LONG).await?;
+            for node in world.fleet.nodes() {
+                let resident = resident_bytes(node)?;
+                ensure!(
+                    resident < RESIDENT_MAX,
+                    "node {} holds {resident} bytes",
+                    node.id()
+                );
+            }
+            world.fleet.wait_whole().await?;
+        }
+        Ok(())
+    })
+    .await?;
+    played.judge()?;
+    world.shutdown().await
+}

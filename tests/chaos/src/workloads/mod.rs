@@ -1,0 +1,8 @@
+//! Clients that load the fleet while faults are injected.
+
+pub mod availability;
+pub mod flood;
+pub(crate) mod register_client;
+pub mod registers;
+pub mod steady;
+pub mod tenant_lifecycle;

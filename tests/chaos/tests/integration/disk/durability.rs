@@ -1,0 +1,423 @@
+//! Nothing is acknowledged before it is flushed, and a node exits if its disk fails or loses data.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use reeve_chaos::invariants::{audit_chain_whole, nodes_agree};
+use reeve_chaos::probes::strace::{self, Micros, Syscall, Trace};
+use reeve_client::v1::{CreateRegionRequest, GetClusterRequest, ListRegionsRequest, Region, Role};
+use reeve_local::{Builder, Fleet, Node, until};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const WRITES: usize = 40;
+/// A disk that takes its time: whoever does not wait for it is far ahead.
+const SLOW: Duration = Duration::from_millis(20);
+/// So slow that an answer which does not wait comes first on any machine.
+const STANDSTILL: Duration = Duration::from_secs(2);
+/// How a node ends when it may not go on.
+const FATAL: i32 = 70;
+/// And when it may be started again as it is.
+const FOR_NOW: i32 = 75;
+
+fn registry() -> Builder {
+    let no_regions: [&str; 0] = [];
+    Fleet::builder().regions(no_regions)
+}
+
+/// One that has made a snapshot before all `WRITES` are done.
+fn snapshotting() -> Builder {
+    registry().node_settings(toml::toml! {
+        [raft]
+        snapshot_entries = 20
+    })
+}
+
+/// One audited command.
+async fn write(fleet: &Fleet, name: &str) -> Result<()> {
+    fleet.token(Role::Service, name, "", &[]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_answer_leaves_before_a_majority_has_flushed() -> Result<()> {
+    let fleet = registry().start().await?;
+    let early = early_answers(&fleet, WRITES, SLOW).await?;
+    ensure!(early == 0, "{early} of {WRITES} answers were early");
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_answers_before_its_flush_is_found() -> Result<()> {
+    let fleet = registry()
+        .node_env("REEVE_MUTANT", "answer_before_flush")
+        .start()
+        .await?;
+    ensure!(
+        early_answers(&fleet, 2, STANDSTILL).await? > 0,
+        "the mutant was not noticed"
+    );
+    fleet.shutdown().await
+}
+
+/// Writes one after the other and says how many were answered before two nodes had written and flushed their log.
+async fn early_answers(fleet: &Fleet, writes: usize, flush: Duration) -> Result<usize> {
+    let fault = format!("inject=fdatasync:delay_enter={}", flush.as_micros());
+    let slow = ["-e", fault.as_str()];
+    let attach = |node: &std::sync::Arc<Node>| {
+        let pid = node.pid().unwrap_or_default();
+        Trace::attach(pid, "write,writev,fdatasync", &slow)
+    };
+    let traces = fleet.nodes().iter().map(attach).collect::<Result<Vec<_>>>()?;
+    let mut answered: Vec<(Micros, Micros)> = Vec::new();
+    for n in 0..writes {
+        let sent = strace::now();
+        write(fleet, &format!("w-{n}")).await?;
+        answered.push((sent, strace::now()));
+    }
+    let calls = traces.into_iter().map(Trace::end).collect::<Result<Vec<_>>>()?;
+    let early = answered.iter().filter(|(sent, answered)| {
+        let flushed = calls.iter().filter(|calls| has_flushed(calls, *sent, *answered));
+        flushed.count() < 2
+    });
+    Ok(early.count())
+}
+
+fn has_flushed(calls: &[Syscall], sent: Micros, answered: Micros) -> bool {
+    let log = |call: &&Syscall| call.is_ok && call.path.ends_with(".wal");
+    let mut writes = calls
+        .iter()
+        .filter(log)
+        .filter(|call| call.name != "fdatasync" && call.began >= sent);
+    writes.any(|write| {
+        let mut flushes = calls.iter().filter(log).filter(|call| call.name == "fdatasync");
+        flushes.any(|flush| flush.began >= write.ended && flush.ended <= answered)
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_that_fails_ends_the_node_and_is_not_tried_again() -> Result<()> {
+    let fleet = registry().start().await?;
+    write(&fleet, "before").await?;
+    let victim = fleet.leader().await?;
+    let fault = ["-e", "inject=fdatasync:error=EIO"];
+    let trace = Trace::attach(victim.pid().unwrap_or_default(), "fdatasync", &fault)?;
+    // The others take over, and nothing that was answered is lost.
+    for n in 0..5 {
+        write(&fleet, &format!("while-{n}")).await?;
+    }
+    ended(victim).await?;
+    let log = std::fs::read_to_string(victim.log())?;
+    ensure!(
+        log.contains("flush") && log.contains("Input/output error"),
+        "its log does not say why"
+    );
+    let calls = trace.end()?;
+    let flushes: Vec<_> = calls.iter().filter(|call| call.path.ends_with(".wal")).collect();
+    ensure!(
+        flushes.len() == 1 && !flushes[0].is_ok,
+        "it was tried again: {flushes:?}"
+    );
+
+    victim.start()?;
+    fleet.wait_whole().await?;
+    nodes_agree::hold(&fleet).await?;
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_of_the_archives_blocks_that_fails_is_not_tried_again_and_no_record_is_lost() -> Result<()> {
+    // No snapshot is due: it ends at once.
+    let failed = fail_archive(registry(), "blocks", "fdatasync:error=EIO").await?;
+    ensure!(failed.is_once(FATAL, "Input/output error"), "{failed:?}");
+    Ok(())
+}
+
+/// As a volume says it that was promised more room than there is. What was to be written is given up all the same.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_of_the_archives_index_that_finds_no_room_is_not_tried_again_nor_believed() -> Result<()> {
+    // sled asks first, and we ask behind it.
+    for call in ["sync_file_range", "fdatasync"] {
+        let failed = fail_archive(snapshotting(), "sled/db", &format!("{call}:error=ENOSPC")).await?;
+        ensure!(failed.is_once(FOR_NOW, "No space left"), "{call}: {failed:?}");
+        ensure!(
+            failed.is_forgotten,
+            "{call}: the next process would read what the disk lacks"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_that_is_tried_again_is_found() -> Result<()> {
+    let planted = snapshotting().node_env("REEVE_MUTANT", "sync_again");
+    let failed = fail_archive(planted, "sled/db", "fdatasync:error=ENOSPC").await?;
+    ensure!(failed.tries > 1, "{failed:?}");
+    Ok(())
+}
+
+/// What a node did whose flushes of a file failed.
+#[derive(Debug)]
+struct FlushFailure {
+    tries: usize,
+    /// The kernel was told to forget what it holds of the file.
+    is_forgotten: bool,
+    status: Option<i32>,
+    last_words: String,
+}
+
+impl FlushFailure {
+    fn is_once(&self, status: i32, why: &str) -> bool {
+        let says_why =
+            self.last_words.contains("the archive cannot be flushed") && self.last_words.contains(why);
+        self.tries == 1 && self.status == Some(status) && says_why
+    }
+}
+
+/// Fails the flushes of one file of a follower's archive until the node ends, or has given two snapshots up. Then it is
+/// started again, and must have every record.
+async fn fail_archive(registry: Builder, file: &str, fault: &str) -> Result<FlushFailure> {
+    let fleet = registry.start().await?;
+    let leader = fleet.leader().await?.id();
+    let victim = fleet.node(if leader == 3 { 2 } else { 3 })?;
+    let file = victim.data_dir().join("archive").join(file).display().to_string();
+    let fault = ["-P", &file, "-e", &format!("inject={fault}")];
+    let trace = Trace::attach(
+        victim.pid().unwrap_or_default(),
+        "fdatasync,sync_file_range,fadvise64",
+        &fault,
+    )?;
+    for n in 0..WRITES {
+        write(&fleet, &format!("while-{n}")).await?;
+    }
+    let log = until("a node to end, or to try again", PATIENCE, async || {
+        let has_ended = !victim.is_running();
+        let log = std::fs::read_to_string(victim.log())?;
+        Ok((has_ended || log.matches("no snapshot could be made").count() > 1).then_some(log))
+    })
+    .await?;
+    let calls = trace.end()?;
+    let last_words = log.lines().find(|line| line.contains("this node cannot go on"));
+    let failed = FlushFailure {
+        tries: calls.iter().filter(|call| !call.is_ok).count(),
+        is_forgotten: calls.iter().any(|call| call.name == "fadvise64"),
+        status: victim.exit_code(),
+        last_words: last_words.unwrap_or_default().to_owned(),
+    };
+
+    if !victim.is_running() {
+        victim.start()?;
+    }
+    fleet.wait_whole().await?;
+    audit_chain_whole::hold(&fleet).await?;
+    fleet.shutdown().await?;
+    Ok(failed)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_folder_was_lost_or_rolled_back_stays_away() -> Result<()> {
+    let fleet = registry().start().await?;
+    let leader = fleet.leader().await?.id();
+    let victim = fleet.node(if leader == 3 { 2 } else { 3 })?;
+    let data = victim.data_dir();
+
+    // Its log is as it was some writes ago; it has voted and promised since then.
+    victim.stop().await?;
+    let older = tempfile::tempdir()?;
+    copy(&data.join("wal"), &older.path().join("wal"))?;
+    victim.start()?;
+    fleet.wait_whole().await?;
+    for n in 0..5 {
+        write(&fleet, &format!("later-{n}")).await?;
+    }
+    nodes_agree::hold(&fleet).await?;
+    victim.stop().await?;
+    let newer = tempfile::tempdir()?;
+    copy(&data.join("wal"), &newer.path().join("wal"))?;
+    put_back(&older.path().join("wal"), &data.join("wal"))?;
+    refuses(victim, "rolled back").await?;
+
+    // With its own log it is welcome again.
+    put_back(&newer.path().join("wal"), &data.join("wal"))?;
+    victim.start()?;
+    fleet.wait_whole().await?;
+
+    // All of it is gone but its name.
+    victim.kill9()?;
+    for entry in std::fs::read_dir(data)? {
+        let path = entry?.path();
+        match path.is_dir() {
+            true => std::fs::remove_dir_all(&path)?,
+            false if path.ends_with("node_id") => {}
+            false => std::fs::remove_file(&path)?,
+        }
+    }
+    refuses(victim, "lost its data").await?;
+    write(&fleet, "without-it").await?;
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_folder_that_was_put_back_as_a_whole_takes_nothing_acknowledged_away() -> Result<()> {
+    put_back_as_a_whole(registry()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_believes_its_folder_alone_is_found() -> Result<()> {
+    let planted = registry().node_env("REEVE_MUTANT", "believe_folder");
+    let noticed = put_back_as_a_whole(planted).await.err();
+    let noticed = noticed.map(|error| format!("{error:#}"));
+    ensure!(
+        noticed.as_ref().is_some_and(|told| told.contains("is gone")),
+        "{noticed:?}"
+    );
+    Ok(())
+}
+
+/// All of a node's folder is as it was, its durable mark included: it agrees with itself. What was acknowledged since
+/// is on the node that is down; the third was away meanwhile, and only remembers how far the other two had been.
+async fn put_back_as_a_whole(registry: Builder) -> Result<()> {
+    let fleet = registry.start().await?;
+    let up = fleet.leader().await?;
+    let others: Vec<_> = fleet.nodes().iter().filter(|node| node.id() != up.id()).collect();
+    let (victim, third) = (others[0], others[1]);
+    let older = tempfile::tempdir()?;
+    victim.stop().await?;
+    copy(victim.data_dir(), older.path())?;
+    victim.start()?;
+    fleet.wait_whole().await?;
+    make_region(up, "known-to-all").await?;
+    nodes_agree::hold(&fleet).await?;
+    let held = applied(victim).await?;
+    until("a note of how far the victim was", PATIENCE, async || {
+        let note = std::fs::read(third.data_dir().join("others.json")).unwrap_or_default();
+        let note: serde_json::Value = serde_json::from_slice(&note).unwrap_or_default();
+        let upto = note["held"][victim.id().to_string()].as_u64();
+        Ok((upto >= Some(held)).then_some(()))
+    })
+    .await?;
+    third.kill9()?;
+    let acked = ["a", "b", "c"].map(|name| format!("acked-{name}"));
+    for name in &acked {
+        make_region(up, name).await?;
+    }
+
+    victim.stop().await?;
+    up.kill9()?;
+    put_back(older.path(), victim.data_dir())?;
+    third.start()?;
+    victim.start()?;
+    let mut tries = 0;
+    until("an end, or a leader", PATIENCE, async || {
+        tries += 1;
+        if make_region(third, &format!("probe-{tries}")).await.is_ok() {
+            let there = regions(third).await?;
+            let gone = acked.iter().find(|name| !there.contains(name));
+            ensure!(
+                gone.is_none(),
+                "{gone:?} is gone, which was acknowledged: {there:?}"
+            );
+        }
+        Ok((!victim.is_running()).then_some(()))
+    })
+    .await?;
+    ensure!(
+        victim.exit_code() == Some(FATAL),
+        "it ended with {:?}",
+        victim.exit_code()
+    );
+    let log = std::fs::read_to_string(victim.log())?;
+    ensure!(
+        log.contains("was rolled back") && log.contains("rejoin"),
+        "its log does not say why"
+    );
+    refuses(victim, "was rolled back").await?;
+
+    up.start()?;
+    until("changes again", PATIENCE, async || {
+        Ok(make_region(third, "after").await.is_ok().then_some(()))
+    })
+    .await?;
+    let there = regions(third).await?;
+    for name in acked {
+        ensure!(there.contains(&name), "{name} is gone: {there:?}");
+    }
+    fleet.shutdown().await
+}
+
+async fn make_region(node: &Node, name: &str) -> Result<()> {
+    let region = CreateRegionRequest {
+        request_id: reeve_client::request_id(),
+        region: Some(Region {
+            name: name.to_owned(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let mut asked = tonic::Request::new(region);
+    asked.set_timeout(Duration::from_secs(5));
+    node.api().groups().create_region(asked).await?;
+    Ok(())
+}
+
+async fn regions(node: &Node) -> Result<Vec<String>> {
+    let answer = node
+        .api()
+        .groups()
+        .list_regions(ListRegionsRequest::default())
+        .await?;
+    Ok(answer
+        .into_inner()
+        .regions
+        .into_iter()
+        .map(|region| region.name)
+        .collect())
+}
+
+async fn applied(node: &Node) -> Result<u64> {
+    let answer = node
+        .api()
+        .cluster()
+        .get_cluster(GetClusterRequest::default())
+        .await?;
+    Ok(answer.into_inner().applied_index)
+}
+
+async fn refuses(node: &Node, why: &str) -> Result<()> {
+    node.start()?;
+    ended(node).await?;
+    let log = std::fs::read_to_string(node.log())?;
+    ensure!(log.contains(why), "{why:?} is missing in its log");
+    Ok(())
+}
+
+/// Waits for the end of a node that nobody may start again as it is.
+async fn ended(node: &Node) -> Result<()> {
+    until("the end of a node", PATIENCE, async || {
+        Ok((!node.is_running()).then_some(()))
+    })
+    .await?;
+    ensure!(
+        node.exit_code() == Some(FATAL),
+        "it ended with {:?}",
+        node.exit_code()
+    );
+    Ok(())
+}
+
+fn put_back(from: &Path, to: &Path) -> Result<()> {
+    std::fs::remove_dir_all(to)?;
+    copy(from, to)
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    std::fs::create_dir_all(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        let place = to.join(entry.file_name());
+        match entry.file_type()?.is_dir() {
+            true => copy(&entry.path(), &place)?,
+            false => drop(std::fs::copy(entry.path(), place)?),
+        }
+    }
+    Ok(())
+}

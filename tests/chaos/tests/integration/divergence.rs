@@ -1,0 +1,92 @@
+//! A node whose state diverges is detected, stopped and reported by the others. No other node is stopped.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use reeve_chaos::chaos_fleet::registry;
+use reeve_chaos::probes::metrics::metric;
+use reeve_client::v1::Role;
+use reeve_local::{Fleet, Node, until};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const FATAL: i32 = 70;
+
+/// A fleet where this node strays, and has ended for it.
+async fn without(odd: u64) -> Result<Fleet> {
+    let fleet = registry()
+        .node_env_of(odd, "REEVE_MUTANT", "stray_state")
+        .start()
+        .await?;
+    let strayed = fleet.node(odd)?;
+    let mut written = 0;
+    until("the end of the node that strayed", PATIENCE, async || {
+        written += 1;
+        fleet
+            .token(Role::Service, &format!("w-{written}"), "", &[])
+            .await?;
+        Ok((!strayed.is_running()).then_some(()))
+    })
+    .await?;
+    ensure!(
+        strayed.exit_code() == Some(FATAL),
+        "it ended with {:?}",
+        strayed.exit_code()
+    );
+    Ok(fleet)
+}
+
+/// Waits until one of those that remain says that nodes differed.
+async fn is_told(fleet: &Fleet, odd: u64) -> Result<()> {
+    until("the metric of it", PATIENCE, async || {
+        for node in fleet.nodes().iter().filter(|node| node.id() != odd) {
+            if number(node, "reeve_state_differed_last_timestamp_seconds").await? > 0 {
+                return Ok(Some(()));
+            }
+        }
+        Ok(None)
+    })
+    .await
+}
+
+async fn number(node: &Node, name: &str) -> Result<u64> {
+    Ok(metric(node, name).await?.parse()?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_strays_is_stopped_and_stays_away() -> Result<()> {
+    let fleet = without(3).await?;
+    let strayed = fleet.node(3)?;
+    strayed.start()?;
+    until("its second end", PATIENCE, async || {
+        Ok((!strayed.is_running()).then_some(()))
+    })
+    .await?;
+    let log = std::fs::read_to_string(strayed.log())?;
+    ensure!(
+        log.contains("diverged.json stands in the way"),
+        "its log does not say why it stays away"
+    );
+    let others = fleet.nodes().iter().filter(|node| node.id() != 3);
+    ensure!(
+        others.into_iter().all(|node| node.is_running()),
+        "an innocent node ended"
+    );
+    fleet.token(Role::Service, "without-it", "", &[]).await?;
+    is_told(&fleet, 3).await?;
+    until("the leader to miss its voter", PATIENCE, async || {
+        let leader = fleet.leader().await?;
+        let silent = number(leader, "reeve_raft_peer_silent_seconds{peer=\"3\"}").await?;
+        let failed = number(leader, "reeve_raft_peer_send_failures_total{peer=\"3\"}").await?;
+        Ok((silent > 0 && failed > 0).then_some(()))
+    })
+    .await?;
+    fleet.shutdown().await
+}
+
+/// The first node leads at first.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_strays_tells_the_others_before_it_ends() -> Result<()> {
+    let fleet = without(1).await?;
+    is_told(&fleet, 1).await?;
+    fleet.shutdown().await
+}

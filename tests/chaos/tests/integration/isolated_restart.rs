@@ -1,0 +1,177 @@
+//! A restarted node that reaches no peer serves only responses that are flagged as stale.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use reeve_client::v1::read_level::Level;
+use reeve_client::v1::watch_response::Event;
+use reeve_client::v1::{
+    Claim, ErrorReason, Freshness, GetClusterRequest, ReadLevel, ResolveRequest, WatchRequest, claim,
+};
+use reeve_local::{Fleet, Node, ProxyMode, fake_agent, tenants, until};
+use tonic::{Code, Request, Status};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+/// What needs the others is given up soon; what a node can say alone comes on a slow machine, too.
+const OTHERS_PATIENCE: Duration = Duration::from_secs(2);
+const ALONE_PATIENCE: Duration = Duration::from_secs(30);
+
+fn levels(revision: u64) -> [Level; 4] {
+    [
+        Level::Stale(Default::default()),
+        Level::AtLeastRevision(revision),
+        Level::Bounded(Default::default()),
+        Level::Linearizable(Default::default()),
+    ]
+}
+
+fn patience(level: Level) -> Duration {
+    match level {
+        Level::Linearizable(_) | Level::AtLeastRevision(_) => OTHERS_PATIENCE,
+        _ => ALONE_PATIENCE,
+    }
+}
+
+async fn resolve(node: &Node, level: Level) -> Result<Freshness, Status> {
+    let mut request = Request::new(ResolveRequest {
+        claim: Some(Claim {
+            kind: claim::Kind::Slug.into(),
+            key: "kept".into(),
+        }),
+        read: Some(ReadLevel { level: Some(level) }),
+        ..Default::default()
+    });
+    request.set_timeout(patience(level));
+    let answer = node.api().resolver().resolve(request).await?.into_inner();
+    Ok(answer.freshness.unwrap_or_default())
+}
+
+async fn look(node: &Node, level: Level) -> Result<Freshness, Status> {
+    let mut request = Request::new(GetClusterRequest {
+        read: Some(ReadLevel { level: Some(level) }),
+        ..Default::default()
+    });
+    request.set_timeout(patience(level));
+    let answer = node.api().cluster().get_cluster(request).await?.into_inner();
+    Ok(answer.freshness.unwrap_or_default())
+}
+
+/// What a new watcher is told before it is refused: nothing that it could take for news.
+async fn watch(node: &Node, after_revision: u64) -> Result<()> {
+    let request = WatchRequest {
+        after_revision,
+        ..Default::default()
+    };
+    let began = node.api().resolver().watch(request).await;
+    let refused = match began {
+        Ok(stream) => {
+            let mut stream = stream.into_inner();
+            loop {
+                match tokio::time::timeout(ALONE_PATIENCE, stream.message()).await? {
+                    Ok(Some(said)) => match said.event {
+                        Some(Event::Bookmark(said)) => {
+                            let said = said.freshness.unwrap_or_default();
+                            ensure!(said.stale && said.staleness.is_none(), "a bookmark: {said:?}");
+                        }
+                        other => bail!("after {after_revision} a watcher was told {other:?}"),
+                    },
+                    Ok(None) => bail!("after {after_revision} a watch ended without a word"),
+                    Err(refused) => break refused,
+                }
+            }
+        }
+        Err(refused) => refused,
+    };
+    let reason = reeve_proto::error::info(&refused).reason;
+    let is_elsewhere = matches!(reason, ErrorReason::NoLeader | ErrorReason::NotCaughtUp);
+    ensure!(is_elsewhere, "after {after_revision}: {refused}");
+    Ok(())
+}
+
+/// Lists until the listing is whole; its revision.
+async fn list(node: &Node) -> Result<Option<u64>> {
+    let mut stream = match node.api().resolver().watch(WatchRequest::default()).await {
+        Ok(stream) => stream.into_inner(),
+        Err(_) => return Ok(None),
+    };
+    while let Ok(Some(said)) = stream.message().await {
+        if let Some(Event::InitialDone(done)) = said.event {
+            return Ok(Some(done.revision));
+        }
+    }
+    Ok(None)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_node_says_before_it_has_recovered_is_flagged() -> Result<()> {
+    let no_regions: [&str; 0] = [];
+    let fleet = Fleet::builder().regions(no_regions).start().await?;
+    let _hands = fake_agent::region(&fleet, "vn", 1).await?;
+    let made = tenants::create(fleet.api(), tenants::order("kept", "kept.example", "vn", "ehr")).await?;
+    tenants::ended(fleet.api(), &made.id, PATIENCE).await?;
+    let leader = fleet.leader().await?.id();
+    let node = fleet.node(if leader == 3 { 2 } else { 3 })?;
+    let known = resolve(node, Level::Linearizable(Default::default())).await?;
+    ensure!(!known.stale && known.staleness.is_some(), "before: {known:?}");
+
+    // It starts again, and every link to the others is cut; callers still reach it.
+    node.kill9()?;
+    let (out, back) = (format!("n{}->", node.id()), format!("->n{}", node.id()));
+    let hops = fleet.hops();
+    for name in hops.names().filter(|name| !name.starts_with("client->")) {
+        if name.starts_with(&out) || name.ends_with(&back) {
+            hops.get(name)?.set(ProxyMode::Cut);
+        }
+    }
+    node.start()?;
+    let first = until("an answer", PATIENCE, async || {
+        Ok(Some(look(node, Level::Stale(Default::default())).await?))
+    })
+    .await?;
+    ensure!(
+        first.stale && first.staleness.is_none(),
+        "its first answer: {first:?}"
+    );
+    let mut answered = 0;
+    for level in levels(first.revision) {
+        for said in [look(node, level).await, resolve(node, level).await] {
+            match said {
+                Ok(said) => {
+                    answered += 1;
+                    ensure!(said.stale && said.staleness.is_none(), "{level:?}: {said:?}");
+                }
+                Err(status) => {
+                    let info = reeve_proto::error::info(&status);
+                    match info.reason {
+                        // Nobody said anything in time.
+                        ErrorReason::Unspecified => {
+                            let silent = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled];
+                            ensure!(silent.contains(&status.code()), "{level:?}: {status}");
+                        }
+                        ErrorReason::NoLeader | ErrorReason::NotCaughtUp => {}
+                        // A no is an answer, too.
+                        ErrorReason::TenantNotFound | ErrorReason::TenantNotServing => {
+                            answered += 1;
+                            let flag = info.metadata.get("stale").map(String::as_str);
+                            ensure!(flag == Some("true"), "{level:?}: {status} is not flagged");
+                        }
+                        _ => bail!("{level:?}: {status}"),
+                    }
+                }
+            }
+        }
+    }
+    ensure!(answered >= 3, "only {answered} answers: that shows little");
+    watch(node, 0).await?;
+    watch(node, first.revision).await?;
+
+    fleet.hops().heal();
+    until("an answer that is not flagged", PATIENCE, async || {
+        let said = resolve(node, Level::Linearizable(Default::default())).await?;
+        Ok((!said.stale && said.revision >= known.revision).then_some(()))
+    })
+    .await?;
+    let listed = until("a listing", PATIENCE, async || list(node).await).await?;
+    ensure!(listed >= known.revision, "it lists revision {listed}");
+    fleet.shutdown().await
+}

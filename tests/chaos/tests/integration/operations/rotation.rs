@@ -1,0 +1,442 @@
+//! Credential rotation under load and process kills fails no transaction and leaves one valid login.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1::operation::State;
+use reeve_client::v1::{
+    AcknowledgeCredentialRequest, CancelOperationRequest, GetCredentialRequest, GetCredentialResponse,
+    GetOperationRequest, ListCredentialsRequest, Operation, RotateCredentialRequest, step,
+};
+use reeve_client::{Access, Fleet, Selector};
+use reeve_domain::operation::Kind;
+use reeve_local::tenants;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{ConnectOptions, Connection};
+use tokio::task::JoinHandle;
+
+use super::fixture::{AGENT, Case, PATIENCE, PausableFleet, Victim};
+
+const SLUG: &str = "cho-ray";
+const DOMAIN: &str = "cho-ray.example";
+const WORKERS: usize = 6;
+/// Departments whose row everybody wants to change.
+const SHARED: [&str; 3] = ["EMR", "OPD", "IM"];
+/// Longer than the test waits: what ends before has been acknowledged.
+const GRACE: Duration = Duration::from_secs(600);
+
+/// Services at work: each transaction adds a row, changes one that others wait for, and reads, as pgbench's do.
+struct Load {
+    stop: Arc<AtomicBool>,
+    done: Arc<AtomicU64>,
+    workers: Vec<JoinHandle<Result<()>>>,
+    service: Fleet,
+}
+
+impl Load {
+    async fn begin(held: &PausableFleet) -> Result<Load> {
+        let service = held.fleet.service_client("ehr", &[]).await?;
+        service.ready().await?;
+        tenants::heard(&service, DOMAIN).await?;
+        let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let workers = (0..WORKERS).map(|_| {
+            let (stop, done, service) = (stop.clone(), done.clone(), service.clone());
+            tokio::spawn(async move {
+                while !stop.load(Ordering::SeqCst) {
+                    let shared = SHARED[done.load(Ordering::SeqCst) as usize % SHARED.len()];
+                    // Said where it happens: whoever waits for more of them gives up later.
+                    transaction(&service, shared)
+                        .await
+                        .inspect_err(|error| eprintln!("{error:#}"))?;
+                    done.fetch_add(1, Ordering::SeqCst);
+                }
+                Ok(())
+            })
+        });
+        Ok(Load {
+            workers: workers.collect(),
+            stop,
+            done,
+            service,
+        })
+    }
+
+    /// Every worker has done some more since.
+    async fn goes_on(&self) -> Result<()> {
+        let before = self.done.load(Ordering::SeqCst);
+        reeve_local::until("transactions to go on", PATIENCE, async || {
+            let since = self.done.load(Ordering::SeqCst) - before;
+            let failed = self.workers.iter().any(JoinHandle::is_finished);
+            Ok((failed || since > 10 * WORKERS as u64).then_some(()))
+        })
+        .await?;
+        ensure!(
+            !self.workers.iter().any(JoinHandle::is_finished),
+            "a worker has failed"
+        );
+        Ok(())
+    }
+
+    /// How many were done; one that failed fails this.
+    async fn end(self) -> Result<u64> {
+        self.stop.store(true, Ordering::SeqCst);
+        for worker in self.workers {
+            worker.await?.context("a transaction failed")?;
+        }
+        self.service.close().await;
+        Ok(self.done.load(Ordering::SeqCst))
+    }
+}
+
+async fn transaction(service: &Fleet, shared: &str) -> Result<()> {
+    let tenant = service
+        .resolve(&Selector::domain(DOMAIN)?)
+        .await
+        .context("resolve")?;
+    let pool = service.pool(&tenant, Access::Write).await.context("pool")?;
+    let mut transaction = pool.begin().await.context("begin")?;
+    sqlx::query(
+        "INSERT INTO patient (mrn, family_name, given_name, birth_date, sex) \
+         VALUES (upper(left(gen_random_uuid()::text, 30)), 'Nguyen', 'An', '1980-01-01', 'female')",
+    )
+    .execute(&mut *transaction)
+    .await
+    .context("insert")?;
+    let changed =
+        sqlx::query("UPDATE department SET phone_ext = (phone_ext::int % 9000 + 1000)::text WHERE code = $1")
+            .bind(shared)
+            .execute(&mut *transaction)
+            .await
+            .context("update")?;
+    ensure!(changed.rows_affected() == 1, "there is no department {shared}");
+    let _: i64 = sqlx::query_scalar("SELECT count(*) FROM (SELECT 1 FROM patient LIMIT 100) AS first")
+        .fetch_one(&mut *transaction)
+        .await
+        .context("select")?;
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    transaction.commit().await.context("commit")
+}
+
+/// Within the step that sets a password: it is written down, and PostgreSQL has not heard of it; or it has, and nobody has
+/// tried it.
+fn within() -> [Case; 2] {
+    ["written_down", "set"].map(|moment| Case {
+        step: "prepare_login",
+        way: "forward",
+        moment,
+        victim: Victim::Agent,
+    })
+}
+
+/// A fleet with one tenant.
+async fn hospital() -> Result<PausableFleet> {
+    let held = PausableFleet::start().await?;
+    let made = held.create(SLUG, "ehr").await?;
+    let made = held.ended(&made.id).await?;
+    ensure!(made.state() == State::Done, "{made:?}");
+    Ok(held)
+}
+
+/// Clients are waited for, unless somebody has the present one who must not.
+async fn rotate(held: &PausableFleet, leaked: bool) -> Result<Operation> {
+    let order = RotateCredentialRequest {
+        request_id: reeve_client::request_id(),
+        tenant: SLUG.into(),
+        leaked,
+        grace: match leaked {
+            true => None,
+            false => Some(GRACE.try_into()?),
+        },
+        ..Default::default()
+    };
+    let answer = held.fleet.api().databases().rotate_credential(order).await?;
+    answer.into_inner().operation.context("no operation")
+}
+
+/// What a service is given, and holds from then on.
+async fn read(service: &Fleet) -> Result<GetCredentialResponse> {
+    let tenant = tenants::heard(service, DOMAIN).await?;
+    let asked = GetCredentialRequest {
+        tenant_id: tenant.tenant.to_string(),
+        ..Default::default()
+    };
+    Ok(service.api().resolver().get_credential(asked).await?.into_inner())
+}
+
+/// The service says that it holds nothing before a version.
+async fn let_go(service: &Fleet, version: u64) -> Result<()> {
+    let kept = AcknowledgeCredentialRequest {
+        tenant_id: tenants::heard(service, DOMAIN).await?.tenant.to_string(),
+        version,
+        instance: String::new(),
+    };
+    service.api().resolver().acknowledge_credential(kept).await?;
+    Ok(())
+}
+
+/// What a service is given that says at once that it keeps nothing: no change waits for it.
+async fn credential(service: &Fleet) -> Result<GetCredentialResponse> {
+    let given = read(service).await?;
+    let_go(service, given.version + 1).await?;
+    Ok(given)
+}
+
+/// Whether a password lets in, over TLS.
+async fn lets_in(held: &PausableFleet, service: &Fleet, credential: &GetCredentialResponse) -> Result<bool> {
+    let tenant = tenants::heard(service, DOMAIN).await?;
+    let write = tenant.write().cloned().context("nowhere to write")?;
+    let options = PgConnectOptions::new_without_pgpass()
+        .host(&write.host)
+        .port(write.port)
+        .database(tenant.database())
+        .username(&credential.role)
+        .password(&credential.password)
+        .ssl_mode(PgSslMode::VerifyFull)
+        .ssl_root_cert_from_pem(tenant.server_ca_pem().as_bytes().to_vec());
+    // An answer of any kind first: a database that is away says nothing of passwords.
+    held.ask("postgres", "SELECT 1").await?;
+    match options.connect().await {
+        Ok(session) => Ok(session.close().await.map(|()| true)?),
+        Err(sqlx::Error::Database(refused)) => {
+            let code = refused.code().unwrap_or_default();
+            ensure!(
+                ["28P01", "28000"].contains(&code.as_ref()),
+                "turned away with {code}"
+            );
+            Ok(false)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The login in force lets in, is the only one that does, and what was in force before does not.
+async fn one_is_left(
+    held: &PausableFleet,
+    service: &Fleet,
+    former: Option<&GetCredentialResponse>,
+) -> Result<()> {
+    let now = credential(service).await?;
+    ensure!(
+        lets_in(held, service, &now).await?,
+        "what is in force does not let in"
+    );
+    let tenant = tenants::heard(service, DOMAIN).await?.tenant.clone();
+    let usable = format!(
+        "SELECT string_agg(rolname, ' ') FROM pg_authid WHERE left(rolname, 14) = '{tenant}' \
+         AND (rolcanlogin OR rolpassword IS NOT NULL)"
+    );
+    ensure!(
+        held.ask("postgres", &usable).await? == now.role,
+        "{} and others",
+        now.role
+    );
+    let logins = std::fs::read_to_string(held.fleet.dir().join(AGENT).join("agent/doors/logins.json"))?;
+    ensure!(logins.matches(tenant.as_str()).count() == 1, "{logins}");
+    if let Some(former) = former.filter(|former| former.version != now.version) {
+        ensure!(!lets_in(held, service, former).await?, "the former one lets in");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> Result<()> {
+    let held = hospital().await?;
+    let looking = held.fleet.service_client("looking", &[]).await?;
+    let load = Load::begin(&held).await?;
+    load.goes_on().await?;
+    for round in 2..5 {
+        let ended = held.ended(&rotate(&held, false).await?.id).await?;
+        ensure!(ended.state() == State::Done, "{ended:?}");
+        let drained = ended
+            .steps
+            .iter()
+            .find(|s| s.name == "drain_clients")
+            .context("no drain")?;
+        // By word of the clients, and not because the grace was over.
+        ensure!(
+            drained.proof == [format!("clients: nobody holds anything before v{round}")],
+            "{:?}",
+            drained.proof
+        );
+        load.goes_on().await?;
+        one_is_left(&held, &looking, None).await?;
+        let asked = ListCredentialsRequest {
+            tenant: SLUG.into(),
+            include_clients: true,
+            ..Default::default()
+        };
+        let listed = held
+            .fleet
+            .api()
+            .databases()
+            .list_credentials(asked)
+            .await?
+            .into_inner();
+        let shown = listed.credentials.first().context("no credential")?;
+        ensure!(shown.version == round && shown.behind_count == 0, "{shown:?}");
+        let names = |who: &str| shown.clients.iter().any(|c| c.principal.ends_with(who));
+        ensure!(names("/svc/ehr"), "{shown:?}");
+    }
+    let done = load.end().await?;
+    println!("{done} transactions over three changes");
+    looking.close().await;
+    held.fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_login_lets_in_whoever_dies_around_whichever_step() -> Result<()> {
+    let held = hospital().await?;
+    let looking = held.fleet.service_client("looking", &[]).await?;
+    let (database, others): (Vec<Case>, Vec<Case>) = Case::forth(Kind::Rotate)
+        .into_iter()
+        .partition(|case| case.victim == Victim::Postgres);
+    let load = Load::begin(&held).await?;
+    for case in others.into_iter().chain(within()) {
+        change(&held, &looking, &case, false)
+            .await
+            .with_context(|| case.name())?;
+        load.goes_on().await.with_context(|| case.name())?;
+    }
+    for case in Case::back(Kind::Rotate) {
+        if case.victim != Victim::Postgres {
+            take_back(&held, &looking, &case)
+                .await
+                .with_context(|| case.name())?;
+            load.goes_on().await.with_context(|| case.name())?;
+        }
+    }
+    println!("{} transactions while agents and leaders died", load.end().await?);
+    // A database that is killed fails those who are inside: nobody is.
+    for case in database {
+        change(&held, &looking, &case, false)
+            .await
+            .with_context(|| case.name())?;
+    }
+    for case in Case::back(Kind::Rotate) {
+        if case.victim == Victim::Postgres {
+            take_back(&held, &looking, &case)
+                .await
+                .with_context(|| case.name())?;
+        }
+    }
+    looking.close().await;
+    held.fleet.shutdown().await
+}
+
+/// The steps between the agent's are the registry's own: the new one is published with the report before, and this one waits.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_a_service_holds_the_former_one_both_let_in_whoever_dies() -> Result<()> {
+    let held = hospital().await?;
+    let looking = held.fleet.service_client("looking", &[]).await?;
+    for victim in [Victim::Agent, Victim::Postgres, Victim::Leader] {
+        let former = read(&looking).await?;
+        let operation = rotate(&held, false).await?;
+        let waits = async || {
+            let asked = GetOperationRequest {
+                operation: operation.id.clone(),
+                ..Default::default()
+            };
+            let answer = held.fleet.api().operations().get_operation(asked).await?;
+            let steps = answer.into_inner().operation.context("no operation")?.steps;
+            let drains = |s: &step::State| *s == step::State::Open;
+            let waits = steps
+                .iter()
+                .any(|s| s.name == "drain_clients" && drains(&s.state()));
+            Ok(waits.then_some(()))
+        };
+        reeve_local::until("clients to be waited for", PATIENCE, &waits).await?;
+        held.kill(victim).await?;
+        let now = read(&looking).await?;
+        ensure!(now.version == former.version + 1, "v{} is in force", now.version);
+        for credential in [&former, &now] {
+            let lets_in = lets_in(&held, &looking, credential).await?;
+            ensure!(lets_in, "{victim:?}: v{} does not let in", credential.version);
+        }
+        ensure!(
+            waits().await?.is_some(),
+            "{victim:?}: nobody is waited for any more"
+        );
+        let_go(&looking, now.version).await?;
+        let ended = held.ended(&operation.id).await?;
+        ensure!(ended.state() == State::Done, "{victim:?}: {ended:?}");
+        one_is_left(&held, &looking, Some(&former)).await?;
+    }
+    looking.close().await;
+    held.fleet.shutdown().await
+}
+
+/// Who is inside loses its session at once: nobody is.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leaked_one_is_changed_without_waiting_for_anybody_whoever_dies() -> Result<()> {
+    let held = hospital().await?;
+    let looking = held.fleet.service_client("looking", &[]).await?;
+    for case in Case::forth(Kind::Rotate) {
+        if case.victim != Victim::Postgres {
+            change(&held, &looking, &case, true)
+                .await
+                .with_context(|| case.name())?;
+        }
+    }
+    looking.close().await;
+    held.fleet.shutdown().await
+}
+
+/// Changes the credential, with a death on the way. Of a leaked one the service never says that it has let it go.
+async fn change(held: &PausableFleet, looking: &Fleet, case: &Case, leaked: bool) -> Result<()> {
+    let former = match leaked {
+        true => read(looking).await?,
+        false => credential(looking).await?,
+    };
+    held.hold(case)?;
+    let operation = rotate(held, leaked).await?;
+    held.strike(case).await?;
+    let ended = held.ended(&operation.id).await?;
+    ensure!(ended.state() == State::Done, "{ended:?}");
+    let proved = |s: &step::State| *s == step::State::Done;
+    ensure!(
+        ended.steps.iter().all(|s| proved(&s.state())),
+        "{:?}",
+        ended.steps
+    );
+    let now = credential(looking).await?;
+    ensure!(
+        now.version == former.version + 1,
+        "v{} after v{}",
+        now.version,
+        former.version
+    );
+    one_is_left(held, looking, Some(&former)).await
+}
+
+/// Begins to change it and takes that back, with a death on the way back.
+async fn take_back(held: &PausableFleet, looking: &Fleet, case: &Case) -> Result<()> {
+    let former = credential(looking).await?;
+    let forth = Case {
+        way: "forward",
+        moment: "after",
+        ..*case
+    };
+    held.hold(&forth)?;
+    let operation = rotate(held, false).await?;
+    held.is_there().await?;
+    let cancel = CancelOperationRequest {
+        request_id: reeve_client::request_id(),
+        operation: operation.id.clone(),
+        reason: "a test".into(),
+        ..Default::default()
+    };
+    held.fleet.api().operations().cancel_operation(cancel).await?;
+    held.go_on_to(case)?;
+    held.strike(case).await?;
+    let ended = held.ended(&operation.id).await?;
+    ensure!(ended.state() == State::Undone, "{ended:?}");
+    let now = credential(looking).await?;
+    ensure!(
+        (now.version, &now.password) == (former.version, &former.password),
+        "v{}",
+        now.version
+    );
+    one_is_left(held, looking, None).await
+}

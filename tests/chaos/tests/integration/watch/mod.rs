@@ -1,0 +1,4 @@
+//! Tests of watch streams.
+
+pub(crate) mod consistency;
+pub(crate) mod scale;

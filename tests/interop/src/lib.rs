@@ -1,0 +1,26 @@
+//! Runs Rust, Python and Node clients against a real fleet and checks that they get the same responses.
+//!
+//! ```text
+//! contract.json ─► cases ─┬─► rust_client           through reeve-client: its Fleet, and the raw calls
+//!                         ├─► python/contract.py    prints its responses
+//!                         └─► node/contract.js      likewise        ─► matching: one comparison for all
+//! python/live.py, node/live.js ─► program ─► watch_check: a service under load while the leader is killed
+//! ```
+//! The code in docs/clients.md is the code that runs here: `example.rs`, and in `python` and `node` the program
+//! `service` and the modules `registry`, `database`, `errors`, `watch` and `renewal`.
+
+mod cases;
+pub mod example;
+mod fixture;
+mod matching;
+mod program;
+mod rust_client;
+mod toolchain;
+mod watch_check;
+
+pub use cases::{Case, cases, judge};
+pub use fixture::TestFleet;
+pub use program::Program;
+pub use rust_client::{ResolveQuery, ask};
+pub use toolchain::{Language, Toolchain, root};
+pub use watch_check::judge as judge_watch;

@@ -1,0 +1,190 @@
+//! Runs a case in Rust and reports it in the same JSON as the other languages.
+//!
+//! Every case runs through the raw calls, and also through `Fleet::resolve` where that can express it.
+
+use anyhow::{Context, Result, bail};
+use prost::Message;
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions};
+use reeve_client::{Error, Fleet, Resolution, Selector, grpc, grpc::Api, v1};
+use serde_json::{Value, json};
+use tonic::{Code, Response, Status};
+use tonic_types::StatusExt;
+
+use crate::cases::Case;
+
+/// The parts of an answer that a service does not hear of from its fleet.
+const UNTOLD: [&str; 5] = [
+    "/answer/freshness",
+    "/answer/explanation",
+    "/answer/resolution/claims",
+    "/answer/resolution/not_ready/since",
+    "/metadata",
+];
+
+/// A claim, in a network: all that a service asks its fleet.
+pub struct ResolveQuery {
+    selector: String,
+    pub network: String,
+}
+
+impl ResolveQuery {
+    /// None when the case wants more than that, or something else.
+    pub fn of(case: &Case) -> Option<ResolveQuery> {
+        let asked = case.request.as_object().filter(|_| case.call == "Resolve")?;
+        let is_plain = asked.keys().all(|key| key == "claim" || key == "network");
+        let claim = asked.get("claim").filter(|_| is_plain)?;
+        let kind = claim["kind"].as_str()?.strip_prefix("KIND_")?.to_lowercase();
+        let network = asked.get("network").and_then(Value::as_str);
+        Some(ResolveQuery {
+            selector: format!("{kind}:{}", claim["key"].as_str()?),
+            network: network.unwrap_or("default").to_owned(),
+        })
+    }
+
+    /// What a service hears of it.
+    pub async fn ask(&self, fleet: &Fleet) -> Value {
+        let asked = async { fleet.resolve(&Selector::parse(&self.selector)?).await };
+        let mut told = match asked.await {
+            Ok(found) => json!({"code": "OK", "answer": {"resolution": self.found(&found)}}),
+            Err(error) => failed(&error),
+        };
+        let untold = UNTOLD.iter().filter(|path| told.pointer(path).is_none());
+        told["untold"] = untold.copied().collect();
+        told
+    }
+
+    fn found(&self, tenant: &Resolution) -> Value {
+        let host = |host: &reeve_client::Host| json!({"network": self.network, "host": host.host, "port": host.port});
+        let not_ready = tenant.not_ready.as_ref();
+        json!({
+            "tenant_id": tenant.tenant.to_string(),
+            "slug": tenant.slug(),
+            "state": tenant.state.as_str_name(),
+            "region": tenant.region(),
+            "group": tenant.group(),
+            "epoch": tenant.epoch.0,
+            "placement_number": tenant.placement.0,
+            "database": tenant.database(),
+            "role": tenant.role(),
+            "credential_version": tenant.credential_version.to_string(),
+            "write": tenant.write().map(host),
+            "read": tenant.read().iter().map(host).collect::<Vec<_>>(),
+            "server_ca_pem": tenant.server_ca_pem(),
+            "schema_version": tenant.schema_version,
+            "mod_revision": tenant.changed.0,
+            "not_ready": not_ready.map(|why| json!({"cause": why.cause.as_str_name(), "detail": why.detail})),
+        })
+    }
+}
+
+/// What of a fleet's errors the registry calls what.
+fn failed(error: &Error) -> Value {
+    let (code, reason, fields) = match error {
+        Error::Unknown(_) => ("NOT_FOUND", "TENANT_NOT_FOUND", vec![]),
+        Error::NotServing { .. } => ("FAILED_PRECONDITION", "TENANT_NOT_SERVING", vec![]),
+        // It was not even sent.
+        Error::Invalid { .. } => ("INVALID_ARGUMENT", "BAD_FIELD", vec!["claim.key"]),
+        Error::Retry(said) | Error::Denied(said) | Error::Refused(said) => return refused(said.status()),
+        other => return json!({"code": "none of the table's", "message": other.to_string()}),
+    };
+    json!({"code": code, "reason": reason, "fields": fields, "message": error.to_string()})
+}
+
+/// What came of the call itself.
+pub async fn ask(api: &Api, case: &Case) -> Result<Value> {
+    let mut resolver = api.resolver();
+    match case.call.as_str() {
+        "Resolve" => told(case, resolver.resolve(request::<v1::ResolveRequest>(case)?).await),
+        "BatchResolve" => told(
+            case,
+            resolver
+                .batch_resolve(request::<v1::BatchResolveRequest>(case)?)
+                .await,
+        ),
+        "GetCredential" => told(
+            case,
+            resolver
+                .get_credential(request::<v1::GetCredentialRequest>(case)?)
+                .await,
+        ),
+        "AcknowledgeCredential" => told(
+            case,
+            resolver
+                .acknowledge_credential(request::<v1::AcknowledgeCredentialRequest>(case)?)
+                .await,
+        ),
+        other => bail!("case {:?}: {other:?} cannot be called", case.name),
+    }
+}
+
+fn request<T: Message + Default>(case: &Case) -> Result<T> {
+    let kind = kind(&format!("{}Request", case.call))?;
+    let read = DynamicMessage::deserialize(kind, &case.request);
+    let read = read.with_context(|| format!("case {:?}", case.name))?;
+    Ok(read.transcode_to()?)
+}
+
+fn told<T: Message>(case: &Case, answered: Result<Response<T>, Status>) -> Result<Value> {
+    Ok(match answered {
+        Ok(answer) => json!({"code": "OK", "answer": shown(case, &answer.into_inner())?}),
+        Err(status) => refused(&status),
+    })
+}
+
+/// proto3's JSON, with the names of the fields as the proto files write them.
+fn shown(case: &Case, answer: &impl Message) -> Result<Value> {
+    let mut message = DynamicMessage::new(kind(&format!("{}Response", case.call))?);
+    message.transcode_from(answer)?;
+    let options = SerializeOptions::new()
+        .use_proto_field_name(true)
+        .skip_default_fields(false);
+    Ok(message.serialize_with_options(serde_json::value::Serializer, &options)?)
+}
+
+fn refused(status: &Status) -> Value {
+    let details = status.get_error_details();
+    let metadata = details.error_info().map(|info| &info.metadata);
+    let violations = details.bad_request().map(|bad| bad.field_violations.as_slice());
+    let fields: Vec<&str> = violations
+        .unwrap_or_default()
+        .iter()
+        .map(|one| one.field.as_str())
+        .collect();
+    let reason = grpc::reason(status);
+    json!({
+        "code": word(status.code()),
+        "reason": reason.map(|reason| reason.as_str_name().trim_start_matches("ERROR_REASON_")),
+        "metadata": metadata,
+        "fields": fields,
+        "message": status.message(),
+    })
+}
+
+/// `InvalidArgument` as gRPC writes it: `INVALID_ARGUMENT`.
+fn word(code: Code) -> String {
+    let mut word = String::new();
+    for letter in format!("{code:?}").chars() {
+        if letter.is_ascii_uppercase() && !word.is_empty() {
+            word.push('_');
+        }
+        word.push(letter.to_ascii_uppercase());
+    }
+    word
+}
+
+fn kind(name: &str) -> Result<MessageDescriptor> {
+    let pool = DescriptorPool::decode(reeve_proto::DESCRIPTORS)?;
+    let found = pool.get_message_by_name(&format!("reeve.v1.{name}"));
+    found.with_context(|| format!("there is no message {name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn codes_are_written_as_grpc_writes_them() {
+        assert_eq!(word(Code::NotFound), "NOT_FOUND");
+        assert_eq!(word(Code::Internal), "INTERNAL");
+    }
+}

@@ -1,0 +1,104 @@
+//! Runs the contract cases in each language.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use reeve_interop::{Case, Language, Program, ResolveQuery, TestFleet, Toolchain, ask, judge};
+use serde_json::Value;
+
+use super::{places, service_config};
+
+/// Every case is as the table says; what is not is told whole.
+pub(super) fn agrees(language: &str, cases: &[Case], seen: &[Value]) -> Result<()> {
+    let mut wrong = Vec::new();
+    for case in cases {
+        let told: Vec<_> = seen
+            .iter()
+            .filter(|line| line["name"] == case.name.as_str())
+            .collect();
+        ensure!(!told.is_empty(), "{language} says nothing of {:?}", case.name);
+        let found = told.iter().flat_map(|told| judge(case, told));
+        wrong.extend(found.map(|why| format!("{}: {why}", case.name)));
+    }
+    ensure!(
+        wrong.is_empty(),
+        "{language} is told otherwise:\n{}",
+        wrong.join("\n")
+    );
+    Ok(())
+}
+
+/// Each case by its call; and what a service asks its fleet, as it asks it.
+pub(super) async fn asked_by_rust(world: &TestFleet, cases: &[Case]) -> Result<Vec<Value>> {
+    let (mut seen, mut by_fleet) = (Vec::new(), 0);
+    for case in cases {
+        let question = ResolveQuery::of(case);
+        let network = question.as_ref().map_or("default", |question| &question.network);
+        let fleet = world.service(&case.identity, network)?;
+        let mut all = vec![ask(&fleet.api(), case).await?];
+        if let Some(question) = question {
+            all.push(question.ask(&fleet).await);
+            by_fleet += 1;
+        }
+        seen.extend(all.into_iter().map(|mut told| {
+            told["name"] = case.name.as_str().into();
+            told
+        }));
+    }
+    ensure!(by_fleet > 50, "only {by_fleet} cases went through a fleet");
+    Ok(seen)
+}
+
+pub(super) async fn asked_by(
+    world: &TestFleet,
+    tools: &Toolchain,
+    language: Language,
+    cases: &[Case],
+) -> Result<Vec<Value>> {
+    asked_with(world, tools, language, cases, &service_config()).await
+}
+
+async fn asked_with(
+    world: &TestFleet,
+    tools: &Toolchain,
+    language: Language,
+    cases: &[Case],
+    config: &Path,
+) -> Result<Vec<Value>> {
+    let file = world.identities().join("cases.json");
+    std::fs::write(&file, serde_json::to_string(cases)?)?;
+    let mut command = tools.command(language, "contract");
+    command.args(places(world, language, world.identities(), config));
+    command.arg(&file);
+    Program::start(command)?.leave().await
+}
+
+/// The shipped config names the service whose health is asked for. Python believes what it hears, and calls no node
+/// that does not know the service; Node does not ask.
+pub(super) async fn only_python_asks_for_health(
+    world: &TestFleet,
+    tools: &Toolchain,
+    cases: &[Case],
+) -> Result<()> {
+    let shipped = std::fs::read_to_string(service_config())?;
+    let unknown = shipped.replace(
+        "\"serviceName\": \"reeve.v1.ResolverService\"",
+        "\"serviceName\": \"nobody\"",
+    );
+    // Who waits in vain need not wait long.
+    let hasty = unknown.replace("\"timeout\": \"10s\"", "\"timeout\": \"2s\"");
+    ensure!(
+        unknown != shipped && hasty != unknown,
+        "nothing was planted: {shipped}"
+    );
+    let config = world.identities().join("service-config.json");
+    for (language, planted, code) in [
+        (Language::Python, hasty, "DEADLINE_EXCEEDED"),
+        (Language::Node, unknown, "OK"),
+    ] {
+        std::fs::write(&config, planted)?;
+        let seen = asked_with(world, tools, language, &cases[..1], &config).await?;
+        ensure!(seen[0]["code"] == code, "{language:?}: {seen:?}");
+    }
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! Rust, Python and Node clients get the same responses and tolerate the same failures.
+//!
+//! While the leader is killed or a node hangs, a Python or Node service resolves without errors, loses no watch event
+//! and follows its tenant's credential.
+
+mod contract;
+mod docs;
+mod examples;
+mod node_failures;
+mod reflection;
+mod tls_verification;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use reeve_interop::{Language, TestFleet, Toolchain, cases, root};
+
+const LANGUAGES: [Language; 2] = [Language::Python, Language::Node];
+const DOMAIN: &str = "cho-ray.example";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> Result<()> {
+    let tools = Toolchain::ready()?;
+    let world = TestFleet::start().await?;
+    let cases = cases(world.known())?;
+    contract::agrees("Rust", &cases, &contract::asked_by_rust(&world, &cases).await?)?;
+    for language in LANGUAGES {
+        let seen = contract::asked_by(&world, &tools, language, &cases).await?;
+        contract::agrees(&format!("{language:?}"), &cases, &seen)?;
+        tls_verification::verifies(&world, &tools, language).await?;
+    }
+    contract::only_python_asks_for_health(&world, &tools, &cases).await?;
+    reflection::describes_every_service(&world, &tools).await?;
+    examples::rust(&world).await?;
+    for language in LANGUAGES {
+        examples::follows_a_change(&world, &tools, language)
+            .await
+            .with_context(|| format!("{language:?}, as it is shown"))?;
+        node_failures::lives(&world, &tools, language)
+            .await
+            .with_context(|| format!("{language:?}"))?;
+    }
+    // Last: these do not say that they leave.
+    for language in LANGUAGES {
+        node_failures::leaves_a_node_that_is_alone(&world, &tools, language)
+            .await
+            .with_context(|| format!("{language:?}, at a node that is alone"))?;
+    }
+    world.fleet.shutdown().await
+}
+
+/// What is shipped for every gRPC client.
+fn service_config() -> PathBuf {
+    root().join("deploy/clients/service-config.json")
+}
+
+/// What every program is told first. Node holds a node's identity against the cluster's name; Python, its host.
+fn places(world: &TestFleet, language: Language, identity: &Path, config: &Path) -> Vec<OsString> {
+    let mut all = vec![world.nodes().into(), identity.into()];
+    if language == Language::Node {
+        all.push(world.fleet.cluster().into());
+    }
+    all.push(config.into());
+    all
+}

@@ -1,0 +1,99 @@
+//! Detects changes to the registry by its revision, audit log heads and state hash.
+//!
+//! A refusal by the state machine is an entry of its log: with it the State's clock goes on, and that the request was
+//! answered is remembered. The hash leaves out these two and nothing else. Where the leader or the agent changed something
+//! by itself meanwhile, the audit log must say so of every revision.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::grpc::Api;
+use reeve_client::v1::read_level::Level;
+use reeve_client::v1::{GetClusterRequest, ListShardsRequest, ReadLevel, TailRecordsRequest};
+use reeve_domain::audit;
+
+/// Who changes something by itself: the leader's own loops, and the agent that is at work.
+const OTHERS: [&str; 2] = ["pilot", "spiffe://hospital/agent/vn-1"];
+
+/// How the registry is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fingerprint {
+    revision: u64,
+    hash: String,
+    heads: BTreeMap<String, u64>,
+}
+
+/// Looks. Asked twice when something changed between the two questions.
+pub async fn look(api: &Api) -> Result<Fingerprint> {
+    let read = || {
+        Some(ReadLevel {
+            level: Some(Level::Linearizable(Default::default())),
+        })
+    };
+    loop {
+        let asked = GetClusterRequest {
+            read: read(),
+            with_state_hash: true,
+            content_only: true,
+        };
+        let cluster = api.cluster().get_cluster(asked).await?.into_inner();
+        let listed = api
+            .audit()
+            .list_shards(ListShardsRequest { read: read() })
+            .await?;
+        let listed = listed.into_inner();
+        let revision = cluster.freshness.context("no freshness")?.revision;
+        if listed.freshness.context("no freshness")?.revision == revision {
+            let shards = listed.shards.into_iter();
+            return Ok(Fingerprint {
+                revision,
+                hash: cluster.state_hash,
+                heads: shards.map(|shard| (shard.name, shard.last_sequence)).collect(),
+            });
+        }
+    }
+}
+
+/// Holds that nothing changed since, but by others.
+pub async fn hold(api: &Api, before: &Fingerprint, after: &Fingerprint) -> Result<()> {
+    if before.revision == after.revision {
+        ensure!(
+            before == after,
+            "it changed without a number: {before:?} {after:?}"
+        );
+    }
+    let mut changes = Vec::new();
+    for (shard, last) in &after.heads {
+        let first = before.heads.get(shard).map_or(1, |known| known + 1);
+        if first <= *last {
+            changes.extend(records(api, shard, first).await?);
+        }
+    }
+    // A record that came meanwhile belongs to the next look.
+    changes.retain(|change| change.revision.0 <= after.revision);
+    if let Some(own) = changes
+        .iter()
+        .find(|change| !OTHERS.contains(&change.actor.as_str()))
+    {
+        anyhow::bail!("{} by {} of {}", own.action, own.actor, own.resource);
+    }
+    let told: Vec<u64> = changes.iter().map(|change| change.revision.0).collect();
+    let missing = (before.revision + 1..=after.revision).find(|revision| !told.contains(revision));
+    ensure!(missing.is_none(), "change {missing:?} has no record");
+    Ok(())
+}
+
+async fn records(api: &Api, shard: &str, first: u64) -> Result<Vec<audit::RecordFields>> {
+    let asked = TailRecordsRequest {
+        shard: shard.to_owned(),
+        from_sequence: first,
+        ..Default::default()
+    };
+    let mut stream = api.audit().tail_records(asked).await?.into_inner();
+    let mut all = Vec::new();
+    while let Some(told) = stream.message().await? {
+        let record = told.record.context("no record")?;
+        all.push(audit::decode(&record.canonical)?);
+    }
+    Ok(all)
+}

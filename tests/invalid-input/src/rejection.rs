@@ -1,0 +1,244 @@
+//! Checks that a rejection has a reason, the matching status code, the field and a helpful message.
+
+use reeve_proto::error::{self, Reason};
+use tonic::{Code, Status};
+use tonic_types::StatusExt;
+
+use crate::invalid_values::Expect;
+use crate::raw_call::Outcome;
+
+/// A message is for a person's screen.
+const MESSAGE_BYTES_MAX: usize = 600;
+
+/// Refusals of a field that could be read.
+const OF_A_FIELD: [Reason; 9] = [
+    Reason::ClaimTaken,
+    Reason::RegionUnknown,
+    Reason::NoCapacity,
+    Reason::EtagMismatch,
+    Reason::RequestIdReused,
+    Reason::ConfirmationMissing,
+    Reason::TokenInvalid,
+    Reason::TokenExpired,
+    Reason::TokenUsed,
+];
+
+/// What the request comes to as it is, without anything bad in it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BaselineOutcome {
+    Done,
+    Refused(Reason),
+    /// `BAD_FIELD`, naming this one.
+    Field(&'static str),
+    /// An agent's word is turned away in the answer to it.
+    TurnedAway,
+    /// It would change something: it is asked only with something bad in it.
+    Changes,
+}
+
+/// What is wrong with what came of a row; nothing, if all is as it must be.
+pub fn faults(expect: &Expect, ends: &BaselineOutcome, outcome: &Outcome) -> Vec<String> {
+    if is_own_clock(outcome) {
+        return match expect {
+            Expect::Reason(Reason::NotCaughtUp) => Vec::new(),
+            _ => vec!["the caller gave up".to_owned()],
+        };
+    }
+    let mut faults = match outcome {
+        Outcome::Refused(status) => manners(status),
+        Outcome::TurnedAway(words) => plain(words),
+        Outcome::Done => Vec::new(),
+    };
+    let met = match (expect, ends) {
+        (Expect::Field(field), _) => names(outcome, field),
+        (Expect::Unknown(field), _) => {
+            is(outcome, Reason::UnknownField)
+                && matches!(outcome, Outcome::Refused(status) if &named(status) == field)
+        }
+        (Expect::Reason(reason), _) | (Expect::Legal, BaselineOutcome::Refused(reason)) => {
+            is(outcome, *reason)
+        }
+        (Expect::Legal, BaselineOutcome::Field(field)) => names(outcome, field),
+        (Expect::Legal, BaselineOutcome::TurnedAway) => matches!(outcome, Outcome::TurnedAway(_)),
+        (Expect::Legal, BaselineOutcome::Done | BaselineOutcome::Changes) => matches!(outcome, Outcome::Done),
+    };
+    if !met {
+        faults.push(format!("{expect:?} ({ends:?}) was expected"));
+    }
+    faults
+}
+
+/// Who waits for what never comes may hear its own clock first.
+fn is_own_clock(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Refused(status) if status.code() == Code::Cancelled)
+}
+
+/// What every refusal has.
+pub fn manners(status: &Status) -> Vec<String> {
+    let mut faults = plain(status.message());
+    let reason = error::info(status).reason;
+    match reason {
+        Reason::Unspecified => faults.push("it has no reason".to_owned()),
+        Reason::Internal => faults.push("it is called a defect of ours".to_owned()),
+        reason if error::code(reason) != status.code() => {
+            faults.push(format!("{reason:?} goes with another code"));
+        }
+        _ => {}
+    }
+    if matches!(status.code(), Code::Internal | Code::Unknown) {
+        faults.push(format!("{:?} is for what went wrong here", status.code()));
+    }
+    if status.code() == Code::ResourceExhausted && error::info(status).retry_after.is_none() {
+        faults.push("it does not say when to come back".to_owned());
+    }
+    if OF_A_FIELD.contains(&reason) && named(status).is_empty() {
+        faults.push("it names no field".to_owned());
+    }
+    match reason {
+        Reason::BadField | Reason::UnknownField => faults.extend(violations(status)),
+        _ if !says_next_step(status) => faults.push("it does not say what to do".to_owned()),
+        _ => {}
+    }
+    faults
+}
+
+/// When to come back is one. Any other stands behind what happened, in words of its own.
+fn says_next_step(status: &Status) -> bool {
+    let next = status.message().rsplit_once("; ").map_or("", |(_, next)| next);
+    error::info(status).retry_after.is_some() || next.split_whitespace().count() > 1
+}
+
+fn violations(status: &Status) -> Vec<String> {
+    let details = status.get_error_details();
+    let violations = details.bad_request().map(|bad| bad.field_violations.clone());
+    match violations.unwrap_or_default().as_slice() {
+        [one] if one.field.is_empty() => vec!["the field has no name".to_owned()],
+        [one] if named(status) != one.field => vec!["metadata names another field".to_owned()],
+        // Whoever reads it must learn what would be right.
+        [one] if one.description.split_whitespace().count() < 2 => {
+            vec![format!("{:?} does not say what would be right", one.description)]
+        }
+        [_] => Vec::new(),
+        others => vec![format!("{} fields are named", others.len())],
+    }
+}
+
+/// A message is one line, and not the caller's own words at length.
+fn plain(words: &str) -> Vec<String> {
+    let mut faults = Vec::new();
+    if words.trim().is_empty() {
+        faults.push("it says nothing".to_owned());
+    }
+    if words.len() > MESSAGE_BYTES_MAX {
+        faults.push(format!("it says {} bytes", words.len()));
+    }
+    if let Some(odd) = words.chars().find(|c| c.is_control() || is_turning(*c)) {
+        faults.push(format!("it repeats {odd:?}"));
+    }
+    faults
+}
+
+/// Letters that change the direction of what comes after them.
+pub fn is_turning(letter: char) -> bool {
+    matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+fn named(status: &Status) -> String {
+    error::info(status)
+        .metadata
+        .get("field")
+        .cloned()
+        .unwrap_or_default()
+}
+
+fn is(outcome: &Outcome, reason: Reason) -> bool {
+    matches!(outcome, Outcome::Refused(status) if error::info(status).reason == reason)
+}
+
+/// In an agent's session a field is called as it is in its own message.
+fn names(outcome: &Outcome, field: &str) -> bool {
+    match outcome {
+        Outcome::Refused(status) => is(outcome, Reason::BadField) && is_end(field, &named(status)),
+        Outcome::TurnedAway(words) => words
+            .split_once(": ")
+            .is_some_and(|(name, _)| is_end(field, name) || field.ends_with(&format!(".{name}"))),
+        Outcome::Done => false,
+    }
+}
+
+fn is_end(field: &str, name: &str) -> bool {
+    let before = field.strip_suffix(name);
+    !name.is_empty()
+        && before.is_some_and(|before| {
+            let parts = ["", "beat.", "hello.", "report.", "findings.", "health."];
+            parts.contains(&before)
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn refused(status: Status) -> Outcome {
+        Outcome::Refused(status)
+    }
+
+    #[test]
+    fn a_good_refusal_passes_and_each_bad_one_is_told_of() {
+        let field = Expect::Field("slug".to_owned());
+        let judge = |outcome: &Outcome| faults(&field, &BaselineOutcome::Done, outcome);
+        assert_eq!(
+            judge(&refused(error::field("slug", "is one word"))),
+            Vec::<String>::new()
+        );
+        for bad in [
+            error::field("slag", "is one word"),
+            error::field("slug", ""),
+            error::field("slug", "\u{202e}is one word"),
+            error::field("slug", "is one word".repeat(100)),
+            error::status(Reason::TenantNotFound, "no tenant a", &[]),
+            error::status(Reason::Internal, "oh no, it broke", &[]),
+            Status::invalid_argument("slug: is one word"),
+            Status::internal("decoding failed"),
+        ] {
+            assert!(!judge(&refused(bad.clone())).is_empty(), "{bad:?}");
+        }
+        assert!(!judge(&Outcome::Done).is_empty());
+        let unknown = Expect::Unknown("turn.77".to_owned());
+        let judge = |status| faults(&unknown, &BaselineOutcome::Done, &refused(status));
+        assert_eq!(judge(error::unknown_field("turn.77")), Vec::<String>::new());
+        assert!(!judge(error::unknown_field("77")).is_empty());
+        assert!(!judge(error::field("turn.77", "is one word")).is_empty());
+    }
+
+    #[test]
+    fn a_legal_value_changes_nothing_about_how_it_ends() {
+        let ends = BaselineOutcome::Refused(Reason::EtagMismatch);
+        let status = error::status(Reason::EtagMismatch, "it changed meanwhile; read it again", &[]);
+        assert_eq!(manners(&status), ["it names no field"]);
+        let status = error::about(&status, "etag");
+        assert!(faults(&Expect::Legal, &ends, &refused(status)).is_empty());
+        assert!(!faults(&Expect::Legal, &ends, &Outcome::Done).is_empty());
+        assert!(faults(&Expect::Legal, &BaselineOutcome::Done, &Outcome::Done).is_empty());
+    }
+
+    #[test]
+    fn whoever_is_refused_must_learn_how_to_go_on() {
+        let faults = |message: &str| manners(&error::status(Reason::WrongState, message, &[]));
+        assert!(faults("it changed meanwhile; read it again").is_empty());
+        for bad in ["it changed meanwhile", "it changed; sorry", "it changed; "] {
+            assert_eq!(faults(bad), ["it does not say what to do"], "{bad}");
+        }
+        let later = error::retry(Reason::NotCaughtUp, "this node is behind", Duration::from_secs(1));
+        assert_eq!(manners(&later), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_session_names_a_field_of_its_message() {
+        assert!(is_end("beat.facts.port", "facts.port"));
+        assert!(!is_end("beat.facts.port", "port"));
+        assert!(!is_end("slug", ""));
+    }
+}

@@ -1,0 +1,342 @@
+//! Table rows for the RPCs on nodes, groups, principals, alerts and the audit log.
+
+use super::*;
+use serde_json::json;
+
+pub(super) fn doors(world: &TestFleet) -> Vec<RpcSpec> {
+    let csr = world.csr.as_str();
+    let mut all = nodes(csr);
+    all.extend(joins(world.token.id(), &world.token.secret_text(), csr));
+    all.extend(groups());
+    all.extend(access(csr));
+    all.extend(alerts());
+    all
+}
+
+fn nodes(csr: &str) -> Vec<RpcSpec> {
+    vec![
+        RpcSpec {
+            call: "ClusterService/GetCluster",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([read(), vec![("with_state_hash", ANY), ("content_only", ANY)]]),
+        },
+        RpcSpec {
+            call: "ClusterService/RemoveNode",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "nodeId": "77", "confirm": "hospital/77"}),
+            ends: BaselineOutcome::Refused(Reason::NodeNotFound),
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("validate_only", ANY),
+                ("node_id", FieldKind::OnlyBad(&FieldKind::Number(|id| id != 0))),
+                CONFIRM,
+                ("force", ANY),
+            ],
+        },
+        RpcSpec {
+            call: "ClusterService/TransferLeader",
+            who: Caller::Admin,
+            base: json!({"toNodeId": "77"}),
+            ends: BaselineOutcome::Refused(Reason::NodeNotFound),
+            fields: vec![
+                (
+                    "to_node_id",
+                    FieldKind::OnlyBad(&FieldKind::Count(|id| id <= 1, Reason::NodeNotFound)),
+                ),
+                ("validate_only", ANY),
+            ],
+        },
+        RpcSpec {
+            call: "ClusterService/RenewNode",
+            who: Caller::Node,
+            base: json!({"csrPem": csr}),
+            ends: BaselineOutcome::Changes,
+            fields: vec![("csr_pem", NEVER)],
+        },
+        RpcSpec {
+            call: "AuditService/TailRecords",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: vec![
+                ("shard", EMPTY_OR_NOT),
+                // Behind the last one there is nothing, and that is an answer.
+                ("from_sequence", ANY),
+                ("follow", ANY),
+                ("limit", ANY),
+                ("newest", ANY),
+            ],
+        },
+        RpcSpec {
+            call: "AuditService/ListShards",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: read(),
+        },
+    ]
+}
+
+/// The door of those who have no name yet. A token that is none is refused as one, and no more is said.
+fn joins(id: &str, secret: &str, csr: &str) -> Vec<RpcSpec> {
+    let token = FieldKind::Word(|_| false, Reason::TokenInvalid);
+    let wrong = json!({"tokenId": id, "tokenSecret": "A".repeat(43), "csrPem": csr});
+    let mut node = wrong.clone();
+    node["apiAddress"] = "n9.example:7400".into();
+    node["peerAddress"] = "n9.example:7401".into();
+    // The true secret: it is the wrong door that is knocked at.
+    let mut agent = json!({"tokenId": id, "tokenSecret": secret, "csrPem": csr});
+    agent["postgresCsrPem"] = csr.into();
+    agent["postgresHosts"] = json!(["db.example"]);
+    vec![
+        RpcSpec {
+            call: "AccessService/Enroll",
+            who: Caller::Nobody,
+            base: wrong,
+            ends: BaselineOutcome::Refused(Reason::TokenInvalid),
+            fields: vec![
+                ("token_id", token.clone()),
+                ("token_secret", token.clone()),
+                ("csr_pem", NEVER),
+            ],
+        },
+        RpcSpec {
+            call: "ClusterService/JoinNode",
+            who: Caller::Nobody,
+            base: node,
+            ends: BaselineOutcome::Refused(Reason::TokenInvalid),
+            fields: vec![
+                ("token_id", token.clone()),
+                ("token_secret", token.clone()),
+                ("csr_pem", NEVER),
+                ("api_address", NEVER),
+                ("peer_address", NEVER),
+                ("version_min", ANY),
+                ("version_max", ANY),
+            ],
+        },
+        RpcSpec {
+            call: "AgentService/Join",
+            who: Caller::Nobody,
+            base: agent,
+            ends: BaselineOutcome::Refused(Reason::TokenInvalid),
+            fields: vec![
+                ("token_id", token.clone()),
+                ("token_secret", token),
+                ("csr_pem", NEVER),
+                ("postgres_csr_pem", NEVER),
+                ("postgres_hosts", FieldKind::Many(32)),
+                ("postgres_hosts[]", HOST),
+            ],
+        },
+        RpcSpec {
+            call: "AgentService/Renew",
+            who: Caller::Agent,
+            base: json!({"csrPem": csr, "postgresCsrPem": csr, "postgresHosts": ["db.example"]}),
+            ends: BaselineOutcome::Changes,
+            fields: vec![
+                ("csr_pem", NEVER),
+                ("postgres_csr_pem", NEVER),
+                ("postgres_hosts", FieldKind::Many(32)),
+                ("postgres_hosts[]", FieldKind::OnlyBad(&HOST)),
+            ],
+        },
+    ]
+}
+
+const HOST: FieldKind = FieldKind::Text(|text| text == "ABC");
+
+fn groups() -> Vec<RpcSpec> {
+    let fence = || {
+        vec![
+            ("request_id", REQUEST_ID),
+            ("validate_only", ANY),
+            ("group", NEVER),
+            ("reason", REASON),
+        ]
+    };
+    let nowhere = json!({"requestId": "bad-1", "group": "nowhere"});
+    let confirmed = json!({"requestId": "bad-1", "group": "nowhere", "confirm": "nowhere"});
+    vec![
+        RpcSpec {
+            call: "GroupService/ListRegions",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: read(),
+        },
+        RpcSpec {
+            call: "GroupService/CreateRegion",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "region": {"name": "vn"}}),
+            ends: BaselineOutcome::Refused(Reason::AlreadyExists),
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("validate_only", ANY),
+                ("region", FieldKind::Part(Some("region"))),
+                ("region.name", NEVER),
+                ("region.display_name", FieldKind::Text(|text| is_line(text, 200))),
+            ],
+        },
+        RpcSpec {
+            call: "GroupService/ListGroups",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([page(), vec![("region", EMPTY_OR_NOT)], read()]),
+        },
+        RpcSpec {
+            call: "GroupService/GetGroup",
+            who: Caller::Admin,
+            base: json!({"group": "vn-1"}),
+            ends: BaselineOutcome::Done,
+            fields: all([vec![("group", NEVER)], read()]),
+        },
+        RpcSpec {
+            call: "GroupService/FenceGroup",
+            who: Caller::Admin,
+            base: confirmed,
+            ends: BaselineOutcome::Refused(Reason::GroupNotFound),
+            fields: all([fence(), vec![CONFIRM]]),
+        },
+        RpcSpec {
+            call: "GroupService/GetGroupConfig",
+            who: Caller::Admin,
+            base: json!({"group": "vn-1"}),
+            ends: BaselineOutcome::Done,
+            fields: all([vec![("group", NEVER)], read()]),
+        },
+        RpcSpec {
+            call: "GroupService/UpdateGroupConfig",
+            who: Caller::Admin,
+            base: json!({
+                "requestId": "bad-1", "group": "nowhere",
+                "set": [{"name": "work_mem", "value": "8MB"}], "unset": ["jit"],
+            }),
+            ends: BaselineOutcome::Refused(Reason::GroupNotFound),
+            fields: all([
+                fence(),
+                vec![
+                    ("set", FieldKind::Many(100)),
+                    ("set[].name", FieldKind::Text(|text| text == "ABC")),
+                    ("set[].value", FieldKind::Text(|text| is_line(text, 255))),
+                    ("set[].revision", FieldKind::Unread),
+                    ("unset", FieldKind::Many(100)),
+                    ("unset[]", FieldKind::Text(|text| text == "ABC")),
+                ],
+            ]),
+        },
+        RpcSpec {
+            call: "GroupService/RestartGroup",
+            who: Caller::Admin,
+            base: nowhere.clone(),
+            ends: BaselineOutcome::Refused(Reason::GroupNotFound),
+            fields: fence(),
+        },
+        RpcSpec {
+            call: "GroupService/UnfenceGroup",
+            who: Caller::Admin,
+            base: nowhere,
+            ends: BaselineOutcome::Refused(Reason::GroupNotFound),
+            fields: fence(),
+        },
+    ]
+}
+
+fn access(csr: &str) -> Vec<RpcSpec> {
+    vec![
+        RpcSpec {
+            call: "AccessService/CreateJoinToken",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "role": "ROLE_AGENT", "name": "vn-9", "region": "nowhere"}),
+            ends: BaselineOutcome::Refused(Reason::RegionUnknown),
+            fields: vec![
+                // Not remembered: only the first answer could hold the secret.
+                ("request_id", FieldKind::Unread),
+                ("validate_only", ANY),
+                ("role", FieldKind::Enum(false)),
+                ("name", NEVER),
+                ("region", NEVER),
+                ("group", EMPTY_OR_NOT),
+                ("tenants", ANY),
+                ("tenants[]", NEVER),
+                (
+                    "ttl",
+                    FieldKind::Length(|seconds, nanos| is_length(seconds, nanos) && seconds > 0),
+                ),
+            ],
+        },
+        RpcSpec {
+            call: "AccessService/RenewCertificate",
+            who: Caller::Service,
+            base: json!({"csrPem": csr}),
+            ends: BaselineOutcome::Changes,
+            fields: vec![("csr_pem", NEVER)],
+        },
+        RpcSpec {
+            call: "AccessService/ListPrincipals",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([page(), read()]),
+        },
+        RpcSpec {
+            call: "AccessService/RevokePrincipal",
+            who: Caller::Admin,
+            base: json!({
+                "requestId": "bad-1",
+                "principalId": "spiffe://hospital/svc/nobody",
+                "confirm": "spiffe://hospital/svc/nobody"
+            }),
+            ends: BaselineOutcome::Refused(Reason::PrincipalNotFound),
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("validate_only", ANY),
+                ("principal_id", NEVER),
+                ("reason", REASON),
+                CONFIRM,
+            ],
+        },
+        RpcSpec {
+            call: "AccessService/WhoAmI",
+            who: Caller::Service,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: vec![],
+        },
+    ]
+}
+
+fn alerts() -> Vec<RpcSpec> {
+    vec![
+        RpcSpec {
+            call: "AlertService/ListAlerts",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([page(), vec![("include_resolved", ANY)], read()]),
+        },
+        RpcSpec {
+            call: "AlertService/AcknowledgeAlert",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "alert": "a_0123456789abcdef"}),
+            ends: BaselineOutcome::Refused(Reason::AlertNotFound),
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("validate_only", ANY),
+                ("alert", NEVER),
+                ("note", NOTE),
+                ("undo", ANY),
+            ],
+        },
+        RpcSpec {
+            call: "AlertService/TestAlert",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "validateOnly": true}),
+            ends: BaselineOutcome::Done,
+            fields: vec![("request_id", REQUEST_ID), ("validate_only", ANY), ("note", NOTE)],
+        },
+    ]
+}

@@ -1,0 +1,104 @@
+//! Table rows for the RPCs of `SchemaService`.
+
+use super::*;
+use serde_json::json;
+
+/// 32 zero bytes in base64: the hash of no stored chunk.
+const HASH: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
+/// Only the wrong lengths are sent.
+const BAD_HASH: FieldKind = FieldKind::OnlyBad(&FieldKind::Sha256);
+
+pub(super) fn doors() -> Vec<RpcSpec> {
+    let file = json!({"path": "1.sql", "checksum": "0".repeat(64), "chunkHashes": [HASH]});
+    let list = json!([{"name": "1", "file": file, "downFile": file}]);
+    vec![
+        RpcSpec {
+            call: "SchemaService/UploadSchemaChunks",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "chunks": [HASH], "validateOnly": true}),
+            ends: BaselineOutcome::Done,
+            // A chunk may hold any bytes.
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("validate_only", ANY),
+                ("chunks.*", ANY),
+            ],
+        },
+        RpcSpec {
+            call: "SchemaService/PushSchema",
+            who: Caller::Admin,
+            base: json!({
+                "requestId": "bad-1", "channel": "shop", "layout": "numbered", "validateOnly": true,
+                "versions": list, "repeatables": list, "seeds": list,
+            }),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                vec![
+                    ("request_id", REQUEST_ID),
+                    ("channel", NEVER),
+                    (
+                        "layout",
+                        FieldKind::Text(|text| !text.is_empty() && is_line(text, 32)),
+                    ),
+                    ("remove_seeds", ANY),
+                    ("allow_out_of_order", ANY),
+                    ("replace", ANY),
+                    ("validate_only", ANY),
+                ],
+                migrations("versions"),
+                migrations("repeatables"),
+                migrations("seeds"),
+            ]),
+        },
+        RpcSpec {
+            call: "SchemaService/ListSchemas",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([page(), read()]),
+        },
+        RpcSpec {
+            call: "SchemaService/GetSchema",
+            who: Caller::Admin,
+            base: json!({"channel": "shop"}),
+            ends: BaselineOutcome::Refused(Reason::SchemaNotFound),
+            fields: all([vec![("channel", NEVER)], read()]),
+        },
+        RpcSpec {
+            call: "SchemaService/GetSchemaChunks",
+            who: Caller::Admin,
+            base: json!({"hashes": [HASH]}),
+            ends: BaselineOutcome::Refused(Reason::SchemaNotFound),
+            fields: vec![("hashes", FieldKind::Many(1000)), ("hashes[]", BAD_HASH)],
+        },
+    ]
+}
+
+fn migrations(list: &'static str) -> Fields {
+    let path = |name: &str| -> &'static str { Box::leak(format!("{list}[].{name}").into_boxed_str()) };
+    let file = |file: &str| {
+        let path = |name: &str| path(&format!("{file}.{name}"));
+        vec![
+            (
+                path("path"),
+                FieldKind::Text(|text| !text.is_empty() && is_line(text, 1024)),
+            ),
+            (path("checksum"), NEVER),
+            (path("size_bytes"), FieldKind::Number(|size| size <= 64 << 20)),
+            (path("chunk_hashes"), ANY),
+            (path("chunk_hashes[]"), BAD_HASH),
+        ]
+    };
+    let required = Box::leak(format!("{list}[0].file").into_boxed_str());
+    let own = vec![
+        (list, ANY),
+        (
+            path("name"),
+            FieldKind::Text(|text| !text.is_empty() && is_line(text, 255)),
+        ),
+        (path("file"), FieldKind::Part(Some(required))),
+        (path("down_file"), FieldKind::Part(None)),
+        (path("has_down"), ANY),
+    ];
+    all([own, file("file"), file("down_file")])
+}

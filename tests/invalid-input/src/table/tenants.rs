@@ -1,0 +1,453 @@
+//! Table rows for the RPCs on tenants and their databases.
+
+use super::*;
+use serde_json::json;
+
+const NOBODY: &str = "nobody";
+
+pub(super) fn doors(world: &TestFleet) -> Vec<RpcSpec> {
+    let (tenant, operation) = (world.tenant.as_str(), world.operation.as_str());
+    let mut all = lifecycle();
+    all.extend(databases());
+    all.extend(resolver(tenant));
+    all.extend(operations(operation));
+    all
+}
+
+fn lifecycle() -> Vec<RpcSpec> {
+    vec![
+        RpcSpec {
+            call: "TenantService/CreateTenant",
+            who: Caller::Admin,
+            base: json!({
+                "requestId": "bad-1", "slug": "da-nang", "validateOnly": true,
+                "regionPolicy": {"home": "vn", "allowed": ["vn"]},
+                "claims": [{"kind": "KIND_DOMAIN", "key": "da-nang.example"}],
+                "schema": {"channel": "ehr"}, "allowlistCidrs": ["10.0.0.0/8"],
+            }),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                vec![
+                    ("request_id", REQUEST_ID),
+                    ("slug", NEVER),
+                    // It has the form of a language, and only the agent knows those with three letters.
+                    (
+                        "locale",
+                        FieldKind::OnlyBad(&FieldKind::Text(|text| ["", "ABC"].contains(&text))),
+                    ),
+                    ("display_name", FieldKind::Text(|text| is_line(text, 200))),
+                    ("region_policy", FieldKind::Part(Some("region_policy.home"))),
+                    ("region_policy.home", NEVER),
+                    ("region_policy.allowed", FieldKind::Many(64)),
+                    ("region_policy.allowed[]", NEVER),
+                    ("class", FieldKind::Enum(true)),
+                    ("claims", FieldKind::Many(63)),
+                    ("claims[].kind", FieldKind::Enum(false)),
+                    // Capitals are lowered, and IDNA drops a zero-width space and encodes other letters.
+                    (
+                        "claims[].key",
+                        FieldKind::Text(|text| text == "ABC" || text == "a\u{200b}b"),
+                    ),
+                    ("schema", FieldKind::Part(Some("schema.channel"))),
+                    ("schema.channel", NEVER),
+                    ("schema.target_version", ANY),
+                    ("schema.applied_version", FieldKind::Unread),
+                    ("schema.applied_checksum", FieldKind::Unread),
+                    ("allowlist_cidrs", FieldKind::Many(256)),
+                    ("allowlist_cidrs[]", NEVER),
+                    ("limits", FieldKind::Part(None)),
+                    ("limits.connections", FieldKind::Number(|number| number <= 1000)),
+                    ("settings", FieldKind::Settings),
+                    ("labels{}", FieldKind::Labels),
+                    ("validate_only", ANY),
+                ],
+                turn(),
+            ]),
+        },
+        RpcSpec {
+            call: "TenantService/GetTenant",
+            who: Caller::Admin,
+            base: json!({"tenant": "cho-ray"}),
+            ends: BaselineOutcome::Done,
+            fields: all([vec![("tenant", NEVER)], read()]),
+        },
+        RpcSpec {
+            call: "TenantService/ListTenants",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                page(),
+                vec![("region", EMPTY_OR_NOT), ("state", FieldKind::Enum(true))],
+                read(),
+            ]),
+        },
+        RpcSpec {
+            call: "TenantService/UpdateTenant",
+            who: Caller::Admin,
+            base: json!({
+                "requestId": "bad-1", "updateMask": ["display_name", "labels", "settings"],
+                "tenant": {"id": "cho-ray", "displayName": "x", "etag": "stale", "labels": {"a": "b"}},
+            }),
+            ends: BaselineOutcome::Refused(Reason::EtagMismatch),
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("validate_only", ANY),
+                ("tenant", FieldKind::Part(Some("tenant"))),
+                ("tenant.id", NEVER),
+                // Read when there is no id.
+                ("tenant.slug", FieldKind::Unread),
+                (
+                    "tenant.display_name",
+                    FieldKind::Text(|text| !text.is_empty() && is_line(text, 200)),
+                ),
+                ("tenant.state", FieldKind::Unread),
+                ("tenant.access_mode", FieldKind::Unread),
+                ("tenant.region_policy.*", FieldKind::Unread),
+                ("tenant.class", FieldKind::Unread),
+                ("tenant.claims.*", FieldKind::Unread),
+                ("tenant.placement.*", FieldKind::Unread),
+                ("tenant.schema.*", FieldKind::Unread),
+                ("tenant.allowlist_cidrs.*", FieldKind::Unread),
+                ("tenant.limits.*", FieldKind::Unread),
+                ("tenant.settings", FieldKind::Settings),
+                ("tenant.labels{}", FieldKind::Labels),
+                ("tenant.etag", ETAG),
+                ("tenant.create_time", FieldKind::Unread),
+                ("tenant.update_time", FieldKind::Unread),
+                ("tenant.current_operation", FieldKind::Unread),
+                ("tenant.credential_version", FieldKind::Unread),
+                ("tenant.mod_revision", FieldKind::Unread),
+                ("tenant.legal_hold", FieldKind::Unread),
+                ("tenant.locale", FieldKind::Unread),
+                ("tenant.fenced_because.*", FieldKind::Unread),
+                ("tenant.not_ready.*", FieldKind::Unread),
+                ("update_mask", FieldKind::Part(Some("update_mask"))),
+                ("update_mask[]", NEVER),
+            ],
+        },
+        RpcSpec {
+            call: "TenantService/SuspendTenant",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "tenant": "cho-ray", "etag": "stale"}),
+            ends: BaselineOutcome::Refused(Reason::EtagMismatch),
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("validate_only", ANY),
+                ("tenant", NEVER),
+                ("etag", ETAG),
+                ("reason", REASON),
+            ],
+        },
+        RpcSpec {
+            call: "TenantService/ResumeTenant",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "tenant": "hue", "etag": "stale"}),
+            ends: BaselineOutcome::Refused(Reason::EtagMismatch),
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("validate_only", ANY),
+                ("tenant", NEVER),
+                ("etag", ETAG),
+            ],
+        },
+        RpcSpec {
+            call: "TenantService/SetAllowlist",
+            who: Caller::Admin,
+            base: json!({
+                "requestId": "bad-1", "tenant": "cho-ray", "etag": "stale", "allowlistCidrs": ["10.0.0.0/8"],
+            }),
+            ends: BaselineOutcome::Refused(Reason::EtagMismatch),
+            fields: all([
+                vec![
+                    ("request_id", REQUEST_ID),
+                    ("validate_only", ANY),
+                    ("tenant", NEVER),
+                    ("etag", ETAG),
+                    ("allowlist_cidrs", FieldKind::Many(256)),
+                    ("allowlist_cidrs[]", NEVER),
+                    ("ends_all", ANY),
+                ],
+                turn(),
+            ]),
+        },
+        RpcSpec {
+            call: "TenantService/DeleteTenant",
+            who: Caller::Admin,
+            base: json!({
+                "requestId": "bad-1", "tenant": "cho-ray", "confirm": "cho-ray", "validateOnly": true,
+            }),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                vec![
+                    ("request_id", REQUEST_ID),
+                    ("tenant", NEVER),
+                    ("etag", ETAG),
+                    CONFIRM,
+                    ("validate_only", ANY),
+                ],
+                turn(),
+            ]),
+        },
+    ]
+}
+
+fn databases() -> Vec<RpcSpec> {
+    vec![
+        RpcSpec {
+            call: "DatabaseService/ListFindings",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                page(),
+                vec![
+                    ("tenant", EMPTY_OR_NOT),
+                    ("group", EMPTY_OR_NOT),
+                    ("include_closed", ANY),
+                ],
+                read(),
+            ]),
+        },
+        RpcSpec {
+            call: "DatabaseService/ScanIsolation",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "tenant": NOBODY}),
+            ends: BaselineOutcome::Refused(Reason::TenantNotFound),
+            fields: all([
+                vec![
+                    ("request_id", REQUEST_ID),
+                    ("validate_only", ANY),
+                    ("tenant", NEVER),
+                ],
+                turn(),
+            ]),
+        },
+        RpcSpec {
+            call: "DatabaseService/RotateCredential",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "tenant": "cho-ray", "etag": "stale"}),
+            ends: BaselineOutcome::Refused(Reason::EtagMismatch),
+            fields: all([
+                vec![
+                    ("request_id", REQUEST_ID),
+                    ("validate_only", ANY),
+                    ("tenant", NEVER),
+                    ("etag", ETAG),
+                    ("leaked", ANY),
+                    (
+                        "grace",
+                        FieldKind::Length(|seconds, nanos| {
+                            is_length(seconds, nanos) && (1..=604_800).contains(&seconds)
+                        }),
+                    ),
+                ],
+                turn(),
+            ]),
+        },
+        RpcSpec {
+            call: "DatabaseService/GetHealth",
+            who: Caller::Admin,
+            base: json!({"tenant": "cho-ray"}),
+            ends: BaselineOutcome::Done,
+            fields: all([vec![("tenant", NEVER)], read()]),
+        },
+        RpcSpec {
+            call: "DatabaseService/ListCredentials",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                page(),
+                vec![("tenant", EMPTY_OR_NOT), ("include_clients", ANY)],
+                read(),
+            ]),
+        },
+    ]
+}
+
+fn resolver(tenant: &str) -> Vec<RpcSpec> {
+    vec![
+        RpcSpec {
+            call: "ResolverService/Resolve",
+            who: Caller::Service,
+            base: json!({"claim": {"kind": "KIND_SLUG", "key": "cho-ray"}}),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                vec![
+                    ("claim", FieldKind::Part(Some("claim"))),
+                    ("claim.kind", FieldKind::Enum(false)),
+                    ("claim.key", NEVER),
+                    // Of a network that is none of the group's, those that it has are told.
+                    ("network", EMPTY_OR_NOT),
+                    ("explain", ANY),
+                    ("require_ready", ANY),
+                    ("known_ca_pem_sha256", FieldKind::Sha256),
+                ],
+                read(),
+            ]),
+        },
+        RpcSpec {
+            call: "ResolverService/BatchResolve",
+            who: Caller::Service,
+            base: json!({"claims": [{"kind": "KIND_SLUG", "key": "cho-ray"}]}),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                vec![
+                    ("claims", FieldKind::Many(1000)),
+                    ("claims[].kind", FieldKind::Enum(false)),
+                    ("claims[].key", NEVER),
+                    ("network", NETWORK),
+                    ("require_ready", ANY),
+                    ("known_ca_pem_sha256", FieldKind::Sha256),
+                ],
+                read(),
+            ]),
+        },
+        RpcSpec {
+            call: "ResolverService/Watch",
+            who: Caller::Service,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: vec![
+                (
+                    "after_revision",
+                    FieldKind::Count(|revision| revision <= 1, Reason::NotCaughtUp),
+                ),
+                ("network", NETWORK),
+                ("bookmark_interval", FieldKind::Length(is_length)),
+            ],
+        },
+        RpcSpec {
+            call: "ResolverService/GetCredential",
+            who: Caller::Service,
+            base: json!({"tenantId": tenant, "version": "999"}),
+            ends: BaselineOutcome::Refused(Reason::Fenced),
+            fields: vec![
+                ("tenant_id", NEVER),
+                (
+                    "version",
+                    FieldKind::OnlyBad(&FieldKind::Count(|version| version <= 1, Reason::Fenced)),
+                ),
+                ("slot", EMPTY_OR_NOT),
+                ("instance", INSTANCE),
+            ],
+        },
+        RpcSpec {
+            call: "ResolverService/AcknowledgeCredential",
+            who: Caller::Service,
+            base: json!({"tenantId": tenant, "version": "999"}),
+            ends: BaselineOutcome::Field("version"),
+            fields: vec![
+                ("tenant_id", NEVER),
+                (
+                    "version",
+                    FieldKind::OnlyBad(&FieldKind::Number(|version| version <= 1)),
+                ),
+                ("instance", INSTANCE),
+            ],
+        },
+    ]
+}
+
+const INSTANCE: FieldKind = FieldKind::Text(|text| {
+    text.len() <= 64
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+});
+
+fn operations(operation: &str) -> Vec<RpcSpec> {
+    let named = json!({"operation": operation});
+    let changed = json!({"requestId": "bad-1", "operation": operation});
+    let change = || {
+        vec![
+            ("request_id", REQUEST_ID),
+            ("validate_only", ANY),
+            ("operation", NEVER),
+            ("reason", REASON),
+        ]
+    };
+    let limits = |name| FieldKind::Part(Some(name));
+    vec![
+        RpcSpec {
+            call: "OperationService/GetOperation",
+            who: Caller::Admin,
+            base: named.clone(),
+            ends: BaselineOutcome::Done,
+            fields: all([vec![("operation", NEVER)], read()]),
+        },
+        RpcSpec {
+            call: "OperationService/ListOperations",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                page(),
+                vec![("tenant", EMPTY_OR_NOT), ("state", FieldKind::Enum(true))],
+                read(),
+            ]),
+        },
+        RpcSpec {
+            call: "OperationService/WaitOperation",
+            who: Caller::Admin,
+            base: named.clone(),
+            ends: BaselineOutcome::Done,
+            fields: vec![("operation", NEVER), ("timeout", FieldKind::Length(is_length))],
+        },
+        RpcSpec {
+            call: "OperationService/WatchOperation",
+            who: Caller::Admin,
+            base: named,
+            ends: BaselineOutcome::Done,
+            fields: vec![("operation", NEVER)],
+        },
+        RpcSpec {
+            call: "OperationService/CancelOperation",
+            who: Caller::Admin,
+            base: changed.clone(),
+            ends: BaselineOutcome::Refused(Reason::OperationEnded),
+            fields: change(),
+        },
+        RpcSpec {
+            call: "OperationService/RetryOperation",
+            who: Caller::Admin,
+            base: changed,
+            ends: BaselineOutcome::Refused(Reason::OperationEnded),
+            fields: change(),
+        },
+        RpcSpec {
+            call: "OperationService/GetOperationLimits",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: read(),
+        },
+        RpcSpec {
+            call: "OperationService/SetOperationLimits",
+            who: Caller::Admin,
+            base: json!({
+                "requestId": "bad-1", "limits": {"perServer": 9, "perRegion": 65},
+                "insteadOf": {"perServer": 63, "perRegion": 63},
+            }),
+            ends: BaselineOutcome::Refused(Reason::EtagMismatch),
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("validate_only", ANY),
+                ("limits", limits("limits")),
+                (
+                    "limits.per_server",
+                    FieldKind::Number(|number| (1..=64).contains(&number)),
+                ),
+                (
+                    "limits.per_region",
+                    FieldKind::Number(|number| (1..=1000).contains(&number)),
+                ),
+                // Without it the limits would be set.
+                ("instead_of", ANY),
+                ("instead_of.per_server", ANY),
+                ("instead_of.per_region", ANY),
+            ],
+        },
+    ]
+}

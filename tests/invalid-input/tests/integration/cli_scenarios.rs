@@ -1,0 +1,267 @@
+//! CLI cases that need setup: oversized input, stale changes, fields that no command sends, and dry runs.
+
+use std::io::{Read, Write};
+use std::process::{Command, Output, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use prost::Message;
+use reeve_client::request_id;
+use reeve_client::v1::claim::Kind;
+use reeve_client::v1::{
+    BatchResolveRequest, Claim, GetTenantRequest, ListTenantsRequest, SuspendTenantRequest, Tenant,
+    UpdateTenantRequest,
+};
+use reeve_invalid_input::fixture::TestFleet;
+
+use crate::cli::{CONFLICT, CliCase, CliRunner, USAGE, row, shown, words};
+use crate::generated::{UNKNOWN_FIELD, text_field};
+use crate::rewriting_proxy::{ExtraFields, RewritingProxy};
+use crate::{ChangeDetector, Tally, note};
+
+/// As many as nobody may send.
+const BATCH: usize = 10_000;
+/// One word of a command line may have 128 KiB, and a request 1 MiB.
+const WORD_BYTES: usize = 100_000;
+const WORDS: usize = 11;
+
+const LIST: &str = "/reeve.v1.TenantService/ListTenants";
+const SUSPEND: &str = "/reeve.v1.TenantService/SuspendTenant";
+const RESOLVE: &str = "/reeve.v1.ResolverService/Resolve";
+const RESOLVE_MANY: &str = "/reeve.v1.ResolverService/BatchResolve";
+
+/// What is tried of each verb that can be, in one form or another.
+const TRIED: [(&str, &str); 23] = [
+    ("tenant create da-nang --region vn --channel ehr", "table"),
+    ("tenant set cho-ray --display-name x", "json"),
+    ("tenant allowlist cho-ray 10.0.0.0/8", "yaml"),
+    ("tenant suspend cho-ray --reason x", "env"),
+    ("tenant resume hue", "wide"),
+    ("tenant delete cho-ray --confirm cho-ray", "table"),
+    ("tenant delete cho-ray --confirm cho-ray --no-wait", "json"),
+    ("op limits --per-server 4", "table"),
+    ("group fence vn-1 --confirm vn-1", "env"),
+    ("group unfence vn-1", "json"),
+    ("group config set vn-1 work_mem=8MB", "table"),
+    ("group config unset vn-1 work_mem", "json"),
+    ("group restart vn-1", "yaml"),
+    ("region create us", "yaml"),
+    ("isolation scan cho-ray bach-mai", "table"),
+    ("isolation scan --all", "jsonl"),
+    ("secret rotate cho-ray --leaked", "wide"),
+    ("alert test --note x", "json"),
+    (
+        "principal revoke spiffe://hospital/svc/ehr --confirm spiffe://hospital/svc/ehr",
+        "table",
+    ),
+    ("cluster remove-node 1 --confirm hospital/1", "yaml"),
+    ("cluster transfer-leader", "env"),
+    (
+        "cluster add-node --dir n9 --api n9.example:7400 --peer n9.example:7401",
+        "json",
+    ),
+    ("cluster join-token --role auditor --name quynh", "table"),
+];
+
+pub async fn play(program: &CliRunner<'_>, watch: &mut ChangeDetector, tally: &mut Tally) -> Result<()> {
+    for (name, row) in much() {
+        let ran = program.run(&row.words)?;
+        note(watch, tally, name, row.faults(&ran), &shown(&ran)).await?;
+    }
+    for (name, row, more) in unsaid(program.world).await? {
+        let between = RewritingProxy::start(program.world, more).await?;
+        let ran = program.run_at(&between.address, &row.words)?;
+        note(watch, tally, name, row.faults(&ran), &shown(&ran)).await?;
+    }
+    for (words, form) in TRIED {
+        let ran = program.run(&self::words(
+            &words
+                .split(' ')
+                .chain(["--dry-run", "-o", form])
+                .collect::<Vec<_>>(),
+        ))?;
+        let name = format!("reeve {words} --dry-run -o {form}");
+        note(watch, tally, &name, untrue(&ran, form), &shown(&ran)).await?;
+    }
+    let (row, ran) = stale(program, watch).await?;
+    note(
+        watch,
+        tally,
+        "a tenant that changed while its end was confirmed",
+        row.faults(&ran),
+        &shown(&ran),
+    )
+    .await
+}
+
+fn much() -> [(&'static str, CliCase); 2] {
+    let labels: Vec<String> = (0..WORDS)
+        .map(|i| format!("--label=k{i}={}", "x".repeat(WORD_BYTES)))
+        .collect();
+    let ranges: Vec<String> = (0..BATCH)
+        .map(|i| format!("10.{}.{}.0/24", i / 256, i % 256))
+        .collect();
+    let with = |first: &[&str], more: &[String], told: &[&'static str]| {
+        let all: Vec<&str> = first
+            .iter()
+            .copied()
+            .chain(more.iter().map(String::as_str))
+            .collect();
+        row(&all, USAGE, told)
+    };
+    [
+        (
+            "labels beyond what a request may have",
+            with(
+                &["tenant", "create", "da-nang", "--region", "vn"],
+                &labels,
+                &["request: ", "limits.request_bytes", "BAD_FIELD"],
+            ),
+        ),
+        (
+            "ten thousand ranges",
+            with(
+                &["tenant", "allowlist", "cho-ray"],
+                &ranges,
+                &["cidrs: ", "BAD_FIELD"],
+            ),
+        ),
+    ]
+}
+
+/// What no verb can be made to send: it turns pages itself, asks for one, reads the etag, and knows its fields.
+async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraFields); 4]> {
+    let mut tenants = world.api()?.tenants();
+    let first = ListTenantsRequest {
+        page_size: 1,
+        ..Default::default()
+    };
+    let first = tenants.list_tenants(first).await?.into_inner();
+    let next = ListTenantsRequest {
+        page_token: first.next_page_token,
+        ..Default::default()
+    };
+    let other = GetTenantRequest {
+        tenant: "bach-mai".to_owned(),
+        ..Default::default()
+    };
+    let other = tenants.get_tenant(other).await?.into_inner().tenant;
+    let other = SuspendTenantRequest {
+        etag: other.context("no tenant")?.etag,
+        ..Default::default()
+    };
+    let claim = Claim {
+        kind: Kind::Slug.into(),
+        key: "cho-ray".to_owned(),
+    };
+    // The one that `reeve` asks for comes first.
+    let many = BatchResolveRequest {
+        claims: vec![claim; BATCH - 1],
+        ..Default::default()
+    };
+    let more = |call, into, fields| ExtraFields { call, into, fields };
+    let suspend = ["tenant", "suspend", "cho-ray"];
+    Ok([
+        (
+            "a page token of another query",
+            row(
+                &["tenant", "ls", "--region", "vn"],
+                USAGE,
+                &["page_token: ", "BAD_FIELD"],
+            ),
+            more(LIST, LIST, next.encode_to_vec()),
+        ),
+        (
+            "a batch of ten thousand claims",
+            row(&["resolve", "cho-ray"], USAGE, &["claims: ", "BAD_FIELD"]),
+            more(RESOLVE, RESOLVE_MANY, many.encode_to_vec()),
+        ),
+        (
+            "an etag of another tenant",
+            row(
+                &suspend,
+                CONFLICT,
+                &["was not suspended", "field: etag", "ETAG_MISMATCH"],
+            ),
+            more(SUSPEND, SUSPEND, other.encode_to_vec()),
+        ),
+        (
+            "a field that nobody knows",
+            row(&suspend, USAGE, &["5000: ", "UNKNOWN_FIELD"]),
+            more(SUSPEND, SUSPEND, text_field(UNKNOWN_FIELD, b"x")),
+        ),
+    ])
+}
+
+/// What is wrong with the answer to somebody who only tried: each form says that nothing was changed.
+fn untrue(ran: &Output, form: &str) -> Vec<String> {
+    let said = String::from_utf8_lossy(&ran.stdout);
+    let told = match form {
+        "json" => "\"dry_run\": true",
+        "jsonl" => "\"dry_run\":true",
+        "yaml" => "dry_run: true",
+        "env" => "DRY_RUN=true",
+        _ => "; nothing was changed",
+    };
+    let mut faults = Vec::new();
+    if ran.status.code() != Some(0) {
+        faults.push(format!("it ends with {:?}", ran.status.code()));
+    }
+    if !said.contains(told) || !said.contains("would") && !said.contains("WOULD") {
+        faults.push(format!("it does not say {told:?}: {said}"));
+    }
+    faults
+}
+
+/// A person reads that a tenant is to be destroyed, and somebody else changes it before the name is typed.
+async fn stale(program: &CliRunner<'_>, watch: &mut ChangeDetector) -> Result<(CliCase, Output)> {
+    let row = row(
+        &["tenant", "delete", "bach-mai"],
+        CONFLICT,
+        &["field: etag", "ETAG_MISMATCH", "bach-mai was not deleted"],
+    );
+    let line = program.line(&row.words);
+    let mut typing = Command::new("script")
+        .args(["--quiet", "--return", "--command", &line, "/dev/null"])
+        .envs(program.environment())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .context("script, which has a terminal for everybody")?;
+    let mut screen = typing.stdout.take().context("no screen")?;
+    let mut seen = Vec::new();
+    let mut letter = [0];
+    while !seen.ends_with(b"Type bach-mai to go on: ") {
+        ensure!(
+            screen.read(&mut letter)? == 1,
+            "{}",
+            String::from_utf8_lossy(&seen)
+        );
+        seen.push(letter[0]);
+    }
+    let change = UpdateTenantRequest {
+        request_id: request_id(),
+        tenant: Some(Tenant {
+            slug: "bach-mai".to_owned(),
+            display_name: "Bach Mai".to_owned(),
+            ..Default::default()
+        }),
+        update_mask: vec!["display_name".to_owned()],
+        ..Default::default()
+    };
+    program.world.fleet.api().tenants().update_tenant(change).await?;
+    watch.forget().await?;
+    typing.stdin.take().context("no keys")?.write_all(b"bach-mai\n")?;
+    let mut said = Vec::new();
+    screen.read_to_end(&mut said)?;
+    let status = typing.wait()?;
+    // A terminal has one stream for both, and shows what is typed.
+    let said = String::from_utf8_lossy(&said).replace("\r\n", "\n");
+    Ok((
+        row,
+        Output {
+            status,
+            stdout: Vec::new(),
+            stderr: said.into_bytes(),
+        },
+    ))
+}

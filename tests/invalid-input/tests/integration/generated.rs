@@ -1,0 +1,252 @@
+//! Sends every generated invalid value in every field of every RPC.
+
+use anyhow::{Context, Result, ensure};
+use prost::Message;
+use prost_reflect::{DynamicMessage, Kind as Wire, MethodDescriptor, Value};
+use reeve_invalid_input::fields;
+use reeve_invalid_input::fixture::{Caller, TestFleet};
+use reeve_invalid_input::invalid_values::{self, Expect};
+use reeve_invalid_input::raw_call::{self, DEADLINE, DEADLINE_SHORT, Outcome};
+use reeve_invalid_input::rejection::{self, BaselineOutcome};
+use reeve_invalid_input::table::{self, NOT_ASKED, RpcSpec};
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+
+use crate::{ChangeDetector, Tally};
+
+/// Beyond what a request may have, and what one may have whose caller has no name yet.
+const TOO_LONG: usize = 1_100_000;
+const TOO_LONG_JOINER: usize = 70_000;
+const TOO_LONG_PUSH: usize = 4_200_000;
+/// A number that no message has, for a text.
+pub const UNKNOWN_FIELD: u32 = 5_000;
+const TRIED: &str = "validate_only";
+const HELLO: &str = "hello";
+/// Of every request in the table.
+const REQUEST_ID: &str = "bad-1";
+
+pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tally) -> Result<()> {
+    let pool = fields::pool()?;
+    let doors = table::doors(world);
+    for method in fields::methods(&pool) {
+        let name = fields::name(&method);
+        let own: Vec<&RpcSpec> = doors.iter().filter(|door| door.rpc() == name).collect();
+        let is_left_out = NOT_ASKED.iter().any(|(call, _)| *call == name);
+        ensure!(
+            own.is_empty() == is_left_out,
+            "{name} is not in the table, or is said not to be asked and is"
+        );
+        let paths = fields::paths(&method.input());
+        let told: Vec<&String> = own.iter().flat_map(|door| door.own(&paths)).collect();
+        let missing = paths.iter().find(|path| !told.contains(path));
+        ensure!(
+            is_left_out || missing.is_none(),
+            "{name}: {missing:?} is in no part of the table"
+        );
+        for door in own {
+            door.hold(&door.own(&paths))?;
+            let mut asking = RpcRunner {
+                channel: world.channel(door.who)?,
+                method: &method,
+                door,
+                watch: &mut *watch,
+                tally: &mut *tally,
+            };
+            asking.play(&door.own(&paths)).await?;
+        }
+    }
+    Ok(())
+}
+
+struct RpcRunner<'a> {
+    channel: Channel,
+    method: &'a MethodDescriptor,
+    door: &'a RpcSpec,
+    watch: &'a mut ChangeDetector,
+    tally: &'a mut Tally,
+}
+
+impl RpcRunner<'_> {
+    async fn play(&mut self, paths: &[&String]) -> Result<()> {
+        let base = DynamicMessage::deserialize(self.method.input(), &self.door.base);
+        let mut base = base.with_context(|| format!("{}: the request", self.door.call))?;
+        let unnamed = base.clone();
+        self.renew(&mut base);
+        if self.door.ends != BaselineOutcome::Changes {
+            self.row("as it is", base.encode_to_vec(), Expect::Legal, false)
+                .await?;
+        }
+        if self.is_change() {
+            self.tried(&unnamed).await?;
+        }
+        self.unknown(&base).await?;
+        self.whole(&base).await?;
+        self.fields(&unnamed, paths).await
+    }
+
+    /// Changes can be tried, and no other call.
+    fn is_change(&self) -> bool {
+        let request = self.method.input();
+        request.get_field_by_name(TRIED).is_some()
+    }
+
+    /// Who tries it meets the same end as who means it.
+    async fn tried(&mut self, unnamed: &DynamicMessage) -> Result<()> {
+        let mut message = unnamed.clone();
+        self.renew(&mut message);
+        message.set_field_by_name(TRIED, Value::Bool(true));
+        self.row("only tried", message.encode_to_vec(), Expect::Legal, false)
+            .await
+    }
+
+    /// A field of a later release, in the request and in each message in it. No change is carried out without what it says;
+    /// all other calls are answered.
+    async fn unknown(&mut self, base: &DynamicMessage) -> Result<()> {
+        const WHAT: &str = "with a field that nobody knows";
+        let (bytes, field) = (base.encode_to_vec(), text_field(UNKNOWN_FIELD, b"x"));
+        let more = [&bytes[..], &field].concat();
+        if !self.is_change() {
+            return match self.door.ends {
+                BaselineOutcome::Changes => Ok(()),
+                _ => self.row(WHAT, more, Expect::Legal, false).await,
+            };
+        }
+        let unknown = Expect::Unknown(UNKNOWN_FIELD.to_string());
+        self.row(WHAT, more, unknown, false).await?;
+        let request = self.method.input();
+        let is_masked = request.get_field_by_name("update_mask").is_some();
+        for part in request.fields() {
+            if part.is_map() || !matches!(part.kind(), Wire::Message(_)) {
+                continue;
+            }
+            let name = part.name();
+            let held = base.get_field(&part).as_list().map(<[Value]>::len);
+            let path = match held {
+                Some(held) => format!("{name}[{held}].{UNKNOWN_FIELD}"),
+                None => format!("{name}.{UNKNOWN_FIELD}"),
+            };
+            // Beside a mask stands what was read before, perhaps at a newer node.
+            let expect = match is_masked {
+                true => Expect::Legal,
+                false => Expect::Unknown(path),
+            };
+            let more = [&bytes[..], &text_field(part.number(), &field)].concat();
+            self.row(&format!("{WHAT} in {name}"), more, expect, false)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn fields(&mut self, unnamed: &DynamicMessage, paths: &[&String]) -> Result<()> {
+        for path in paths {
+            let kind = self.door.kind(path).context("a row")?;
+            for mut row in invalid_values::rows(unnamed, path, kind)? {
+                self.renew(&mut row.message);
+                let bytes = row.message.encode_to_vec();
+                self.row(&row.name, bytes, row.expect, row.is_slow).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Another request has another id.
+    fn renew(&self, message: &mut DynamicMessage) {
+        let of_base = |value: &Value| value.as_str() == Some(REQUEST_ID);
+        if message
+            .get_field_by_name("request_id")
+            .is_some_and(|value| of_base(&value))
+        {
+            let id = format!("{REQUEST_ID}-{}", self.tally.rows);
+            message.set_field_by_name("request_id", Value::String(id));
+        }
+    }
+
+    /// What is no message at all, or too much of one.
+    async fn whole(&mut self, base: &DynamicMessage) -> Result<()> {
+        let request = || Expect::Field("request".to_owned());
+        let bytes = base.encode_to_vec();
+        self.row("bytes without a meaning", vec![0xff; 16], request(), false)
+            .await?;
+        let length = match self.door.who {
+            Caller::Nobody => TOO_LONG_JOINER,
+            _ if self.door.call == "SchemaService/PushSchema" => TOO_LONG_PUSH,
+            _ => TOO_LONG,
+        };
+        let long = [bytes.clone(), text_field(UNKNOWN_FIELD, &vec![b'x'; length])].concat();
+        self.row("longer than a request may be", long, request(), false)
+            .await?;
+        let text = self
+            .method
+            .input()
+            .fields()
+            .find(|field| field.kind() == Wire::String);
+        if let Some(field) = text {
+            // An overlong way to write '/'.
+            let odd = [bytes, text_field(field.number(), &[0xc0, 0xaf])].concat();
+            self.row(&format!("{}: not UTF-8", field.name()), odd, request(), false)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn row(&mut self, what: &str, bytes: Vec<u8>, expect: Expect, is_slow: bool) -> Result<()> {
+        let name = format!("{} {what}", self.door.call);
+        let deadline = if is_slow { DEADLINE_SHORT } else { DEADLINE };
+        let mut metadata = MetadataMap::new();
+        metadata.insert("grpc-timeout", deadline.parse()?);
+        let messages = self.messages(bytes, &expect)?;
+        let is_bad = expect != Expect::Legal;
+        let outcome = raw_call::ask(&self.channel, self.method, messages, metadata, is_bad).await;
+        let mut faults = match &outcome {
+            Ok(outcome) => rejection::faults(&expect, &self.door.ends, outcome),
+            Err(stuck) => vec![format!("{stuck:#}")],
+        };
+        faults.extend(self.watch.changes().await?);
+        self.tally.note(&name, faults, &shown(&outcome));
+        Ok(())
+    }
+
+    /// In a session a greeting comes first; and health is never answered, so that a beat behind it is.
+    fn messages(&self, bytes: Vec<u8>, expect: &Expect) -> Result<Vec<Vec<u8>>> {
+        let said = |json: serde_json::Value| -> Result<Vec<u8>> {
+            Ok(DynamicMessage::deserialize(self.method.input(), json)?.encode_to_vec())
+        };
+        let Some((_, part)) = self.door.call.split_once('#') else {
+            return Ok(vec![bytes]);
+        };
+        let mut messages = Vec::new();
+        if part != HELLO {
+            messages.push(said(serde_json::json!({"hello": {}}))?);
+        }
+        messages.push(bytes);
+        if *expect == Expect::Legal && ["health", HELLO].contains(&part) {
+            messages.push(said(serde_json::json!({"beat": {}}))?);
+        }
+        Ok(messages)
+    }
+}
+
+/// One field of a message, as it is written.
+pub fn text_field(number: u32, text: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    prost::encoding::encode_key(number, prost::encoding::WireType::LengthDelimited, &mut bytes);
+    prost::encoding::encode_varint(text.len() as u64, &mut bytes);
+    bytes.extend(text);
+    bytes
+}
+
+fn shown(outcome: &Result<Outcome>) -> String {
+    match outcome {
+        Ok(Outcome::Refused(status)) => {
+            let info = reeve_proto::error::info(status);
+            let message: String = status.message().chars().take(160).collect();
+            format!(
+                "{:?} {:?} {:?} {message:?}",
+                status.code(),
+                info.reason,
+                info.metadata.get("field")
+            )
+        }
+        other => format!("{other:?}"),
+    }
+}

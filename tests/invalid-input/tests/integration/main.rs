@@ -1,0 +1,110 @@
+//! Invalid input to a real fleet is rejected with a reason, a field and a fix, and changes nothing.
+
+mod certificates;
+mod cli;
+mod cli_scenarios;
+mod generated;
+mod headers;
+mod rewriting_proxy;
+mod stateful;
+
+use std::future::Future;
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use reeve_invalid_input::fingerprint::{self, Fingerprint};
+use reeve_invalid_input::fixture::TestFleet;
+
+/// What was asked, and all that was not as it must be.
+#[derive(Default)]
+pub struct Tally {
+    pub rows: usize,
+    pub faults: Vec<String>,
+}
+
+impl Tally {
+    /// Notes one row.
+    pub fn note(&mut self, name: &str, faults: Vec<String>, seen: &str) {
+        self.rows += 1;
+        self.faults.extend(
+            faults
+                .into_iter()
+                .map(|fault| format!("{name}\n    {fault}\n    {seen}")),
+        );
+    }
+}
+
+/// Notes one row, and whatever it changed.
+pub async fn note(
+    watch: &mut ChangeDetector,
+    tally: &mut Tally,
+    name: &str,
+    mut faults: Vec<String>,
+    seen: &str,
+) -> Result<()> {
+    faults.extend(watch.changes().await?);
+    tally.note(name, faults, seen);
+    Ok(())
+}
+
+/// Looks at the fleet after each row.
+pub struct ChangeDetector {
+    api: reeve_client::grpc::Api,
+    before: Fingerprint,
+}
+
+impl ChangeDetector {
+    async fn begin(world: &TestFleet) -> Result<ChangeDetector> {
+        let api = world.api()?;
+        let before = fingerprint::look(&api).await?;
+        Ok(ChangeDetector { api, before })
+    }
+
+    /// What was prepared meanwhile is no fault.
+    pub async fn forget(&mut self) -> Result<()> {
+        self.before = fingerprint::look(&self.api).await?;
+        Ok(())
+    }
+
+    /// What changed since the last look.
+    pub async fn changes(&mut self) -> Result<Vec<String>> {
+        let after = fingerprint::look(&self.api).await?;
+        let held = fingerprint::hold(&self.api, &self.before, &after).await;
+        self.before = after;
+        Ok(held.err().map(|error| format!("{error:#}")).into_iter().collect())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_bad_is_refused_by_name_and_changes_nothing() -> Result<()> {
+    let world = TestFleet::start().await?;
+    let mut tally = Tally::default();
+    let mut watch = ChangeDetector::begin(&world).await?;
+    part("fields", generated::play(&world, &mut watch, &mut tally)).await?;
+    part("stories", stateful::play(&world, &mut watch, &mut tally)).await?;
+    part("certificates", certificates::play(&world, &mut watch, &mut tally)).await?;
+    part("headers", headers::play(&world, &mut watch, &mut tally)).await?;
+    part("program", cli::play(&world, &mut watch, &mut tally)).await?;
+    for (path, log) in world.logs()? {
+        let odd = log.lines().find(|line| line.contains("panicked at"));
+        tally
+            .faults
+            .extend(odd.map(|line| format!("{}: {line}", path.display())));
+    }
+    eprintln!("{} rows", tally.rows);
+    ensure!(
+        tally.faults.is_empty(),
+        "{} of {} rows:\n{}",
+        tally.faults.len(),
+        tally.rows,
+        tally.faults.join("\n")
+    );
+    Ok(())
+}
+
+async fn part(name: &str, plays: impl Future<Output = Result<()>>) -> Result<()> {
+    let began = Instant::now();
+    plays.await?;
+    eprintln!("{name}: {:.1} s", began.elapsed().as_secs_f32());
+    Ok(())
+}

@@ -1,0 +1,3 @@
+//! Servers that the tests of several crates share.
+
+pub mod s3;

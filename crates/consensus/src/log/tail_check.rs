@@ -101,7 +101,7 @@ pub(crate) fn check(
             }
             std::thread::sleep(WRITTEN_NOW);
         }
-        // One that was purged while it was read may have lost its end, too (`disk/old_log.rs`).
+        // One that was purged while it was read may have lost its end, too (`disk/old_segments.rs`).
         let odd = last.filter(|odd| first == Some(odd.at) && path.exists());
         odd.map(|odd| odd.why).into_iter().for_each(&mut damaged);
     }

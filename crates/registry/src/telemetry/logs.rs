@@ -34,7 +34,7 @@ mod tests {
                 !tracing::enabled!(target: "raft_log::raft_log::state_machine::payload_cache", Level::INFO)
             );
             assert!(tracing::enabled!(target: "raft_log::raft_log", Level::WARN));
-            assert!(tracing::enabled!(target: "reeve_registry::consensus", Level::INFO));
+            assert!(tracing::enabled!(target: "reeve_consensus", Level::INFO));
         });
     }
 }

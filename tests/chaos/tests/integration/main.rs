@@ -1,9 +1,7 @@
 //! Fault injection against real processes.
 
-mod disk;
-mod operations;
-mod watch;
 mod demo_and_dev;
+mod disk;
 mod divergence;
 mod end_to_end;
 mod flood;
@@ -11,7 +9,9 @@ mod idempotency;
 mod invariants;
 mod isolated_restart;
 mod linearizability;
+mod operations;
 mod power_cut;
 mod s3_backups;
 mod scenarios;
 mod upgrade;
+mod watch;

@@ -19,6 +19,7 @@ use crate::isolation;
 use crate::operation::{self, Kind, Limits, Operation};
 use crate::policy::{Role, Scope};
 use crate::refusal::Refusal;
+use crate::replication;
 use crate::request::SavedResult;
 use crate::resolve::{self, Resolution};
 use crate::schema;
@@ -224,6 +225,11 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
             Ok((group::config::update(state, order)?, answer))
         }
         Command::RestartGroup { group } => Ok((group::config::restart(state, &group)?, Answer::Group(group))),
+        Command::AdvanceReplication(order) => replication::advance(state, at, order).map(plain),
+        Command::ManageReplication(order) => {
+            let answer = Answer::Group(order.group.clone());
+            Ok((replication::commands::manage(state, at, actor, order)?, answer))
+        }
         Command::ReportStep(report) => operation::report(state, at, report).map(plain),
         Command::TimeoutStep(order) => operation::timeout(state, at, order).map(plain),
         Command::CancelOperation(order) => operation::cancel(state, at, order).map(plain),
@@ -437,6 +443,8 @@ fn action_of(command: &Command) -> (String, String) {
         Command::UnfenceGroup { .. } => ("group.unfence", String::new()),
         Command::UpdateGroupConfig(order) => ("group.configure", order.summary()),
         Command::RestartGroup { .. } => ("group.restart", String::new()),
+        Command::AdvanceReplication(order) => order.transition.summary(),
+        Command::ManageReplication(order) => order.summary(),
         Command::ReportStep(report) => (
             "step.report",
             format!(

@@ -12,6 +12,7 @@ use crate::isolation::ReportFindings;
 use crate::operation::{
     Cancel, Report, Retry, Rotate, Scan, SetAllowlist, SetLimits, StartOperation, Timeout,
 };
+use crate::replication;
 use crate::schema::{Push, Pushed, Upload};
 use crate::secret::Sealed;
 use crate::tenant::{Create, Delete, Update};
@@ -84,6 +85,8 @@ pub enum Command {
     RestartGroup {
         group: Name,
     },
+    AdvanceReplication(replication::Advance),
+    ManageReplication(replication::commands::Manage),
     /// What a later release might bring: a command that only rehearsals of an upgrade know.
     #[cfg(feature = "mutants")]
     Rehearse(Region),

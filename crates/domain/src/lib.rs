@@ -24,6 +24,7 @@ pub mod operation;
 pub mod plan;
 pub mod policy;
 pub mod refusal;
+pub mod replication;
 pub mod request;
 pub mod resolve;
 pub mod restore;

@@ -67,6 +67,8 @@ pub const CERTIFICATE_EXPIRY: u32 = 9;
 pub const GROUP_CONFIG: u32 = 9;
 /// Since here a tenant's claims can be changed.
 pub const EDITED_CLAIMS: u32 = 9;
+/// Since here a group can have standbys.
+pub const REPLICATION: u32 = 9;
 
 /// Layouts of a log entry, and since which version each is written.
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];
@@ -95,6 +97,8 @@ pub fn since(command: &Command) -> u32 {
         Command::ReportMember(order) if order.facts.config.is_some() || order.facts.icu_locales => {
             GROUP_CONFIG
         }
+        Command::ReportMember(order) if order.facts.replication => REPLICATION,
+        Command::AdvanceReplication(_) | Command::ManageReplication(_) => REPLICATION,
         Command::CreateTenant(Create { locale: Some(_), .. }) => GROUP_CONFIG,
         Command::UpdateTenant(order) if order.claims.is_some() => EDITED_CLAIMS,
         // Every node must be able to read a raise, whatever it raises to.
@@ -175,6 +179,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::PushSchema(_) => "PushSchema",
         Command::UpdateGroupConfig(_) => "UpdateGroupConfig",
         Command::RestartGroup { .. } => "RestartGroup",
+        Command::AdvanceReplication(_) => "AdvanceReplication",
+        Command::ManageReplication(_) => "ManageReplication",
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => "Rehearse",
     }

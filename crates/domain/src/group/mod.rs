@@ -16,6 +16,7 @@ use crate::schema::Support;
 use crate::state::{Change, State};
 use crate::tenant::Class;
 use crate::values::Name;
+use crate::{replication, version};
 
 /// A jurisdiction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +81,9 @@ pub struct Facts {
     /// The agent can create a database with an ICU locale.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub icu_locales: bool,
+    /// The agent can serve or be a standby.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replication: bool,
 }
 
 impl Facts {
@@ -88,6 +92,7 @@ impl Facts {
         self.schemas = None;
         self.config = None;
         self.icu_locales = false;
+        self.replication = false;
     }
 }
 
@@ -147,10 +152,10 @@ pub fn enrol(state: &mut State, agent: &Name, region: &Name, group: &Name) -> Re
     };
     let revision = state.revision.next();
     match state.groups.get(group) {
-        // Standbys arrive with replication; until then a second instance would hold none of the data.
-        Some(_) => Err(Refusal::AlreadyExists(format!(
+        Some(_) if state.cluster.version < version::REPLICATION => Err(Refusal::AlreadyExists(format!(
             "group {group} with its one member"
         ))),
+        Some(_) => replication::commands::add_member(state, group, member, region),
         None => {
             let group = Group {
                 name: group.clone(),

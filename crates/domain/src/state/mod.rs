@@ -18,6 +18,7 @@ use crate::ids::{AlertId, FindingId, NodeId, OperationId, Revision, Stamp, Tenan
 use crate::isolation::Finding;
 use crate::operation::{self, Limits, Operation, Priority};
 use crate::refusal::Refusal;
+use crate::replication::Replication;
 use crate::request::Requests;
 use crate::restore::RevisionBump;
 use crate::schema::{Channel, ChunkHash, StoredChunk};
@@ -91,6 +92,9 @@ pub struct State {
     /// The ICU locale of each tenant that has one. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub locales: OrdMap<TenantId, String>,
+    /// The replication state of each group that has had a second member. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub replication: OrdMap<Name, Replication>,
 }
 
 /// The cluster itself.

@@ -1,0 +1,290 @@
+//! What operators can do to a group's members and its primary.
+
+use serde::{Deserialize, Serialize};
+
+use super::plan::{CAUGHT_UP_BYTES, is_current};
+use super::transition::edit;
+use super::{
+    Cause, Durability, Election, MEMBERS_MAX, Observation, Pause, Phase, Replication, Role, Transition,
+};
+use crate::group::{Group, Member};
+use crate::ids::{Revision, Stamp};
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::values::Name;
+
+/// An operator's command for one group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Manage {
+    pub group: Name,
+    pub action: Action,
+    pub reason: String,
+}
+
+/// What to do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Action {
+    /// The target comes from [`switchover_target`].
+    Switchover {
+        target: Name,
+    },
+    Failover {
+        target: Option<Name>,
+        accept_data_loss: bool,
+    },
+    Pause {
+        duration_ms: u64,
+    },
+    Resume,
+    /// `None` returns to the default.
+    SetDurability(Option<Durability>),
+    RemoveMember(Name),
+    Reinit(Name),
+}
+
+impl Manage {
+    /// Its action and detail in the audit log.
+    pub fn summary(&self) -> (&'static str, String) {
+        let (action, detail) = match &self.action {
+            Action::Switchover { target } => ("group.switchover", format!("to {target}")),
+            Action::Failover {
+                target,
+                accept_data_loss,
+            } => {
+                let target = target.as_ref().map_or("the best standby", Name::as_str);
+                let loss = if *accept_data_loss {
+                    ", accepting data loss"
+                } else {
+                    ""
+                };
+                ("group.failover", format!("to {target}{loss}"))
+            }
+            Action::Pause { duration_ms } => ("group.pause", format!("for {} s", duration_ms / 1_000)),
+            Action::Resume => ("group.resume", String::new()),
+            Action::SetDurability(Some(durability)) => ("group.set_durability", format!("{durability:?}")),
+            Action::SetDurability(None) => ("group.set_durability", "default".to_owned()),
+            Action::RemoveMember(name) => ("group.remove_member", name.to_string()),
+            Action::Reinit(name) => ("group.reinit", name.to_string()),
+        };
+        let parts = [detail.as_str(), self.reason.as_str()];
+        let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        (action, parts.join("; "))
+    }
+}
+
+/// Carries out an operator's command.
+pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Result<Change, Refusal> {
+    edit(state, &order.group, |group, replication, revision| {
+        replication.manage(group, &order, actor, at, revision)
+    })
+}
+
+impl Replication {
+    /// The same, for a group outside State.
+    pub fn manage(
+        &mut self,
+        group: &mut Group,
+        order: &Manage,
+        actor: &str,
+        at: Stamp,
+        revision: Revision,
+    ) -> Result<(), Refusal> {
+        match &order.action {
+            Action::Switchover { target } => {
+                self.check_standby(group, "to", target)?;
+                self.check_steady(group)?;
+                self.phase = Phase::Switchover {
+                    target: target.clone(),
+                };
+            }
+            Action::Failover {
+                target,
+                accept_data_loss,
+            } => {
+                self.check_failover(group, target.as_ref(), *accept_data_loss)?;
+                let election = Election {
+                    cause: if *accept_data_loss {
+                        Cause::Forced
+                    } else {
+                        Cause::Manual
+                    },
+                    target: target.clone(),
+                    shutdown_lsn: None,
+                    began: at,
+                };
+                self.apply(group, Transition::Elect(election), at, revision);
+            }
+            Action::Pause { duration_ms } => {
+                self.pause = Some(Pause {
+                    until: Stamp(at.0.saturating_add(*duration_ms)),
+                    actor: actor.to_owned(),
+                    reason: order.reason.clone(),
+                });
+            }
+            Action::Resume => self.pause = None,
+            Action::SetDurability(durability) => self.durability = *durability,
+            Action::RemoveMember(name) => self.remove_member(group, name, revision)?,
+            Action::Reinit(name) => {
+                self.check_standby(group, "member", name)?;
+                self.check_steady(group)?;
+                self.reinit.insert(name.clone(), revision);
+                self.readable.remove(name);
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_member(&mut self, group: &mut Group, name: &Name, revision: Revision) -> Result<(), Refusal> {
+        self.check_standby(group, "member", name)?;
+        self.check_steady(group)?;
+        group.members.retain(|member| member.name != *name);
+        self.regions.remove(name);
+        self.readable.remove(name);
+        self.reinit.remove(name);
+        let mut quorum = self.wanted_quorum();
+        if quorum.standbys.remove(name) {
+            if quorum.standbys.is_empty() && self.durability_for(&group.primary) == Durability::Strict {
+                let why = format!(
+                    "{name} is the last synchronous standby of the strict group {}; wait for another one, or set its durability to available",
+                    group.name
+                );
+                return Err(Refusal::field("member", why));
+            }
+            quorum.synchronous &= !quorum.standbys.is_empty();
+            self.want_quorum(quorum, revision);
+        }
+        Ok(())
+    }
+
+    fn check_failover(
+        &self,
+        group: &Group,
+        target: Option<&Name>,
+        accept_data_loss: bool,
+    ) -> Result<(), Refusal> {
+        let is_local = |name: &Name| *name != group.primary && self.share_region(name, &group.primary);
+        match target {
+            Some(target) => self.check_standby(group, "to", target)?,
+            None if !self.regions.keys().any(is_local) => {
+                let why = format!(
+                    "group {} has no standby in {}; name a member",
+                    group.name, group.region
+                );
+                return Err(Refusal::field("to", why));
+            }
+            None => {}
+        }
+        let is_safe = self.quorums.iter().all(|quorum| quorum.synchronous) && target.is_none_or(is_local);
+        if !is_safe && !accept_data_loss {
+            let why = "only a synchronous standby is known to have every acknowledged commit; \
+                       switch over if the primary is alive, or else accept the loss of data";
+            return Err(Refusal::field("accept_data_loss", why));
+        }
+        Ok(())
+    }
+
+    fn check_standby(&self, group: &Group, field: &str, name: &Name) -> Result<(), Refusal> {
+        let why = if !self.regions.contains_key(name) {
+            format!("{name} is not a member of group {}", group.name)
+        } else if *name == group.primary {
+            format!("{name} is the primary of group {}", group.name)
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::field(field, why))
+    }
+
+    fn check_steady(&self, group: &Group) -> Result<(), Refusal> {
+        match self.phase {
+            Phase::Steady => Ok(()),
+            _ => Err(Refusal::Fenced(format!(
+                "group {} is changing its primary",
+                group.name
+            ))),
+        }
+    }
+}
+
+/// The standby that a switchover goes to: the named one, or the local one with the least lag. It must be caught up.
+pub fn switchover_target(
+    group: &Group,
+    replication: &Replication,
+    seen: &Observation,
+    named: Option<&Name>,
+) -> Result<Name, Refusal> {
+    if let Some(named) = named {
+        replication.check_standby(group, "to", named)?;
+    }
+    let report = seen.reports.get(&group.primary);
+    let Some(report) = report.filter(|report| report.role == Role::Primary) else {
+        let why = format!(
+            "the primary {} is not running; use a failover instead",
+            group.primary
+        );
+        return Err(Refusal::field("group", why));
+    };
+    let is_eligible =
+        |name: &Name| named.map_or(replication.share_region(name, &group.primary), |n| n == name);
+    let standbys = report.standbys.iter().filter(|(name, _)| is_eligible(name));
+    let ready =
+        standbys.filter(|(_, status)| is_current(status) && status.replay_lag_bytes < CAUGHT_UP_BYTES);
+    let best = ready.min_by_key(|(name, status)| (status.replay_lag_bytes, *name));
+    best.map(|(name, _)| name.clone()).ok_or_else(|| {
+        let who = named.map_or("no local standby streams".to_owned(), |name| {
+            format!("{name} does not stream")
+        });
+        Refusal::field(
+            "to",
+            format!("{who} with less than {} MiB of lag", CAUGHT_UP_BYTES >> 20),
+        )
+    })
+}
+
+/// Whether an agent in this region may join an existing group as a standby.
+pub fn check_new_member(state: &State, group: &Group, region: &Name) -> Result<(), Refusal> {
+    let name = &group.name;
+    if group.members.len() >= MEMBERS_MAX {
+        let why = format!("group {name} already has {MEMBERS_MAX} members; remove one first");
+        return Err(Refusal::field("group", why));
+    }
+    if !group
+        .primary_member()
+        .is_some_and(|primary| primary.facts.replication)
+    {
+        let why = format!(
+            "agent {} of group {name} has not reported that it supports standbys; start or upgrade it first",
+            group.primary
+        );
+        return Err(Refusal::field("group", why));
+    }
+    let tenants = state.placed.get(name).into_iter().flatten();
+    let mut tenants = tenants.filter_map(|id| state.tenants.get(id));
+    match tenants.find(|tenant| !tenant.regions.contains(region)) {
+        Some(tenant) => {
+            let why = format!(
+                "tenant {} of group {name} does not allow region {region}",
+                tenant.slug
+            );
+            Err(Refusal::field("region", why))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Adds a standby to an existing group.
+pub fn add_member(state: &mut State, name: &Name, member: Member, region: &Name) -> Result<(), Refusal> {
+    let group = state.group(name)?;
+    check_new_member(state, group, region)?;
+    if !state.replication.contains_key(name) {
+        let replication = Replication::of_single_member(group);
+        state.replication.insert(name.clone(), replication);
+    }
+    edit(state, name, |group, replication, _| {
+        replication.regions.insert(member.name.clone(), region.clone());
+        group.members.push(member);
+        Ok(())
+    })
+    .map(drop)
+}

@@ -1,0 +1,88 @@
+//! What members report about their PostgreSQL. The registry's leader keeps it in memory.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Epoch, Revision};
+use crate::values::Name;
+
+/// A position in the write-ahead log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Lsn(pub u64);
+
+impl fmt::Display for Lsn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:X}/{:X}", self.0 >> 32, self.0 & 0xffff_ffff)
+    }
+}
+
+/// What a member's PostgreSQL is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// No process of it is left, and it will not start as a primary without the registry's order.
+    #[default]
+    Stopped,
+    /// It runs as a primary, or may do so: also while it is being promoted or stopped.
+    Primary,
+    /// It runs, or is starting, as a standby.
+    Standby,
+    Cloning,
+    Rewinding,
+}
+
+/// The end of a standby's WAL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    /// The last epoch in which it was the primary, or streamed from it.
+    pub wal_epoch: Epoch,
+    pub lsn: Lsn,
+}
+
+/// One member's report.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The newest [`Replication::epoch`](super::Replication::epoch) that it has saved. It obeys no older one.
+    pub epoch: Epoch,
+    pub role: Role,
+    pub timeline: u32,
+    /// Set during an election, once it has stopped receiving and has replayed all of its WAL. Never set while it may lack
+    /// WAL that it once acknowledged: from the start of a clone or rewind until it has caught up.
+    pub position: Option<Position>,
+    /// A standby has received no WAL for at least this long.
+    pub quiet_ms: u64,
+    /// A primary that shut down cleanly: where its shutdown checkpoint begins.
+    pub shutdown_lsn: Option<Lsn>,
+    /// A candidate has given up its promotion in this epoch.
+    pub promotion_failed: bool,
+    /// A primary: the quorum that it uses exclusively, and whose standbys have flushed all WAL from before the change.
+    pub quorum_revision: Option<Revision>,
+    /// A primary: every other member.
+    pub standbys: BTreeMap<Name, StandbyStatus>,
+}
+
+/// A standby as its primary sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StandbyStatus {
+    /// It is connected and past its initial catch-up.
+    pub streaming: bool,
+    /// How long it has not been streaming, or has left a heartbeat unflushed.
+    pub stalled_ms: u64,
+    /// WAL that it has not flushed.
+    pub flush_lag_bytes: u64,
+    /// WAL that it has not replayed.
+    pub replay_lag_bytes: u64,
+}
+
+/// What the registry's leader knows about one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Observation {
+    /// The latest report of each member, if it arrived within [`LEASE_EXPIRED_MS`](super::LEASE_EXPIRED_MS).
+    pub reports: BTreeMap<Name, Report>,
+    /// For how long this leader has been collecting reports.
+    pub leader_age_ms: u64,
+    /// Since the group's primary last reported itself as [`Role::Primary`], which renews its lease. At most
+    /// `leader_age_ms`, because the leader before may have renewed it.
+    pub lease_age_ms: u64,
+}

@@ -1,0 +1,196 @@
+//! Applies the planner's decisions to State.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Election, HISTORY_MAX, Lsn, Phase, Promotion, Quorum, Replication};
+use crate::group::Group;
+use crate::ids::{Epoch, Revision, Stamp};
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::values::Name;
+
+/// One step of a group's replication state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Transition {
+    /// Begins an election in a new epoch.
+    Elect(Election),
+    Promote {
+        candidate: Name,
+        position: Lsn,
+        quorum: Quorum,
+    },
+    /// Makes the candidate the group's primary.
+    Open {
+        timeline: u32,
+    },
+    CancelSwitchover,
+    ChangeQuorum(Quorum),
+    /// The primary uses the wanted quorum, and no other.
+    ConfirmQuorum,
+    SetReadable(BTreeSet<Name>),
+    /// Accepts a primary that was promoted after the backup that the registry was restored from.
+    Adopt {
+        primary: Name,
+        epoch: Epoch,
+    },
+}
+
+/// The command that commits a transition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Advance {
+    pub group: Name,
+    /// The group's `modified` when this was planned. Every change to its replication state changes that.
+    pub planned_at: Revision,
+    pub transition: Transition,
+}
+
+impl Transition {
+    /// Its action and detail in the audit log.
+    pub fn summary(&self) -> (&'static str, String) {
+        let list = |names: &BTreeSet<Name>| names.iter().map(Name::as_str).collect::<Vec<_>>().join(" ");
+        match self {
+            Transition::Elect(election) => ("group.elect", format!("{:?}", election.cause)),
+            Transition::Promote {
+                candidate, position, ..
+            } => ("group.promote", format!("{candidate} at {position}")),
+            Transition::Open { timeline } => ("group.open", format!("timeline {timeline}")),
+            Transition::CancelSwitchover => {
+                ("group.cancel_switchover", "the target does not stream".to_owned())
+            }
+            Transition::ChangeQuorum(quorum) => ("group.change_quorum", list(&quorum.standbys)),
+            Transition::ConfirmQuorum => ("group.confirm_quorum", String::new()),
+            Transition::SetReadable(names) => ("group.set_readable", list(names)),
+            Transition::Adopt { primary, epoch } => {
+                ("group.adopt_primary", format!("{primary}, epoch {epoch}"))
+            }
+        }
+    }
+}
+
+/// Commits a transition, unless the group has changed since it was planned.
+pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, Refusal> {
+    if state.group(&order.group)?.modified != order.planned_at {
+        return Err(Refusal::Fenced(format!("group {} has changed", order.group)));
+    }
+    edit(state, &order.group, |group, replication, revision| {
+        replication.apply(group, order.transition, at, revision);
+        Ok(())
+    })
+}
+
+/// Changes a group together with its replication state.
+pub(super) fn edit(
+    state: &mut State,
+    name: &Name,
+    change: impl FnOnce(&mut Group, &mut Replication, Revision) -> Result<(), Refusal>,
+) -> Result<Change, Refusal> {
+    let group_before = state.group(name)?;
+    let Some(before) = state.replication.get(name) else {
+        return Err(Refusal::field("group", format!("group {name} has no standby")));
+    };
+    let (mut group, mut replication) = (group_before.clone(), before.clone());
+    let revision = state.revision.next();
+    change(&mut group, &mut replication, revision)?;
+    if group == *group_before && replication == *before {
+        return Ok(Change::none());
+    }
+    group.modified = revision;
+    state.groups.insert(name.clone(), group);
+    state.replication.insert(name.clone(), replication);
+    Ok(Change::group(name))
+}
+
+impl Replication {
+    /// Carries out a transition that [`plan`](super::plan()) returned for exactly this state.
+    pub fn apply(&mut self, group: &mut Group, transition: Transition, at: Stamp, revision: Revision) {
+        match transition {
+            Transition::Elect(election) => {
+                self.end_promotion(group, None, at);
+                group.epoch = group.epoch.next();
+                self.epoch = group.epoch;
+                self.phase = Phase::Electing(election);
+                self.readable.clear();
+            }
+            Transition::Promote {
+                candidate,
+                position,
+                quorum,
+            } => {
+                if let Phase::Electing(election) = &self.phase {
+                    self.phase = Phase::Promoting {
+                        election: election.clone(),
+                        candidate,
+                        position,
+                        quorum,
+                    };
+                    self.quorum_revision = revision;
+                }
+            }
+            Transition::Open { timeline } => {
+                if let Phase::Promoting {
+                    candidate, quorum, ..
+                } = self.phase.clone()
+                {
+                    self.end_promotion(group, Some(timeline), at);
+                    self.quorums = vec![quorum];
+                    self.set_primary(group, candidate);
+                }
+            }
+            Transition::CancelSwitchover => self.phase = Phase::Steady,
+            Transition::ChangeQuorum(quorum) => self.want_quorum(quorum, revision),
+            Transition::ConfirmQuorum => self.quorums = vec![self.wanted_quorum()],
+            Transition::SetReadable(names) => self.readable = names,
+            Transition::Adopt { primary, epoch } => {
+                // Its quorum is not known. Naming every local standby keeps its commits synchronous meanwhile.
+                let mut standbys: BTreeSet<Name> = self.regions.keys().cloned().collect();
+                standbys.retain(|name| *name != primary && self.share_region(name, &primary));
+                let synchronous = !standbys.is_empty() && self.wanted_quorum().synchronous;
+                self.quorums = vec![Quorum {
+                    standbys,
+                    synchronous,
+                }];
+                self.forget_quorum(revision);
+                self.readable.clear();
+                self.epoch = epoch;
+                group.epoch = group.epoch.max(epoch).next();
+                self.set_primary(group, primary);
+            }
+        }
+    }
+
+    fn set_primary(&mut self, group: &mut Group, primary: Name) {
+        if let Some(region) = self.regions.get(&primary) {
+            group.region = region.clone();
+        }
+        group.primary = primary;
+        self.phase = Phase::Steady;
+    }
+
+    /// Adds the promotion that is under way, if any, to the history.
+    fn end_promotion(&mut self, group: &Group, timeline: Option<u32>, at: Stamp) {
+        if let Phase::Promoting {
+            election,
+            candidate,
+            position,
+            ..
+        } = &self.phase
+        {
+            self.history.push(Promotion {
+                epoch: self.epoch,
+                cause: election.cause,
+                from: group.primary.clone(),
+                to: candidate.clone(),
+                position: *position,
+                timeline,
+                began: election.began,
+                ended: at,
+            });
+            self.history
+                .drain(..self.history.len().saturating_sub(HISTORY_MAX));
+        }
+    }
+}

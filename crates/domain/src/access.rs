@@ -314,6 +314,11 @@ fn add_node(state: &mut State, addresses: NodeAddresses) -> Result<NodeId, Refus
     Ok(id)
 }
 
+/// The identity of an agent.
+pub(crate) fn agent_principal(state: &State, agent: &Name) -> String {
+    format!("spiffe://{}/agent/{agent}", state.cluster.name)
+}
+
 /// Writes a principal down, or gives one that comes back its new rights.
 pub fn admit(state: &mut State, at: Stamp, id: &str, role: Role, scope: Scope) {
     let known = state.principals.get(id);

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::credential::Credential;
 use crate::group::{Group, Region};
 use crate::ids::{Revision, Stamp, TenantId};
+use crate::replication::Replication;
 use crate::state::State;
 use crate::tenant::{AccessMode, Class, Placement, Schema, Setting, Status, Tenant};
 use crate::values::{Cidr, Claim, Name, Slug};
@@ -64,6 +65,9 @@ pub enum StatementBody {
 pub struct HostedGroup {
     pub group: Group,
     pub region: Region,
+    /// Left out for a group that never had a standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
 }
 
 /// What is needed to resolve a tenant again. Its database carries its id.
@@ -111,7 +115,10 @@ impl Statement {
             StatementBody::Group(hosting) => [
                 ("epoch", hosting.group.epoch.0),
                 ("group's revision", hosting.group.modified.0),
-                ("", 0),
+                (
+                    "election's epoch",
+                    hosting.replication.as_ref().map_or(0, |r| r.epoch.0),
+                ),
             ],
             StatementBody::Hosts(hosted) => [
                 ("placement number", hosted.placement.number.0),
@@ -222,7 +229,11 @@ pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody
     }
     Some((
         group.modified,
-        StatementBody::Group(Box::new(HostedGroup { group, region })),
+        StatementBody::Group(Box::new(HostedGroup {
+            replication: state.replication.get(&group.name).cloned(),
+            group,
+            region,
+        })),
     ))
 }
 

@@ -225,10 +225,10 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
             Ok((group::config::update(state, order)?, answer))
         }
         Command::RestartGroup { group } => Ok((group::config::restart(state, &group)?, Answer::Group(group))),
-        Command::AdvanceReplication(order) => replication::advance(state, at, order).map(plain),
+        Command::AdvanceReplication(order) => group::failover::advance(state, at, order).map(plain),
         Command::ManageReplication(order) => {
             let answer = Answer::Group(order.group.clone());
-            Ok((replication::commands::manage(state, at, actor, order)?, answer))
+            Ok((group::failover::manage(state, at, actor, order)?, answer))
         }
         Command::ReportStep(report) => operation::report(state, at, report).map(plain),
         Command::TimeoutStep(order) => operation::timeout(state, at, order).map(plain),
@@ -560,6 +560,11 @@ fn events(
         Command::RedeemToken(_) | Command::RevokePrincipal { .. } => {
             let id = change.resource.trim_start_matches("principal/");
             events.push(Event::Access(id.to_owned()));
+        }
+        Command::ManageReplication(order) => {
+            if let replication::commands::Action::RemoveMember(member) = &order.action {
+                events.push(Event::Access(access::agent_principal(state, member)));
+            }
         }
         _ => {}
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::group::{Endpoint, Group, MemberStatus};
+use crate::group::{Endpoint, Group, Member, MemberStatus};
 use crate::health::Unready;
 use crate::ids::{Epoch, PlacementNumber, Revision, TenantId};
 use crate::refusal::Refusal;
@@ -37,6 +37,19 @@ pub struct Resolution {
     /// Not stored: watches are served from memory, and earlier releases must be able to read archived events.
     #[serde(skip)]
     pub settings: BTreeMap<String, Setting>,
+    /// Set in a group with standbys, unless the tenant is fenced. Not stored either.
+    #[serde(skip)]
+    pub replicas: Option<Box<Replicas>>,
+}
+
+/// The endpoints of a group with standbys, in all networks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replicas {
+    /// Of the standbys that may serve reads.
+    pub read: Vec<Endpoint>,
+    /// Of every member.
+    pub members: Vec<Endpoint>,
+    pub has_primary: bool,
 }
 
 impl Resolution {
@@ -45,10 +58,14 @@ impl Resolution {
         self.status == Status::Active && !self.write.is_empty()
     }
 
+    /// Whether it will serve again as soon as its group has a new primary.
+    pub fn is_changing_primary(&self) -> bool {
+        self.status == Status::Active && self.replicas.as_ref().is_some_and(|r| !r.has_primary)
+    }
+
     /// The place to write as one network sees it.
     pub fn endpoint(&self, network: &str) -> Option<&Endpoint> {
-        let wanted = if network.is_empty() { "default" } else { network };
-        self.write.iter().find(|e| e.network == wanted)
+        self.write.iter().find(|e| e.is_in(network))
     }
 }
 
@@ -65,12 +82,10 @@ pub fn by_claim(state: &State, claim: &Claim) -> Result<Resolution, Refusal> {
 /// A tenant's resolution. A fenced group, and one whose group is not known, names no host.
 pub fn of(state: &State, tenant: &Tenant) -> Resolution {
     let group = state.groups.get(&tenant.placement.group);
-    let write = match group {
-        Some(group) if tenant.access_mode != AccessMode::Fenced && tenant.dispute.is_none() => {
-            places_to_write(group)
-        }
-        _ => Arc::default(),
-    };
+    let open = group.filter(|_| tenant.access_mode != AccessMode::Fenced && tenant.dispute.is_none());
+    let write = open
+        .map(|group| places_to_write(state, group))
+        .unwrap_or_default();
     Resolution {
         tenant: tenant.id.clone(),
         slug: tenant.slug.clone(),
@@ -87,11 +102,26 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
         modified: group.map_or(tenant.modified, |g| g.modified.max(tenant.modified)),
         unready: tenant.unready.clone(),
         settings: tenant.settings.clone(),
+        replicas: open.and_then(|group| replicas(state, group)),
     }
 }
 
-fn places_to_write(group: &Group) -> Arc<[Endpoint]> {
-    if group.fenced {
+fn replicas(state: &State, group: &Group) -> Option<Box<Replicas>> {
+    if group.fenced || group.members.len() == 1 {
+        return None;
+    }
+    let replication = state.replication.get(&group.name)?;
+    let endpoints = |member: &Member| member.facts.endpoints.to_vec();
+    let is_readable = |m: &&Member| m.status == MemberStatus::Ready && replication.readable.contains(&m.name);
+    Some(Box::new(Replicas {
+        read: group.standbys().filter(is_readable).flat_map(endpoints).collect(),
+        members: group.members.iter().flat_map(endpoints).collect(),
+        has_primary: replication.has_primary(),
+    }))
+}
+
+fn places_to_write(state: &State, group: &Group) -> Arc<[Endpoint]> {
+    if group.fenced || !state.has_primary(&group.name) {
         return Arc::default();
     }
     group
@@ -128,8 +158,11 @@ pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
         group.epoch,
         if group.fenced { ", FENCED" } else { "" }
     ));
+    if !state.has_primary(&group.name) {
+        lines.push(format!("NO PRIMARY: group {} is electing one", group.name));
+    }
     let is_closed = tenant.dispute.is_some();
-    for endpoint in places_to_write(group).iter().filter(|_| !is_closed) {
+    for endpoint in places_to_write(state, group).iter().filter(|_| !is_closed) {
         lines.push(format!(
             "write {}:{}/{} as {} over network {}, verify-full, credential v{}",
             endpoint.host,

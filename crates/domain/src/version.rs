@@ -99,6 +99,9 @@ pub fn since(command: &Command) -> u32 {
         }
         Command::ReportMember(order) if order.facts.replication => REPLICATION,
         Command::AdvanceReplication(_) | Command::ManageReplication(_) => REPLICATION,
+        Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_replication()) => {
+            REPLICATION
+        }
         Command::CreateTenant(Create { locale: Some(_), .. }) => GROUP_CONFIG,
         Command::UpdateTenant(order) if order.claims.is_some() => EDITED_CLAIMS,
         // Every node must be able to read a raise, whatever it raises to.

@@ -129,6 +129,7 @@ pub fn facts(from: &Facts) -> v1::MemberFacts {
     v1::MemberFacts {
         config: from.config.as_ref().map(config_status),
         icu_locales: from.icu_locales,
+        replication: from.replication,
         schemas: from.schemas.as_ref().map(|support| v1::SchemaSupport {
             folders: support.folders.iter().map(folder).collect(),
         }),
@@ -167,6 +168,7 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
     Ok(Facts {
         config: wire.config.as_ref().map(config_status_from_wire),
         icu_locales: wire.icu_locales,
+        replication: wire.replication,
         schemas: wire.schemas.as_ref().map(support_from_wire),
         unusable_channels: unusable.take(UNUSABLE_MAX).collect(),
         endpoints: endpoints.into(),

@@ -38,7 +38,7 @@ pub fn finding(state: &State, from: &Finding) -> v1::Finding {
     }
 }
 
-/// When an agent's instance was last looked at, and how many findings are open there.
+/// When a group's primary was last checked, and how many findings the group has open.
 pub fn audited(
     state: &State,
     group: &Name,
@@ -50,7 +50,7 @@ pub fn audited(
     let open = state
         .findings
         .values()
-        .filter(|f| f.is_open() && &f.agent == agent);
+        .filter(|f| f.is_open() && &f.group == group);
     v1::Audited {
         agent: agent.to_string(),
         group: group.to_string(),

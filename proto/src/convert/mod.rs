@@ -12,6 +12,7 @@ mod health;
 mod isolation;
 mod operation;
 mod record;
+pub mod replication;
 mod resolution;
 mod schema;
 mod tenant;

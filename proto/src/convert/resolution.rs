@@ -1,6 +1,7 @@
 //! Converts resolutions.
 
 use reeve_domain::Resolution;
+use reeve_domain::group::Endpoint;
 use reeve_domain::tenant::Status;
 
 use crate::convert::{claim, endpoint, not_ready, settings};
@@ -19,6 +20,8 @@ pub fn state(status: Status) -> v1::tenant::State {
 
 /// A resolution as one network sees it. `server_ca_pem` is the root that signs database servers.
 pub fn resolution(from: &Resolution, network: &str, server_ca_pem: &str) -> v1::Resolution {
+    let replicas = from.replicas.as_deref();
+    let in_network = |all: &[Endpoint]| all.iter().filter(|e| e.is_in(network)).map(endpoint).collect();
     v1::Resolution {
         tenant_id: from.tenant.as_str().to_owned(),
         slug: from.slug.as_str().to_owned(),
@@ -31,12 +34,14 @@ pub fn resolution(from: &Resolution, network: &str, server_ca_pem: &str) -> v1::
         role: from.role.clone(),
         credential_version: from.credential_version,
         write: from.endpoint(network).map(endpoint),
-        read: Vec::new(),
+        read: replicas.map_or_else(Vec::new, |r| in_network(&r.read)),
         server_ca_pem: server_ca_pem.to_owned(),
         schema_version: from.schema_version,
         claims: from.claims.iter().map(claim).collect(),
         mod_revision: from.modified.0,
         not_ready: from.unready.as_deref().map(not_ready),
         settings: (!from.settings.is_empty()).then(|| settings(&from.settings)),
+        members: replicas.map_or_else(Vec::new, |r| in_network(&r.members)),
+        changing_primary: from.is_changing_primary(),
     }
 }

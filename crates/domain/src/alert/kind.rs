@@ -29,17 +29,26 @@ pub enum Kind {
     CredentialOverdue,
     /// Somebody tries whether alerts arrive.
     Test,
+    /// An election has not ended.
+    GroupWithoutPrimary,
+    /// The loss of the primary would not lead to an automatic failover.
+    NoSafeStandby,
+    /// A standby's agent or PostgreSQL does not answer.
+    StandbyDown,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 11] = [
+    pub const ALL: [Kind; 14] = [
+        Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
         Kind::TenantsNotReady,
         Kind::IsolationFindingCritical,
         Kind::IsolationAuditStale,
         Kind::TransactionIdsEnding,
+        Kind::NoSafeStandby,
+        Kind::StandbyDown,
         Kind::IsolationFindingWarning,
         Kind::TransactionIdsAging,
         Kind::OperationStuck,
@@ -61,13 +70,25 @@ impl Kind {
             Kind::OperationStuck => "OperationStuck",
             Kind::CredentialOverdue => "CredentialOverdue",
             Kind::Test => "Test",
+            Kind::GroupWithoutPrimary => "GroupWithoutPrimary",
+            Kind::NoSafeStandby => "NoSafeStandby",
+            Kind::StandbyDown => "StandbyDown",
         }
+    }
+
+    /// Whether only a group with standbys has it.
+    pub(crate) fn is_about_replication(self) -> bool {
+        matches!(
+            self,
+            Kind::GroupWithoutPrimary | Kind::NoSafeStandby | Kind::StandbyDown
+        )
     }
 
     /// How bad it is.
     pub fn severity(self) -> Severity {
         match self {
             Kind::AgentSilent
+            | Kind::GroupWithoutPrimary
             | Kind::PostgresDown
             | Kind::TenantsNotReady
             | Kind::IsolationFindingCritical
@@ -75,6 +96,8 @@ impl Kind {
             | Kind::TransactionIdsEnding => Severity::Critical,
             Kind::IsolationFindingWarning
             | Kind::TransactionIdsAging
+            | Kind::NoSafeStandby
+            | Kind::StandbyDown
             | Kind::OperationStuck
             | Kind::CredentialOverdue
             | Kind::Test => Severity::Warning,
@@ -97,6 +120,9 @@ impl Kind {
             Kind::OperationStuck => "operations wait for a person",
             Kind::CredentialOverdue => "credentials are older than the schedule lets them be",
             Kind::Test => "somebody tries whether alerts arrive",
+            Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
+            Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",
+            Kind::StandbyDown => "a standby's agent or PostgreSQL does not answer",
         }
     }
 }

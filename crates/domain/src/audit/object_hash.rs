@@ -25,6 +25,17 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         .as_ref()
         .and_then(|name| state.group_configs.get(name));
     let locale = change.tenant.as_ref().and_then(|id| state.locales.get(id));
+    if let Some(replication) = change.group.as_ref().and_then(|name| state.replication.get(name)) {
+        return digest::of(&(
+            &change.resource,
+            tenant,
+            operation,
+            group,
+            config,
+            locale,
+            replication,
+        ));
+    }
     if config.is_some() || locale.is_some() {
         return digest::of(&(&change.resource, tenant, operation, group, config, locale));
     }

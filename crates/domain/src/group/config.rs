@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Group, MemberStatus};
+use super::{Group, Member, MemberStatus};
 use crate::audit;
 use crate::ids::Revision;
 use crate::refusal::Refusal;
+use crate::replication::{LEASE_EXPIRED_MS, Observation, Role};
 use crate::state::{Change, State};
 use crate::values::Name;
 
@@ -142,4 +143,40 @@ pub fn restart(state: &mut State, name: &Name) -> Result<Change, Refusal> {
     config.restart_revision = state.revision.next();
     state.group_configs.insert(name.clone(), config);
     Ok(Change::group(name))
+}
+
+/// The member of a group with standbys that may restart now: one at a time, the primary last, and each only while the
+/// others stream. A standby whose agent does not report restarts when it is back.
+pub fn next_to_restart<'a>(state: &State, group: &'a Group, seen: &Observation) -> Option<&'a Name> {
+    let wanted = state.group_configs.get(&group.name)?.restart_revision;
+    let primary = seen
+        .reports
+        .get(&group.primary)
+        .filter(|r| r.role == Role::Primary)?;
+    let has_reported = |member: &Member| seen.reports.contains_key(&member.name);
+    let knows_all = seen.leader_age_ms >= LEASE_EXPIRED_MS || group.members.iter().all(has_reported);
+    if !state.is_steady(&group.name) || !knows_all {
+        return None;
+    }
+    let is_due = |m: &&Member| {
+        m.facts
+            .config
+            .as_ref()
+            .is_some_and(|s| s.restart_revision < wanted)
+    };
+    let streams = |m: &&Member| {
+        let is_standby = seen.reports.get(&m.name).is_some_and(|r| r.role == Role::Standby);
+        is_standby && primary.standbys.get(&m.name).is_some_and(|s| s.streaming)
+    };
+    let quorum = state.replication_of(group).wanted_quorum().standbys;
+    let present = group
+        .standbys()
+        .filter(|m| has_reported(m) || quorum.contains(&m.name));
+    let (streaming, others): (Vec<&Member>, Vec<&Member>) = present.partition(streams);
+    // Restarting a standby that does not stream takes nothing away, and may be what it needs.
+    let next = match others.is_empty() {
+        true => streaming.into_iter().chain(group.primary_member()).find(is_due),
+        false => others.into_iter().find(is_due),
+    };
+    next.map(|member| &member.name)
 }

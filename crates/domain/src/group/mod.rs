@@ -1,6 +1,8 @@
 //! Regions, and groups of PostgreSQL instances that host tenants' databases.
 
+pub mod admission;
 pub mod config;
+pub mod failover;
 mod placement;
 pub mod protected;
 
@@ -105,6 +107,13 @@ pub struct Endpoint {
     pub port: u16,
 }
 
+impl Endpoint {
+    /// Whether it is of this network. The empty name is the default one.
+    pub fn is_in(&self, network: &str) -> bool {
+        self.network == if network.is_empty() { "default" } else { network }
+    }
+}
+
 /// Databases a new group may hold.
 pub const CAPACITY_DEFAULT: u32 = 2000;
 /// Most endpoints an instance may have.
@@ -114,6 +123,27 @@ impl Group {
     /// The member that may be written to.
     pub fn primary_member(&self) -> Option<&Member> {
         self.members.iter().find(|m| m.name == self.primary)
+    }
+
+    /// Every member but the primary.
+    pub fn standbys(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|m| m.name != self.primary)
+    }
+
+    /// Refuses a report that only the primary may make.
+    pub(crate) fn check_primary(&self, state: &State, agent: &Name) -> Result<(), Refusal> {
+        match state.is_primary(self, agent) {
+            true => Ok(()),
+            false => Err(Refusal::Fenced(format!(
+                "agent {agent} is not the primary of group {}",
+                self.name
+            ))),
+        }
+    }
+
+    /// Whether this agent is one of its members.
+    pub fn has_member(&self, agent: &Name) -> bool {
+        self.members.iter().any(|m| m.name == *agent)
     }
 }
 
@@ -155,7 +185,10 @@ pub fn enrol(state: &mut State, agent: &Name, region: &Name, group: &Name) -> Re
         Some(_) if state.cluster.version < version::REPLICATION => Err(Refusal::AlreadyExists(format!(
             "group {group} with its one member"
         ))),
-        Some(_) => replication::commands::add_member(state, group, member, region),
+        Some(known) => {
+            failover::check_standby(state, known, agent, region)?;
+            replication::commands::add_member(state, group, member, region)
+        }
         None => {
             let group = Group {
                 name: group.clone(),

@@ -9,8 +9,8 @@ use crate::state::State;
 use crate::tenant::{Class, Create};
 use crate::values::Name;
 
-/// Chooses where a new database goes: in its home region, ready, unfenced, with room, with an agent that can apply its
-/// schema and its locale, the emptiest first.
+/// Chooses where a new database goes: in its home region, ready, unfenced, with room, with no member in a region that the
+/// tenant does not allow, with an agent that can apply its schema and its locale, the emptiest first.
 pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&'a Group, Refusal> {
     let (class, channel, target) = (order.class, &order.channel, order.target);
     let pushed = state.schemas.get(channel);
@@ -28,9 +28,14 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
         order.locale.is_some() && !group.primary_member().is_some_and(|m| m.facts.icu_locales)
     };
     let fit = of_region(state, region).filter(|group| obstacle(state, group, class).is_none());
+    let member_elsewhere = |group: &Group| {
+        let mut regions = state.replication.get(&group.name)?.regions.iter();
+        regions.find(|(_, region)| !order.regions.contains(region))
+    };
     let best = fit.min_by_key(|group| {
         let rank = gap(group).map(|gap| gap.rank());
         (
+            member_elsewhere(group).is_some(),
             rank,
             lacks_locale(group),
             state.databases_in(&group.name),
@@ -41,6 +46,14 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
         region: region.clone(),
         class: class.word().to_owned(),
     })?;
+    if let Some((member, elsewhere)) = member_elsewhere(best) {
+        let why = format!(
+            "group {} has the standby {member} in region {elsewhere}, and no other group in {region} has capacity; \
+             allow region {elsewhere} for this tenant, or add a group",
+            best.name
+        );
+        return Err(Refusal::field("region_policy", why));
+    }
     match gap(best) {
         Some(gap) => Err(gap.refusal(state, &best.primary, channel, target)),
         None if lacks_locale(best) => {
@@ -115,6 +128,7 @@ impl SchemaGap<'_> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlacementObstacle {
     Fenced,
+    NoPrimary,
     /// Its primary has not said that its PostgreSQL answers, or has said that it does not.
     NotReady(MemberStatus),
     /// It holds what it may hold.
@@ -129,6 +143,7 @@ impl fmt::Display for PlacementObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PlacementObstacle::Fenced => f.write_str("is fenced"),
+            PlacementObstacle::NoPrimary => f.write_str("is changing its primary"),
             PlacementObstacle::NotReady(MemberStatus::Down) => {
                 f.write_str("is down: its PostgreSQL does not answer")
             }
@@ -158,6 +173,7 @@ fn obstacle(state: &State, group: &Group, class: Class) -> Option<PlacementObsta
     let status = group.primary_member().map(|member| member.status);
     match class {
         _ if group.fenced => Some(PlacementObstacle::Fenced),
+        _ if !state.has_primary(&group.name) => Some(PlacementObstacle::NoPrimary),
         _ if status != Some(MemberStatus::Ready) => Some(PlacementObstacle::NotReady(
             status.unwrap_or(MemberStatus::Joining),
         )),

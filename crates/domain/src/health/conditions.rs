@@ -134,6 +134,10 @@ fn serving(state: &State, tenant: &Tenant) -> Condition {
             );
             tell(Grade::Good, told)
         }
+        Status::Active if resolution.is_changing_primary() => tell(
+            Grade::Bad,
+            format!("group {} is changing its primary", resolution.group),
+        ),
         Status::Active => tell(
             Grade::Bad,
             format!("group {} names no place to write", resolution.group),

@@ -126,7 +126,9 @@ pub fn delta(
     held: Epoch,
     tried: Vec<(TenantId, ProbeOutcome)>,
 ) -> Option<ReportReadiness> {
-    let group = state.group_of_agent(agent)?;
+    let group = state
+        .group_of_agent(agent)
+        .filter(|group| state.is_primary(group, agent))?;
     let turned = tried.into_iter().filter_map(|(id, tried)| {
         let tenant = state.tenants.get(&id)?;
         let is_here = tenant.placement.group == group.name;
@@ -182,6 +184,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportReadiness) -> Result<Ch
             group.name, group.epoch
         )));
     }
+    group.check_primary(state, &order.agent)?;
     let group = group.name.clone();
     let placed: BTreeSet<TenantId> = state.placed.get(&group).into_iter().flatten().cloned().collect();
     let mut change = Change::none();

@@ -43,6 +43,12 @@ pub fn delta(
     found: Vec<ObservedFinding>,
     scope: &CheckCoverage,
 ) -> Option<ReportFindings> {
+    if state
+        .group_of_agent(agent)
+        .is_some_and(|group| !state.is_primary(group, agent))
+    {
+        return None;
+    }
     let found: BTreeMap<FindingId, ObservedFinding> = found
         .into_iter()
         .filter(|found| !is_known_again(state, agent, found))
@@ -69,12 +75,14 @@ pub fn delta(
     (!order.opened.is_empty() || !order.closed.is_empty()).then_some(order)
 }
 
-/// Opens and closes findings of the agent's own instance.
+/// Opens and closes findings of the group whose primary the agent is.
 pub fn report(state: &mut State, at: Stamp, order: ReportFindings) -> Result<Change, Refusal> {
     check(state, &order)?;
-    let Some(group) = state.group_of_agent(&order.agent).map(|g| g.name.clone()) else {
+    let Some(group) = state.group_of_agent(&order.agent) else {
         return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));
     };
+    group.check_primary(state, &order.agent)?;
+    let group = group.name.clone();
     let mut happened = false;
     for id in &order.closed {
         let Some(mut finding) = state.findings.get(id).filter(|f| f.is_open()).cloned() else {
@@ -144,7 +152,8 @@ fn check(state: &State, order: &ReportFindings) -> Result<(), Refusal> {
         }
     }
     let theirs = order.closed.iter().filter_map(|id| state.findings.get(id));
-    match theirs.into_iter().find(|finding| finding.agent != order.agent) {
+    let group = state.group_of_agent(&order.agent).map(|group| &group.name);
+    match theirs.into_iter().find(|finding| Some(&finding.group) != group) {
         Some(finding) => Err(Refusal::Fenced(format!(
             "finding {} is of agent {}",
             finding.id, finding.agent
@@ -153,9 +162,11 @@ fn check(state: &State, order: &ReportFindings) -> Result<(), Refusal> {
     }
 }
 
+/// The open findings of an agent's group. Those of a former primary stay open until the new one has checked the same.
 fn open_of<'a>(state: &'a State, agent: &'a Name) -> impl Iterator<Item = &'a Finding> {
+    let group = state.group_of_agent(agent).map(|group| &group.name);
     let all = state.findings.values();
-    all.filter(move |finding| finding.is_open() && &finding.agent == agent)
+    all.filter(move |finding| finding.is_open() && Some(&finding.group) == group)
 }
 
 /// Whether it says that somebody is unknown whom State knows on this very instance: the agent had not heard yet.

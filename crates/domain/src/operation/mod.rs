@@ -34,7 +34,7 @@ use crate::credential::NextCredential;
 use crate::ids::{Epoch, OperationId, Revision, Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
-use crate::values::{Cidr, Slug};
+use crate::values::{Cidr, Name, Slug};
 
 /// One durable job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -222,6 +222,28 @@ pub(crate) fn open(
     };
     enter(state, at, operation)?;
     Ok(change)
+}
+
+/// Assigns a group's operations to its primary. An interrupted attempt starts again, and does not count.
+pub(crate) fn follow_primary(state: &mut State, at: Stamp, group: &Name) {
+    let (Some(placed), Some(group)) = (state.placed.get(group), state.groups.get(group)) else {
+        return;
+    };
+    let primary = StepAssignee::Agent(group.primary.clone());
+    let here = state.open_operations().filter(|o| placed.contains(&o.tenant));
+    for mut operation in here.cloned().collect::<Vec<_>>() {
+        let direction = operation.open_step().map(|(_, direction)| direction);
+        let steps = operation.steps.iter_mut().enumerate();
+        for (index, step) in steps.filter(|(_, step)| step.addressee != StepAssignee::Registry) {
+            step.addressee = primary.clone();
+            // Under a new number, because an agent answers a known attempt from its journal.
+            if let Some(direction) = direction.filter(|_| index == operation.cursor) {
+                step.open_again(at, direction);
+                step.first_attempt += 1;
+            }
+        }
+        state.store_operation(operation);
+    }
 }
 
 /// Changes what an operation says of itself.

@@ -84,6 +84,14 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
             group.name, group.epoch
         )));
     }
+    // A switchover interrupts steps, which is not their failure.
+    let is_success = matches!(report.outcome, Outcome::Done | Outcome::AlreadyTrue);
+    if !state.is_primary(group, &report.agent) || !(is_success || state.is_steady(&group.name)) {
+        return Err(Refusal::Fenced(format!(
+            "group {} is changing its primary",
+            group.name
+        )));
+    }
 
     operation.wait = None;
     let index = operation.cursor;
@@ -144,6 +152,9 @@ pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, R
         operation.wait = None;
         advance(state, at, &mut operation)?;
         return Ok(store(state, at, operation));
+    }
+    if !state.is_steady(&state.tenant(&operation.tenant)?.placement.group) {
+        return Ok(Change::none());
     }
     if !is_due {
         return Err(Refusal::Fenced("the step has time left".to_owned()));

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::access;
 use crate::alert::{self, Alert, Kind, OPEN_MAX, RaisedAlert, ReportAlerts};
-use crate::group::{Group, MemberStatus};
+use crate::group::{Group, MemberStatus, failover};
 use crate::health::check_schedule::PROVED_MS;
 use crate::health::{AgeLimits, DatabaseMeasurements, MEASURED_MS, Unready, XID_BAD, XID_WARNING};
 use crate::ids::{AlertId, Stamp, TenantId};
@@ -62,7 +63,8 @@ pub struct AlertHistory {
 /// Looks at everything.
 pub fn look(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Stamp) -> AlertEvaluation {
     let mut look = AlertEvaluation::default();
-    let explained = instances(&mut look, state, seen, now);
+    let mut explained = instances(&mut look, state, seen, now);
+    explained.extend(replication(&mut look, state, seen, now));
     findings(&mut look, state);
     not_ready(&mut look, seen.census, &explained, now);
     transaction_ids(&mut look, state, seen, now);
@@ -120,6 +122,14 @@ fn instances<'a>(
         let sighting = seen.sightings.agents.get(&member.name);
         let is_silent = !seen.sightings.hears(&member.name, now);
         let is_down = member.status == MemberStatus::Down;
+        if member.name != group.primary {
+            if is_silent || is_down {
+                let what = if is_silent { "agent" } else { "PostgreSQL" };
+                let detail = format!("of group {}: its {what} does not answer", group.name);
+                look.say(Kind::StandbyDown, agent, detail);
+            }
+            continue;
+        }
         if is_silent {
             look.say(Kind::AgentSilent, agent, format!("of group {}", group.name));
         }
@@ -145,9 +155,47 @@ fn instances<'a>(
     explained
 }
 
+/// Groups with standbys. Returns those without a primary, which explains why their tenants are not ready.
+fn replication<'a>(
+    look: &mut AlertEvaluation,
+    state: &'a State,
+    seen: AlertInputs<'_>,
+    now: Stamp,
+) -> Vec<&'a Name> {
+    let mut without_primary = Vec::new();
+    for (name, replication) in &state.replication {
+        let Some(group) = state.groups.get(name) else {
+            continue;
+        };
+        if !replication.has_primary() {
+            let detail = format!("its last primary was {}", group.primary);
+            look.say(Kind::GroupWithoutPrimary, name.as_str(), detail);
+            look.cannot_tell(Kind::NoSafeStandby, name.as_str());
+            without_primary.push(name);
+            continue;
+        }
+        let is_up = |standby: &Name| {
+            let is_ready = group
+                .standbys()
+                .any(|m| m.name == *standby && m.status == MemberStatus::Ready);
+            is_ready && seen.sightings.hears(standby, now)
+        };
+        if failover::is_expected(group, replication, now)
+            && !failover::can_fail_over(group, replication, is_up, now)
+        {
+            look.say(
+                Kind::NoSafeStandby,
+                name.as_str(),
+                format!("its primary is {}", group.primary),
+            );
+        }
+    }
+    without_primary
+}
+
 /// Nobody waits for an agent whose rights were taken away and that has nothing to look after.
 fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
-    let id = format!("spiffe://{}/agent/{agent}", state.cluster.name);
+    let id = access::agent_principal(state, agent);
     let is_revoked = state
         .principals
         .get(&id)
@@ -272,8 +320,8 @@ pub fn delta(
     for (id, wrong) in &look.wrong {
         let since = *memory.wrong_since.entry(id.clone()).or_insert(now);
         let patience = match wrong.kind {
-            Kind::AgentSilent => SILENT_MS,
-            Kind::PostgresDown => DOWN_MS,
+            Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
+            Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
             Kind::IsolationAuditStale => FIRST_ROUND_MS,
             _ => 0,
         };

@@ -39,7 +39,7 @@ impl AgentLiveness {
     pub fn answers_for(&self, state: &State, tenant: &TenantId, now: Stamp) -> bool {
         let tenant = state.tenants.get(tenant);
         let group = tenant.and_then(|tenant| state.groups.get(&tenant.placement.group));
-        group.is_some_and(|group| self.hears(&group.primary, now))
+        group.is_some_and(|group| state.has_primary(&group.name) && self.hears(&group.primary, now))
     }
 }
 

@@ -49,6 +49,8 @@ pub enum Reason {
         agent: Name,
         silent_ms: Option<u64>,
     },
+    /// Its group is changing its primary.
+    NoPrimary(Name),
     /// The next try is due later.
     Pause {
         until: Stamp,
@@ -80,6 +82,7 @@ impl std::fmt::Display for Reason {
                 agent,
                 silent_ms: None,
             } => write!(f, "agent {agent}, not heard yet"),
+            Reason::NoPrimary(group) => write!(f, "group {group}, which is changing its primary"),
             Reason::Pause { .. } => write!(f, "its next try"),
             Reason::Person => write!(f, "a person"),
             Reason::Approval(of) => write!(f, "approval: {of}"),
@@ -113,6 +116,9 @@ fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
     }
     let tenant = state.tenants.get(&operation.tenant)?;
     let group = state.groups.get(&tenant.placement.group)?;
+    if !state.is_steady(&group.name) {
+        return None;
+    }
     let not_before = match operation.wait {
         Some(Wait::Until(stamp)) => stamp,
         Some(_) => return None,
@@ -182,6 +188,10 @@ pub fn judge(
     let StepAssignee::Agent(agent) = &step.addressee else {
         return None;
     };
+    let group = state.tenants.get(&operation.tenant).map(|t| &t.placement.group);
+    if let Some(group) = group.filter(|group| !state.is_steady(group)) {
+        return Some(OperationDecision::Wait(Reason::NoPrimary(group.clone())));
+    }
     let silent_ms = sightings.agents.get(agent).map(|s| now.millis_since(s.seen));
     if silent_ms.is_none_or(|ms| ms > AGENT_SILENT_MS) {
         // An agent that is away is not slow: its step keeps its try until it is back.

@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use crate::access;
+use crate::access::{self, agent_principal};
 use crate::agent_record::{HostedGroup, HostedTenant, Subject};
 use crate::apply::Applied;
 use crate::audit::{self, Record, RecordFields};
 use crate::command::Answer;
 use crate::digest::{self, CachedDigest, Hash};
 use crate::event::Event;
+use crate::group::Region;
 use crate::ids::{Epoch, PlacementNumber, Stamp, TenantId};
-use crate::operation::{Operation, Status as End};
+use crate::operation::{self, Operation, Status as End};
 use crate::policy::{Role, Scope};
 use crate::resolve;
 use crate::restore::conflict::RestoreConflict;
-use crate::restore::reconcile::{NewerData, PlannedMerge, RestoreDecision, RestoreOutcome, agent_principal};
+use crate::restore::reconcile::{NewerData, PlannedMerge, RestoreDecision, RestoreOutcome};
 use crate::secret::Sealed;
 use crate::state::State;
 use crate::tenant::{Placement, Status, Tenant};
@@ -81,26 +82,52 @@ fn one(
 }
 
 fn write_group(state: &mut State, at: Stamp, leap: u64, hosting: HostedGroup, fate: RestoreOutcome) {
-    let HostedGroup { mut group, region } = hosting;
+    let HostedGroup {
+        mut group,
+        region,
+        mut replication,
+    } = hosting;
     if !state.regions.contains_key(&region.name) {
         state.regions.insert(region.name.clone(), region);
     }
     group.epoch = Epoch(group.epoch.0 + leap);
     let known = state.groups.get(&group.name).cloned();
-    if let Some(known) = known {
+    if let Some(known) = &known {
         let epoch = group.epoch.max(known.epoch);
         if fate == RestoreOutcome::Fenced {
-            group = known;
+            group = known.clone();
+            replication = None;
         }
         group.epoch = epoch;
+        for removed in known.members.iter().filter(|m| !group.has_member(&m.name)) {
+            // An agent that is no principal has nothing to lose.
+            let _ = access::revoke(state, &agent_principal(state, &removed.name));
+        }
     }
     group.fenced |= fate == RestoreOutcome::Fenced;
     group.modified = state.revision.next();
-    let principal = agent_principal(state, &group.primary);
-    if !state.principals.contains_key(&principal) {
-        access::admit(state, at, &principal, Role::Agent, Scope::Fleet);
+    for member in &group.members {
+        let principal = agent_principal(state, &member.name);
+        if !state.principals.contains_key(&principal) {
+            access::admit(state, at, &principal, Role::Agent, Scope::Fleet);
+        }
     }
-    state.groups.insert(group.name.clone(), group);
+    if let Some(mut replication) = replication {
+        for name in replication.regions.values() {
+            state.regions.entry(name.clone()).or_insert_with(|| Region {
+                name: name.clone(),
+                display_name: name.to_string(),
+            });
+        }
+        replication.forget_quorum(group.modified);
+        state.replication.insert(group.name.clone(), replication);
+    }
+    let has_new_primary = known.is_some_and(|known| known.primary != group.primary);
+    let name = group.name.clone();
+    state.groups.insert(name.clone(), group);
+    if has_new_primary {
+        operation::follow_primary(state, at, &name);
+    }
 }
 
 fn release(state: &mut State, id: &TenantId) {
@@ -271,7 +298,10 @@ fn record(state: &mut State, at: Stamp, verdict: &RestoreDecision, before: Hash,
 fn object(state: &State, subject: &Subject) -> Hash {
     match subject {
         Subject::Tenant(id) => digest::of(&state.tenants.get(id)),
-        Subject::Group(name) => digest::of(&state.groups.get(name)),
+        Subject::Group(name) => match state.replication.get(name) {
+            Some(replication) => digest::of(&(state.groups.get(name), replication)),
+            None => digest::of(&state.groups.get(name)),
+        },
     }
 }
 

@@ -157,6 +157,9 @@ fn fence_all(state: &mut State, leap: u64, revision: Revision) {
         let mut group = group.clone();
         group.epoch = Epoch(group.epoch.0 + leap);
         group.modified = revision;
+        if let Some(replication) = state.replication.get_mut(&group.name) {
+            replication.forget_quorum(revision);
+        }
         state.groups.insert(group.name.clone(), group);
     }
     for tenant in state.tenants.clone().values() {

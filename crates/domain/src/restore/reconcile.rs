@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::access::agent_principal;
 use crate::agent_record::{HostedGroup, HostedTenant, Statement, StatementBody, Subject};
+use crate::group::Group;
 use crate::ids::{Revision, TenantId};
 use crate::operation::{Kind, Status as End};
 use crate::restore::agent_records::RecordsBySubject;
@@ -103,7 +105,7 @@ pub(super) fn unsaid(state: &State, statements: &[Statement]) -> u64 {
     let is_unsaid = |tenant: &&std::sync::Arc<Tenant>| {
         let group = state.groups.get(&tenant.placement.group);
         !subjects.contains(&Subject::Tenant(tenant.id.clone()))
-            && group.is_none_or(|group| !agents.contains(&group.primary))
+            && group.is_none_or(|group| !group.members.iter().any(|m| agents.contains(&m.name)))
     };
     state.tenants.values().filter(is_unsaid).count() as u64
 }
@@ -129,7 +131,11 @@ fn group(state: &State, heard: &RecordsBySubject, name: &Name) -> Option<Planned
     if heard.is_forked(&subject) {
         clashes.push(forked(newest));
     }
-    if let Some(known) = known.filter(|known| known.primary != hosting.group.primary) {
+    // A failover explains another primary.
+    let has_failed_over = |known: &Group| hosting.replication.is_some() && hosting.group.epoch > known.epoch;
+    if let Some(known) =
+        known.filter(|known| known.primary != hosting.group.primary && !has_failed_over(known))
+    {
         clashes.push(ConflictCause::Primary {
             agent: newest.agent.clone(),
             revision: newest.revision,
@@ -154,11 +160,6 @@ fn group(state: &State, heard: &RecordsBySubject, name: &Name) -> Option<Planned
         clashes,
         take,
     ))
-}
-
-/// The identity of an agent.
-pub(super) fn agent_principal(state: &State, agent: &Name) -> String {
-    format!("spiffe://{}/agent/{agent}", state.cluster.name)
 }
 
 fn tenant(
@@ -293,8 +294,9 @@ fn gone(state: &State, known: &Tenant, newest: &Statement, told: &[&Statement]) 
 
 /// An agent is told everything in order: what it does not hold although it heard later things was not there.
 fn unheard(state: &State, heard: &RecordsBySubject, known: &Tenant) -> Option<PlannedMerge> {
-    let agent = &state.groups.get(&known.placement.group)?.primary;
-    let revision = heard.reach_of(agent).filter(|reach| *reach > known.modified)?;
+    let members = state.groups.get(&known.placement.group)?.members.iter();
+    let reaches = members.filter_map(|member| Some((heard.reach_of(&member.name)?, &member.name)));
+    let (revision, agent) = reaches.max().filter(|(reach, _)| *reach > known.modified)?;
     let clash = ConflictCause::Unheard {
         agent: agent.clone(),
         revision,

@@ -3,6 +3,7 @@
 pub(crate) mod packed;
 pub mod pieces;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
@@ -18,7 +19,7 @@ use crate::ids::{AlertId, FindingId, NodeId, OperationId, Revision, Stamp, Tenan
 use crate::isolation::Finding;
 use crate::operation::{self, Limits, Operation, Priority};
 use crate::refusal::Refusal;
-use crate::replication::Replication;
+use crate::replication::{Phase, Replication};
 use crate::request::Requests;
 use crate::restore::RevisionBump;
 use crate::schema::{Channel, ChunkHash, StoredChunk};
@@ -249,6 +250,31 @@ impl State {
         self.groups
             .values()
             .find(|g| g.members.iter().any(|m| &m.name == agent))
+    }
+
+    /// A group's replication state, also if it has never had a standby.
+    pub fn replication_of(&self, group: &Group) -> Cow<'_, Replication> {
+        match self.replication.get(&group.name) {
+            Some(replication) => Cow::Borrowed(replication),
+            None => Cow::Owned(Replication::of_single_member(group)),
+        }
+    }
+
+    /// False from the start of an election until its winner admits clients.
+    pub fn has_primary(&self, group: &Name) -> bool {
+        self.replication.get(group).is_none_or(Replication::has_primary)
+    }
+
+    /// Whether a group has a primary that is not about to be replaced.
+    pub fn is_steady(&self, group: &Name) -> bool {
+        self.replication
+            .get(group)
+            .is_none_or(|r| r.phase == Phase::Steady)
+    }
+
+    /// Whether this agent is its group's primary now. Only its steps and checks count.
+    pub fn is_primary(&self, group: &Group, agent: &Name) -> bool {
+        group.primary == *agent && self.has_primary(&group.name)
     }
 
     /// How many databases a group holds.

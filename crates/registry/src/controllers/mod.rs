@@ -10,6 +10,8 @@ mod cluster_version;
 mod database_stats;
 mod liveness;
 mod operations;
+mod replication;
+mod replication_reports;
 mod rotation;
 
 use std::sync::Arc;
@@ -21,6 +23,8 @@ use tokio_util::task::TaskTracker;
 
 pub use database_stats::{DatabaseSample, DatabaseStatsTracker};
 pub use liveness::{AgentHeartbeat, LivenessTracker};
+pub use replication::advance_replication;
+pub use replication_reports::ReplicationTracker;
 
 use crate::NodeContext;
 use crate::config::Rotation;
@@ -29,6 +33,7 @@ use crate::config::Rotation;
 pub fn spawn(rooms: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: &CancellationToken) {
     tasks.spawn(alerts::run(rooms.clone(), stop.clone()));
     tasks.spawn(operations::run(rooms.clone(), stop.clone()));
+    tasks.spawn(replication::run(rooms.clone(), stop.clone()));
     tasks.spawn(rotation::run(rooms.clone(), rotation, stop.clone()));
     tasks.spawn(cluster_version::run(rooms.clone(), stop.clone()));
     tasks.spawn(liveness::refresh(rooms.sightings.clone(), stop.clone()));

@@ -8,7 +8,7 @@ use reeve_pki::Credentials;
 
 use crate::archive::Archive;
 use crate::authority::Authority;
-use crate::controllers::{DatabaseStatsTracker, LivenessTracker};
+use crate::controllers::{DatabaseStatsTracker, LivenessTracker, ReplicationTracker};
 use crate::telemetry::Metrics;
 use crate::watch::WatchHub;
 use reeve_consensus::Consensus;
@@ -29,6 +29,8 @@ pub struct NodeContext {
     pub sightings: LivenessTracker,
     /// How databases fare.
     pub vitals: DatabaseStatsTracker,
+    /// What members last reported about replication.
+    pub replication: ReplicationTracker,
     /// How old what is trusted may be.
     pub terms: AgeLimits,
     /// Signs what this node says to agents, with its own key.

@@ -37,7 +37,7 @@ use crate::archive::{Archive, ArchiveError, Cipher};
 use crate::authority::{Authority, renew};
 use crate::bootstrap::{first_node, join, rejoin};
 use crate::config::{Config, RaftProfile};
-use crate::controllers::{self, DatabaseStatsTracker, LivenessTracker};
+use crate::controllers::{self, DatabaseStatsTracker, LivenessTracker, ReplicationTracker};
 use crate::keys::{KeyProvider, RootKey, open_or_make};
 use crate::recovery::admin_token;
 use crate::telemetry::{self, Metrics};
@@ -74,6 +74,7 @@ pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
         authority: rooms.authority.clone(),
         sightings: rooms.sightings.clone(),
         vitals: rooms.vitals.clone(),
+        replication: rooms.replication.clone(),
         carrier: Arc::new(bearer),
     });
     let door = serve_peers(
@@ -263,6 +264,7 @@ async fn build(
         authority: Authority::new(root, consensus.clone(), config.access.person_ttl()),
         sightings: LivenessTracker::new(consensus.clone()),
         vitals: DatabaseStatsTracker::new(consensus.clone()),
+        replication: ReplicationTracker::new(consensus.clone()),
         terms: AgeLimits {
             credential_ms: config.rotation.every_ms,
         },

@@ -16,7 +16,9 @@ use tonic::{Code, Status};
 
 use crate::archive::{Archive, Change, LIMIT_MAX};
 use crate::authority::{Authority, IssueError, SigningRequest};
-use crate::controllers::{AgentHeartbeat, DatabaseSample, DatabaseStatsTracker, LivenessTracker};
+use crate::controllers::{
+    AgentHeartbeat, DatabaseSample, DatabaseStatsTracker, LivenessTracker, ReplicationTracker,
+};
 use crate::policy::LeaderCheck;
 use reeve_consensus::{Consensus, ForwardedProposal, PeerHandlers};
 
@@ -36,6 +38,8 @@ pub enum LeaderRequest {
     Measured(Vec<DatabaseSample>),
     /// What was last measured of a tenant's database?
     Vitals(TenantId),
+    /// May this member of a group with standbys restart PostgreSQL now?
+    MayRestart(Name),
 }
 
 /// A call as another node took it at its door.
@@ -68,6 +72,7 @@ pub enum LeaderResponse {
     Failed(ForwardedStatus),
     /// It will not work this way; asking again will not help.
     Refused(String),
+    MayRestart(bool),
 }
 
 /// A status on its way to another node.
@@ -169,6 +174,7 @@ pub struct LeaderServices {
     pub authority: Authority,
     pub sightings: LivenessTracker,
     pub vitals: DatabaseStatsTracker,
+    pub replication: ReplicationTracker,
     pub carrier: Arc<dyn ForwardedCallHandler>,
 }
 
@@ -206,6 +212,9 @@ impl PeerRpcHandler {
                 LeaderResponse::Heard
             }
             LeaderRequest::Vitals(tenant) => LeaderResponse::Vitals(asked.vitals.own(&tenant)),
+            LeaderRequest::MayRestart(member) => {
+                LeaderResponse::MayRestart(asked.replication.is_next_to_restart(&member))
+            }
             LeaderRequest::Carry(call) => match asked.carrier.carry(call).await {
                 Ok(answer) => LeaderResponse::Carried(answer),
                 Err(status) => LeaderResponse::Failed(status.into()),
@@ -347,6 +356,7 @@ mod tests {
             }),
             LeaderRequest::Measured(vec![measured]),
             LeaderRequest::Vitals(TenantId::from_random(1)),
+            LeaderRequest::MayRestart(agent.clone()),
         ];
         let seen = LastHeartbeat {
             agent,
@@ -365,6 +375,7 @@ mod tests {
                 Status::with_details(Code::NotFound, "no node 9", vec![3, 4].into()).into(),
             ),
             LeaderResponse::Refused("no".to_owned()),
+            LeaderResponse::MayRestart(true),
         ];
         keep("question.v1", &questions);
         keep("reply.v1", &replies);

@@ -173,6 +173,7 @@ fn needs(command: &Command) -> Requirement<'_> {
         Command::TimeoutStep(_)
         | Command::RaiseVersion(_)
         | Command::BeginOperation(_)
+        | Command::AdvanceReplication(_)
         | Command::ReportAlerts(_)
         | Command::NoteTold(_) => Requirement::Pilot,
         Command::RedeemToken(_) => Requirement::Token,
@@ -207,7 +208,7 @@ fn needs(command: &Command) -> Requirement<'_> {
         Command::UploadSchemaChunks(_) | Command::PushSchema(_) => {
             Requirement::Action(Action::PushSchema, None)
         }
-        Command::UpdateGroupConfig(_) | Command::RestartGroup { .. } => {
+        Command::UpdateGroupConfig(_) | Command::RestartGroup { .. } | Command::ManageReplication(_) => {
             Requirement::Action(Action::ChangeGroup, None)
         }
         Command::ReportMember(order) => Requirement::Agent(&order.agent),

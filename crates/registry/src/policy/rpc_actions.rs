@@ -53,8 +53,10 @@ pub fn action(rpc: Rpc) -> Action {
 
         Rpc::GroupListRegions | Rpc::GroupListGroups | Rpc::GroupGetGroup => Action::ReadGroup,
         Rpc::GroupCreateRegion | Rpc::GroupFenceGroup | Rpc::GroupUnfenceGroup => Action::ChangeGroup,
-        Rpc::GroupGetGroupConfig => Action::ReadGroup,
-        Rpc::GroupUpdateGroupConfig | Rpc::GroupRestartGroup => Action::ChangeGroup,
+        Rpc::GroupGetGroupConfig | Rpc::GroupGetReplication => Action::ReadGroup,
+        Rpc::GroupUpdateGroupConfig | Rpc::GroupRestartGroup | Rpc::GroupManageReplication => {
+            Action::ChangeGroup
+        }
 
         Rpc::OperationGetOperation
         | Rpc::OperationListOperations
@@ -85,7 +87,9 @@ pub fn action(rpc: Rpc) -> Action {
         // What a Resolve costs before it does anything is measured as what a Resolve is.
         Rpc::BenchEmpty => Action::ResolveTenant,
 
-        Rpc::AgentSession | Rpc::AgentRenew => Action::ServeAsAgent,
+        Rpc::AgentSession | Rpc::AgentRenew | Rpc::AgentSyncReplication | Rpc::AgentGetAdmission => {
+            Action::ServeAsAgent
+        }
 
         Rpc::AgentJoin | Rpc::ClusterJoinNode | Rpc::AccessEnroll => Action::Join,
     }

@@ -310,6 +310,7 @@ fn a_state_with_settings_and_locales_is_read_as_it_was_written() {
 fn every_event_is_read_as_it_was_written() {
     let (tenant, operation) = (TenantId::from_random(1), OperationId::from_random(2));
     let resolution = Resolution {
+        replicas: None,
         tenant: tenant.clone(),
         slug: Slug::parse("cho-ray").unwrap(),
         status: Status::Active,

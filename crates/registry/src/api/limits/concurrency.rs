@@ -30,6 +30,8 @@ use crate::config::Limits;
 pub(crate) const CALL_PAUSE: Duration = Duration::from_millis(100);
 /// Streams and connections stay.
 const STREAM_PAUSE: Duration = Duration::from_secs(2);
+/// An agent has one report and one request for its admission under way, and perhaps some that it gave up on.
+const REPLICATION_CALLS_PER_AGENT: usize = 16;
 /// The largest schema push.
 const PUSH_BYTES: PermitLimit = PermitLimit {
     setting: "the limit of a schema push",
@@ -52,6 +54,8 @@ pub(crate) enum CallKind {
     Reflection,
     /// Keeps an agent or a node among those who are let in.
     Renewal,
+    /// Renews a primary's lease, or lets a new primary admit clients. No other kind of call can crowd it out.
+    Replication,
     /// Open for as long as its caller likes.
     Stream,
     Session,
@@ -68,6 +72,7 @@ impl CallKind {
             | Rpc::AuditTailRecords => CallKind::Stream,
             Rpc::AgentJoin | Rpc::ClusterJoinNode | Rpc::AccessEnroll => CallKind::Join,
             Rpc::AgentRenew | Rpc::ClusterRenewNode => CallKind::Renewal,
+            Rpc::AgentSyncReplication | Rpc::AgentGetAdmission => CallKind::Replication,
             Rpc::ResolverBatchResolve
             | Rpc::AccessListPrincipals
             | Rpc::AlertListAlerts
@@ -89,7 +94,12 @@ impl CallKind {
     /// Whether it may go on for as long as its caller likes.
     fn stays(self) -> bool {
         match self {
-            CallKind::Call | CallKind::Page | CallKind::Push | CallKind::Join | CallKind::Renewal => false,
+            CallKind::Call
+            | CallKind::Page
+            | CallKind::Push
+            | CallKind::Join
+            | CallKind::Renewal
+            | CallKind::Replication => false,
             // Health can be watched, and reflection is asked question by question.
             CallKind::Health | CallKind::Reflection | CallKind::Stream | CallKind::Session => true,
         }
@@ -102,6 +112,7 @@ pub(crate) struct ConcurrencyLimiter {
     joins: KeyedSemaphore<Arc<str>>,
     probes: KeyedSemaphore<Arc<str>>,
     renewals: KeyedSemaphore<Arc<str>>,
+    replication: KeyedSemaphore<Arc<str>>,
     streams: KeyedSemaphore<Arc<str>>,
     sessions: KeyedSemaphore<Arc<str>>,
     /// Of requests on their way in.
@@ -156,6 +167,13 @@ impl ConcurrencyLimiter {
                 "limits.renewals_per_principal",
                 limits.renewals_per_principal,
             ),
+            // Only the number of agents bounds the total, so that one agent never waits for others.
+            replication: seats(
+                "the number of replication calls",
+                usize::MAX,
+                "the number of one agent's replication calls",
+                REPLICATION_CALLS_PER_AGENT,
+            ),
             streams: seats(
                 "limits.streams",
                 limits.streams,
@@ -200,6 +218,7 @@ impl ConcurrencyLimiter {
             CallKind::Join => &self.joins,
             CallKind::Health | CallKind::Reflection => &self.probes,
             CallKind::Renewal => &self.renewals,
+            CallKind::Replication => &self.replication,
             CallKind::Stream => &self.streams,
             CallKind::Session => &self.sessions,
         };
@@ -220,7 +239,7 @@ impl ConcurrencyLimiter {
     fn answer(&self, kind: CallKind, who: &Arc<str>) -> Result<Option<ResponseLimits>, LimitReached> {
         let bytes = match kind {
             CallKind::Page | CallKind::Push => SMALL_BYTES_MAX,
-            CallKind::Call | CallKind::Join | CallKind::Renewal => 0,
+            CallKind::Call | CallKind::Join | CallKind::Renewal | CallKind::Replication => 0,
             CallKind::Health | CallKind::Reflection | CallKind::Stream | CallKind::Session => {
                 return Ok(None);
             }
@@ -234,7 +253,9 @@ impl ConcurrencyLimiter {
         let (message, weight) = match kind {
             // So few are let in, and none may be long.
             CallKind::Join | CallKind::Health | CallKind::Reflection => (self.bytes_joiner, None),
-            CallKind::Renewal | CallKind::Session => (self.bytes_each, counted(&self.bytes_of_agents)),
+            CallKind::Renewal | CallKind::Replication | CallKind::Session => {
+                (self.bytes_each, counted(&self.bytes_of_agents))
+            }
             CallKind::Call | CallKind::Page | CallKind::Stream => (self.bytes_each, counted(&self.bytes)),
             CallKind::Push => (PUSH_BYTES, counted(&self.bytes)),
         };
@@ -245,6 +266,7 @@ impl ConcurrencyLimiter {
             | CallKind::Join
             | CallKind::Health
             | CallKind::Renewal
+            | CallKind::Replication
             | CallKind::Stream => Some(self.patience),
             // A session bounds the time between two messages itself; reflection waits for the next question.
             CallKind::Reflection | CallKind::Session => None,

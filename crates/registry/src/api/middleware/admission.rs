@@ -170,7 +170,10 @@ async fn enter(
     if call.caller.spiffe().is_none() {
         return Err(Denied::NoIdentity.into());
     }
-    desk.counted(class, desk.pace.check_principal(call.caller.id(), action))?;
+    // A rate that is set too low must not stop primaries.
+    if kind != CallKind::Replication || call.caller.agent().is_none() {
+        desk.counted(class, desk.pace.check_principal(call.caller.id(), action))?;
+    }
     let place = desk.counted(class, desk.room.enter(kind, call.caller.id()))?;
     desk.recognise(&call).await?;
     Ok((call, place))

@@ -19,6 +19,7 @@ use super::admission::AdmittedCall;
 use super::unknown_fields;
 use crate::api::context::HandlerContext;
 use crate::api::services::cluster::ClusterHandler;
+use crate::api::services::replication;
 use crate::api::status;
 use crate::config::Limits;
 use crate::node::context::NodeContext;
@@ -45,18 +46,9 @@ impl HandlerContext {
         }
         let mut leader = self.leader(call).await?;
         loop {
-            match ask_leader(&self.rooms.consensus, &self.carried(call, asked)?).await {
-                Ok(LeaderResponse::Carried(answer)) => {
-                    let answer = A::decode(answer.as_slice());
-                    return answer.map_err(|error| status::internal("reading the leader's answer", &error));
-                }
-                Ok(LeaderResponse::Failed(failed)) => {
-                    let status = Status::from(failed);
-                    if error::info(&status).reason != Reason::NoLeader {
-                        return Err(status);
-                    }
-                }
-                Ok(_) | Err(_) => {}
+            match self.at_leader_once(call, asked).await {
+                Err(status) if error::info(&status).reason == Reason::NoLeader => {}
+                answer => return answer,
             }
             tokio::time::sleep(PAUSE).await;
             let now = self.leader(call).await?;
@@ -67,6 +59,25 @@ impl HandlerContext {
                 return Err(self.silent(now));
             }
             leader = now;
+        }
+    }
+
+    /// Has the present leader carry a call out. It is neither held back nor sent again, so it cannot grow old on the way.
+    pub(crate) async fn at_leader_once<Q: Message, A: Message + Default>(
+        &self,
+        call: &AdmittedCall,
+        asked: &Q,
+    ) -> Result<A, Status> {
+        if call.is_carried {
+            return Err(status::no_leader());
+        }
+        match ask_leader(&self.rooms.consensus, &self.carried(call, asked)?).await {
+            Ok(LeaderResponse::Carried(answer)) => {
+                let answer = A::decode(answer.as_slice());
+                answer.map_err(|error| status::internal("reading the leader's answer", &error))
+            }
+            Ok(LeaderResponse::Failed(failed)) => Err(failed.into()),
+            Ok(_) | Err(_) => Err(status::no_leader()),
         }
     }
 
@@ -134,7 +145,7 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
             trace_id: carried.trace_id.clone(),
             is_carried: true,
         };
-        let cluster = &self.cluster;
+        let (cluster, desk) = (&self.cluster, &self.cluster.desk);
         match rpc {
             Rpc::ClusterRemoveNode => {
                 let asked: v1::RemoveNodeRequest = read(rpc, &carried)?;
@@ -144,6 +155,18 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 let asked: v1::TransferLeaderRequest = read(rpc, &carried)?;
                 cluster.transfer_leader(request(call, asked)).await.map(written)
             }
+            Rpc::AgentSyncReplication => {
+                let answer = replication::sync(desk, &call, &decode(&carried)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
+            Rpc::GroupGetReplication => {
+                let answer = replication::get(desk, &call, &decode(&carried)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
+            Rpc::GroupManageReplication => {
+                let answer = replication::manage(desk, &call, &read(rpc, &carried)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
             _ => Err(unknown()),
         }
     }
@@ -152,6 +175,10 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
 /// The node that took it may be of a later release, and know more than this one.
 fn read<Q: Message + Default>(rpc: Rpc, carried: &ForwardedCall) -> Result<Q, Status> {
     unknown_fields::check(rpc, &carried.message)?;
+    decode(carried)
+}
+
+fn decode<Q: Message + Default>(carried: &ForwardedCall) -> Result<Q, Status> {
     Q::decode(carried.message.as_slice()).map_err(|error| error::field("message", error))
 }
 

@@ -55,6 +55,7 @@ canonical!(
     UnfenceGroupRequest,
     UpdateGroupConfigRequest,
     RestartGroupRequest,
+    ManageReplicationRequest,
     CancelOperationRequest,
     RetryOperationRequest,
     SetOperationLimitsRequest,

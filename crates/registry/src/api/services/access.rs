@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use reeve_domain::access::{self, JoinKind, MintToken};
+use reeve_domain::group::failover;
 use reeve_domain::ids::TokenId;
 use reeve_domain::policy::{self as rules, Action, Role};
 use reeve_domain::values::Name;
-use reeve_domain::{Answer, Command, State, TenantId};
+use reeve_domain::{Answer, Command, Refusal, State, TenantId};
 use reeve_pki::{JoinToken, Kind};
 use reeve_proto::convert::{self, BadField, time};
 use reeve_proto::v1::access_service_server::AccessService;
@@ -49,6 +50,10 @@ impl AccessService for AccessHandler {
         let token = generate::join_token(&state)?;
         let order = order(&state, &standing, &wire, &token)?;
         let permit = standing.permit(&state, None)?;
+        if check_new_member(&state, &order).is_err() {
+            let newest = self.desk.read(&call, ReadConsistency::Linearizable).await?;
+            check_new_member(&newest.state, &order).map_err(|refusal| error::refusal(&refusal))?;
+        }
         let answered = self
             .desk
             .propose_or_rehearse(
@@ -237,6 +242,19 @@ fn order(
         ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(access::TOKEN_TTL_MS_MAX),
         former: None,
     })
+}
+
+/// Refuses a standby's token that could not be redeemed as things are. Redeeming it checks again.
+fn check_new_member(state: &State, order: &MintToken) -> Result<(), Refusal> {
+    let group = state.groups.get(order.group.as_ref().unwrap_or(&order.name));
+    let region = order
+        .region
+        .as_ref()
+        .filter(|region| state.regions.contains_key(*region));
+    match group.filter(|group| !group.has_member(&order.name)).zip(region) {
+        Some((group, region)) => failover::check_standby(state, group, &order.name, region),
+        None => Ok(()),
+    }
 }
 
 /// Nodes are numbered by the registry; everybody else brings a name.

@@ -12,6 +12,7 @@ use crate::api::context::{HandlerContext, ProposalOutcome};
 use crate::api::request::pagination::{self, Page};
 use crate::api::request::parse;
 use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::services::replication;
 use crate::api::status;
 use crate::policy::{self, Intent};
 
@@ -197,6 +198,26 @@ impl GroupService for GroupHandler {
             config: Some(convert::group_config(&answered.state, &name)),
             members: self.member_configs(&answered.state, &name).await?,
         }))
+    }
+
+    async fn get_replication(
+        &self,
+        request: Request<v1::GetReplicationRequest>,
+    ) -> Result<Response<v1::GetReplicationResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        replication::get(&self.desk, &call, &wire)
+            .await
+            .map(Response::new)
+    }
+
+    async fn manage_replication(
+        &self,
+        request: Request<v1::ManageReplicationRequest>,
+    ) -> Result<Response<v1::ManageReplicationResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        replication::manage(&self.desk, &call, &wire)
+            .await
+            .map(Response::new)
     }
 }
 

@@ -10,6 +10,7 @@ pub(super) mod database;
 pub(super) mod group;
 pub(super) mod health;
 pub(super) mod operation;
+pub(super) mod replication;
 pub(super) mod resolver;
 pub(super) mod schema;
 pub(super) mod tenant;

@@ -225,6 +225,7 @@ async fn rooms(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials)
     );
     let consensus = consensus.await.unwrap();
     NodeContext {
+        replication: crate::controllers::ReplicationTracker::new(consensus.clone()),
         authority: Authority::new(key, consensus.clone(), ca::PERSON_TTL),
         sightings: LivenessTracker::new(consensus.clone()),
         vitals: DatabaseStatsTracker::new(consensus.clone()),

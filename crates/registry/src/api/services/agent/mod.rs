@@ -16,6 +16,7 @@ use crate::api::context::HandlerContext;
 use crate::api::enrollment::certificate;
 use crate::api::enrollment::join::{self, PresentedToken};
 use crate::api::request::parse;
+use crate::api::services::replication;
 use crate::policy;
 
 pub(crate) struct AgentHandler {
@@ -67,6 +68,24 @@ impl AgentService for AgentHandler {
         let (call, inbound) = self.desk.admit(request)?;
         let session = session::Session::begin(self.desk.clone(), call)?;
         Ok(Response::new(session.spawn(inbound)))
+    }
+
+    async fn sync_replication(
+        &self,
+        request: Request<v1::SyncReplicationRequest>,
+    ) -> Result<Response<v1::SyncReplicationResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        replication::sync(&self.desk, &call, &wire)
+            .await
+            .map(Response::new)
+    }
+
+    async fn get_admission(
+        &self,
+        request: Request<v1::GetAdmissionRequest>,
+    ) -> Result<Response<v1::GetAdmissionResponse>, Status> {
+        let (call, _) = self.desk.admit(request)?;
+        replication::admission(&self.desk, &call).await.map(Response::new)
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {

@@ -72,13 +72,8 @@ impl DeliveredRecords {
         &mut self,
         state: &State,
         group: &Group,
-        agent: &Name,
     ) -> Vec<Vec<(Revision, StatementBody)>> {
         let mut lacking = Vec::new();
-        // Only the primary hosts; who else is in the group has nothing to tell.
-        if &group.primary != agent {
-            return lacking;
-        }
         let mut all = Vec::new();
         if group.modified > self.group {
             self.group = group.modified;

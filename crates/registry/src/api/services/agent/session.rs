@@ -181,7 +181,7 @@ impl Session {
             policy::standing(&state, &self.call.caller, self.call.action())?;
             let group = self.group(&state)?;
             let mut signing = Duration::ZERO;
-            for batch in told.lacking(&state, group, &self.agent) {
+            for batch in told.lacking(&state, group) {
                 let (signed, took) = self.sign(state.clone(), batch).await?;
                 signing += took;
                 put(outbox, Down::Records(signed)).await?;
@@ -264,17 +264,24 @@ impl Session {
             sequence: beat.sequence,
             freshness: Some(self.desk.stale().freshness),
             leader_heard,
-            config: self.config_to_apply(beat.facts.as_ref()),
+            config: self.config_to_apply(beat.facts.as_ref()).await,
         };
         put(outbox, Down::BeatAck(ack)).await?;
         self.transition(beat.facts.as_ref()).await
     }
 
     /// The group's settings, if the agent reports others or has a restart to do.
-    fn config_to_apply(&self, facts: Option<&MemberFacts>) -> Option<GroupConfig> {
+    async fn config_to_apply(&self, facts: Option<&MemberFacts>) -> Option<GroupConfig> {
         let status = facts?.config.as_ref()?;
         let state = self.desk.state();
-        let config = convert::group_config(&state, &state.group_of_agent(&self.agent)?.name);
+        let group = state.group_of_agent(&self.agent)?;
+        let mut config = convert::group_config(&state, &group.name);
+        let must_wait = config.restart_revision > status.restart_revision
+            && group.members.len() > 1
+            && !self.desk.rooms.replication.may_restart(&self.agent).await;
+        if must_wait {
+            config.restart_revision = status.restart_revision;
+        }
         let has_work =
             config.revision != status.revision || config.restart_revision > status.restart_revision;
         has_work.then_some(config)
@@ -368,7 +375,11 @@ impl Session {
         let held = Epoch(wire.epoch);
         let told = convert::told_from_wire(wire)?;
         let state = self.desk.state();
-        let own = self.group(&state)?.name.clone();
+        let group = self.group(&state)?;
+        if !state.is_primary(group, &self.agent) {
+            return Ok(());
+        }
+        let own = group.name.clone();
         let is_here = |told: &Fares| {
             let tenant = state.tenants.get(&told.tenant);
             tenant.is_some_and(|tenant| tenant.placement.group == own)

@@ -173,10 +173,9 @@ impl DatabaseHandler {
             }
         };
         let groups = state.groups.values().filter(|group| wanted.is_on(&group.name));
-        let instances = groups.filter(seen).flat_map(|group| {
-            let members = group.members.iter();
-            members.map(|m| convert::audited(state, &group.name, &m.name, &sight.sightings, sight.now))
-        });
+        let instances = groups
+            .filter(seen)
+            .map(|group| convert::audited(state, &group.name, &group.primary, &sight.sightings, sight.now));
         instances.collect()
     }
 }

@@ -112,6 +112,9 @@ fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[St
         return Ok(());
     }
     let state = match resolution.status {
+        _ if resolution.is_changing_primary() => {
+            "without a primary: its group is electing one; try again shortly"
+        }
         tenant::Status::Active => "without a place to write: its group is fenced or not ready",
         status => status.word(),
     };
@@ -123,6 +126,11 @@ fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[St
         ("tenant", resolution.tenant.as_str()),
         ("state", resolution.status.word()),
     ];
+    metadata.extend(
+        resolution
+            .is_changing_primary()
+            .then_some(("changing_primary", "true")),
+    );
     metadata.extend(reading.freshness.stale.then_some(status::STALE));
     if !explanation.is_empty() {
         metadata.push(("explanation", &explanation));

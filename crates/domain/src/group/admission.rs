@@ -1,0 +1,131 @@
+//! Which tenants may connect to a group, and from where. Every member renders its HBA rules from this.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use serde::Serialize;
+
+use super::Group;
+use crate::digest;
+use crate::ids::{OperationId, TenantId};
+use crate::operation::{DesiredChange, Goal, Kind, Operation, StepState};
+use crate::state::State;
+use crate::tenant::{AccessMode, Status, Tenant};
+use crate::values::{Cidr, Name};
+
+/// The HBA rules of one tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct TenantAdmission<'a> {
+    pub tenant: &'a TenantId,
+    /// Empty: the agent's default.
+    pub allowlist: &'a [Cidr],
+    /// Its services may not connect.
+    pub blocked: bool,
+    /// A step is changing its allowlist, and may yet refuse to.
+    pub changing: bool,
+}
+
+/// The tenants that have HBA rules on a group. An open step counts as done, so that this never undoes its work.
+pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = TenantAdmission<'a>> + use<'a> {
+    let placed = state.placed.get(group).into_iter().flatten();
+    placed.filter_map(|id| {
+        let tenant = state.tenants.get(id)?;
+        of_tenant(tenant, &state.operations)
+    })
+}
+
+type Operations = OrdMap<OperationId, Arc<Operation>>;
+
+fn of_tenant<'a>(tenant: &'a Tenant, operations: &'a Operations) -> Option<TenantAdmission<'a>> {
+    let mut admission = TenantAdmission {
+        tenant: &tenant.id,
+        allowlist: &tenant.allowlist,
+        blocked: tenant.status == Status::Suspended
+            || tenant.access_mode == AccessMode::Fenced
+            || tenant.dispute.is_some(),
+        changing: false,
+    };
+    let Some(operation) = tenant.operation.as_ref().and_then(|id| operations.get(id)) else {
+        return Some(admission);
+    };
+    let step = |goal| operation.steps.iter().find(|s| s.goal == goal).map(|s| s.state);
+    let has_rules = match operation.kind {
+        Kind::Onboard => matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done)),
+        Kind::Offboard => step(Goal::CloseDoors) == Some(StepState::Waiting),
+        Kind::Allow | Kind::Scan | Kind::Rotate => true,
+    };
+    if let Some(DesiredChange::Allowlist(wanted)) = &operation.wanted
+        && step(Goal::ChangeDoors) == Some(StepState::Open)
+    {
+        admission.allowlist = wanted;
+        admission.changing = true;
+    }
+    has_rules.then_some(admission)
+}
+
+/// A number that changes whenever a group's admission does. It is the same on every node, and never 0.
+pub fn version(state: &State, group: &Group) -> u64 {
+    with_fence(hash(state, &group.name), group)
+}
+
+fn hash(state: &State, group: &Name) -> u64 {
+    let hash = digest::of(&tenants(state, group).collect::<Vec<_>>());
+    hash.iter()
+        .take(8)
+        .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+}
+
+fn with_fence(hash: u64, group: &Group) -> u64 {
+    hash << 2 | u64::from(group.fenced) << 1 | 1
+}
+
+/// Answers [`version`] without reading a group's tenants again until the admission of one of them has changed.
+#[derive(Default)]
+pub struct VersionCache {
+    tenants: OrdMap<TenantId, Arc<Tenant>>,
+    operations: Operations,
+    hashes: BTreeMap<Name, u64>,
+}
+
+impl VersionCache {
+    /// The version in this State, which may be older than the one before.
+    pub fn version(&mut self, state: &State, group: &Group) -> u64 {
+        if !self.hashes.is_empty() {
+            self.forget_changed(state);
+        }
+        self.tenants = state.tenants.clone();
+        self.operations = state.operations.clone();
+        let known = self.hashes.entry(group.name.clone());
+        with_fence(*known.or_insert_with(|| hash(state, &group.name)), group)
+    }
+
+    fn forget_changed(&mut self, state: &State) {
+        let tenants = self.tenants.diff(&state.tenants).map(|item| &changed(item).id);
+        let operations = self.operations.diff(&state.operations);
+        for id in tenants.chain(operations.map(|item| &changed(item).tenant)) {
+            let sides = [
+                (&self.tenants, &self.operations),
+                (&state.tenants, &state.operations),
+            ];
+            let [before, after] = sides.map(|(tenants, operations)| {
+                let tenant = tenants.get(id)?;
+                Some((&tenant.placement.group, of_tenant(tenant, operations)?))
+            });
+            if before != after {
+                for (group, _) in before.into_iter().chain(after) {
+                    self.hashes.remove(group);
+                }
+            }
+        }
+    }
+}
+
+fn changed<'a, K, V>(item: DiffItem<'a, 'a, K, V>) -> &'a V {
+    match item {
+        DiffItem::Add(_, value) | DiffItem::Remove(_, value) | DiffItem::Update { new: (_, value), .. } => {
+            value
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Carries a change of primary or of members over to the rest of State: operations, principals and join tokens.
+
+use crate::access;
+use crate::group::Group;
+use crate::ids::Stamp;
+use crate::operation;
+use crate::policy::Role;
+use crate::refusal::Refusal;
+use crate::replication::commands::{self, Action, Manage};
+use crate::replication::{self, Advance, Decision, Observation, Replication, Report, Transition};
+use crate::state::{Change, State};
+use crate::values::Name;
+
+/// The name of a member's replication slot has a prefix, and at most 63 bytes.
+const MEMBER_NAME_BYTES_MAX: usize = 56;
+
+/// Whether this agent may join an existing group as a standby.
+pub fn check_standby(state: &State, group: &Group, agent: &Name, region: &Name) -> Result<(), Refusal> {
+    let names = [("name", agent), ("group", &group.primary)];
+    if let Some((field, long)) = names
+        .iter()
+        .find(|(_, name)| name.as_str().len() > MEMBER_NAME_BYTES_MAX)
+    {
+        let why = format!(
+            "in a group with standbys an agent's name has at most {MEMBER_NAME_BYTES_MAX} characters, and {long} has more"
+        );
+        return Err(Refusal::field(field, why));
+    }
+    commands::check_new_member(state, group, region)
+}
+
+/// Commits a transition. Once the group is steady again, its operations continue on its primary.
+pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, Refusal> {
+    let name = order.group.clone();
+    let before = (state.is_steady(&name), state.group(&name)?.epoch);
+    let change = replication::advance(state, at, order)?;
+    if state.is_steady(&name) && before != (true, state.group(&name)?.epoch) {
+        operation::follow_primary(state, at, &name);
+    }
+    Ok(change)
+}
+
+/// Carries out an operator's command. A removed member loses its rights, and its join tokens are cancelled.
+pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Result<Change, Refusal> {
+    let action = order.action.clone();
+    let change = commands::manage(state, at, actor, order)?;
+    if let Action::RemoveMember(member) = action {
+        let principal = access::agent_principal(state, &member);
+        access::revoke(state, &principal)?;
+        let tokens = state.tokens.clone().into_iter();
+        state.tokens = tokens
+            .filter(|(_, token)| token.role != Role::Agent || token.name != member)
+            .collect();
+    }
+    Ok(change)
+}
+
+/// Whether the planner would replace the primary if it were lost now, while these standbys are up.
+pub fn can_fail_over(
+    group: &Group,
+    replication: &Replication,
+    is_up: impl Fn(&Name) -> bool,
+    now: Stamp,
+) -> bool {
+    let quiet_standby = Report {
+        epoch: replication.epoch,
+        role: replication::Role::Standby,
+        quiet_ms: u64::MAX,
+        ..Report::default()
+    };
+    let standbys = group.standbys().filter(|member| is_up(&member.name));
+    let primary_lost = Observation {
+        reports: standbys
+            .map(|m| (m.name.clone(), quiet_standby.clone()))
+            .collect(),
+        leader_age_ms: u64::MAX,
+        lease_age_ms: u64::MAX,
+    };
+    let decision = replication::plan(group, replication, &primary_lost, now);
+    replication.has_primary() && matches!(decision, Decision::Commit(Transition::Elect(_)))
+}
+
+/// Whether operators count on an automatic failover: the group has a standby in its region, and is not paused.
+pub fn is_expected(group: &Group, replication: &Replication, now: Stamp) -> bool {
+    let mut standbys = group.standbys();
+    standbys.any(|m| replication.share_region(&m.name, &group.primary)) && !replication.is_paused(now)
+}

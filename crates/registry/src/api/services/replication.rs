@@ -1,0 +1,203 @@
+//! The replication calls of AgentService and GroupService. Those that need members' reports run on the leader.
+
+use std::time::Duration;
+
+use reeve_domain::group::Group;
+use reeve_domain::replication::commands::{Action, Manage, switchover_target};
+use reeve_domain::values::Name;
+use reeve_domain::{Command, Refusal, State, version};
+use reeve_proto::convert::replication::{self as convert, LeaderView, RequestedAction};
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1::{self, manage_replication_request};
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::api::context::{HandlerContext, StateView};
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::parse;
+use crate::api::request::read_level::ReadConsistency;
+use crate::api::status;
+use crate::controllers;
+use crate::policy::{self, Intent};
+
+/// Every member that is alive has reported to a leader of this age.
+const ALL_REPORTED_MS: u64 = 1_200;
+const REPORT_POLL: Duration = Duration::from_millis(50);
+
+/// Takes a member's report, and answers with what its group should be.
+pub(crate) async fn sync(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::SyncReplicationRequest,
+) -> Result<v1::SyncReplicationResponse, Status> {
+    let agent = calling_agent(call)?;
+    let (report, details) = convert::report_from_wire(wire.report.as_ref())?;
+    let tracker = &desk.rooms.replication;
+    // Before anything else: an election that is committed from here on waits for the lease that this call may grant.
+    let Some(receipt) = tracker.note(&agent, report, details) else {
+        check_version(desk, call, "SyncReplication").await?;
+        return desk.at_leader_once(call, wire).await;
+    };
+    let state = read(desk, call).await?;
+    // Another leader may have confirmed the read, and that one does not know of this report.
+    if tracker.leading_term() != Some(receipt.term) {
+        return Err(status::no_leader());
+    }
+    check_version(desk, call, "SyncReplication").await?;
+    let name = &group_of(&state, &agent)?.name;
+    controllers::advance_replication(&desk.rooms, name).await;
+
+    let state = desk.state();
+    let group = group_of(&state, &agent)?;
+    Ok(v1::SyncReplicationResponse {
+        topology: Some(convert::topology(group, &state.replication_of(group), &agent)),
+        lease_granted: receipt.renews_lease && state.is_primary(group, &agent),
+        admission_version: tracker.admission_version(&state, group),
+    })
+}
+
+/// Which tenants may connect to the caller's group.
+pub(crate) async fn admission(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+) -> Result<v1::GetAdmissionResponse, Status> {
+    let agent = calling_agent(call)?;
+    let state = read(desk, call).await?;
+    Ok(convert::admission(&state, group_of(&state, &agent)?))
+}
+
+/// A group's replication status.
+pub(crate) async fn get(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::GetReplicationRequest,
+) -> Result<v1::GetReplicationResponse, Status> {
+    let name = parse::name("group", &wire.group)?;
+    let state = read(desk, call).await?;
+    let group = state.group(&name).map_err(|refusal| error::refusal(&refusal))?;
+    // Until the cluster's version has risen, the leader may not know this call, and no member reports.
+    let has_reports = state.cluster.version >= version::REPLICATION;
+    if has_reports && !desk.rooms.consensus.is_leader() {
+        return desk.at_leader(call, wire, |_| false).await;
+    }
+    let view = match has_reports {
+        true => complete_view(desk, call, group).await?,
+        false => LeaderView::default(),
+    };
+    Ok(v1::GetReplicationResponse {
+        status: Some(shown(&desk.state(), &name, &view)?),
+    })
+}
+
+/// Carries out an operator's command.
+pub(crate) async fn manage(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::ManageReplicationRequest,
+) -> Result<v1::ManageReplicationResponse, Status> {
+    let key = desk.key(call, wire)?;
+    let name = parse::name("group", &wire.group)?;
+    let reason = parse::reason(wire.reason.clone())?;
+    let requested = convert::action_from_wire(wire.action.as_ref())?;
+    let permit = policy::decide(&desk.state(), &call.caller, call.action(), None)?;
+    if let Some(manage_replication_request::Action::Failover(failover)) = &wire.action
+        && failover.accept_data_loss
+    {
+        parse::confirmed(&failover.confirm, name.as_str(), "the group")?;
+    }
+    check_version(desk, call, "ManageReplication").await?;
+    if !desk.rooms.consensus.is_leader() {
+        return desk.at_leader(call, wire, |_| false).await;
+    }
+
+    let state = read(desk, call).await?;
+    let group = state.group(&name).map_err(|refusal| error::refusal(&refusal))?;
+    let view = complete_view(desk, call, group).await?;
+    let is_repeated = state.requests.recall(call.caller.id(), &key).is_some();
+    let action = match requested {
+        RequestedAction::Other(action) => action,
+        // The state machine answers these without a target: from its memory, or with a refusal.
+        RequestedAction::Switchover(_) if is_repeated || !state.replication.contains_key(&name) => {
+            let target = group.primary.clone();
+            Action::Switchover { target }
+        }
+        RequestedAction::Switchover(_) if !state.is_steady(&name) => {
+            let why = format!("group {name} is changing its primary; wait until that has ended");
+            return Err(error::refusal(&Refusal::Fenced(why)));
+        }
+        RequestedAction::Switchover(named) => {
+            let target = switchover_target(group, &state.replication_of(group), &view.seen, named.as_ref());
+            let target = target.map_err(|refusal| error::refusal(&refusal))?;
+            Action::Switchover { target }
+        }
+    };
+    let order = Manage {
+        group: name.clone(),
+        action,
+        reason,
+    };
+    let intent = Intent::new(Command::ManageReplication(order)).once(key);
+    let answered = desk
+        .propose_or_rehearse(call, permit, intent, wire.validate_only)
+        .await?;
+    Ok(v1::ManageReplicationResponse {
+        status: Some(shown(&answered.state, &name, &view)?),
+    })
+}
+
+/// The leader's view of a group. A new leader first gives the members time to report.
+async fn complete_view(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    group: &Group,
+) -> Result<LeaderView, Status> {
+    loop {
+        let view = desk.rooms.replication.view(group).ok_or_else(status::no_leader)?;
+        let is_complete = view.seen.reports.len() == group.members.len();
+        if is_complete || view.seen.leader_age_ms >= ALL_REPORTED_MS || Instant::now() >= call.deadline {
+            return Ok(view);
+        }
+        tokio::time::sleep(REPORT_POLL).await;
+    }
+}
+
+fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::ReplicationStatus, Status> {
+    let group = state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+    Ok(convert::status(
+        group,
+        &state.replication_of(group),
+        view,
+        controllers::now(state),
+    ))
+}
+
+/// The newest State, in which the caller still has its rights.
+async fn read(desk: &HandlerContext, call: &AdmittedCall) -> Result<StateView, Status> {
+    let state = desk.read(call, ReadConsistency::Linearizable).await?.state;
+    policy::standing(&state, &call.caller, call.action())?;
+    Ok(state)
+}
+
+async fn check_version(desk: &HandlerContext, call: &AdmittedCall, command: &str) -> Result<(), Status> {
+    let is_enough = |state: &State| state.cluster.version >= version::REPLICATION;
+    let state = desk.state_with(call, is_enough).await?;
+    if is_enough(&state) {
+        return Ok(());
+    }
+    Err(error::refusal(&Refusal::ClusterVersionTooLow {
+        command: command.to_owned(),
+        needs: version::REPLICATION,
+        is: state.cluster.version,
+        behind: String::new(),
+    }))
+}
+
+fn calling_agent(call: &AdmittedCall) -> Result<Name, Status> {
+    let denied = || error::status(Reason::PermissionDenied, "only an agent makes this call", &[]);
+    call.caller.agent().ok_or_else(denied)
+}
+
+fn group_of<'a>(state: &'a State, agent: &Name) -> Result<&'a Group, Status> {
+    let group = state.group_of_agent(agent);
+    group.ok_or_else(|| error::refusal(&Refusal::GroupNotFound(format!("of agent {agent}"))))
+}

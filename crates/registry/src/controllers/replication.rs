@@ -1,0 +1,85 @@
+//! Commits what the failover planner decides: after each report, and on a timer so that silence is noticed.
+
+use std::time::Duration;
+
+use reeve_domain::Command;
+use reeve_domain::replication::{Advance, Decision, plan};
+use reeve_domain::values::Name;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use crate::{NodeContext, controllers, policy};
+
+const EVERY: Duration = Duration::from_millis(100);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A slow disk must not hold up the answer that renews a lease for longer.
+const CALLER_WAIT_MAX: Duration = Duration::from_millis(250);
+/// Transitions in a row; the next report or tick continues.
+const TRANSITIONS_MAX: usize = 8;
+
+pub(super) async fn run(context: NodeContext, stop: CancellationToken) {
+    let mut ticks = interval(EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while stop.run_until_cancelled(ticks.tick()).await.is_some() {
+        if context.replication.leading_term().is_none() {
+            continue;
+        }
+        for group in context.consensus.published().state.replication.keys() {
+            if next_transition(&context, group).is_some()
+                && let Ok(lock) = context.replication.planner(group).try_lock_owned()
+            {
+                tokio::spawn(commit_all(context.clone(), group.clone(), lock));
+            }
+        }
+    }
+}
+
+/// Commits what is due for a group, and waits briefly for that.
+pub async fn advance_replication(context: &NodeContext, group: &Name) {
+    if next_transition(context, group).is_none() {
+        return;
+    }
+    let commit = async {
+        let lock = context.replication.planner(group).lock_owned().await;
+        tokio::spawn(commit_all(context.clone(), group.clone(), lock)).await
+    };
+    // After the timeout the commits continue, and the member learns of them with its next report.
+    let _ = timeout(CALLER_WAIT_MAX, commit).await;
+}
+
+async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()>) {
+    let permit = match policy::for_pilot(&context.consensus).await {
+        Ok(permit) => permit,
+        Err(error) => return warn!(%error, %group, "leadership is not confirmed; replication waits"),
+    };
+    for _ in 0..TRANSITIONS_MAX {
+        let Some(order) = next_transition(&context, &group) else {
+            return;
+        };
+        let (action, detail) = order.transition.summary();
+        let command = Command::AdvanceReplication(order);
+        match policy::propose(&context, permit.clone(), command, COMMIT_TIMEOUT).await {
+            Ok(committed) => match committed.outcome {
+                Ok(_) => info!(%group, action, detail, "replication"),
+                Err(refusal) => debug!(%group, action, %refusal, "the transition is planned again"),
+            },
+            Err(error) => return warn!(%error, %group, action, "the transition was not committed"),
+        }
+    }
+}
+
+fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
+    let state = &context.consensus.published().state;
+    let (replication, group) = (state.replication.get(name)?, state.groups.get(name)?);
+    let seen = context.replication.view(group)?.seen;
+    match plan(group, replication, &seen, controllers::now(state)) {
+        Decision::Commit(transition) => Some(Advance {
+            group: name.clone(),
+            planned_at: group.modified,
+            transition,
+        }),
+        Decision::Healthy | Decision::Wait(_) => None,
+    }
+}

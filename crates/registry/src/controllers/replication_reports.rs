@@ -1,0 +1,176 @@
+//! Each member's last replication report. It is held in the leader's memory only, and for one term only.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use reeve_consensus::Consensus;
+use reeve_domain::State;
+use reeve_domain::group::admission::VersionCache;
+use reeve_domain::group::{Group, config};
+use reeve_domain::replication::{LEASE_EXPIRED_MS, Observation, Report, Role};
+use reeve_domain::values::Name;
+use reeve_proto::convert::replication::{LeaderView, ReportDetails};
+use tokio::time::Instant;
+
+use super::Shared;
+use crate::node::peer_rpc::{LeaderRequest, LeaderResponse, ask_leader};
+
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A cloneable handle on one node's memory.
+#[derive(Clone)]
+pub struct ReplicationTracker {
+    consensus: Consensus,
+    reports: Shared<Option<TermReports>>,
+    admissions: Shared<VersionCache>,
+    /// One lock for each group, held while its transitions are committed.
+    planners: Shared<BTreeMap<Name, std::sync::Arc<tokio::sync::Mutex<()>>>>,
+}
+
+struct TermReports {
+    term: u64,
+    /// No earlier than this node's election, and so later than any lease that another leader granted began.
+    since: Instant,
+    members: BTreeMap<Name, LastReport>,
+}
+
+struct LastReport {
+    arrived: Instant,
+    report: Report,
+    details: ReportDetails,
+    /// When it last reported itself as a primary, and where its WAL ended then.
+    as_primary: Option<(Instant, u64)>,
+}
+
+/// What became of a report.
+#[derive(Clone, Copy, Debug)]
+pub struct Receipt {
+    pub term: u64,
+    /// The planner counts a lease from this report's arrival, so one may be granted.
+    pub renews_lease: bool,
+}
+
+impl ReplicationTracker {
+    pub fn new(consensus: Consensus) -> ReplicationTracker {
+        ReplicationTracker {
+            consensus,
+            reports: Shared::default(),
+            admissions: Shared::default(),
+            planners: Shared::default(),
+        }
+    }
+
+    /// Remembers a report. `None` unless this node leads.
+    pub fn note(&self, member: &Name, report: Report, details: ReportDetails) -> Option<Receipt> {
+        self.in_this_term(|memory| Receipt {
+            term: memory.term,
+            renews_lease: memory.note(member, report, details, Instant::now()),
+        })
+    }
+
+    /// The term in which this node leads, if it does.
+    pub fn leading_term(&self) -> Option<u64> {
+        self.in_this_term(|memory| memory.term)
+    }
+
+    /// What is known of a group. Read State first: then this includes every lease that was granted before that State.
+    pub fn view(&self, group: &Group) -> Option<LeaderView> {
+        self.in_this_term(|memory| memory.view(group, Instant::now()))
+    }
+
+    /// The number that changes whenever the group's admission does.
+    pub fn admission_version(&self, state: &State, group: &Group) -> u64 {
+        self.admissions.lock().version(state, group)
+    }
+
+    /// Asks the leader whether a member of a group with standbys may restart now.
+    pub async fn may_restart(&self, member: &Name) -> bool {
+        let request = LeaderRequest::MayRestart(member.clone());
+        let response = tokio::time::timeout(LEADER_TIMEOUT, ask_leader(&self.consensus, &request)).await;
+        matches!(response, Ok(Ok(LeaderResponse::MayRestart(true))))
+    }
+
+    /// The leader's answer to that.
+    pub fn is_next_to_restart(&self, member: &Name) -> bool {
+        let state = &self.consensus.published().state;
+        let next = state.group_of_agent(member).and_then(|group| {
+            let seen = self.view(group)?.seen;
+            config::next_to_restart(state, group, &seen)
+        });
+        next == Some(member)
+    }
+
+    pub(super) fn planner(&self, group: &Name) -> std::sync::Arc<tokio::sync::Mutex<()>> {
+        self.planners.lock().entry(group.clone()).or_default().clone()
+    }
+
+    fn in_this_term<T>(&self, read: impl FnOnce(&mut TermReports) -> T) -> Option<T> {
+        let mut reports = self.reports.lock();
+        let leadership = self.consensus.leadership().borrow().clone();
+        if leadership.leader != Some(self.consensus.node_id()) {
+            *reports = None;
+            return None;
+        }
+        reports.take_if(|memory| memory.term != leadership.term);
+        Some(read(reports.get_or_insert_with(|| TermReports {
+            term: leadership.term,
+            since: Instant::now(),
+            members: BTreeMap::new(),
+        })))
+    }
+}
+
+impl TermReports {
+    /// Returns whether the report renews a lease. One that a report of a newer epoch has overtaken is dropped.
+    fn note(&mut self, member: &Name, report: Report, details: ReportDetails, now: Instant) -> bool {
+        let last = self.members.get(member);
+        if last.is_some_and(|last| last.is_fresh(now) && last.report.epoch > report.epoch) {
+            return false;
+        }
+        let is_primary = report.role == Role::Primary;
+        let last = LastReport {
+            arrived: now,
+            as_primary: is_primary
+                .then_some((now, details.lsn))
+                .or(last.and_then(|last| last.as_primary)),
+            report,
+            details,
+        };
+        self.members.insert(member.clone(), last);
+        is_primary
+    }
+
+    fn view(&self, group: &Group, now: Instant) -> LeaderView {
+        let as_primary = self.members.get(&group.primary).and_then(|last| last.as_primary);
+        let mut view = LeaderView {
+            seen: Observation {
+                reports: BTreeMap::new(),
+                leader_age_ms: age_ms(self.since, now),
+                lease_age_ms: age_ms(as_primary.map_or(self.since, |(at, _)| at), now),
+            },
+            details: BTreeMap::new(),
+            primary_lsn: as_primary.map(|(_, lsn)| lsn).filter(|lsn| *lsn > 0),
+        };
+        for name in group.members.iter().map(|member| &member.name) {
+            if let Some(last) = self.members.get(name).filter(|last| last.is_fresh(now)) {
+                let mut report = last.report.clone();
+                report
+                    .standbys
+                    .retain(|standby, _| standby != name && group.has_member(standby));
+                view.seen.reports.insert(name.clone(), report);
+                view.details.insert(name.clone(), last.details.clone());
+            }
+        }
+        view
+    }
+}
+
+impl LastReport {
+    fn is_fresh(&self, now: Instant) -> bool {
+        age_ms(self.arrived, now) < LEASE_EXPIRED_MS
+    }
+}
+
+fn age_ms(then: Instant, now: Instant) -> u64 {
+    now.saturating_duration_since(then).as_millis() as u64
+}

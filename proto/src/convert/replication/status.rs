@@ -1,0 +1,139 @@
+//! Builds the replication status that operators see, from State and the leader's memory.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use reeve_domain::Stamp;
+use reeve_domain::group::{Group, failover};
+use reeve_domain::replication::{
+    Cause, Decision, Durability, Observation, Phase, Promotion, Replication, Role, plan,
+};
+use reeve_domain::values::Name;
+
+use super::{ReportDetails, phase, quorum, role};
+use crate::convert::time;
+use crate::v1;
+
+/// What the registry's leader remembers of one group's reports.
+#[derive(Clone, Debug, Default)]
+pub struct LeaderView {
+    pub seen: Observation,
+    /// Of each report in `seen`.
+    pub details: BTreeMap<Name, ReportDetails>,
+    /// The end of the primary's WAL in its last report as a primary, however old that is.
+    pub primary_lsn: Option<u64>,
+}
+
+/// A group's replication status.
+pub fn status(
+    group: &Group,
+    replication: &Replication,
+    view: &LeaderView,
+    now: Stamp,
+) -> v1::ReplicationStatus {
+    let durability = match replication.durability_for(&group.primary) {
+        Durability::Strict => v1::Durability::Strict,
+        Durability::Available => v1::Durability::Available,
+        Durability::Async => v1::Durability::Async,
+    };
+    let next_primary = match &replication.phase {
+        Phase::Steady => None,
+        Phase::Switchover { target } => Some(target),
+        Phase::Electing(election) => election.target.as_ref(),
+        Phase::Promoting { candidate, .. } => Some(candidate),
+    };
+    let blocker = match plan(group, replication, &view.seen, now) {
+        Decision::Wait(blocker) if group.members.len() > 1 => blocker.to_string(),
+        _ => String::new(),
+    };
+    let is_up = |name: &Name| {
+        view.seen
+            .reports
+            .get(name)
+            .is_some_and(|r| r.role == Role::Standby)
+    };
+    let pause = replication.pause.as_ref().filter(|_| replication.is_paused(now));
+    let members = group.members.iter();
+    v1::ReplicationStatus {
+        phase: phase(&replication.phase) as i32,
+        durability: durability as i32,
+        quorum: Some(quorum(replication)),
+        can_fail_over: failover::can_fail_over(group, replication, is_up, now),
+        blocker,
+        paused_until: pause.map(|pause| time::timestamp(pause.until)),
+        pause_reason: pause.map(|pause| pause.reason.clone()).unwrap_or_default(),
+        members: members
+            .map(|m| member(group, replication, view, &m.name))
+            .collect(),
+        history: replication.history.iter().rev().map(promotion).collect(),
+        next_primary: next_primary.map(Name::to_string).unwrap_or_default(),
+        epoch: replication.epoch.0,
+    }
+}
+
+fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Name) -> v1::MemberReplication {
+    let (report, details) = (view.seen.reports.get(name), view.details.get(name));
+    let standby = report.filter(|report| report.role == Role::Standby);
+    let leader = replication.leader(group);
+    let upstream = leader.and_then(|leader| view.seen.reports.get(leader)?.standbys.get(name));
+    let lag_bytes = match upstream {
+        Some(status) if status.streaming => Some(status.flush_lag_bytes),
+        _ => {
+            let received = standby
+                .and(details)
+                .map(|details| details.lsn)
+                .filter(|lsn| *lsn > 0);
+            view.primary_lsn
+                .zip(received)
+                .map(|(end, own)| end.saturating_sub(own))
+        }
+    };
+    let lost_slots = leader.and_then(|leader| view.details.get(leader));
+    v1::MemberReplication {
+        name: name.to_string(),
+        region: replication
+            .regions
+            .get(name)
+            .map(Name::to_string)
+            .unwrap_or_default(),
+        role: report.map_or(v1::MemberRole::Unspecified, |report| role(report.role)) as i32,
+        timeline: report.map_or(0, |report| report.timeline),
+        streaming: upstream.is_some_and(|status| status.streaming),
+        // Only once the primary has confirmed it.
+        in_quorum: replication
+            .quorums
+            .iter()
+            .all(|quorum| quorum.standbys.contains(name)),
+        readable: replication.readable.contains(name),
+        lag_bytes,
+        // A protobuf Duration holds 10,000 years, and an agent may report more.
+        last_wal: standby.map(|r| time::duration(Duration::from_millis(r.quiet_ms.min(1 << 40)))),
+        reinit_pending: replication
+            .reinit
+            .get(name)
+            .is_some_and(|wanted| details.is_none_or(|details| details.reinit_revision < *wanted)),
+        slot_lost: lost_slots.is_some_and(|details| details.lost_slots.contains(name)),
+        error: details.map(|details| details.error.clone()).unwrap_or_default(),
+        diverged: details.and_then(|details| details.diverged.clone()),
+    }
+}
+
+fn promotion(from: &Promotion) -> v1::Promotion {
+    let cause = match from.cause {
+        Cause::PrimaryStopped => v1::promotion::Cause::PrimaryStopped,
+        Cause::PrimaryLost => v1::promotion::Cause::PrimaryLost,
+        Cause::Switchover => v1::promotion::Cause::Switchover,
+        Cause::Manual => v1::promotion::Cause::Manual,
+        Cause::Forced => v1::promotion::Cause::Forced,
+    };
+    v1::Promotion {
+        epoch: from.epoch.0,
+        cause: cause as i32,
+        from: from.from.to_string(),
+        to: from.to.to_string(),
+        lsn: from.position.0,
+        timeline: from.timeline,
+        began: Some(time::timestamp(from.began)),
+        ended: Some(time::timestamp(from.ended)),
+    }
+}

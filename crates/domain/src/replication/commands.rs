@@ -95,6 +95,13 @@ impl Replication {
             Action::Switchover { target } => {
                 self.check_standby(group, "to", target)?;
                 self.check_steady(group)?;
+                if self.durability_for(target) == Durability::Strict && !self.has_local_standby(target) {
+                    let why = format!(
+                        "{target} would have no standby in its region, and group {} is strict; add one, or set its durability to available",
+                        group.name
+                    );
+                    return Err(Refusal::field("to", why));
+                }
                 self.phase = Phase::Switchover {
                     target: target.clone(),
                 };
@@ -164,10 +171,10 @@ impl Replication {
         target: Option<&Name>,
         accept_data_loss: bool,
     ) -> Result<(), Refusal> {
-        let is_local = |name: &Name| *name != group.primary && self.share_region(name, &group.primary);
+        let is_local = |name: &Name| self.share_region(name, &group.primary);
         match target {
             Some(target) => self.check_standby(group, "to", target)?,
-            None if !self.regions.keys().any(is_local) => {
+            None if !self.has_local_standby(&group.primary) => {
                 let why = format!(
                     "group {} has no standby in {}; name a member",
                     group.name, group.region
@@ -176,7 +183,7 @@ impl Replication {
             }
             None => {}
         }
-        let is_safe = self.quorums.iter().all(|quorum| quorum.synchronous) && target.is_none_or(is_local);
+        let is_safe = self.is_synchronous() && target.is_none_or(is_local);
         if !is_safe && !accept_data_loss {
             let why = "only a synchronous standby is known to have every acknowledged commit; \
                        switch over if the primary is alive, or else accept the loss of data";

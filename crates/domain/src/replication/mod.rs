@@ -8,6 +8,7 @@
 //! passes the reports to [`plan`], and commits the [`Transition`] that it returns.
 
 pub mod commands;
+mod election;
 mod plan;
 mod report;
 mod transition;
@@ -57,6 +58,9 @@ pub struct Replication {
     pub pause: Option<Pause>,
     /// Oldest first.
     pub history: Vec<Promotion>,
+    /// The newest epoch whose timeline number may have been used again, where the history does not show that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abandoned: Option<Epoch>,
 }
 
 /// What a commit waits for.
@@ -178,6 +182,7 @@ impl Replication {
             reinit: BTreeMap::new(),
             pause: None,
             history: Vec::new(),
+            abandoned: None,
         }
     }
 
@@ -221,13 +226,25 @@ impl Replication {
         region.is_some() && region == self.regions.get(other)
     }
 
+    /// Whether another member is in this member's region.
+    fn has_local_standby(&self, primary: &Name) -> bool {
+        let mut members = self.regions.keys();
+        members.any(|name| name != primary && self.share_region(name, primary))
+    }
+
+    /// Whether every commit waits for standbys, whichever quorum the primary uses.
+    fn is_synchronous(&self) -> bool {
+        self.quorums.iter().all(|quorum| quorum.synchronous)
+    }
+
     /// Whether automatic failover is off.
     pub fn is_paused(&self, now: Stamp) -> bool {
         self.pause.as_ref().is_some_and(|pause| now < pause.until)
     }
 
-    /// Epochs of abandoned promotions after which another member was promoted. Both may have chosen the same timeline
-    /// number, which misleads `pg_rewind`, so a member with WAL of such an epoch must be cloned again.
+    /// Epochs of promotions after which a member was promoted that may not have seen them. Both may have chosen the same
+    /// timeline number, which misleads `pg_rewind`. A member must be cloned again unless its WAL is of a later epoch than
+    /// all of these, because a standby follows its upstream to a new timeline even if its agent misses the epoch.
     pub fn abandoned_epochs(&self) -> Vec<Epoch> {
         let current = match &self.phase {
             Phase::Promoting { candidate, .. } => Some(candidate),
@@ -238,6 +255,7 @@ impl Replication {
         pairs
             .filter(|(one, next)| one.timeline.is_none() && next.is_some_and(|next| *next != one.to))
             .map(|(one, _)| one.epoch)
+            .chain(self.abandoned)
             .collect()
     }
 
@@ -254,6 +272,10 @@ impl Replication {
 
     /// After a restore of the registry, the primary may be using any quorum. Until it confirms one, no standby is safe.
     pub fn forget_quorum(&mut self, revision: Revision) {
+        // Clients may have written since these attempts, so their candidates are no longer known to be safe.
+        while let Some(attempt) = self.history.pop_if(|promotion| promotion.timeline.is_none()) {
+            self.abandoned = self.abandoned.max(Some(attempt.epoch));
+        }
         self.quorums.insert(0, Quorum::default());
         self.quorum_revision = revision;
     }

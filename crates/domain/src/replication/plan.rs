@@ -1,12 +1,11 @@
-//! Decides when a group gets a new primary, which member that is, and which standbys form the quorum.
+//! Decides when a group gets a new primary, and which standbys form the quorum.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
 
 use super::{
-    Cause, Durability, Election, LEASE_EXPIRED_MS, Lsn, Observation, Phase, Position, Quorum, Replication,
-    Report, Role, StandbyStatus, Transition,
+    Cause, Durability, Election, LEASE_EXPIRED_MS, Observation, Phase, Quorum, Replication, Report, Role,
+    StandbyStatus, Transition,
 };
 use crate::group::Group;
 use crate::ids::Stamp;
@@ -46,6 +45,8 @@ pub enum Blocker {
     Promoting(Name),
     /// A strict group admits no client until a standby streams from its new primary.
     NeedsStandby(Name),
+    /// A member knows of an election after the backup that the registry was restored from.
+    UnknownEpoch,
 }
 
 impl fmt::Display for Blocker {
@@ -73,6 +74,10 @@ impl fmt::Display for Blocker {
             Blocker::NeedsStandby(name) => {
                 write!(f, "the group is strict, and no standby streams from {name} yet")
             }
+            Blocker::UnknownEpoch => write!(
+                f,
+                "a member took part in an election that the restored registry does not know, and no newer primary reports"
+            ),
         }
     }
 }
@@ -91,8 +96,8 @@ pub fn plan(group: &Group, replication: &Replication, seen: &Observation, now: S
     match &replication.phase {
         Phase::Steady => planner.supervise(None),
         Phase::Switchover { target } => planner.supervise(Some(target)),
-        Phase::Electing(election) => match planner.choose(election) {
-            Ok((candidate, position)) => Decision::Commit(planner.promote(candidate, position)),
+        Phase::Electing(election) => match planner.elect(election) {
+            Ok(transition) => Decision::Commit(transition),
             Err(blocker) => Decision::Wait(blocker),
         },
         Phase::Promoting {
@@ -101,11 +106,11 @@ pub fn plan(group: &Group, replication: &Replication, seen: &Observation, now: S
     }
 }
 
-struct Planner<'a> {
-    group: &'a Group,
-    replication: &'a Replication,
-    seen: &'a Observation,
-    now: Stamp,
+pub(super) struct Planner<'a> {
+    pub group: &'a Group,
+    pub replication: &'a Replication,
+    pub seen: &'a Observation,
+    pub now: Stamp,
 }
 
 impl<'a> Planner<'a> {
@@ -133,14 +138,31 @@ impl<'a> Planner<'a> {
         };
         match self.report(primary) {
             Some(report) if report.role == Role::Primary => match target {
-                Some(target) if is_stalled(report.standbys.get(target)) => {
+                Some(target) if report.standbys.get(target).is_some_and(is_stalled) => {
                     Decision::Commit(Transition::CancelSwitchover)
                 }
                 Some(_) => Decision::Healthy,
                 None => self.maintain(report).map_or(Decision::Healthy, Decision::Commit),
             },
-            // Its own agent restarts it.
-            _ if self.group.members.len() == 1 => Decision::Healthy,
+            // Its own agent restarts it, but as a standby if it stopped while the group had others.
+            report
+                if self.group.members.len() == 1
+                    && report.is_none_or(|report| report.role != Role::Standby) =>
+            {
+                Decision::Healthy
+            }
+            _ if self
+                .seen
+                .reports
+                .values()
+                .any(|report| report.epoch > self.replication.epoch) =>
+            {
+                Decision::Wait(Blocker::UnknownEpoch)
+            }
+            // After a restore of the registry, a newer primary may be about to report.
+            Some(_) if self.may_have_forgotten_quorum() && self.seen.leader_age_ms < LEASE_EXPIRED_MS => {
+                Decision::Wait(Blocker::NoSynchronousStandby)
+            }
             Some(report) if target.is_some() => elect(Cause::Switchover, report.shutdown_lsn),
             Some(report) => elect(Cause::PrimaryStopped, report.shutdown_lsn),
             None if self.seen.lease_age_ms < LEASE_EXPIRED_MS => Decision::Healthy,
@@ -150,6 +172,10 @@ impl<'a> Planner<'a> {
                 Err(blocker) => Decision::Wait(blocker),
             },
         }
+    }
+
+    fn may_have_forgotten_quorum(&self) -> bool {
+        matches!(&self.replication.quorums[..], [oldest, _, ..] if oldest.standbys.is_empty())
     }
 
     fn can_replace_lost_primary(&self) -> Result<(), Blocker> {
@@ -177,12 +203,17 @@ impl<'a> Planner<'a> {
         if quorum != replication.wanted_quorum() {
             return Some(Transition::ChangeQuorum(quorum));
         }
-        if replication.quorums.len() > 1 && report.quorum_revision == Some(replication.quorum_revision) {
+        // An adopted primary's quorum may name a member whose WAL is longer, and has diverged.
+        let is_streaming = |name| report.standbys.get(name).is_some_and(|status| status.streaming);
+        if replication.quorums.len() > 1
+            && report.quorum_revision == Some(replication.quorum_revision)
+            && quorum.standbys.iter().all(is_streaming)
+        {
             return Some(Transition::ConfirmQuorum);
         }
         let readable = self.local_standbys(primary, report, |name, status| {
             match replication.readable.contains(name) {
-                true => !is_stalled(Some(status)) && status.replay_lag_bytes < READ_LAG_MAX_BYTES,
+                true => !is_stalled(status) && status.replay_lag_bytes < READ_LAG_MAX_BYTES,
                 false => is_current(status) && status.replay_lag_bytes < CAUGHT_UP_BYTES,
             }
         });
@@ -194,7 +225,7 @@ impl<'a> Planner<'a> {
         let durability = self.replication.durability_for(primary);
         let mut standbys = self.local_standbys(primary, report, |name, status| {
             match wanted.standbys.contains(name) {
-                true => !is_stalled(Some(status)),
+                true => !is_stalled(status),
                 false => is_current(status) && status.flush_lag_bytes < CAUGHT_UP_BYTES,
             }
         });
@@ -221,93 +252,8 @@ impl<'a> Planner<'a> {
             .collect()
     }
 
-    /// The member to promote.
-    fn choose(&self, election: &Election) -> Result<(&'a Name, Lsn), Blocker> {
-        let old = &self.group.primary;
-        let is_automatic = matches!(election.cause, Cause::PrimaryStopped | Cause::PrimaryLost);
-        let standby = match is_automatic && self.replication.is_paused(self.now) {
-            true => Err(Blocker::Paused),
-            false => self.choose_standby(election),
-        };
-        // The old primary has every commit. It is chosen when no standby is known to.
-        let is_lossless = election.shutdown_lsn.is_some()
-            || election.cause == Cause::Forced
-            || self.replication.quorums.iter().all(|quorum| quorum.synchronous);
-        match (standby, self.position(old)) {
-            (Ok(standby), _) if is_lossless => Ok(standby),
-            (Ok(standby), Some(position)) if standby.1 >= position.lsn => Ok(standby),
-            (Err(blocker), _) if self.is_target_expected(election) => Err(blocker),
-            (_, Some(position)) => Ok((old, position.lsn)),
-            (standby, None) => standby,
-        }
-    }
-
-    /// Whether the member that a person named is about to report its position.
-    fn is_target_expected(&self, election: &Election) -> bool {
-        election.target.as_ref().is_some_and(|target| {
-            let is_standby = self
-                .seen
-                .reports
-                .get(target)
-                .is_some_and(|r| r.role == Role::Standby);
-            is_standby && self.position(target).is_none() && self.now.0 < election.began.0 + LEASE_EXPIRED_MS
-        })
-    }
-
-    fn choose_standby(&self, election: &Election) -> Result<(&'a Name, Lsn), Blocker> {
-        let old = &self.group.primary;
-        let target = election.target.as_ref();
-        let is_fenced = self
-            .report(old)
-            .is_some_and(|report| report.role != Role::Primary);
-        let is_lease_expired = self.seen.lease_age_ms >= LEASE_EXPIRED_MS;
-        let is_detached = |name: &Name| self.position(name).is_some();
-
-        if election.cause == Cause::Forced {
-            let is_eligible =
-                |name: &Name| target.map_or(self.replication.share_region(name, old), |t| t == name);
-            let best = self.positions().filter(|(name, _)| is_eligible(name));
-            let (name, position) = best
-                .max_by_key(|(name, position)| (*position, Reverse(*name)))
-                .ok_or(Blocker::NoCandidate)?;
-            // Waiting out a lease also lets every standby that is alive report.
-            let has_waited = self.now.0 >= election.began.0 + LEASE_EXPIRED_MS;
-            let is_stopped = is_fenced || (is_lease_expired && self.is_quiet(name));
-            return (has_waited && is_stopped)
-                .then_some((name, position.lsn))
-                .ok_or(Blocker::LeaseValid);
-        }
-
-        if let Some(shutdown_lsn) = election.shutdown_lsn {
-            let is_eligible = |name: &Name| target.map_or(self.is_in_quorum(name), |target| target == name);
-            let mut complete = self
-                .positions()
-                .filter(|(_, position)| position.lsn > shutdown_lsn);
-            match complete.find(|(name, _)| is_eligible(name)) {
-                Some((name, position)) if is_fenced || is_lease_expired => return Ok((name, position.lsn)),
-                // It will restart, and can take over again.
-                _ if self.seen.reports.contains_key(old) => return Err(Blocker::FinalWalMissing),
-                _ => {}
-            }
-        }
-
-        self.check_quorums(is_detached)?;
-        let is_cut_off = self
-            .check_quorums(|name| is_detached(name) && self.is_quiet(name))
-            .is_ok();
-        if !(is_fenced || (is_lease_expired && is_cut_off)) {
-            return Err(Blocker::LeaseValid);
-        }
-        // The WAL of quorum members never diverges below an acknowledged commit, so the longest has them all.
-        let candidates = self.positions().filter(|(name, _)| self.is_in_quorum(name));
-        let best =
-            candidates.max_by_key(|(name, position)| (position.lsn, Some(*name) == target, Reverse(*name)));
-        best.map(|(name, position)| (name, position.lsn))
-            .ok_or(Blocker::NoCandidate)
-    }
-
     /// Whether these members have seen every acknowledged commit, and the primary can commit nothing without them.
-    fn check_quorums(&self, is_present: impl Fn(&Name) -> bool) -> Result<(), Blocker> {
+    pub(super) fn check_quorums(&self, is_present: impl Fn(&Name) -> bool) -> Result<(), Blocker> {
         let may_lose = self.replication.durability_for(&self.group.primary) == Durability::Async;
         for quorum in &self.replication.quorums {
             if quorum.standbys.is_empty() || !(quorum.synchronous || may_lose) {
@@ -321,23 +267,6 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    fn promote(&self, candidate: &Name, position: Lsn) -> Transition {
-        // A member with more WAL has diverged, and joins the quorum only after its rewind.
-        let followers = self.positions().filter(|(name, theirs)| {
-            *name != candidate && theirs.lsn <= position && self.replication.share_region(name, candidate)
-        });
-        let standbys: BTreeSet<Name> = followers.map(|(name, _)| name.clone()).collect();
-        let is_async = self.replication.durability_for(candidate) == Durability::Async;
-        Transition::Promote {
-            candidate: candidate.clone(),
-            position,
-            quorum: Quorum {
-                synchronous: !is_async && !standbys.is_empty(),
-                standbys,
-            },
-        }
-    }
-
     /// A candidate is being promoted.
     fn finish(&self, election: &Election, candidate: &Name) -> Decision {
         let replication = self.replication;
@@ -345,6 +274,7 @@ impl<'a> Planner<'a> {
         let report = match self.report(candidate) {
             Some(report) if report.promotion_failed => return abandon(),
             Some(report) if report.role == Role::Primary => report,
+            Some(report) if report.role != Role::Standby => return abandon(),
             None if self.seen.leader_age_ms >= LEASE_EXPIRED_MS => return abandon(),
             _ => return Decision::Wait(Blocker::Promoting(candidate.clone())),
         };
@@ -352,6 +282,7 @@ impl<'a> Planner<'a> {
         let needs_standby = replication.durability_for(candidate) == Durability::Strict
             && election.cause != Cause::Forced
             && replication.quorums.iter().any(|quorum| quorum.synchronous)
+            && replication.has_local_standby(candidate)
             && wanted.standbys.is_empty();
         if !needs_standby && report.quorum_revision == Some(replication.quorum_revision) {
             return Decision::Commit(Transition::Open {
@@ -366,38 +297,20 @@ impl<'a> Planner<'a> {
     }
 
     /// A member's report, if it is of the current epoch.
-    fn report(&self, name: &Name) -> Option<&'a Report> {
+    pub(super) fn report(&self, name: &Name) -> Option<&'a Report> {
         let report = self.seen.reports.get(name);
         report.filter(|report| report.epoch == self.replication.epoch)
     }
 
-    fn position(&self, name: &Name) -> Option<Position> {
-        self.report(name)
-            .filter(|report| report.role == Role::Standby)?
-            .position
-    }
-
-    /// The positions of all members but the old primary.
-    fn positions(&self) -> impl Iterator<Item = (&'a Name, Position)> {
-        let names = self.group.members.iter().map(|member| &member.name);
-        let standbys = names.filter(|name| **name != self.group.primary);
-        standbys.filter_map(|name| Some((name, self.position(name)?)))
-    }
-
     /// Whether any lease that the primary got from this standby has expired.
-    fn is_quiet(&self, name: &Name) -> bool {
+    pub(super) fn is_quiet(&self, name: &Name) -> bool {
         self.report(name)
             .is_some_and(|report| report.quiet_ms >= LEASE_EXPIRED_MS)
     }
-
-    fn is_in_quorum(&self, name: &Name) -> bool {
-        let mut quorums = self.replication.quorums.iter();
-        quorums.any(|quorum| quorum.standbys.contains(name))
-    }
 }
 
-fn is_stalled(status: Option<&StandbyStatus>) -> bool {
-    status.is_none_or(|status| status.stalled_ms >= STALLED_MAX_MS)
+fn is_stalled(status: &StandbyStatus) -> bool {
+    status.stalled_ms >= STALLED_MAX_MS
 }
 
 /// Stricter than not being stalled, so that a slow standby does not join and leave by turns.

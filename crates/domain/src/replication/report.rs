@@ -35,7 +35,7 @@ pub enum Role {
 /// The end of a standby's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// The last epoch in which it was the primary, or streamed from it.
+    /// The last epoch in which it was promoted, or was seen to stream or copy from the leader.
     pub wal_epoch: Epoch,
     pub lsn: Lsn,
 }

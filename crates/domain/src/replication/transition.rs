@@ -36,6 +36,8 @@ pub enum Transition {
         primary: Name,
         epoch: Epoch,
     },
+    /// A forced failover is about to promote a member that never saw this epoch's timeline.
+    AbandonEpoch(Epoch),
 }
 
 /// The command that commits a transition.
@@ -62,6 +64,7 @@ impl Transition {
                 ("group.cancel_switchover", "the target does not stream".to_owned())
             }
             Transition::ChangeQuorum(quorum) => ("group.change_quorum", list(&quorum.standbys)),
+            Transition::AbandonEpoch(epoch) => ("group.abandon_epoch", epoch.to_string()),
             Transition::ConfirmQuorum => ("group.confirm_quorum", String::new()),
             Transition::SetReadable(names) => ("group.set_readable", list(names)),
             Transition::Adopt { primary, epoch } => {
@@ -140,6 +143,7 @@ impl Replication {
                     self.set_primary(group, candidate);
                 }
             }
+            Transition::AbandonEpoch(epoch) => self.abandoned = Some(epoch),
             Transition::CancelSwitchover => self.phase = Phase::Steady,
             Transition::ChangeQuorum(quorum) => self.want_quorum(quorum, revision),
             Transition::ConfirmQuorum => self.quorums = vec![self.wanted_quorum()],

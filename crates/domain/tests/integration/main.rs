@@ -6,6 +6,7 @@
 
 mod compatibility;
 mod operations;
+mod replication;
 mod restore;
 mod tenants;
 // Fixtures.

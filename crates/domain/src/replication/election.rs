@@ -1,0 +1,237 @@
+//! Chooses the member to promote.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::plan::Planner;
+use super::{
+    Blocker, Cause, Durability, Election, LEASE_EXPIRED_MS, Lsn, Position, Promotion, Quorum, Role,
+    Transition,
+};
+use crate::ids::Epoch;
+use crate::values::Name;
+
+/// How long an election waits for a standby that is alive, before it takes a second choice.
+const GRACE_MS: u64 = LEASE_EXPIRED_MS;
+/// How long a forced failover waits for the standbys that it does not promote to stop receiving WAL.
+const FORCED_WAIT_MAX_MS: u64 = 3 * LEASE_EXPIRED_MS;
+
+type Choice<'a> = Result<(&'a Name, Lsn), Blocker>;
+
+impl<'a> Planner<'a> {
+    /// The step that ends an election.
+    pub(super) fn elect(&self, election: &Election) -> Result<Transition, Blocker> {
+        let (candidate, position) = self.choose(election)?;
+        Ok(match self.epoch_to_abandon(election, candidate) {
+            Some(epoch) => Transition::AbandonEpoch(epoch),
+            None => self.promote(candidate, position),
+        })
+    }
+
+    /// A standby if one is safe, or else the old primary, which has every commit.
+    fn choose(&self, election: &Election) -> Choice<'a> {
+        let name = &self.group.primary;
+        let old = self.position(name).map(|position| (name, position.lsn));
+        let is_automatic = matches!(election.cause, Cause::PrimaryStopped | Cause::PrimaryLost);
+        if is_automatic && self.replication.is_paused(self.now) {
+            return old.ok_or(Blocker::Paused);
+        }
+        let is_forced = election.cause == Cause::Forced;
+        let standby = match self.safe_standby(election) {
+            Ok(best) if election.target.as_ref().is_none_or(|target| target == best.0) => Ok(best),
+            _ if is_forced => self.forced_standby(election),
+            other => other,
+        };
+        match (standby, old) {
+            (Ok(standby), Some(old)) => {
+                let loses_commits = !is_forced && !self.replication.is_synchronous() && standby.1 < old.1;
+                let keeps_failing = self.failures(standby.0) > self.failures(old.0);
+                Ok(if loses_commits || keeps_failing {
+                    old
+                } else {
+                    standby
+                })
+            }
+            (Ok(standby), None) => Ok(standby),
+            (Err(Blocker::LeaseValid), _) => Err(Blocker::LeaseValid),
+            (Err(blocker), _) if self.is_standby_expected(election) => Err(blocker),
+            (Err(blocker), old) => old.or_else(|| self.earlier_candidate()).ok_or(blocker),
+        }
+    }
+
+    /// A standby that has every commit that waited for a standby, once the old primary cannot write any more.
+    fn safe_standby(&self, election: &Election) -> Choice<'a> {
+        let is_target = |name: &Name| election.target.as_ref() == Some(name);
+        if let Some(shutdown_lsn) = election.shutdown_lsn {
+            let is_in_grace = self.is_in_grace(election);
+            let takes_any = election.target.is_none() || !is_in_grace;
+            let complete = self.positions().filter(|(name, position)| {
+                position.lsn > shutdown_lsn && (is_target(name) || (takes_any && self.is_in_quorum(name)))
+            });
+            let best = complete.max_by_key(|(name, position)| {
+                (
+                    Reverse(self.failures(name)),
+                    is_target(name),
+                    position.lsn,
+                    Reverse(*name),
+                )
+            });
+            if let Some((name, position)) = best.filter(|_| self.is_fenced() || self.is_lease_expired()) {
+                return Ok((name, position.lsn));
+            }
+            // The old primary will restart, and can take over again.
+            let is_old_alive = self.seen.reports.contains_key(&self.group.primary);
+            if is_old_alive && (is_in_grace || !self.replication.is_synchronous()) {
+                return Err(Blocker::FinalWalMissing);
+            }
+        }
+
+        let is_detached = |name: &Name| self.position(name).is_some();
+        self.check_quorums(is_detached)?;
+        let is_cut_off = self
+            .check_quorums(|name| is_detached(name) && self.is_quiet(name))
+            .is_ok();
+        if !(self.is_fenced() || (self.is_lease_expired() && is_cut_off)) {
+            return Err(Blocker::LeaseValid);
+        }
+        // A quorum member whose WAL has diverged ends before the primary's first commit, so the longest WAL has them all.
+        let candidates = self.positions().filter(|(name, _)| self.is_in_quorum(name));
+        let best = candidates.max_by_key(|(name, position)| {
+            (
+                position.lsn,
+                Reverse(self.failures(name)),
+                is_target(name),
+                Reverse(*name),
+            )
+        });
+        best.map(|(name, position)| (name, position.lsn))
+            .ok_or(Blocker::NoCandidate)
+    }
+
+    /// The member that a person named, or the local one with the newest WAL.
+    fn forced_standby(&self, election: &Election) -> Choice<'a> {
+        let is_eligible = |name: &Name| match &election.target {
+            Some(target) => target == name,
+            None => self.replication.share_region(name, &self.group.primary),
+        };
+        let eligible = self.positions().filter(|(name, _)| is_eligible(name));
+        let (name, position) = eligible
+            .max_by_key(|(name, position)| (*position, Reverse(*name)))
+            .ok_or(Blocker::NoCandidate)?;
+        let waited_ms = self.now.millis_since(election.began);
+        let may_extend_lease =
+            |name: &Name| self.is_standby(name) && self.is_in_quorum(name) && !self.is_quiet(name);
+        let are_others_quiet = waited_ms >= FORCED_WAIT_MAX_MS || !self.standbys().any(may_extend_lease);
+        let is_stopped =
+            self.is_fenced() || (self.is_lease_expired() && self.is_quiet(name) && are_others_quiet);
+        // Waiting out a lease also lets every standby that is alive report.
+        (waited_ms >= LEASE_EXPIRED_MS && is_stopped)
+            .then_some((name, position.lsn))
+            .ok_or(Blocker::LeaseValid)
+    }
+
+    /// A candidate whose promotion was abandoned is as safe as when it was chosen, because no client has written since.
+    /// The other members may have no position to prove that with, having begun to copy from it.
+    fn earlier_candidate(&self) -> Option<(&'a Name, Lsn)> {
+        let mut attempts = self.attempts();
+        attempts.find_map(|attempt| Some((&attempt.to, self.position(&attempt.to)?.lsn)))
+    }
+
+    /// Whether a standby that could be chosen is about to report its position.
+    fn is_standby_expected(&self, election: &Election) -> bool {
+        let could_be_chosen = |name: &Name| {
+            election.cause == Cause::Forced
+                || election.target.as_ref() == Some(name)
+                || self.is_in_quorum(name)
+        };
+        let is_late = |name: &Name| self.is_standby(name) && self.position(name).is_none();
+        self.is_in_grace(election) && self.standbys().any(|name| is_late(name) && could_be_chosen(name))
+    }
+
+    fn is_in_grace(&self, election: &Election) -> bool {
+        let retried = self.attempts().next().map(|attempt| attempt.ended);
+        self.now
+            .millis_since(election.began.max(retried.unwrap_or_default()))
+            < GRACE_MS
+    }
+
+    /// A member that missed a promotion takes a timeline number that is already in use.
+    fn epoch_to_abandon(&self, election: &Election, candidate: &Name) -> Option<Epoch> {
+        let last = self
+            .replication
+            .history
+            .iter()
+            .rfind(|promotion| promotion.timeline.is_some())?;
+        let is_behind = Some(self.report(candidate)?.timeline) < last.timeline;
+        let is_known = self.replication.abandoned >= Some(last.epoch);
+        (election.cause == Cause::Forced && is_behind && !is_known).then_some(last.epoch)
+    }
+
+    fn promote(&self, candidate: &Name, position: Lsn) -> Transition {
+        // A member with more WAL has diverged, and joins the quorum only after its rewind.
+        let followers = self.positions().filter(|(name, theirs)| {
+            *name != candidate && theirs.lsn <= position && self.replication.share_region(name, candidate)
+        });
+        let standbys: BTreeSet<Name> = followers.map(|(name, _)| name.clone()).collect();
+        let is_async = self.replication.durability_for(candidate) == Durability::Async;
+        Transition::Promote {
+            candidate: candidate.clone(),
+            position,
+            quorum: Quorum {
+                synchronous: !is_async && !standbys.is_empty(),
+                standbys,
+            },
+        }
+    }
+
+    /// The abandoned promotions since the group last had a primary, newest first.
+    fn attempts(&self) -> impl Iterator<Item = &'a Promotion> {
+        let history = self.replication.history.iter().rev();
+        history.take_while(|promotion| promotion.timeline.is_none())
+    }
+
+    /// Counted in pairs: a change of candidate makes members clone again, so each gets a second try.
+    fn failures(&self, name: &Name) -> usize {
+        self.attempts().filter(|attempt| attempt.to == *name).count() / 2
+    }
+
+    /// Whether the old primary has reported, in this election, that it has stopped.
+    fn is_fenced(&self) -> bool {
+        self.report(&self.group.primary)
+            .is_some_and(|report| report.role != Role::Primary)
+    }
+
+    fn is_lease_expired(&self) -> bool {
+        self.seen.lease_age_ms >= LEASE_EXPIRED_MS
+    }
+
+    /// Whether it last reported as a standby, in any epoch.
+    fn is_standby(&self, name: &Name) -> bool {
+        self.seen
+            .reports
+            .get(name)
+            .is_some_and(|report| report.role == Role::Standby)
+    }
+
+    fn is_in_quorum(&self, name: &Name) -> bool {
+        let mut quorums = self.replication.quorums.iter();
+        quorums.any(|quorum| quorum.standbys.contains(name))
+    }
+
+    /// All members but the old primary.
+    fn standbys(&self) -> impl Iterator<Item = &'a Name> {
+        let names = self.group.members.iter().map(|member| &member.name);
+        names.filter(|name| **name != self.group.primary)
+    }
+
+    fn positions(&self) -> impl Iterator<Item = (&'a Name, Position)> {
+        self.standbys()
+            .filter_map(|name| Some((name, self.position(name)?)))
+    }
+
+    fn position(&self, name: &Name) -> Option<Position> {
+        self.report(name)
+            .filter(|report| report.role == Role::Standby)?
+            .position
+    }
+}

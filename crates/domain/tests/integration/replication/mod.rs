@@ -1,0 +1,6 @@
+//! Tests of failover: tables of cases for the planner and the commands, and a seeded simulation.
+
+mod commands;
+mod fixture;
+mod planner;
+mod simulation;

@@ -1,0 +1,321 @@
+//! Tables of the planner's decisions.
+
+use reeve_domain::ids::{Epoch, Revision};
+use reeve_domain::replication::commands::Action;
+use reeve_domain::replication::{
+    Blocker, Cause, Durability, HISTORY_MAX, LEASE_EXPIRED_MS, Lsn, Phase, Role, Transition,
+};
+
+use super::fixture::{Scenario, failover, quorum};
+use crate::fixture::name;
+
+/// A description, what happens, and the planner's decision.
+type Case = (&'static str, fn(&mut Scenario) -> &mut Scenario, &'static str);
+
+fn check(start: fn() -> Scenario, cases: &[Case]) {
+    for (description, change, expected) in cases {
+        assert_eq!(change(&mut start()).decision(), *expected, "{description}");
+    }
+}
+
+fn electing(cause: Cause, target: Option<&str>, shutdown_lsn: Option<u64>) -> Scenario {
+    let mut scenario = Scenario::new();
+    scenario.elect(cause, target, shutdown_lsn);
+    scenario
+}
+
+#[test]
+fn an_election_begins_only_when_the_primary_has_stopped_or_can_be_replaced() {
+    #[rustfmt::skip]
+    check(Scenario::new, &[
+        ("all is well", |s| s.primary("a", "b c"), "healthy"),
+        ("the primary's agent reports a crash", |s| s.stopped("a"), "elect PrimaryStopped"),
+        ("silent, with a valid lease", |s| s.quiet("b", 0).quiet("c", 0), "healthy"),
+        ("silent everywhere", |s| s.expire().quiet("b", 0).quiet("c", 0), "elect PrimaryLost"),
+        ("one standby still receives", |s| s.expire().quiet("b", 0).standby("c", 0), "PrimaryStillStreams"),
+        ("one standby is lost too", |s| s.expire().quiet("b", 0), "missing c"),
+        ("paused", |s| s.expire().quiet("b", 0).quiet("c", 0).pause(1), "Paused"),
+        ("the pause is over", |s| s.expire().quiet("b", 0).quiet("c", 0).pause(1).wait(1), "elect PrimaryLost"),
+        ("a smaller quorum is not confirmed", |s| s.want("b").expire().quiet("b", 0), "missing c"),
+        ("it may run alone", |s| s.want("").expire().quiet("b", 0).quiet("c", 0), "NoSynchronousStandby"),
+        ("the only member restarts itself", |s| s.shrink().stopped("a"), "healthy"),
+        ("the only member came back as a standby", |s| s.shrink().standby("a", 0), "elect PrimaryStopped"),
+    ]);
+}
+
+#[test]
+fn the_quorum_follows_the_local_standbys_that_stream() {
+    #[rustfmt::skip]
+    check(Scenario::new, &[
+        ("a stalled standby leaves", |s| s.primary("a", "b"), "quorum b"),
+        ("a remote standby never joins", |s| s.primary("a", "b c r"), "healthy"),
+        ("strict keeps its last standbys", |s| s.primary("a", ""), "SetReadable({})"),
+        ("available goes on alone", |s| s.durability(Durability::Available).primary("a", ""), "async quorum "),
+        ("async waits for none", |s| s.durability(Durability::Async).primary("a", "b c"), "async quorum b c"),
+        ("the primary confirms", |s| s.want("b").primary("a", "b"), "ConfirmQuorum"),
+        ("it confirms an older one", |s| s.primary("a", "b c").want("b").want("b c"), "healthy"),
+        ("a switchover waits for the primary", |s| s.switch_to("b").primary("a", "b"), "healthy"),
+        ("its target stalls", |s| s.switch_to("b").primary("a", "c"), "CancelSwitchover"),
+        ("its primary has stopped", |s| s.switch_to("b").stopped("a"), "elect Switchover"),
+    ]);
+}
+
+#[test]
+fn an_election_promotes_a_member_that_has_every_acknowledged_commit() {
+    #[rustfmt::skip]
+    check(|| electing(Cause::PrimaryStopped, None, None), &[
+        ("the most WAL", |s| s.stopped("a").standby("b", 5).standby("c", 6), "promote c with b"),
+        ("never the remote standby", |s| s.stopped("a").standby("b", 5).standby("c", 5).standby("r", 9), "promote b with c"),
+        ("one report is not enough", |s| s.stopped("a").standby("b", 5), "missing c"),
+        ("a standby lease may be valid", |s| s.expire().quiet("b", 5).standby("c", 5), "LeaseValid"),
+        ("the registry lease may be valid", |s| s.quiet("b", 5).quiet("c", 5), "LeaseValid"),
+        ("both have expired", |s| s.expire().quiet("b", 5).quiet("c", 5), "promote b with c"),
+        ("no standby is safe", |s| s.standby("a", 7).standby("b", 5), "promote a with b"),
+        ("a standby is about to report", |s| s.standby("a", 7).standby("b", 5).late("c"), "missing c"),
+        ("it never does", |s| s.standby("a", 7).standby("b", 5).late("c").expire(), "promote a with b"),
+        ("paused", |s| s.pause(9).stopped("a").standby("b", 5).standby("c", 5), "Paused"),
+        ("paused, and back", |s| s.pause(9).standby("a", 5).standby("b", 5).standby("c", 5), "promote a with b c"),
+        (
+            "async, and the old primary has more",
+            |s| s.make_async().standby("a", 7).standby("b", 5).standby("c", 5),
+            "promote a with async b c",
+        ),
+    ]);
+}
+
+#[test]
+fn a_switchover_needs_only_a_standby_with_the_final_wal() {
+    #[rustfmt::skip]
+    check(|| electing(Cause::Switchover, Some("c"), Some(5)), &[
+        ("the target has it", |s| s.stopped("a").standby("c", 6), "promote c with async "),
+        ("another has it", |s| s.stopped("a").standby("b", 6).standby("c", 5), "FinalWalMissing"),
+        ("the old primary is back", |s| s.standby("a", 6).standby("b", 6), "promote a with b"),
+        ("neither comes back", |s| s.stopped("a").standby("b", 6).expire(), "promote b with async "),
+        ("no standby has it", |s| s.stopped("a").standby("b", 5).standby("c", 4).expire(), "promote b with c"),
+        (
+            "async, and no standby has it",
+            |s| s.make_async().stopped("a").standby("b", 5).standby("c", 4).expire(),
+            "FinalWalMissing",
+        ),
+    ]);
+}
+
+#[test]
+fn a_forced_failover_waits_for_the_leases_that_it_can_see() {
+    #[rustfmt::skip]
+    check(|| electing(Cause::Forced, Some("r"), None), &[
+        ("too early", |s| s.quiet("r", 1), "LeaseValid"),
+        ("a lost site", |s| s.expire().quiet("r", 1), "promote r with async "),
+        ("the target is missing", |s| s.expire().quiet("b", 5).quiet("c", 5), "NoCandidate"),
+        ("the old primary does not win meanwhile", |s| s.standby("a", 5).standby("r", 1), "LeaseValid"),
+        ("a standby has just extended the lease", |s| s.expire().quiet("r", 1).standby("b", 5), "LeaseValid"),
+        ("that standby is stuck", |s| s.expire().expire().expire().quiet("r", 1).late("b"), "promote r with async "),
+    ]);
+}
+
+#[test]
+fn a_promotion_ends_with_a_confirmed_quorum_or_a_new_election() {
+    let promoting = || {
+        let mut scenario = electing(Cause::PrimaryStopped, None, None);
+        scenario.stopped("a").standby("b", 6).standby("c", 5).commit();
+        scenario
+    };
+    #[rustfmt::skip]
+    check(promoting, &[
+        ("not promoted yet", |s| s, "promoting b"),
+        ("confirmed", |s| s.primary("b", "c"), "Open { timeline: 1 }"),
+        ("not confirmed", |s| s.primary("b", "c").want("c"), "promoting b"),
+        ("another standby streams instead", |s| s.want("c").primary("b", "a").want("c"), "quorum a"),
+        ("strict, without a standby", |s| s.want("").primary("b", ""), "b needs a standby"),
+        ("available", |s| s.durability(Durability::Available).want("").primary("b", ""), "Open { timeline: 1 }"),
+        ("the candidate gives up", |s| s.gives_up("b"), "elect PrimaryStopped"),
+        ("the candidate crashes", |s| s.stopped("b"), "elect PrimaryStopped"),
+        ("the candidate is silent", |s| s.silent("b"), "elect PrimaryStopped"),
+        (
+            "the others had begun to copy from it",
+            |s| s.stopped("b").commit().stopped("a").stopped("c").standby("b", 7),
+            "promote b with async ",
+        ),
+        ("it gets a second try", |s| s.gives_up("b").commit().stopped("a").standby("b", 6).standby("c", 6), "promote b with c"),
+        (
+            "it gets no third",
+            |s| {
+                s.gives_up("b").commit().stopped("a").standby("b", 6).standby("c", 6).commit();
+                s.gives_up("b").commit().stopped("a").standby("b", 6).standby("c", 6)
+            },
+            "promote c with b",
+        ),
+    ]);
+}
+
+#[test]
+fn a_restored_registry_adopts_a_newer_primary_and_overrules_no_newer_epoch() {
+    let restored = || {
+        let mut scenario = Scenario::new();
+        scenario.replication.forget_quorum(Revision(1));
+        scenario
+    };
+    #[rustfmt::skip]
+    check(restored, &[
+        ("a newer primary", |s| s.stopped("a").primary("b", "c").in_epoch("b", 4), "adopt b"),
+        ("a newer standby", |s| s.stopped("a").standby("b", 5).in_epoch("b", 4), "UnknownEpoch"),
+        ("the others have had no time", |s| s.stopped("a").new_leader(), "NoSynchronousStandby"),
+        ("nothing newer", |s| s.stopped("a"), "elect PrimaryStopped"),
+        ("the quorum is not known", |s| s.expire().quiet("b", 0).quiet("c", 0), "NoSynchronousStandby"),
+    ]);
+
+    let mut scenario = restored();
+    scenario.primary("b", "c").in_epoch("b", 4).commit();
+    assert_eq!(
+        (&scenario.group.primary, scenario.group.epoch),
+        (&name("b"), Epoch(5))
+    );
+    assert_eq!(scenario.replication.quorums, [quorum(""), quorum("a c")]);
+    // `a` may have diverged, so the quorum is not confirmed before it streams.
+    scenario.primary("b", "c");
+    let report = scenario.seen.reports.get_mut(&name("b")).unwrap();
+    report.standbys.get_mut(&name("a")).unwrap().stalled_ms = 0;
+    assert!(scenario.decision().starts_with("SetReadable"));
+    assert_eq!(scenario.primary("b", "a c").decision(), "ConfirmQuorum");
+}
+
+#[test]
+fn an_epoch_is_abandoned_when_its_timeline_number_may_be_used_again() {
+    let mut scenario = electing(Cause::PrimaryStopped, None, None);
+    scenario.stopped("a").standby("b", 6).standby("c", 5).commit();
+    scenario
+        .stopped("b")
+        .commit()
+        .stopped("a")
+        .standby("b", 6)
+        .standby("c", 5)
+        .commit();
+    assert_eq!(scenario.replication.abandoned_epochs(), []);
+    scenario
+        .stopped("b")
+        .commit()
+        .stopped("a")
+        .standby("b", 6)
+        .standby("c", 7)
+        .commit();
+    assert_eq!(scenario.replication.abandoned_epochs(), [Epoch(3)]);
+
+    scenario.apply(Transition::Open { timeline: 2 });
+    scenario.silent("a").silent("b").must(failover(Some("r"), true));
+    assert_eq!(
+        scenario.expire().quiet("r", 1).decision(),
+        "AbandonEpoch(Epoch(4))"
+    );
+    assert_eq!(scenario.commit().decision(), "promote r with async ");
+    assert_eq!(scenario.replication.abandoned_epochs(), [Epoch(3), Epoch(4)]);
+
+    scenario.commit().primary("r", "").commit();
+    assert_eq!(
+        (&scenario.group.primary, &scenario.group.region),
+        (&name("r"), &name("far"))
+    );
+}
+
+#[test]
+fn the_history_keeps_the_newest_promotions() {
+    let mut scenario = Scenario::new();
+    for timeline in 0..=HISTORY_MAX as u32 {
+        scenario
+            .elect(Cause::Manual, None, None)
+            .apply(Transition::Promote {
+                candidate: name("b"),
+                position: Lsn(1),
+                quorum: quorum("a c"),
+            });
+        scenario.apply(Transition::Open { timeline });
+    }
+    let history = &scenario.replication.history;
+    assert_eq!((history.len(), history[0].timeline), (HISTORY_MAX, Some(1)));
+    assert_eq!(scenario.replication.phase, Phase::Steady);
+}
+
+#[test]
+fn a_quorum_is_blocked_by_one_member_of_every_set_that_can_acknowledge() {
+    for (standbys, acks, needed) in [("b", 1, 1), ("b c", 1, 2), ("b c d", 2, 2), ("b c d e", 2, 3)] {
+        let quorum = quorum(standbys);
+        let is_blocked =
+            |count| quorum.is_blocked_by(|name| quorum.standbys.iter().take(count).any(|n| n == name));
+        assert_eq!(
+            (quorum.acks(), is_blocked(needed - 1), is_blocked(needed)),
+            (acks, false, true)
+        );
+    }
+}
+
+#[test]
+fn a_blocker_names_the_members_that_it_waits_for() {
+    let cases = [
+        (Blocker::StandbysMissing(quorum("b c").standbys), "only on b, c"),
+        (Blocker::Promoting(name("b")), "b is being promoted"),
+        (Blocker::NeedsStandby(name("b")), "no standby streams from b"),
+    ];
+    for (blocker, expected) in cases {
+        assert!(blocker.to_string().contains(expected), "{blocker}");
+    }
+}
+
+impl Scenario {
+    fn expire(&mut self) -> &mut Scenario {
+        self.seen.lease_age_ms += LEASE_EXPIRED_MS;
+        self.wait(LEASE_EXPIRED_MS)
+    }
+
+    fn wait(&mut self, millis: u64) -> &mut Scenario {
+        self.now = self.now.plus_millis(millis);
+        self
+    }
+
+    fn new_leader(&mut self) -> &mut Scenario {
+        self.seen.leader_age_ms = 0;
+        self
+    }
+
+    fn stopped(&mut self, member: &str) -> &mut Scenario {
+        self.report(member, Role::Stopped);
+        self
+    }
+
+    fn silent(&mut self, member: &str) -> &mut Scenario {
+        self.seen.reports.remove(&name(member));
+        self
+    }
+
+    /// A standby that has not learned of the election.
+    fn late(&mut self, member: &str) -> &mut Scenario {
+        self.report(member, Role::Standby).epoch = Epoch(1);
+        self
+    }
+
+    fn gives_up(&mut self, member: &str) -> &mut Scenario {
+        self.report(member, Role::Standby).promotion_failed = true;
+        self
+    }
+
+    /// A standby that has received nothing for a lease.
+    fn quiet(&mut self, member: &str, lsn: u64) -> &mut Scenario {
+        self.standby(member, lsn);
+        self.seen.reports.get_mut(&name(member)).unwrap().quiet_ms = LEASE_EXPIRED_MS;
+        self
+    }
+
+    fn in_epoch(&mut self, member: &str, epoch: u64) -> &mut Scenario {
+        self.seen.reports.get_mut(&name(member)).unwrap().epoch = Epoch(epoch);
+        self
+    }
+
+    fn pause(&mut self, duration_ms: u64) -> &mut Scenario {
+        self.must(Action::Pause { duration_ms })
+    }
+
+    fn shrink(&mut self) -> &mut Scenario {
+        for member in ["b", "c", "r"] {
+            self.must(Action::RemoveMember(name(member)));
+        }
+        self
+    }
+}

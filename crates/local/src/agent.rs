@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use reeve_bootstrap::IdentityFiles;
-use reeve_client::JoinToken;
+use reeve_client::{Credentials, JoinToken};
 
 use crate::config::AgentConfig;
+use crate::port_plan::AgentPorts;
 use crate::postgres::Postgres;
 use crate::system::os;
 use crate::system::pid_file::PidFile;
@@ -18,6 +19,8 @@ use crate::system::process::Process;
 pub struct Agent {
     name: String,
     region: String,
+    group: String,
+    dir: PathBuf,
     config: PathBuf,
     token_file: PathBuf,
     identity: IdentityFiles,
@@ -27,7 +30,7 @@ pub struct Agent {
 
 impl Agent {
     pub(crate) fn new(
-        region: &str,
+        ports: &AgentPorts,
         config: &AgentConfig,
         program: &Path,
         log: PathBuf,
@@ -48,7 +51,9 @@ impl Agent {
         Ok(Agent {
             identity: IdentityFiles { cert, key, ca },
             name: config.name.clone(),
-            region: region.to_owned(),
+            region: ports.region.clone(),
+            group: ports.group().to_owned(),
+            dir: config.dir.clone(),
             token_file: config.dir.join("token"),
             process: Process::new(&format!("agent-{}", config.name), program, args, log, ledger),
             config: path,
@@ -62,6 +67,16 @@ impl Agent {
 
     pub fn region(&self) -> &str {
         &self.region
+    }
+
+    /// Its group, which is named after its first member.
+    pub fn group(&self) -> &str {
+        &self.group
+    }
+
+    /// The folder with all files of its host.
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     pub fn postgres(&self) -> &Postgres {
@@ -93,6 +108,11 @@ impl Agent {
         self.process.run_once(args.into()).await
     }
 
+    /// The identity with which it calls the registry.
+    pub fn credentials(&self) -> Result<Credentials> {
+        self.identity.load()
+    }
+
     pub(crate) fn has_expired(&self) -> bool {
         self.identity.has_expired()
     }
@@ -108,6 +128,12 @@ impl Agent {
 
     /// SIGKILL: no farewell, no flush. Its PostgreSQL goes on.
     pub fn kill9(&self) -> Result<()> {
+        self.process.kill9()
+    }
+
+    /// SIGKILL, and it is not restarted whatever the fleet's restart policy. Its guard and PostgreSQL go on.
+    pub fn kill9_and_keep_down(&self) -> Result<()> {
+        self.process.retire();
         self.process.kill9()
     }
 

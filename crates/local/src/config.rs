@@ -16,6 +16,8 @@ pub(crate) struct AgentConfig {
     pub(crate) nodes: Vec<String>,
     pub(crate) port: u16,
     pub(crate) advertise_port: u16,
+    /// Where the other members of its group reach it, if not where clients do.
+    pub(crate) replication_port: Option<u16>,
     pub(crate) run_as: Option<String>,
     pub(crate) schemas: Vec<(String, PathBuf)>,
     pub(crate) http: String,
@@ -51,6 +53,13 @@ impl AgentConfig {
         ];
         if let Some(user) = &self.run_as {
             postgres.push(("run_as", user.clone().into()));
+        }
+        if let Some(port) = self.replication_port {
+            let address = table([
+                ("host".to_owned(), "127.0.0.1".into()),
+                ("port".to_owned(), i64::from(port).into()),
+            ]);
+            postgres.push(("networks", table([("replication".to_owned(), address)])));
         }
         let mut top = Table::new();
         top.insert("name".into(), self.name.clone().into());

@@ -43,10 +43,16 @@ pub(crate) struct NodePorts {
 pub(crate) struct AgentPorts {
     pub(crate) name: String,
     pub(crate) region: String,
+    /// `None`: the group that is named after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    group: Option<String>,
     pub(crate) http: u16,
     pub(crate) postgres: u16,
     /// The hop from clients to its PostgreSQL.
     pub(crate) client_hop: u16,
+    /// The hop from the other members of its group to its PostgreSQL. Without one, they use the clients'.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replication_hop: Option<u16>,
     /// The hops from it to the nodes.
     pub(crate) node_hops: BTreeMap<u64, u16>,
 }
@@ -89,6 +95,8 @@ impl PortPlan {
             plan.agents.push(AgentPorts {
                 name: format!("{region}-1"),
                 region: region.clone(),
+                group: None,
+                replication_hop: None,
                 http: next()?,
                 postgres: next()?,
                 client_hop: next()?,
@@ -96,6 +104,70 @@ impl PortPlan {
             });
         }
         Ok(plan)
+    }
+
+    /// Gives each agent a hop for replication.
+    pub(crate) fn with_replication_hops(mut self) -> Result<PortPlan> {
+        for agent in &mut self.agents {
+            agent.replication_hop = ports::free(1)?.pop();
+        }
+        Ok(self)
+    }
+
+    /// Draws a name and free ports for one more member of a group.
+    pub(crate) fn draw_member(&self, group: &str, region: &str) -> Result<AgentPorts> {
+        let peer = self.agents.iter().find(|agent| agent.group() == group);
+        let peer = peer.with_context(|| format!("there is no group {group}"))?;
+        let in_region = self.agents.iter().filter(|agent| agent.region == region);
+        let mut free = ports::free(4 + self.nodes.len())?.into_iter();
+        let mut next = || free.next().context("ports ran out");
+        let mut member = AgentPorts {
+            name: format!("{region}-{}", in_region.count() + 1),
+            region: region.to_owned(),
+            group: Some(group.to_owned()),
+            http: next()?,
+            postgres: next()?,
+            client_hop: next()?,
+            replication_hop: Some(next()?),
+            node_hops: self
+                .nodes
+                .iter()
+                .map(|node| Ok((node.id, next()?)))
+                .collect::<Result<_>>()?,
+        };
+        if peer.client_hop == peer.postgres {
+            member.make_direct(self.api_ports());
+        }
+        Ok(member)
+    }
+
+    /// Adds a member that was drawn, with its hops.
+    pub(crate) async fn add_member(
+        &mut self,
+        member: AgentPorts,
+        dir: &Path,
+        hops: &mut FaultProxies,
+    ) -> Result<()> {
+        open(hops, self.links_of_agent(&member)).await?;
+        self.agents.push(member);
+        self.link_peers(dir, hops);
+        Ok(())
+    }
+
+    /// Adds the missing links between the members of each group.
+    pub(crate) fn link_peers(&self, dir: &Path, hops: &mut FaultProxies) {
+        for to in &self.agents {
+            let peers = self
+                .agents
+                .iter()
+                .filter(|from| from.group() == to.group() && from.name != to.name);
+            for from in peers {
+                let name = format!("pg {}->pg {}", from.name, to.name);
+                if let (Err(_), Ok(shared)) = (hops.get(&name), hops.get(&to.replication_link())) {
+                    hops.add(shared.branch(&name, dir.join(&from.name)));
+                }
+            }
+        }
     }
 
     /// Takes the hops out: everybody is reached where it listens.
@@ -106,8 +178,7 @@ impl PortPlan {
             node.peer_hops.clear();
         }
         for agent in &mut self.agents {
-            agent.client_hop = agent.postgres;
-            agent.node_hops = api_of.clone();
+            agent.make_direct(api_of.clone());
         }
         self
     }
@@ -145,18 +216,26 @@ impl PortPlan {
     /// Opens a hop for every link that has one.
     pub(crate) async fn open_hops(&self) -> Result<FaultProxies> {
         let mut hops = FaultProxies::default();
-        let api_of = self.api_ports();
         let mut links: Vec<ProxyRoute> = self.nodes.iter().flat_map(|node| self.links_from(node)).collect();
-        for agent in &self.agents {
-            let name = &agent.name;
-            links.push((format!("client->pg {name}"), agent.client_hop, agent.postgres));
-            for (id, port) in &agent.node_hops {
-                let Some(api) = api_of.get(id) else { continue };
-                links.push((format!("agent {name}->n{id}"), *port, *api));
-            }
-        }
+        links.extend(self.agents.iter().flat_map(|agent| self.links_of_agent(agent)));
         open(&mut hops, links).await?;
         Ok(hops)
+    }
+
+    /// The ways to its PostgreSQL, and from it to the nodes.
+    fn links_of_agent(&self, agent: &AgentPorts) -> Vec<ProxyRoute> {
+        let (name, api_of) = (&agent.name, self.api_ports());
+        let mut links = vec![(format!("client->pg {name}"), agent.client_hop, agent.postgres)];
+        links.extend(
+            agent
+                .replication_hop
+                .map(|port| (agent.replication_link(), port, agent.postgres)),
+        );
+        for (id, port) in &agent.node_hops {
+            let Some(api) = api_of.get(id) else { continue };
+            links.push((format!("agent {name}->n{id}"), *port, *api));
+        }
+        links
     }
 
     /// Makes a node of the next spare one, with hops to the others and from them.
@@ -193,6 +272,7 @@ impl PortPlan {
         }
         for agent in &self.agents {
             ports.extend([agent.http, agent.postgres, agent.client_hop]);
+            ports.extend(agent.replication_hop);
             ports.extend(agent.node_hops.values());
         }
         ports
@@ -212,6 +292,22 @@ async fn open(hops: &mut FaultProxies, links: Vec<ProxyRoute>) -> Result<()> {
         hops.add(FaultProxy::open(&name, port, target).await?);
     }
     Ok(())
+}
+
+impl AgentPorts {
+    pub(crate) fn group(&self) -> &str {
+        self.group.as_deref().unwrap_or(&self.name)
+    }
+
+    fn replication_link(&self) -> String {
+        format!("peers->pg {}", self.name)
+    }
+
+    fn make_direct(&mut self, node_ports: BTreeMap<u64, u16>) {
+        self.client_hop = self.postgres;
+        self.replication_hop = None;
+        self.node_hops = node_ports;
+    }
 }
 
 impl NodePorts {

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
 use tokio::process::Command;
 
+use crate::system::host;
 use crate::system::os::{self, ProcessIdentity};
 
 /// The agent's own role, which only the socket lets in.
@@ -82,6 +83,23 @@ impl Postgres {
         Ok(())
     }
 
+    /// SIGSTOP to all of its processes. Its agent and guard go on.
+    pub fn freeze(&self) {
+        // The postmaster goes first, so that it forks no more. The guard names the data folder too, but works elsewhere.
+        postmaster(&self.data_dir).inspect(|postmaster| postmaster.signal(Signal::STOP));
+        let processes = host::processes(&self.data_dir);
+        for process in processes
+            .iter()
+            .filter(|process| works_in(process.pid, &self.data_dir))
+        {
+            process.signal(Signal::STOP);
+        }
+    }
+
+    pub fn thaw(&self) {
+        host::thaw(&self.data_dir);
+    }
+
     /// A shutdown that waits for nobody and needs no recovery afterwards.
     pub(crate) fn stop_fast(&self) {
         if let Some(postmaster) = postmaster(&self.data_dir) {
@@ -141,7 +159,10 @@ pub(crate) fn postmaster(data_dir: &Path) -> Option<ProcessIdentity> {
     let text = std::fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
     let pid: i32 = text.lines().next()?.trim().parse().ok()?;
     // The file outlives a killed postmaster, and its number may be another's by now.
-    let own = std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
-    let is_its_own = own == std::fs::canonicalize(data_dir).ok()?;
-    ProcessIdentity::of(pid).filter(|_| is_its_own)
+    ProcessIdentity::of(pid).filter(|_| works_in(pid, data_dir))
+}
+
+fn works_in(pid: i32, dir: &Path) -> bool {
+    let own = std::fs::read_link(format!("/proc/{pid}/cwd"));
+    own.is_ok_and(|own| std::fs::canonicalize(dir).is_ok_and(|dir| own == dir))
 }

@@ -30,6 +30,9 @@ pub struct Args {
     /// Regions; each gets an agent with a PostgreSQL
     #[arg(long, value_delimiter = ',', default_value = "vn,eu", value_name = "NAMES")]
     pub regions: Vec<String>,
+    /// Members of each region's group: a primary and its standbys
+    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=5))]
+    pub members: u8,
     /// Hospitals to onboard at the start
     #[arg(long, default_value_t = 2, value_name = "N")]
     pub tenants: usize,
@@ -90,6 +93,7 @@ async fn start(args: &Args) -> Result<Fleet> {
     let mut builder = schemas::with_examples(Fleet::builder(), args.examples.as_deref())?
         .nodes(args.nodes)
         .regions(args.regions.clone())
+        .members(args.members.into())
         .restart(RestartPolicy::Everybody)
         .on_stage(stage_done);
     if let Some(dir) = &args.persist {
@@ -183,6 +187,10 @@ fn banner(fleet: &Fleet, channel: &str, sample: Option<&str>) {
         "    reeve tenant create my-clinic --domain my-clinic.example --region {region} --channel {channel}"
     );
     say!("    reeve resolve my-clinic.example --explain");
+    if let Some(standby) = fleet.agents().iter().find(|agent| agent.group() != agent.name()) {
+        say!("    reeve group get {}", standby.group());
+        say!("    reeve group switchover {}", standby.group());
+    }
     say!("    reeve op ls");
     say!("    reeve audit tail");
     say!("    reeve url {tenant}");

@@ -11,14 +11,18 @@ mod set;
 pub use set::FaultProxies;
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+
+use crate::system::host;
 
 /// What a hop does with the bytes and connections that come by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +60,17 @@ pub struct FaultProxy {
     address: SocketAddr,
     taken: Arc<AtomicU64>,
     weather: watch::Sender<FaultState>,
-    task: JoinHandle<()>,
+    branches: Arc<Mutex<Vec<Branch>>>,
+    /// `None` for a branch, which shares another link's listener.
+    task: Option<JoinHandle<()>>,
+}
+
+/// The connections to a listener that come from one host's processes.
+#[derive(Clone)]
+struct Branch {
+    host_dir: PathBuf,
+    taken: Arc<AtomicU64>,
+    weather: watch::Receiver<FaultState>,
 }
 
 impl FaultProxy {
@@ -76,14 +90,39 @@ impl FaultProxy {
             mode: ProxyMode::Pass,
             stranded: 0,
         });
-        let task = tokio::spawn(serve(listener, target, watched, taken.clone()));
+        let branches = Arc::<Mutex<Vec<Branch>>>::default();
+        let task = tokio::spawn(serve(listener, target, watched, taken.clone(), branches.clone()));
         Ok(FaultProxy {
             name: name.to_owned(),
             address,
             taken,
             weather,
-            task,
+            branches,
+            task: Some(task),
         })
+    }
+
+    /// Makes a link of its own for the connections from one host. All members of a group dial a peer at the same
+    /// address, so the caller is identified by the process that owns the socket.
+    pub(crate) fn branch(&self, name: &str, host_dir: PathBuf) -> FaultProxy {
+        let taken = Arc::new(AtomicU64::new(0));
+        let (weather, watched) = watch::channel(FaultState {
+            mode: ProxyMode::Pass,
+            stranded: 0,
+        });
+        self.branches.lock().push(Branch {
+            host_dir,
+            taken: taken.clone(),
+            weather: watched,
+        });
+        FaultProxy {
+            name: name.to_owned(),
+            address: self.address,
+            taken,
+            weather,
+            branches: Arc::default(),
+            task: None,
+        }
     }
 
     /// The link, as `n1->n2`.
@@ -118,7 +157,9 @@ impl FaultProxy {
 
 impl Drop for FaultProxy {
     fn drop(&mut self) {
-        self.task.abort();
+        if let Some(task) = &self.task {
+            task.abort();
+        }
     }
 }
 
@@ -127,6 +168,7 @@ async fn serve(
     target: u16,
     weather: watch::Receiver<FaultState>,
     taken: Arc<AtomicU64>,
+    branches: Arc<Mutex<Vec<Branch>>>,
 ) {
     loop {
         // Without a free descriptor there is nothing to do but try again with the next caller.
@@ -135,8 +177,30 @@ async fn serve(
             continue;
         };
         taken.fetch_add(1, Ordering::SeqCst);
-        tokio::spawn(connection(caller, target, weather.clone()));
+        let (weather, branches) = (weather.clone(), branches.lock().clone());
+        if branches.is_empty() {
+            tokio::spawn(connection(caller, target, weather));
+            continue;
+        }
+        tokio::spawn(async move {
+            let branch = find_branch(&caller, branches).await;
+            let branch = branch.inspect(|branch| {
+                branch.taken.fetch_add(1, Ordering::SeqCst);
+            });
+            connection(caller, target, branch.map_or(weather, |branch| branch.weather)).await;
+        });
     }
+}
+
+async fn find_branch(caller: &TcpStream, branches: Vec<Branch>) -> Option<Branch> {
+    let (from, to) = (caller.peer_addr().ok()?.port(), caller.local_addr().ok()?.port());
+    let find = move || {
+        let socket = host::socket_name(from, to)?;
+        branches
+            .into_iter()
+            .find(|branch| host::has_socket(&branch.host_dir, &socket))
+    };
+    tokio::task::spawn_blocking(find).await.ok()?
 }
 
 async fn connection(caller: TcpStream, target: u16, mut weather: watch::Receiver<FaultState>) {

@@ -117,6 +117,8 @@ async fn read(
             return Err(ConnectionLost);
         }
         let count = tokio::select! {
+            // A link that was frozen before one end died must not pass on its death.
+            biased;
             changed = weather.changed() => {
                 changed.map_err(|_| ConnectionLost)?;
                 continue;

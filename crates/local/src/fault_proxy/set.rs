@@ -1,4 +1,5 @@
-//! All proxies of a fleet, by name: `n1->n2`, `client->n2`, `agent vn-1->n3`, `client->pg vn-1`.
+//! All proxies of a fleet, by name: `n1->n2`, `client->n2`, `agent vn-1->n3`, `client->pg vn-1`,
+//! `pg vn-2->pg vn-1`.
 
 use std::collections::BTreeMap;
 

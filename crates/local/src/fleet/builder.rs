@@ -1,19 +1,23 @@
 //! Configures a fleet before it is started.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use reeve_bootstrap::{IdentityFiles, renew_admin};
 use reeve_client::grpc::Api;
 use toml::Table;
 
+use super::agent_template::AgentTemplate;
 use super::node_template::NodeTemplate;
 use super::{Fleet, supervise};
 use crate::port_plan::PortPlan;
 use crate::system::os;
 use crate::system::pid_file::PidFile;
 use crate::{Binaries, schemas};
+
+/// The most members that the registry allows in a group.
+const MEMBERS_MAX: usize = 5;
 
 /// Hears of each stage that was reached, and how long it took.
 pub(super) type StageCallback = Box<dyn Fn(&str, Duration) + Send + Sync>;
@@ -32,13 +36,14 @@ pub struct Builder {
     pub(super) cluster: String,
     pub(super) nodes: u64,
     spares: u64,
+    members: usize,
     pub(super) regions: Vec<String>,
-    pub(super) schemas: Vec<(String, PathBuf)>,
+    schemas: Vec<(String, PathBuf)>,
     builtin_examples: bool,
     node_settings: Table,
     node_env: Vec<(Option<u64>, String, String)>,
-    pub(super) agent_settings: Table,
-    pub(super) agent_env: Vec<(String, String)>,
+    agent_settings: Table,
+    agent_env: Vec<(String, String)>,
     pub(super) on_stage: StageCallback,
     dir: Option<PathBuf>,
     binaries: Option<Binaries>,
@@ -52,6 +57,7 @@ impl Builder {
             cluster: "dev".to_owned(),
             nodes: 3,
             spares: 0,
+            members: 1,
             regions: vec!["vn".to_owned()],
             schemas: Vec::new(),
             builtin_examples: false,
@@ -87,6 +93,13 @@ impl Builder {
     /// Regions; each gets an agent with a PostgreSQL, named `<region>-1`. None: a registry alone.
     pub fn regions<S: Into<String>>(mut self, regions: impl IntoIterator<Item = S>) -> Builder {
         self.regions = regions.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Members of each region's group: `<region>-1`, which names the group, and standbys from `<region>-2` on. A fleet
+    /// that was there before gains the missing members, and loses none.
+    pub fn members(mut self, members: usize) -> Builder {
+        self.members = members;
         self
     }
 
@@ -163,6 +176,11 @@ impl Builder {
 
     /// Starts it, or starts it again, and returns when every node votes and every agent serves.
     pub async fn start(mut self) -> Result<Fleet> {
+        ensure!(
+            (1..=MEMBERS_MAX).contains(&self.members),
+            "{} members: a group has between 1 and {MEMBERS_MAX}",
+            self.members
+        );
         let binaries = self.binaries.take().map_or_else(Binaries::find, Ok)?;
         for (channel, dir) in &mut self.schemas {
             *dir = std::path::absolute(&dir)?;
@@ -177,11 +195,15 @@ impl Builder {
         let is_new = kept.is_none();
         let drawn = || PortPlan::draw(&self.cluster, self.nodes, self.spares, &self.regions);
         let mut plan = kept.map_or_else(drawn, Ok)?;
+        if self.members > 1 && is_new {
+            plan = plan.with_replication_hops()?;
+        }
         if self.direct {
             plan = plan.direct();
         }
         plan.wait_ports().await?;
-        let hops = plan.open_hops().await?;
+        let mut hops = plan.open_hops().await?;
+        plan.link_peers(&dir, &mut hops);
         let recipe = NodeTemplate {
             program: binaries.registry.clone(),
             settings: crate::config::for_development(&self.node_settings),
@@ -197,9 +219,19 @@ impl Builder {
         let admin = IdentityFiles::admin(&dir).load()?;
         let addresses: Vec<String> = plan.nodes.iter().map(|node| node.address()).collect();
         let api = Api::connect(&addresses, &admin)?;
+        let agent_template = AgentTemplate {
+            program: binaries.agent,
+            schemas: std::mem::take(&mut self.schemas),
+            settings: std::mem::take(&mut self.agent_settings),
+            env: std::mem::take(&mut self.agent_env),
+        };
+        let agents = plan
+            .agents
+            .iter()
+            .map(|agent| agent_template.make(agent, &dir, &ledger));
         let mut fleet = Fleet {
             nodes: recipe.make_all(&plan, &dir, &admin, &ledger)?,
-            agents: self.make_agents(&plan, &dir, &binaries, &ledger)?,
+            agents: agents.collect::<Result<_>>()?,
             hops,
             admin,
             api,
@@ -208,11 +240,18 @@ impl Builder {
             dir,
             plan,
             recipe,
+            agent_template,
+            restart: self.restart,
         };
         // Dropped on failure, with everything that runs by then.
         match is_new {
             true => fleet.begin(&self).await?,
             false => fleet.come_back(&self).await?,
+        }
+        if self.members > 1 || fleet.has_standbys() {
+            let begun = Instant::now();
+            fleet.grow_groups(self.members).await?;
+            (self.on_stage)("standbys stream", begun.elapsed());
         }
         fleet.supervisor = supervise::start(self.restart, &fleet.nodes, &fleet.agents);
         Ok(fleet)

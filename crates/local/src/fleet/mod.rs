@@ -1,6 +1,9 @@
 //! A running fleet and the handles to its parts.
 
+mod agent_template;
 mod builder;
+mod groups;
+mod host_faults;
 mod membership;
 mod node_template;
 mod start;
@@ -46,6 +49,8 @@ pub struct Fleet {
     supervisor: Option<JoinHandle<()>>,
     ledger: Arc<PidFile>,
     recipe: node_template::NodeTemplate,
+    agent_template: agent_template::AgentTemplate,
+    restart: RestartPolicy,
 }
 
 impl Fleet {
@@ -161,14 +166,30 @@ impl Fleet {
 
     /// A join token; scopes are ids or slugs of tenants.
     pub async fn token(&self, role: Role, name: &str, region: &str, scope: &[&str]) -> Result<JoinToken> {
-        let order = CreateJoinTokenRequest {
-            request_id: uuid::Uuid::new_v4().to_string(),
+        self.create_token(CreateJoinTokenRequest {
             role: role.into(),
             name: name.to_owned(),
             region: region.to_owned(),
             tenants: scope.iter().map(|tenant| (*tenant).to_owned()).collect(),
             ..Default::default()
-        };
+        })
+        .await
+    }
+
+    async fn agent_token(&self, agent: &Agent) -> Result<JoinToken> {
+        self.create_token(CreateJoinTokenRequest {
+            role: Role::Agent.into(),
+            name: agent.name().to_owned(),
+            region: agent.region().to_owned(),
+            group: agent.group().to_owned(),
+            ..Default::default()
+        })
+        .await
+    }
+
+    async fn create_token(&self, mut order: CreateJoinTokenRequest) -> Result<JoinToken> {
+        order.request_id = uuid::Uuid::new_v4().to_string();
+        let name = order.name.clone();
         let mut order = Request::new(order);
         order.set_timeout(WRITE_PATIENCE);
         let answer = self.api.access().create_join_token(order).await;
@@ -201,15 +222,16 @@ impl Fleet {
         for ended in join_all(self.agents.iter().map(|agent| agent.stop())).await {
             ended?;
         }
-        for ended in join_all(self.nodes.iter().map(|node| node.stop())).await {
-            ended?;
-        }
+        // At once: without its agent, a primary with standbys has less than a lease to shut down cleanly.
         let instances: Vec<Postgres> = self.agents.iter().map(|agent| agent.postgres().clone()).collect();
         let stopping = instances
             .into_iter()
             .map(|pg| tokio::task::spawn_blocking(move || pg.stop_fast()));
         for stopped in join_all(stopping).await {
             stopped.context("stopping PostgreSQL")?;
+        }
+        for ended in join_all(self.nodes.iter().map(|node| node.stop())).await {
+            ended?;
         }
         Ok(())
     }

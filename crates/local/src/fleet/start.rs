@@ -1,7 +1,6 @@
 //! Starts the first node, then all other nodes and agents concurrently, each with its own join token.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -12,14 +11,10 @@ use reeve_client::v1::{GetClusterRequest, ListGroupsRequest, ReadLevel, Role, me
 
 use super::node_template::{NodeTemplate, dial, doors, peers};
 use super::{Builder, Fleet};
-use crate::Binaries;
 use crate::agent::Agent;
-use crate::config::AgentConfig;
 use crate::node::Node;
 use crate::poll::until;
-use crate::port_plan::{AgentPorts, PortPlan, local};
-use crate::system::os;
-use crate::system::pid_file::PidFile;
+use crate::port_plan::PortPlan;
 
 pub(super) const ADMIN: &str = "admin";
 /// Far beyond what any stage needs on a loaded machine; a program that dies is noticed at once.
@@ -48,39 +43,6 @@ impl Builder {
         }
         Ok(())
     }
-
-    pub(super) fn make_agents(
-        &self,
-        plan: &PortPlan,
-        dir: &Path,
-        binaries: &Binaries,
-        ledger: &Arc<PidFile>,
-    ) -> Result<Vec<Arc<Agent>>> {
-        let make = |agent: &AgentPorts| {
-            let config = self.agent_config(agent, dir);
-            let log = dir.join(format!("agent-{}.log", agent.name));
-            let made = Agent::new(&agent.region, &config, &binaries.agent, log, ledger.clone())?;
-            for (key, value) in &self.agent_env {
-                made.process().set_env(key, value);
-            }
-            Ok(Arc::new(made))
-        };
-        plan.agents.iter().map(make).collect()
-    }
-
-    fn agent_config(&self, agent: &AgentPorts, dir: &Path) -> AgentConfig {
-        AgentConfig {
-            name: agent.name.clone(),
-            dir: dir.join(&agent.name),
-            nodes: agent.node_hops.values().map(|port| local(*port)).collect(),
-            port: agent.postgres,
-            advertise_port: agent.client_hop,
-            run_as: os::is_root().then(|| os::POSTGRES_USER.to_owned()),
-            schemas: self.schemas.clone(),
-            http: local(agent.http),
-            settings: self.agent_settings.clone(),
-        }
-    }
 }
 
 impl Fleet {
@@ -98,11 +60,15 @@ impl Fleet {
     }
 
     /// Brings a fleet up that was there before.
-    pub(super) async fn come_back(&self, builder: &Builder) -> Result<()> {
+    pub(super) async fn come_back(&mut self, builder: &Builder) -> Result<()> {
         let begun = Instant::now();
         for node in &self.nodes {
             node.renew_if_expired().await?;
             node.start()?;
+        }
+        if self.has_standbys() {
+            self.wait_nodes().await?;
+            self.drop_removed_members().await?;
         }
         for agent in &self.agents {
             if agent.has_expired() {
@@ -113,6 +79,10 @@ impl Fleet {
             }
         }
         self.rise(builder, begun).await
+    }
+
+    pub(super) fn has_standbys(&self) -> bool {
+        self.agents.iter().any(|agent| agent.group() != agent.name())
     }
 
     /// One after the other, so that their numbers are those of the plan.
@@ -126,8 +96,7 @@ impl Fleet {
     }
 
     async fn admit_agent(&self, agent: &Agent) -> Result<()> {
-        let token = self.token(Role::Agent, agent.name(), agent.region(), &[]).await?;
-        agent.join(&token).await?;
+        agent.join(&self.agent_token(agent).await?).await?;
         agent.start()
     }
 

@@ -14,6 +14,7 @@ use reeve_storage::files::{AtomicWrite, Durability};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
+use super::host;
 use super::os::ProcessIdentity;
 use crate::postgres;
 
@@ -27,7 +28,7 @@ struct PidRecord {
     dir: PathBuf,
     is_temporary: bool,
     processes: BTreeMap<String, ProcessIdentity>,
-    /// Data folders of PostgreSQL instances, which outlive their agents.
+    /// Data folders of PostgreSQL instances, which outlive their agents. Each is directly in its host's folder.
     postgres: Vec<PathBuf>,
 }
 
@@ -107,11 +108,19 @@ impl PidRecord {
             // An immediate shutdown: its children leave with it, and its shared memory too.
             postmaster.signal(Signal::QUIT);
         }
+        let hosts = || self.postgres.iter().filter_map(|dir| dir.parent());
+        for dir in hosts() {
+            host::thaw(dir);
+        }
         for process in self.processes.values().chain(&postmasters) {
             if !process.wait_gone(PATIENCE) {
                 process.signal(Signal::KILL);
                 process.wait_gone(PATIENCE);
             }
+        }
+        for dir in hosts() {
+            // What is left: guards, clones and orphaned backends.
+            host::kill(dir);
         }
         self.processes.clear();
         if self.is_temporary {

@@ -148,6 +148,12 @@ impl Process {
         Ok(is_missed)
     }
 
+    /// Starts it unless it runs.
+    pub(crate) fn ensure_started(&self) -> Result<()> {
+        self.state.lock().is_wanted = true;
+        self.revive().map(drop)
+    }
+
     /// Nobody wants it any more; what runs goes on until it is ended.
     pub(crate) fn retire(&self) {
         self.state.lock().is_wanted = false;

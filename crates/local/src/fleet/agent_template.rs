@@ -1,0 +1,44 @@
+//! The program, settings and environment from which each agent is created.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Result;
+use toml::Table;
+
+use crate::agent::Agent;
+use crate::config::AgentConfig;
+use crate::port_plan::{AgentPorts, local};
+use crate::system::os;
+use crate::system::pid_file::PidFile;
+
+/// What all agents of a fleet are made of, kept for those that are added later.
+pub(super) struct AgentTemplate {
+    pub(super) program: PathBuf,
+    pub(super) schemas: Vec<(String, PathBuf)>,
+    pub(super) settings: Table,
+    pub(super) env: Vec<(String, String)>,
+}
+
+impl AgentTemplate {
+    pub(super) fn make(&self, ports: &AgentPorts, dir: &Path, ledger: &Arc<PidFile>) -> Result<Arc<Agent>> {
+        let config = AgentConfig {
+            name: ports.name.clone(),
+            dir: dir.join(&ports.name),
+            nodes: ports.node_hops.values().map(|port| local(*port)).collect(),
+            port: ports.postgres,
+            advertise_port: ports.client_hop,
+            replication_port: ports.replication_hop,
+            run_as: os::is_root().then(|| os::POSTGRES_USER.to_owned()),
+            schemas: self.schemas.clone(),
+            http: local(ports.http),
+            settings: self.settings.clone(),
+        };
+        let log = dir.join(format!("agent-{}.log", ports.name));
+        let agent = Agent::new(ports, &config, &self.program, log, ledger.clone())?;
+        for (key, value) in &self.env {
+            agent.set_env(key, value);
+        }
+        Ok(Arc::new(agent))
+    }
+}

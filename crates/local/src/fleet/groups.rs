@@ -1,0 +1,150 @@
+//! Adds standbys to a running fleet's groups, and reads their replication state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1::{
+    Durability, GetReplicationRequest, ListGroupsRequest, MemberRole, ReplicationPhase, ReplicationStatus,
+};
+
+use super::{Fleet, supervise};
+use crate::agent::Agent;
+use crate::poll::until;
+
+/// Enough for a clone on a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(180);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Fleet {
+    /// Enrolls and starts one more agent for a group, named `<region>-<next free number>`. It has yet to clone the
+    /// primary: see [`Fleet::wait_replicated`].
+    pub async fn add_member(&mut self, group: &str, region: &str) -> Result<Arc<Agent>> {
+        let ports = self.plan.draw_member(group, region)?;
+        let agent = self.agent_template.make(&ports, &self.dir, &self.ledger)?;
+        // The primary's agent may not have reported yet that it supports standbys.
+        let token = until(
+            &format!("a join token for {}", agent.name()),
+            JOIN_TIMEOUT,
+            async || Ok(Some(self.agent_token(&agent).await?)),
+        )
+        .await?;
+        self.plan.add_member(ports, &self.dir, &mut self.hops).await?;
+        until(
+            &format!("{} to join {group}", agent.name()),
+            JOIN_TIMEOUT,
+            async || agent.join(&token).await.map(Some),
+        )
+        .await?;
+        self.plan.save(&self.dir)?;
+        agent.start()?;
+        self.agents.push(agent.clone());
+        if let Some(supervisor) = self.supervisor.take() {
+            supervisor.abort();
+            self.supervisor = supervise::start(self.restart, &self.nodes, &self.agents);
+        }
+        Ok(agent)
+    }
+
+    /// A group's agents, in the order in which they were added.
+    pub fn members(&self, group: &str) -> Vec<Arc<Agent>> {
+        let members = self.agents.iter().filter(|agent| agent.group() == group);
+        members.cloned().collect()
+    }
+
+    /// Roles, lag and history, as the registry's leader knows them.
+    pub async fn replication(&self, group: &str) -> Result<ReplicationStatus> {
+        let request = GetReplicationRequest {
+            group: group.to_owned(),
+        };
+        let response = self.api.groups().get_replication(request).await?;
+        response
+            .into_inner()
+            .status
+            .context("a response without a status")
+    }
+
+    /// Waits until a group has a running primary that may admit clients, and returns it.
+    pub async fn primary(&self, group: &str) -> Result<&Agent> {
+        until(&format!("a primary of {group}"), TIMEOUT, async || {
+            let status = self.replication(group).await?;
+            self.agent(primary_of(&status)?).map(Some)
+        })
+        .await
+    }
+
+    /// Waits until every standby of a group streams, and the primary has confirmed a quorum of all those in its
+    /// region. Returns the primary.
+    pub async fn wait_replicated(&self, group: &str) -> Result<&Agent> {
+        until(&format!("all standbys of {group}"), TIMEOUT, async || {
+            let status = self.replication(group).await?;
+            let primary = self.agent(primary_of(&status)?)?;
+            for member in status
+                .members
+                .iter()
+                .filter(|member| member.name != primary.name())
+            {
+                let is_local = member.region == primary.region();
+                let is_ready = member.role() == MemberRole::Standby && member.streaming;
+                ensure!(is_ready && member.in_quorum == is_local, "not ready: {member:?}");
+                ensure!(
+                    !is_local || status.can_fail_over || status.paused_until.is_some(),
+                    "the quorum is not confirmed: {status:?}"
+                );
+            }
+            let quorum = status.quorum.clone().unwrap_or_default();
+            let is_async = quorum.standbys.is_empty() || status.durability() == Durability::Async;
+            Ok((quorum.synchronous != is_async).then_some(primary))
+        })
+        .await
+    }
+
+    /// Adds members to each group until it has at least so many, and waits for them.
+    pub(super) async fn grow_groups(&mut self, members: usize) -> Result<()> {
+        let groups = self
+            .api
+            .groups()
+            .list_groups(ListGroupsRequest::default())
+            .await?;
+        let mut groups = groups.into_inner().groups;
+        groups.retain(|group| !self.members(&group.name).is_empty());
+        for group in &groups {
+            for _ in group.members.len()..members {
+                self.add_member(&group.name, &group.region).await?;
+            }
+        }
+        for group in &groups {
+            if self.members(&group.name).len() > 1 {
+                self.wait_replicated(&group.name).await?;
+            }
+        }
+        self.wait_whole().await
+    }
+
+    /// Leaves out the agents that were removed from their groups. Their ports and names stay reserved.
+    pub(super) async fn drop_removed_members(&mut self) -> Result<()> {
+        let groups = self
+            .api
+            .groups()
+            .list_groups(ListGroupsRequest::default())
+            .await?;
+        let groups = groups.into_inner().groups;
+        self.agents.retain(|agent| {
+            let group = groups.iter().find(|group| group.name == agent.group());
+            group.is_none_or(|group| group.members.iter().any(|member| member.name == agent.name()))
+        });
+        Ok(())
+    }
+}
+
+fn primary_of(status: &ReplicationStatus) -> Result<&str> {
+    let mut primaries = status
+        .members
+        .iter()
+        .filter(|member| member.role() == MemberRole::Primary);
+    let is_steady = status.phase() == ReplicationPhase::Steady && status.blocker.is_empty();
+    match (primaries.next(), primaries.next()) {
+        (Some(primary), None) if is_steady => Ok(&primary.name),
+        _ => anyhow::bail!("{status:?}"),
+    }
+}

@@ -1,0 +1,95 @@
+//! Finds the processes of one simulated database host: the agent, its guard, PostgreSQL and PostgreSQL's tools.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::os::ProcessIdentity;
+
+/// Other programs, such as a user's shell or psql, may use the host's folder without being part of the host.
+const PROGRAMS: [&str; 5] = ["reeve-agent", "postgres", "initdb", "pg_basebackup", "pg_rewind"];
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The processes of these programs that work in `dir`, or have a path in it as an argument.
+pub(crate) fn processes(dir: &Path) -> Vec<ProcessIdentity> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.filter(|pid| belongs_to(*pid, dir) == Some(true))
+        .filter_map(ProcessIdentity::of)
+        .collect()
+}
+
+/// Stops them all with SIGSTOP, also those that are forked meanwhile.
+pub(crate) fn freeze(dir: &Path) -> Vec<ProcessIdentity> {
+    let mut frozen = Vec::new();
+    loop {
+        let mut found = processes(dir);
+        found.retain(|process| !frozen.contains(process));
+        if found.is_empty() {
+            return frozen;
+        }
+        found.iter().for_each(|process| process.signal(Signal::STOP));
+        frozen.append(&mut found);
+    }
+}
+
+pub(crate) fn thaw(dir: &Path) {
+    processes(dir)
+        .iter()
+        .for_each(|process| process.signal(Signal::CONT));
+}
+
+/// Kills them all, so that none can react to the death of another. False if one survived.
+pub(crate) fn kill(dir: &Path) -> bool {
+    let frozen = freeze(dir);
+    frozen.iter().for_each(|process| process.signal(Signal::KILL));
+    frozen.iter().all(|process| process.wait_gone(KILL_TIMEOUT))
+}
+
+/// The name that `/proc/PID/fd` gives the IPv4 socket that connects one local port to another.
+pub(crate) fn socket_name(from: u16, to: u16) -> Option<String> {
+    let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
+    let table = fs::read_to_string("/proc/net/tcp").ok()?;
+    table.lines().find_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let inode = fields.get(9).filter(|inode| **inode != "0")?;
+        (fields.get(1)?.ends_with(&from) && fields.get(2)?.ends_with(&to))
+            .then(|| format!("socket:[{inode}]"))
+    })
+}
+
+/// Whether a process of the host has this socket open.
+pub(crate) fn has_socket(dir: &Path, socket: &str) -> bool {
+    processes(dir).iter().any(|process| {
+        let files = fs::read_dir(format!("/proc/{}/fd", process.pid));
+        let mut files = files.into_iter().flatten().flatten();
+        files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == Path::new(socket)))
+    })
+}
+
+/// `None` if the process has ended, or is another user's.
+fn belongs_to(pid: i32, dir: &Path) -> Option<bool> {
+    let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
+    let program = program.file_name()?.to_str()?;
+    if !PROGRAMS.contains(&program.trim_end_matches(" (deleted)")) {
+        return Some(false);
+    }
+    if fs::read_link(format!("/proc/{pid}/cwd")).ok()?.starts_with(dir) {
+        return Some(true);
+    }
+    let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let mut arguments = command.split(|byte| *byte == 0);
+    Some(arguments.any(|argument| Path::new(OsStr::from_bytes(option_value(argument))).starts_with(dir)))
+}
+
+/// `VALUE` of `--name=VALUE`; any other argument as it is.
+fn option_value(argument: &[u8]) -> &[u8] {
+    match argument.iter().position(|byte| *byte == b'=') {
+        Some(at) if argument.starts_with(b"--") => &argument[at + 1..],
+        _ => argument,
+    }
+}

@@ -13,6 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::{ObservedFinding, Rule};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
@@ -30,6 +31,9 @@ use crate::repair::orphans::OrphanReaper;
 const AFTER_MENDING: Duration = Duration::from_millis(100);
 /// A tenant that a step is at work on for longer is mended in another round.
 const MENDING_MAX: Duration = Duration::from_secs(5);
+
+/// Time for the orders of interrupted steps to arrive, whose half-done work would otherwise be reported as findings.
+const AFTER_PROMOTION: Duration = Duration::from_secs(2);
 
 /// What the registry said, and what steps are doing.
 pub struct HostedTenants {
@@ -63,8 +67,24 @@ impl TenantSource for HostedTenants {
     }
 }
 
-/// Goes round for ever.
+/// Runs rounds whenever the instance is the primary.
 pub async fn run(auditor: IsolationChecker, performer: Arc<StepExecutor>, tenants: Arc<dyn TenantSource>) {
+    let host = performer.host.clone();
+    let mut delay = Duration::ZERO;
+    loop {
+        let term = async {
+            tokio::time::sleep(delay).await;
+            run_rounds(auditor.clone(), performer.clone(), tenants.clone()).await;
+        };
+        host.while_primary(term).await;
+        auditor.reset();
+        performer.forget_orders();
+        host.wait_until_primary().await;
+        delay = AFTER_PROMOTION;
+    }
+}
+
+async fn run_rounds(auditor: IsolationChecker, performer: Arc<StepExecutor>, tenants: Arc<dyn TenantSource>) {
     let plan = auditor.plan();
     let mut ticks = tokio::time::interval(plan.every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -84,14 +104,17 @@ pub async fn run(auditor: IsolationChecker, performer: Arc<StepExecutor>, tenant
         reaper,
         stays: FailedRepairs::default(),
     }));
+    // Dropping it with this future stops a repair that is under way.
+    let mut work = JoinSet::new();
     loop {
         ticks.tick().await;
+        while work.try_join_next().is_some() {}
         // A look beside hands at work sees half of what they do: it is told, and nothing is done about it.
         let free = hands.clone().try_lock_owned().ok();
         let heard = eyes.auditor.heard();
         let found = eyes.look().await;
         if let Some(mut hands) = free {
-            tokio::spawn(async move { hands.follow(&found, heard.as_ref()).await });
+            work.spawn(async move { hands.follow(&found, heard.as_ref()).await });
         }
     }
 }

@@ -4,6 +4,7 @@
 //! that: an order is sent again by the next node, and answered from the journal.
 
 use std::collections::{BTreeMap, HashSet};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use reeve_proto::v1::{
     FolderChannel, HeldEpoch, MemberFacts, NotReady, SchemaSupport, SessionRequest, SessionResponse, StepKey,
     StepOrder, StepReport, TenantHealth, UnusableChannel,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::{debug, info, warn};
@@ -32,6 +33,7 @@ use crate::identity::hostnames::CertificateHostnames;
 use crate::postgres::Liveness;
 use crate::postgres::config::tuning::task::Tuner;
 use crate::records::RecordWriter;
+use crate::replication::Status;
 
 const BEAT: Duration = Duration::from_secs(1);
 /// Without an acknowledged heartbeat for so long, the node is left.
@@ -41,6 +43,8 @@ const STALENESS_MAX: Duration = Duration::from_secs(6);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const QUEUE: usize = 256;
+/// An order can reach a new primary before the answer that makes it one.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The link and what hangs on it.
 #[derive(Clone)]
@@ -53,6 +57,7 @@ pub struct Link {
     checker: HealthChecker,
     boot_id: String,
     tuner: Tuner,
+    replication: watch::Receiver<Status>,
     /// Reports that no node has acknowledged.
     unsaid: Arc<Mutex<BTreeMap<StepId, StepReport>>>,
     /// Orders that are being carried out.
@@ -80,6 +85,7 @@ impl Link {
         auditor: IsolationChecker,
         checker: HealthChecker,
         tuner: Tuner,
+        replication: watch::Receiver<Status>,
     ) -> Link {
         Link {
             api,
@@ -89,6 +95,7 @@ impl Link {
             auditor,
             checker,
             tuner,
+            replication,
             boot_id: uuid::Uuid::new_v4().to_string(),
             unsaid: Arc::default(),
             at_work: Arc::default(),
@@ -304,7 +311,7 @@ impl Link {
         }
         let link = self.clone();
         tokio::spawn(async move {
-            match link.performer.perform(&order).await {
+            match link.perform_as_primary(&order).await {
                 Ok(report) => {
                     link.unsaid.lock().insert(key.clone(), report);
                 }
@@ -313,6 +320,18 @@ impl Link {
             link.at_work.lock().remove(&at_work);
             link.finished.notify_one();
         });
+    }
+
+    async fn perform_as_primary(&self, order: &StepOrder) -> io::Result<StepReport> {
+        let promoted = tokio::time::timeout(PROMOTION_TIMEOUT, self.performer.host.wait_until_primary());
+        promoted
+            .await
+            .map_err(|_| io::Error::other("this member is not the primary"))?;
+        // Another primary may have carried the operation further since.
+        if order.epoch < self.replication.borrow().epoch {
+            return Err(io::Error::other("the order is from before the last election"));
+        }
+        self.performer.perform(order).await
     }
 
     async fn facts(&self) -> (MemberFacts, u32) {
@@ -341,6 +360,7 @@ impl Link {
             schemas: Some(SchemaSupport { folders }),
             config: Some(convert::config_status(&self.tuner.status())),
             icu_locales: true,
+            replication: true,
         };
         (facts, health.connections)
     }
@@ -361,7 +381,7 @@ impl Link {
         Beat {
             sequence,
             facts: Some(facts),
-            lag_bytes: 0,
+            lag_bytes: self.replication.borrow().lag_bytes,
             connections,
             open_steps: self.load().0 as u32,
             last_audit: self

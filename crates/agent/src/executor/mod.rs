@@ -238,7 +238,11 @@ impl StepExecutor {
         if !self.latest.note(key, order.epoch, turned_back) {
             return Err(io::Error::other("a later order of this operation has come"));
         }
-        let result = self.carry_out(order, key).await;
+        let result = self.host.while_primary(self.carry_out(order, key)).await;
+        let result = result.unwrap_or_else(|| {
+            let why = "this member is not the primary; the step is repeated on the one that is";
+            Err(StepFailure::retry("NOT_PRIMARY", why))
+        });
         let mut done = report(order, result);
         // The registry keeps no error but the last try's.
         if done.error.is_empty()
@@ -332,6 +336,12 @@ impl StepExecutor {
     /// Tenants that this life has had orders for, and whether each was proved to be gone since.
     pub fn ordered(&self) -> BTreeMap<TenantId, bool> {
         self.ordered.lock().clone()
+    }
+
+    /// Forgets what steps have done, once another member may have changed it.
+    pub fn forget_orders(&self) {
+        self.ordered.lock().clear();
+        self.proved.lock().clear();
     }
 
     /// Tenants whose walls a step has proved since this was asked last.
@@ -462,7 +472,11 @@ impl StepExecutor {
             true => steps::undo(&order.name, &context).await,
             false => steps::forward(&order.name, &context).await,
         };
-        result.map_err(StepFailure::from)
+        let outcome = result?;
+        if self.host.has_standbys() {
+            self.host.wait_for_quorum().await?;
+        }
+        Ok(outcome)
     }
 
     /// The tenant's files from the registry, if the step runs files and the channel was pushed.

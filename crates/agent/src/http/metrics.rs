@@ -10,6 +10,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+use super::member_metrics::MemberMetrics;
 use super::standby_metrics::StandbyMetrics;
 use super::tenant_metrics::TenantMetrics;
 use crate::checks::isolation::RoundResult;
@@ -36,6 +37,7 @@ pub(super) struct Metrics {
     audit: [Gauge<i64, AtomicI64>; 3],
     audit_took: Gauge<f64, AtomicU64>,
     lags: StandbyMetrics,
+    pub(super) member: MemberMetrics,
     pub(super) tenants: TenantMetrics,
 }
 
@@ -109,6 +111,7 @@ impl Metrics {
         let tenants = TenantMetrics::new(&mut registry);
         Metrics {
             lags,
+            member: MemberMetrics::new(&mut registry),
             tenants,
             registry,
             pg_up,
@@ -172,6 +175,11 @@ impl Metrics {
                 gauge.set(value as i64);
             }
             self.audit_took.set(last.took.as_secs_f64());
+        } else {
+            for gauge in &self.audit {
+                gauge.set(0);
+            }
+            self.audit_took.set(0.0);
         }
         match self.page() {
             Ok(page) => (StatusCode::OK, page),
@@ -274,6 +282,7 @@ mod tests {
         metrics
             .tenants
             .show([(TenantId::from_random(1), tried())].into(), HOUR, told);
+        metrics.member.show(&Default::default());
         metrics.lags.show(vec![StandbyLag {
             name: "ward".to_owned(),
             bytes: 1,
@@ -300,6 +309,7 @@ mod tests {
             kind if name.starts_with("reeve_pg_replication_") => {
                 format!("| `{name}` | {kind} | `standby` | {what} |")
             }
+            kind if name == "reeve_member_role" => format!("| `{name}` | {kind} | `role` | {what} |"),
             kind if name == "reeve_pg_connections" => format!("| `{name}` | {kind} | `state` | {what} |"),
             kind => format!("| `{name}` | {kind} |  | {what} |"),
         };

@@ -1,6 +1,8 @@
-//! The HTTP listener for `/livez`, `/readyz` and `/metrics`.
+//! The HTTP listener for `/livez`, `/readyz`, `/primary`, `/replica` and `/metrics`.
 
+mod member_metrics;
 mod metrics;
+mod roles;
 mod standby_metrics;
 mod tenant_metrics;
 
@@ -12,12 +14,14 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
+use tokio::sync::watch;
 
 use crate::checks::health::HealthChecker;
 use crate::checks::isolation::IsolationChecker;
 use crate::isolation_loop::HostedTenants;
 use crate::link::Link;
 use crate::postgres::Instance;
+use crate::replication::Status;
 use metrics::Metrics;
 use tenant_metrics::TenantFactsSource;
 
@@ -32,10 +36,12 @@ pub async fn serve(
     auditor: IsolationChecker,
     checker: Option<HealthChecker>,
     hosted: Arc<HostedTenants>,
+    replication: watch::Receiver<Status>,
 ) -> io::Result<()> {
     let metrics = Arc::new(Metrics::new());
     let (ready_host, ready_link) = (host.clone(), link.clone());
     let router = Router::new()
+        .merge(roles::routes(host.clone(), replication.clone()))
         .route("/livez", get(|| async { "ok\n" }))
         .route(
             "/readyz",
@@ -46,6 +52,7 @@ pub async fn serve(
             get(move || {
                 let (metrics, host, link) = (metrics.clone(), host.clone(), link.clone());
                 let last = auditor.last();
+                metrics.member.show(&replication.borrow());
                 if let Some(checker) = &checker {
                     let book = TenantFactsSource::open(&hosted);
                     metrics

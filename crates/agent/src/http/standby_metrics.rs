@@ -1,4 +1,4 @@
-//! Replication lag metrics for standbys that the operator runs, by standby name.
+//! Replication lag metrics of a primary's standbys, by standby name.
 
 use std::sync::atomic::{AtomicI64, AtomicU64};
 

@@ -83,6 +83,8 @@ impl IdentityFiles {
             cert: self.path("pg.crt"),
             key: self.path("pg.key"),
             ca: self.path("root.crt"),
+            agent_cert: self.path("agent.crt"),
+            agent_key: self.path("agent.key"),
         }
     }
 

@@ -12,6 +12,10 @@ use super::identifiers::{Ident, RoleSuffix};
 use super::{Error, Instance};
 use crate::disk;
 
+/// Each role of a tenant's services that can log in: the tenant, the role, and the checksum of its verifier.
+const CAN_LOG_IN: &str = "SELECT left(rolname, 14), rolname::text, encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') \
+    FROM pg_authid WHERE rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_(a|b)$' AND rolpassword LIKE 'SCRAM-SHA-256$%'";
+
 /// The wanted logins.
 pub(super) struct DesiredLogins {
     path: PathBuf,
@@ -61,13 +65,7 @@ impl Instance {
         if self.inner.logins.path.exists() {
             return Ok(());
         }
-        let there: Vec<(String, String, String)> = sqlx::query_as(
-            "SELECT left(rolname, 14), rolname::text, encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') \
-             FROM pg_authid WHERE rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_(a|b)$' \
-             AND rolpassword LIKE 'SCRAM-SHA-256$%'",
-        )
-        .fetch_all(self)
-        .await?;
+        let there: Vec<(String, String, String)> = sqlx::query_as(CAN_LOG_IN).fetch_all(self).await?;
         let open = self.all_doors();
         let is_open = |id: &str| open.keys().any(|tenant| tenant.as_str() == id);
         let taken = there.into_iter().filter(|(tenant, _, _)| is_open(tenant));
@@ -79,6 +77,19 @@ impl Instance {
             );
         }
         Ok(self.inner.logins.keep(taken)?)
+    }
+
+    /// After a promotion: another agent set the logins, also those of a tenant that has no HBA rules yet.
+    pub(super) async fn take_logins_from_catalog(&self) -> Result<(), Error> {
+        let there: Vec<(String, String, String)> = sqlx::query_as(CAN_LOG_IN).fetch_all(self).await?;
+        let taken: BTreeMap<String, String> = there.into_iter().map(|(_, role, sum)| (role, sum)).collect();
+        let logins = &self.inner.logins;
+        // A full disk under the agent must not stop a promotion.
+        if let Err(error) = logins.change(|wanted| wanted.clone_from(&taken)) {
+            tracing::warn!(%error, "the logins could not be saved");
+            *logins.wanted.lock() = taken;
+        }
+        Ok(())
     }
 
     /// From now on this role may log in with this verifier.

@@ -1,9 +1,11 @@
-//! Standbys that the operator runs: their replication role, allowed addresses and lag.
+//! Standbys as their primary sees them: their lag, and the role and addresses of those that the operator runs.
+
+use std::time::Duration;
 
 use reeve_domain::values::Cidr;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Instance, LOOK_PATIENCE};
+use super::{Error, Instance, LOOK_PATIENCE, Mode};
 
 /// As whom they stream. It is made without a password: once a person has given it one, it lets in.
 pub const STANDBY: &str = "ctl_standby";
@@ -28,6 +30,12 @@ const LAGS: &str = "SELECT r.application_name, \
       AND r.pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active AND slot_type = 'logical') \
     GROUP BY 1";
 
+/// Whether as many standbys as a commit waits for have flushed the WAL up to `$1`.
+const QUORUM_HAS: &str = "SELECT count(*) >= \
+    coalesce(substring(current_setting('synchronous_standby_names') from '^ANY ([0-9]+)')::int, 0) \
+    FROM pg_stat_replication WHERE sync_state = 'quorum' AND flush_lsn >= $1::pg_lsn";
+const QUORUM_POLL: Duration = Duration::from_millis(20);
+
 /// How far a standby is behind.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StandbyLag {
@@ -42,7 +50,7 @@ impl Instance {
     /// How far those are behind that stream from here, and are not late on purpose.
     pub async fn standby_lags(&self) -> Result<Vec<StandbyLag>, Error> {
         let standbys = &self.inner.settings.standbys;
-        if standbys.from.is_empty() {
+        if (standbys.from.is_empty() && !self.has_standbys()) || self.mode() != Mode::Primary {
             return Ok(Vec::new());
         }
         let looked = sqlx::query_as(LAGS).fetch_all(self);
@@ -56,8 +64,25 @@ impl Instance {
             .collect())
     }
 
+    /// Waits until everything committed so far would survive a failover.
+    ///
+    /// A commit is no proof of that: PostgreSQL reports success when its wait for the standbys is cancelled, and a repeated
+    /// step finds the changes of such a commit already made.
+    pub async fn wait_for_quorum(&self) -> Result<(), Error> {
+        let flushed = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text");
+        let flushed: String = flushed.fetch_one(self).await?;
+        while !sqlx::query_scalar(QUORUM_HAS)
+            .bind(&flushed)
+            .fetch_one(self)
+            .await?
+        {
+            tokio::time::sleep(QUORUM_POLL).await;
+        }
+        Ok(())
+    }
+
     /// The role that they stream as, where the settings let any in.
-    pub(super) async fn make_standby_role(&self) -> Result<(), Error> {
+    pub(crate) async fn make_standby_role(&self) -> Result<(), Error> {
         if self.inner.settings.standbys.from.is_empty() {
             return Ok(());
         }

@@ -4,6 +4,7 @@
 //! committed ─► where the log ends now ─► every standby that streams has replayed so far, or is named
 //! ```
 //! Deliberately absent: standbys of standbys, which cannot be seen from here, and sessions that are open on a standby.
+//! A member's own agent ends those.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,23 +13,26 @@ use tokio::time::Instant;
 
 use super::Context;
 use crate::postgres::identifiers::Ident;
-use crate::postgres::{Error, Instance};
+use crate::postgres::{Error, Instance, REPLICATOR, SLOT_PREFIX};
 
 /// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A member that is further behind is dead, remote or still being cloned. It gets the change with the WAL.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who streams: its name, that with its address, and whether it has replayed up to `$1`. Who has told no position for ten
+/// Who streams: its name, that with its address, whether it has replayed up to `$1`, and whether its role is `$2`. Who has told no position for ten
 /// seconds keeps the log and replays nothing; a subscriber has no roles of ours.
 const STREAMING: &str = "SELECT r.application_name, \
-    r.application_name || coalesce(' at ' || host(r.client_addr), ''), coalesce(r.replay_lsn >= $1::pg_lsn, false) \
+    r.application_name || coalesce(' at ' || host(r.client_addr), ''), coalesce(r.replay_lsn >= $1::pg_lsn, false), \
+    coalesce(r.usename = $2, false) \
     FROM pg_stat_replication r \
     WHERE r.state IS DISTINCT FROM 'backup' \
       AND (r.replay_lsn IS NOT NULL OR r.backend_start > clock_timestamp() - interval '10 s') \
       AND r.pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active AND slot_type = 'logical') \
     ORDER BY 2";
-/// Slots are kept for standbys: at these there is none.
-const AWAY: &str =
-    "SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active ORDER BY 1";
+/// Slots are kept for standbys: at these there is none. `$1`: how the names of members' slots begin.
+const AWAY: &str = "SELECT regexp_replace(slot_name, '^' || $1, '') FROM pg_replication_slots \
+    WHERE slot_type = 'physical' AND NOT active ORDER BY 1";
 
 /// One that streams.
 struct Standby {
@@ -36,10 +40,13 @@ struct Standby {
     /// With its address, as people are told.
     whence: String,
     has_it: bool,
+    /// It is a member of the group, and not the operator's own.
+    is_member: bool,
 }
 
 /// Waits until every standby that streams has replayed all that is committed here by now, and says which have. Without
-/// patience one look is made. Who is late on purpose, or away, is named and not waited for.
+/// patience one look is made. Who is late on purpose, or away, is named and not waited for, and so is a member
+/// after a few seconds.
 ///
 /// `former`: a login that is taken away, with which somebody may be inside there.
 pub(super) async fn follow(
@@ -50,15 +57,21 @@ pub(super) async fn follow(
     let host = context.host;
     let late = &host.settings().standbys.late;
     let until = Instant::now() + patience.unwrap_or_default();
+    let members_until = until.min(Instant::now() + MEMBER_TIMEOUT);
     // What is flushed: a standby cannot have more, and a commit is not over before it is.
     let committed: String = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text")
         .fetch_one(host)
         .await?;
     let mut met = BTreeSet::new();
+    let mut has_unmanaged = false;
     loop {
         let all = streaming(host, &committed).await?;
         met.extend(all.iter().map(|standby| standby.whence.clone()));
-        let behind = |standby: &&Standby| !standby.has_it && !late.contains(&standby.name);
+        has_unmanaged |= all.iter().any(|standby| !standby.is_member);
+        let now = Instant::now();
+        let behind = |standby: &&Standby| {
+            !standby.has_it && !late.contains(&standby.name) && (!standby.is_member || now < members_until)
+        };
         let behind: Vec<&str> = all
             .iter()
             .filter(behind)
@@ -66,10 +79,10 @@ pub(super) async fn follow(
             .collect();
         if behind.is_empty() || patience.is_none() {
             let mut told = told(host, &all, &met).await?;
-            told.extend(former.filter(|_| !met.is_empty()).map(stays_inside));
+            told.extend(former.filter(|_| has_unmanaged).map(stays_inside));
             return Ok(told);
         }
-        if Instant::now() >= until {
+        if now >= until {
             let why = format!(
                 "{} of {} standbys are behind: {}",
                 behind.len(),
@@ -83,8 +96,14 @@ pub(super) async fn follow(
 }
 
 async fn streaming(host: &Instance, committed: &str) -> Result<Vec<Standby>, Error> {
-    let rows: Vec<(String, String, bool)> = sqlx::query_as(STREAMING).bind(committed).fetch_all(host).await?;
-    let standby = |(name, whence, has_it)| Standby { name, whence, has_it };
+    let query = sqlx::query_as(STREAMING).bind(committed).bind(REPLICATOR);
+    let rows: Vec<(String, String, bool, bool)> = query.fetch_all(host).await?;
+    let standby = |(name, whence, has_it, is_member)| Standby {
+        name,
+        whence,
+        has_it,
+        is_member,
+    };
     Ok(rows.into_iter().map(standby).collect())
 }
 
@@ -96,7 +115,7 @@ async fn told(host: &Instance, all: &[Standby], met: &BTreeSet<String>) -> Resul
         0 => "standbys: none streams".to_owned(),
         many => format!("standbys: {} of {many} have it: {}", have.len(), names.join(", ")),
     }];
-    let mut empty: Vec<String> = sqlx::query_scalar(AWAY).fetch_all(host).await?;
+    let mut empty: Vec<String> = sqlx::query_scalar(AWAY).bind(SLOT_PREFIX).fetch_all(host).await?;
     // A slot is mostly named as its standby.
     empty.retain(|slot| !met.iter().any(|whence| whence.split(" at ").next() == Some(slot)));
     let gone = met

@@ -34,7 +34,7 @@ async fn from_elsewhere(to: u16) -> TcpStream {
 }
 
 /// A port on this machine behind which everything comes from 127.0.0.2.
-async fn elsewhere(to: u16) -> u16 {
+pub async fn elsewhere(to: u16) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {

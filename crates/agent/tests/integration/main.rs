@@ -7,8 +7,10 @@ mod violations;
 
 // Tests.
 mod admin_pool;
+mod admission;
 mod allowlist;
 mod binaries;
+mod guard;
 mod health;
 mod instance;
 mod last_release;

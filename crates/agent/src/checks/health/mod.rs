@@ -44,6 +44,9 @@ const SPARE: Duration = Duration::from_secs(60);
 /// Some tenant is probed at least this often, which finds faults that affect all, such as an expired certificate.
 const ANY_LOGIN_EVERY: Duration = Duration::from_secs(60);
 
+/// Clients reconnect first.
+const AFTER_PROMOTION: Duration = Duration::from_secs(1);
+
 /// How often, and how much.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HealthPlan {
@@ -188,8 +191,18 @@ impl HealthChecker {
         self.news.notified().await;
     }
 
-    /// Goes round for ever.
+    /// Runs rounds whenever the instance is the primary.
     pub async fn run(self) {
+        loop {
+            self.host.while_primary(self.run_rounds()).await;
+            self.board.lock().clear();
+            self.keys.keep_only(&BTreeSet::new());
+            self.host.wait_until_primary().await;
+            tokio::time::sleep(AFTER_PROMOTION).await;
+        }
+    }
+
+    async fn run_rounds(&self) {
         let mut ticks = tokio::time::interval(self.plan.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut turn = HealthSchedule::default();

@@ -116,6 +116,11 @@ impl IsolationChecker {
         Some((told.last.clone()?, told.open.len()))
     }
 
+    /// Forgets all rounds: the instance is no longer the primary, and another agent's checks count.
+    pub fn reset(&self) {
+        *self.told.lock() = FindingsState::default();
+    }
+
     /// Whether it is open as far as this life has seen.
     pub fn is_open(&self, found: &ObservedFinding) -> bool {
         self.told.lock().open.contains(found)

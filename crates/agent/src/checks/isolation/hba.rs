@@ -7,7 +7,7 @@ use super::{CheckTarget, found, tenant};
 use crate::postgres::{Error, Instance};
 
 /// Lines that cannot be read, and rules that let in without TLS, without a password that is safe, from anywhere, or for
-/// replication. The file is read and parsed once.
+/// replication. Members log in to each other by certificate, from anywhere. The file is read and parsed once.
 const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules) \
     SELECT NULL, 'pg_hba.conf has lines that cannot be read', NULL, format('%s lines', count(*)) \
     FROM rules WHERE error IS NOT NULL HAVING count(*) > 0 \
@@ -27,7 +27,9 @@ const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules)
             AND NOT (user_name = ARRAY['ctl_agent'] AND auth_method = 'peer') \
             AND NOT (array_to_string(user_name, ',') ~ '^t_[0-9a-f]{12}_mig$' AND auth_method = 'scram-sha-256'), \
             'lets in over the socket') \
-    ) AS odd (broken, why) WHERE error IS NULL AND odd.broken";
+    ) AS odd (broken, why) WHERE error IS NULL AND odd.broken \
+        AND NOT (type = 'hostssl' AND user_name = ARRAY['ctl_replicator'] AND auth_method = 'cert' \
+            AND database <@ ARRAY['replication', 'postgres'] AND coalesce('map=members' = ANY (options), false))";
 
 pub(super) async fn look(
     host: &Instance,

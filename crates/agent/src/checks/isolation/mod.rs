@@ -25,7 +25,7 @@ pub use checker::{IsolationChecker, IsolationPlan, IsolationSchedule, RoundResul
 pub(crate) use database::rights_to_revoke;
 
 use crate::postgres::identifiers::{Ident, RoleSuffix};
-use crate::postgres::{Error, Instance};
+use crate::postgres::{Error, Instance, REPLICATOR};
 
 /// What an instance may hold besides what Reeve made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,8 +36,8 @@ pub struct AllowedObjects {
     pub extensions: Vec<String>,
 }
 
-/// The control roles are there on every instance.
-const CONTROL_ROLES: [&str; 2] = ["ctl_agent", "ctl_owner"];
+/// The roles that the agent creates.
+const CONTROL_ROLES: [&str; 3] = ["ctl_agent", "ctl_owner", REPLICATOR];
 
 impl AllowedObjects {
     /// Whether anything that is named as this tenant's is of the house.

@@ -1,6 +1,7 @@
 //! F12: the server runs with the settings that Reeve depends on. F9: `ALTER SYSTEM` changed a harmless one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use reeve_domain::group::protected::protection;
 use reeve_domain::isolation::{ObservedFinding, Rule};
@@ -14,8 +15,21 @@ const BESIDE: &str = "SELECT DISTINCT ON (name) name, setting FROM pg_file_setti
     WHERE name IS NOT NULL AND sourcefile <> current_setting('config_file') ORDER BY name, seqno DESC";
 /// A group may set it, to a harmless value.
 const PRELOADED: &str = "shared_preload_libraries";
+/// They change when the group gets its first standby, or loses its last.
+const OF_MEMBERS: [&str; 2] = ["setting ssl_key_file", "setting restart_after_crash"];
+const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) async fn look(host: &Instance, session: &mut PgConnection) -> Result<Vec<ObservedFinding>, Error> {
+    let found = compare(host, session).await?;
+    if !found.iter().any(|one| OF_MEMBERS.contains(&one.subject.as_str())) {
+        return Ok(found);
+    }
+    drop(host.lock_files().await);
+    tokio::time::sleep(RELOAD_PAUSE).await;
+    compare(host, session).await
+}
+
+async fn compare(host: &Instance, session: &mut PgConnection) -> Result<Vec<ObservedFinding>, Error> {
     let wanted = host.wanted_settings();
     let names: Vec<&str> = wanted.iter().map(|(name, _)| *name).chain([PRELOADED]).collect();
     // What a new session gets, and not what this one set for itself.

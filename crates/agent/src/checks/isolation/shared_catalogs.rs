@@ -73,7 +73,8 @@ const LOOKS: [(Rule, &str); 10] = [
                 UNION SELECT c.m, a.roleid FROM c JOIN pg_auth_members a ON a.member = c.g)
              SELECT coalesce(g.tenant, m.tenant), format('role %s: member of %s', m.name, g.name)
              FROM c JOIN roles m ON m.oid = c.m JOIN roles g ON g.oid = c.g
-             WHERE m.tenant IS DISTINCT FROM g.tenant AND m.name <> ALL ($1)"
+             WHERE m.tenant IS DISTINCT FROM g.tenant AND (m.name <> ALL ($1) OR m.name = 'ctl_replicator')
+                OR g.name = 'ctl_replicator'"
         ),
     ),
     (
@@ -87,7 +88,8 @@ const LOOKS: [(Rule, &str); 10] = [
              FROM pg_authid
              WHERE (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication OR rolbypassrls)
                AND (rolname <> ALL ($1) OR rolname = 'ctl_owner'
-                    OR rolname = 'ctl_standby' AND (rolsuper OR rolcreaterole OR rolcreatedb OR rolbypassrls))"
+                    OR rolname IN ('ctl_standby', 'ctl_replicator')
+                        AND (rolsuper OR rolcreaterole OR rolcreatedb OR rolbypassrls))"
         ),
     ),
     (
@@ -180,7 +182,9 @@ const LOOKS: [(Rule, &str); 10] = [
             "SELECT ", tenant_in!("s.database"), ", format('replication slot %s: of database %s', s.slot_name,
                 coalesce(s.database::text, 'none'))
              FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid
-             WHERE coalesce(a.usename::text, '') <> 'ctl_standby' OR 'ctl_standby' <> ALL ($1)
+             WHERE (coalesce(a.usename::text, '') <> 'ctl_standby' OR 'ctl_standby' <> ALL ($1))
+               AND NOT (s.slot_type = 'physical' AND (starts_with(s.slot_name, 'reeve__')
+                    OR s.temporary AND coalesce(a.usename::text, 'ctl_replicator') = 'ctl_replicator'))
              UNION ALL
              SELECT ", tenant_in!("d.datname"), ", format('subscription %s: in database %s', s.subname, d.datname)
              FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid"

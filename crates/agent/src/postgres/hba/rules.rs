@@ -9,19 +9,36 @@ use parking_lot::Mutex;
 use reeve_domain::TenantId;
 use reeve_domain::values::Cidr;
 use sqlx::Row;
+use tokio::sync::watch;
+use tracing::warn;
 
+use super::access::{Allowlists, Blocked, SavedAccess};
 use super::probe::{HbaProbe, HbaProbeResult};
 use crate::disk;
-use crate::postgres::{Error, Instance, InstanceSettings, hba};
+use crate::postgres::{Error, Instance, Mode, hba};
 
-/// The wanted doors.
+/// What `pg_hba.conf` is rendered from.
 pub(crate) struct HbaRules {
-    path: PathBuf,
-    wanted: Mutex<BTreeMap<TenantId, Vec<Cidr>>>,
+    folder: PathBuf,
+    wanted: Mutex<Allowlists>,
+    access: Mutex<SavedAccess>,
+    pub(crate) mode: watch::Sender<Mode>,
+    /// Held while the file is rendered and written. Unlike `turn`, it is never held while waiting for PostgreSQL.
+    writer: Mutex<Writer>,
     /// One change of the instance's files at a time.
     pub(crate) turn: tokio::sync::Mutex<()>,
 }
 
+#[derive(Default)]
+struct Writer {
+    /// The registry's latest answer.
+    listed: Option<Allowlists>,
+    is_save_due: bool,
+    has_save_failed: bool,
+    is_write_due: bool,
+}
+
+const ALLOWLISTS_FILE: &str = "doors.json";
 const IN_FORCE_MAX: Duration = Duration::from_secs(10);
 /// By the server's clock, in microseconds.
 const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8";
@@ -31,35 +48,169 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 impl HbaRules {
     pub(crate) fn open(folder: &Path) -> io::Result<HbaRules> {
-        let path = folder.join("doors.json");
-        let wanted = match disk::read_if_there(&path)? {
+        let wanted = match disk::read_if_there(&folder.join(ALLOWLISTS_FILE))? {
             Some(bytes) => serde_json::from_slice(&bytes)?,
             None => BTreeMap::new(),
         };
         Ok(HbaRules {
-            path,
+            folder: folder.to_owned(),
             wanted: Mutex::new(wanted),
+            access: Mutex::new(SavedAccess::read(folder)?),
+            mode: watch::Sender::default(),
+            writer: Mutex::default(),
             turn: tokio::sync::Mutex::new(()),
         })
     }
 
-    pub(crate) fn render(&self, settings: &InstanceSettings) -> String {
-        hba::render(
-            &self.wanted.lock(),
-            &settings.default_cidrs,
-            &settings.own_address(),
-            &settings.standbys.from,
+    pub(crate) fn follows_registry(&self) -> bool {
+        self.access.lock().follows_registry
+    }
+
+    fn keep(&self, wanted: Allowlists) -> io::Result<()> {
+        let _writer = self.writer.lock();
+        self.save_allowlists(&wanted)?;
+        *self.wanted.lock() = wanted;
+        Ok(())
+    }
+
+    fn save_allowlists(&self, allowlists: &Allowlists) -> io::Result<()> {
+        disk::write_durably(
+            &self.folder.join(ALLOWLISTS_FILE),
+            &serde_json::to_vec(allowlists)?,
         )
     }
 
-    fn keep(&self, wanted: BTreeMap<TenantId, Vec<Cidr>>) -> io::Result<()> {
-        disk::write_durably(&self.path, &serde_json::to_vec(&wanted)?)?;
-        *self.wanted.lock() = wanted;
-        Ok(())
+    fn save(&self) -> io::Result<()> {
+        let (wanted, access) = (self.wanted.lock().clone(), self.access.lock().clone());
+        self.save_allowlists(&wanted)?;
+        access.write(&self.folder)
+    }
+
+    fn set_following(&self, writer: &mut Writer, follows: bool) {
+        writer.is_save_due |= std::mem::replace(&mut self.access.lock().follows_registry, follows) != follows;
     }
 }
 
 impl Instance {
+    /// Tenants that are refused although they have rules.
+    pub fn blocked(&self) -> Blocked {
+        self.inner.doors.access.lock().blocked.clone()
+    }
+
+    pub fn is_blocked(&self, tenant: &TenantId) -> bool {
+        self.inner.doors.access.lock().blocked.contains(tenant)
+    }
+
+    /// Applies the registry's answer. The allowlists count only on an instance that is or was last a standby: on a
+    /// primary the answer may be older than what a step has just done, and may lack tenants after a restore.
+    pub fn admit(&self, allowlists: Allowlists, mut blocked: Blocked) -> Result<(), Error> {
+        let rules = &self.inner.doors;
+        let mut writer = rules.writer.lock();
+        // A suspended tenant whose deletion has begun, or that a restored registry lacks, is not admitted by that.
+        let is_unlisted = |id: &TenantId| !allowlists.contains_key(id) && self.doors_of(id).is_some();
+        blocked
+            .tenants
+            .extend(self.blocked().tenants.into_iter().filter(is_unlisted));
+        writer.listed = Some(allowlists);
+        if rules.access.lock().blocked != blocked {
+            rules.access.lock().blocked = blocked;
+            writer.is_save_due = true;
+            writer.is_write_due |= self.mode() != Mode::Closed;
+        }
+        self.follow_registry(&mut writer);
+        self.flush_hba(&mut writer)
+    }
+
+    /// Repeats writes of the rules that have failed.
+    pub(crate) fn retry_hba(&self) -> Result<(), Error> {
+        let mut writer = self.inner.doors.writer.lock();
+        self.flush_hba(&mut writer)
+    }
+
+    pub(in crate::postgres) fn switch_hba(&self, mode: Mode) -> Result<(), Error> {
+        let rules = &self.inner.doors;
+        let mut writer = rules.writer.lock();
+        self.follow_registry(&mut writer);
+        writer.is_write_due |= rules
+            .mode
+            .send_if_modified(|now| std::mem::replace(now, mode) != mode);
+        match mode {
+            Mode::Primary => rules.set_following(&mut writer, false),
+            _ => self.follow_registry(&mut writer),
+        }
+        self.flush_hba(&mut writer)
+    }
+
+    fn follow_registry(&self, writer: &mut Writer) {
+        let (rules, mode) = (&self.inner.doors, self.mode());
+        let signal = self.inner.settings.data_dir.join("standby.signal");
+        if mode == Mode::Standby || (mode == Mode::Closed && signal.exists()) {
+            rules.set_following(writer, true);
+        }
+        let is_following = mode != Mode::Primary && rules.follows_registry();
+        let mut wanted = rules.wanted.lock();
+        if let Some(listed) = writer
+            .listed
+            .as_ref()
+            .filter(|listed| is_following && **listed != *wanted)
+        {
+            wanted.clone_from(listed);
+            writer.is_save_due = true;
+            writer.is_write_due |= mode != Mode::Closed;
+        }
+    }
+
+    /// A full disk under the agent must stop neither a fence nor a promotion, so a failure to save is only logged.
+    fn flush_hba(&self, writer: &mut Writer) -> Result<(), Error> {
+        if writer.is_save_due {
+            let saved = self.inner.doors.save();
+            if let (Err(error), false) = (&saved, writer.has_save_failed) {
+                warn!(%error, "the HBA rules could not be saved; the agent keeps trying");
+            }
+            (writer.is_save_due, writer.has_save_failed) = (saved.is_err(), saved.is_err());
+        }
+        // A member that has not been cloned yet has no data directory, and `configure` writes the file afterwards.
+        if writer.is_write_due && self.hba_path().exists() {
+            self.inner
+                .owner
+                .file(&self.hba_path(), self.hba_text().as_bytes())?;
+            // It fails if PostgreSQL is down, which then reads the file when it starts.
+            let _ = self.signal_reload();
+        }
+        writer.is_write_due = false;
+        Ok(())
+    }
+
+    fn hba_path(&self) -> PathBuf {
+        self.inner.settings.data_dir.join("pg_hba.conf")
+    }
+
+    fn hba_text(&self) -> String {
+        let (rules, settings) = (&self.inner.doors, &self.inner.settings);
+        let tenants = match self.mode() {
+            Mode::Closed => Allowlists::new(),
+            _ => self.all_doors(),
+        };
+        let blocked = rules.access.lock().blocked.clone();
+        hba::render(
+            &tenants,
+            &blocked,
+            &settings.default_cidrs,
+            &settings.own_address(),
+            &settings.standbys.from,
+            &self.replication_hba_lines(),
+        )
+    }
+
+    /// Writes `pg_hba.conf` for the current mode, without a reload.
+    pub(crate) fn write_hba_file(&self) -> Result<(), Error> {
+        let _writer = self.inner.doors.writer.lock();
+        Ok(self
+            .inner
+            .owner
+            .file(&self.hba_path(), self.hba_text().as_bytes())?)
+    }
+
     /// What a tenant's doors are, if it has any.
     pub fn doors_of(&self, tenant: &TenantId) -> Option<Vec<Cidr>> {
         self.inner.doors.wanted.lock().get(tenant).cloned()
@@ -77,7 +228,7 @@ impl Instance {
 
     /// Whether pg_hba.conf, as it lies on the disk, names the tenant.
     pub fn hba_names(&self, tenant: &TenantId) -> Result<bool, Error> {
-        let text = std::fs::read_to_string(self.inner.settings.data_dir.join("pg_hba.conf"))?;
+        let text = std::fs::read_to_string(self.hba_path())?;
         Ok(text.contains(tenant.as_str()))
     }
 
@@ -90,9 +241,10 @@ impl Instance {
     pub async fn foreign_files(&self) -> Vec<&'static str> {
         // No door is being changed while they are compared.
         let _turn = self.inner.doors.turn.lock().await;
+        let _writer = self.inner.doors.writer.lock();
         let settings = &self.inner.settings;
         let wanted = [
-            ("pg_hba.conf", Some(self.inner.doors.render(settings))),
+            ("pg_hba.conf", Some(self.hba_text())),
             ("pg_ident.conf", self.idents().ok()),
             ("postgresql.conf", Some(self.conf())),
         ];
@@ -160,13 +312,16 @@ impl Instance {
 
     /// Writes the file, has PostgreSQL read it with suspicion, and reloads it; a bad one is taken back.
     async fn write_hba(&self) -> Result<(), Error> {
-        let settings = &self.inner.settings;
-        let path = settings.data_dir.join("pg_hba.conf");
-        let before = std::fs::read(&path)?;
-        let text = self.inner.doors.render(settings);
-        self.inner.owner.file(&path, text.as_bytes())?;
+        let path = self.hba_path();
+        let (access, before) = {
+            let _writer = self.inner.doors.writer.lock();
+            ((self.mode(), self.blocked()), std::fs::read(&path)?)
+        };
+        self.write_hba_file()?;
         let checked = self.check_and_reload().await;
-        if checked.is_err() {
+        let _writer = self.inner.doors.writer.lock();
+        // The former file must not bring back an earlier mode, or admit a tenant that was blocked since.
+        if checked.is_err() && access == (self.mode(), self.blocked()) {
             self.inner.owner.file(&path, &before)?;
         }
         checked
@@ -215,7 +370,11 @@ impl Instance {
             loop {
                 match knock.go().await? {
                     HbaProbeResult::AsksForPassword if open => return Ok(()),
-                    HbaProbeResult::Refused(code) if !open && code == "28000" => return Ok(()),
+                    HbaProbeResult::Refused(code)
+                        if code == "28000" && (!open || self.is_blocked(tenant)) =>
+                    {
+                        return Ok(());
+                    }
                     _ => tokio::time::sleep(LOOK_EVERY).await,
                 }
             }

@@ -22,6 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// PostgreSQL needs a moment to give a closed session's seat to the next.
 const SEAT_FREE_AFTER: Duration = Duration::from_millis(100);
+const NOT_ADMITTED: &str = "28000";
 const STARTS_OR_STOPS: &str = "57P03";
 /// Ends whoever the session `$1` waits for: also one that is coming in and has nobody's name yet. The agent's own are let
 /// be, and so is what PostgreSQL does by itself.
@@ -55,6 +56,8 @@ impl Instance {
                 // A group's settings may limit these for tenants.
                 ("lock_timeout", "0"),
                 ("idle_session_timeout", "0"),
+                // A standby refuses serializable transactions.
+                ("default_transaction_isolation", "read committed"),
                 ("client_connection_check_interval", "1s"),
                 // Looks at catalogs are over before a compiler has been loaded, which each session would do anew.
                 ("jit", "off"),
@@ -104,7 +107,8 @@ impl Instance {
         Ok(connect(&options).await?)
     }
 
-    /// Logs in as one of the tenant's logins, as its services do: over TLS, the server verified in full.
+    /// Logs in as one of the tenant's logins, as its services do: over TLS, the server verified in full. For a blocked
+    /// tenant the agent also presents its certificate.
     pub async fn as_tenant(
         &self,
         tenant: &TenantId,
@@ -130,7 +134,18 @@ impl Instance {
             ])
             .ssl_mode(PgSslMode::VerifyFull)
             .ssl_root_cert(&settings.tls.ca);
-        Ok(connect(&options).await?)
+        let as_agent = options
+            .clone()
+            .ssl_client_cert(&settings.tls.agent_cert)
+            .ssl_client_key(&settings.tls.agent_key);
+        if self.is_blocked(tenant) {
+            return Ok(connect(&as_agent).await?);
+        }
+        match connect(&options).await.map_err(Error::from) {
+            // It may have been blocked meanwhile, or PostgreSQL has not reloaded since the block was lifted.
+            Err(error) if error.code() == NOT_ADMITTED => connect(&as_agent).await.map_err(|_| error),
+            opened => opened,
+        }
     }
 
     /// Runs statements of ours in one transaction: short locks, and nothing of them in PostgreSQL's own log.

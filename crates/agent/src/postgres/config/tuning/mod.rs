@@ -23,7 +23,7 @@ use reeve_domain::group::config::Config;
 use reeve_domain::group::protected::check_setting;
 use tracing::{info, warn};
 
-use crate::postgres::{Error, Instance, InstanceSettings};
+use crate::postgres::{Error, Instance, InstanceSettings, Mode};
 use fallback::Attempt;
 use stored::StoredSettings;
 
@@ -169,6 +169,12 @@ impl Instance {
             self.store(stored.clone())?;
         }
         if stored.restarting == Some((request, running)) {
+            if self.mode() == Mode::Closed {
+                return Err(Error::retry(
+                    "BUSY",
+                    "the restart waits until this member is a primary or a standby",
+                ));
+            }
             info!(request = request.0, "restarting PostgreSQL on request");
             // Clients wait for the shutdown's checkpoint, and this leaves it little to write. It is only an optimisation.
             let _ = sqlx::raw_sql("CHECKPOINT").execute(self).await;

@@ -1,0 +1,162 @@
+//! Fetches from the registry which tenants may connect, and makes PostgreSQL enforce it.
+//!
+//! ```text
+//! SyncReplication's admission_version ─► differs? ─► GetAdmission ─► saved ─► pg_hba.conf ─► sessions ended
+//! ```
+
+mod sessions;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_client::grpc::Api;
+use reeve_domain::TenantId;
+use reeve_domain::values::Cidr;
+use reeve_proto::v1::{GetAdmissionRequest, GetAdmissionResponse};
+use tokio::sync::watch;
+use tracing::{debug, warn};
+
+pub use self::sessions::SessionSweeper;
+use crate::postgres::hba::access::{Allowlists, Blocked};
+use crate::postgres::{Error, Instance};
+
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const SWEEP_EVERY: Duration = Duration::from_millis(500);
+
+/// A handle to the tasks. Cheap to clone.
+#[derive(Clone)]
+pub struct Admission {
+    offered: Arc<watch::Sender<u64>>,
+    applied: watch::Receiver<Option<Applied>>,
+}
+
+#[derive(Clone, Copy)]
+struct Applied {
+    version: u64,
+    /// The offer that caused the request. The answer is at least as new.
+    requested: u64,
+}
+
+impl Applied {
+    fn covers(self, version: u64) -> bool {
+        self.version == version || self.requested == version
+    }
+}
+
+impl Admission {
+    /// Starts the tasks. Nothing is fetched before the first offer, so a registry that lacks the call is never asked.
+    pub fn start(api: Api, instance: Instance) -> Admission {
+        let (offered, offers) = watch::channel(0);
+        let (publish, applied) = watch::channel(None);
+        tokio::spawn(follow(api, instance.clone(), offers, publish));
+        tokio::spawn(sweep(instance, applied.clone()));
+        Admission {
+            offered: Arc::new(offered),
+            applied,
+        }
+    }
+
+    /// Passes on the version in an answer of the registry. Call it for every answer: a failed fetch is repeated only then.
+    pub fn offer(&self, version: u64) {
+        self.offered.send_replace(version);
+    }
+
+    /// Whether this version, or one fetched after it was offered, has been applied.
+    pub fn is_current(&self, version: u64) -> bool {
+        self.applied
+            .borrow()
+            .is_some_and(|applied| applied.covers(version))
+    }
+
+    /// Returns once [`Admission::is_current`] holds, which needs the registry.
+    pub async fn wait_for(&self, version: u64) {
+        let mut applied = self.applied.clone();
+        while !self.is_current(version) {
+            self.offer(version);
+            if let Ok(Err(_)) = tokio::time::timeout(RETRY_PAUSE, applied.changed()).await {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn follow(
+    api: Api,
+    instance: Instance,
+    mut offers: watch::Receiver<u64>,
+    publish: watch::Sender<Option<Applied>>,
+) {
+    let mut is_failing = false;
+    while offers.changed().await.is_ok() {
+        let requested = *offers.borrow_and_update();
+        if publish
+            .borrow()
+            .is_some_and(|applied| applied.version == requested)
+        {
+            continue;
+        }
+        match fetch_and_apply(&api, &instance).await {
+            Ok(version) => {
+                is_failing = false;
+                publish.send_replace(Some(Applied { version, requested }));
+            }
+            Err(error) => {
+                if !std::mem::replace(&mut is_failing, true) {
+                    warn!(%error, "pg_hba.conf may be out of date; the agent keeps trying");
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn fetch_and_apply(api: &Api, instance: &Instance) -> Result<u64, Error> {
+    let mut agents = api.agents();
+    let answer = tokio::time::timeout(FETCH_TIMEOUT, agents.get_admission(GetAdmissionRequest {})).await;
+    let answer = answer
+        .map_err(|_| Error::retry("REGISTRY", "GetAdmission timed out"))?
+        .map_err(|status| Error::retry("REGISTRY", format!("GetAdmission: {}", status.message())))?
+        .into_inner();
+    let (allowlists, blocked) = parse(&answer, instance)?;
+    instance.admit(allowlists, blocked)?;
+    Ok(answer.admission_version)
+}
+
+fn parse(answer: &GetAdmissionResponse, instance: &Instance) -> Result<(Allowlists, Blocked), Error> {
+    let mut allowlists = Allowlists::new();
+    let mut blocked = Blocked {
+        all: answer.fenced,
+        ..Blocked::default()
+    };
+    let invalid = |why: String| Error::permanent("REGISTRY", format!("GetAdmission: {why}"));
+    for tenant in &answer.tenants {
+        let id = TenantId::parse(&tenant.tenant_id).map_err(|error| invalid(error.to_string()))?;
+        let cidrs: Result<Vec<Cidr>, _> = tenant.allowlist_cidrs.iter().map(|c| Cidr::parse(c)).collect();
+        if tenant.blocked {
+            blocked.tenants.insert(id.clone());
+        }
+        let listed = cidrs.map_err(|error| invalid(error.to_string()))?;
+        // The step may still refuse the change, and a session that was ended cannot be brought back.
+        let kept = instance.doors_of(&id).filter(|_| tenant.changing);
+        allowlists.insert(id, kept.unwrap_or(listed));
+    }
+    Ok((allowlists, blocked))
+}
+
+/// Sweeps after every change, and periodically: a client may finish logging in long after the rules were checked, and a
+/// standby learns of a changed password only from the WAL.
+async fn sweep(instance: Instance, mut applied: watch::Receiver<Option<Applied>>) {
+    let mut sweeper = SessionSweeper::default();
+    loop {
+        if let Ok(Err(_)) = tokio::time::timeout(SWEEP_EVERY, applied.changed()).await {
+            return;
+        }
+        if let Err(error) = instance.retry_hba() {
+            warn!(%error, "pg_hba.conf could not be written; the agent keeps trying");
+        }
+        if let Err(error) = sweeper.sweep(&instance).await {
+            debug!(%error, "tenants' sessions could not be checked");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Finds and signals the processes of one PostgreSQL instance.
+//!
+//! A process belongs to it if it is named `postgres` and its working directory is the data directory. That also finds
+//! the children of a dead postmaster, and does not depend on `postmaster.pid`, whose number may have been reused.
+
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::process::{Gid, Pid, PidfdFlags, Signal, Uid, geteuid, pidfd_open, pidfd_send_signal};
+use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
+
+use super::{KILL_BEFORE, QUIT_BEFORE, now};
+
+const POLL: Duration = Duration::from_millis(5);
+/// Only a process that waits for a stalled disk survives SIGKILL for this long.
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Sends SIGQUIT to every process of the instance, SIGKILL to those left after 300 ms, and returns when none is left.
+pub async fn kill_postgres(data_dir: &Path) -> io::Result<()> {
+    let data_dir = data_dir.to_owned();
+    tokio::task::spawn_blocking(move || {
+        let began = now();
+        let mut left = signal_all(&data_dir, Some(Signal::QUIT))?;
+        while left > 0 {
+            std::thread::sleep(POLL);
+            let elapsed = now() - began;
+            if elapsed > KILL_TIMEOUT {
+                let why = format!("{left} PostgreSQL processes have survived SIGKILL; check the disk");
+                return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+            }
+            let signal = (elapsed >= QUIT_BEFORE - KILL_BEFORE).then_some(Signal::KILL);
+            left = signal_all(&data_dir, signal)?;
+        }
+        Ok(())
+    })
+    .await?
+}
+
+/// Whether any process of the instance is left. Reads all of `/proc`.
+pub fn is_postgres_alive(data_dir: &Path) -> io::Result<bool> {
+    Ok(signal_all(data_dir, None)? > 0)
+}
+
+/// Returns how many processes the instance has. One that cannot be signalled does not spare the others.
+pub(super) fn signal_all(data_dir: &Path, signal: Option<Signal>) -> io::Result<usize> {
+    let data_dir = match fs::metadata(data_dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        found => found?,
+    };
+    let (mut count, mut failure) = (0, None);
+    for entry in fs::read_dir("/proc")? {
+        let name = entry?.file_name();
+        let pid = name.to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
+        let Some(pid) = pid.filter(|pid| belongs(*pid, &data_dir)) else {
+            continue;
+        };
+        count += 1;
+        match signal.map(|signal| send(pid, &data_dir, signal)) {
+            None | Some(Ok(()) | Err(Errno::SRCH)) => {}
+            Some(Err(error)) => failure = Some(error),
+        }
+    }
+    failure.map_or(Ok(count), |error| Err(error.into()))
+}
+
+/// The descriptor stays with one process, so checking after opening it rules out a reused id.
+fn send(pid: Pid, data_dir: &Metadata, signal: Signal) -> Result<(), Errno> {
+    let process = pidfd_open(pid, PidfdFlags::empty())?;
+    match belongs(pid, data_dir) {
+        true => pidfd_send_signal(&process, signal),
+        false => Ok(()),
+    }
+}
+
+/// A zombie has no working directory, and so does not count.
+fn belongs(pid: Pid, data_dir: &Metadata) -> bool {
+    let process = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
+    let name = fs::read(process.join("comm")).unwrap_or_default();
+    matches!(name.as_slice(), b"postgres\n" | b"postmaster\n")
+        && working_directory(&process)
+            .is_ok_and(|cwd| (cwd.dev(), cwd.ino()) == (data_dir.dev(), data_dir.ino()))
+}
+
+fn working_directory(process: &Path) -> io::Result<Metadata> {
+    let link = process.join("cwd");
+    match fs::metadata(&link) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && geteuid().is_root() => {}
+        found => return found,
+    }
+    // Root without CAP_SYS_PTRACE, as in most containers, may follow the link only as the process's own user.
+    let owner = fs::metadata(process)?;
+    let as_owner = || {
+        let (uid, gid) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+        set_thread_res_gid(None, gid, None)?;
+        set_thread_res_uid(None, uid, None)?;
+        fs::metadata(&link)
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, as_owner)?;
+        thread.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+    })
+}

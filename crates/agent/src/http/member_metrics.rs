@@ -1,0 +1,95 @@
+//! Metrics for this member's role, lease and lag.
+
+use std::sync::atomic::AtomicU64;
+
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use reeve_domain::replication::Role;
+
+use crate::replication::Status;
+
+const ROLES: [(Role, &str); 5] = [
+    (Role::Stopped, "stopped"),
+    (Role::Primary, "primary"),
+    (Role::Standby, "standby"),
+    (Role::Cloning, "cloning"),
+    (Role::Rewinding, "rewinding"),
+];
+
+#[derive(Default)]
+pub(super) struct MemberMetrics {
+    role: Family<[(&'static str, &'static str); 1], Gauge>,
+    accepts_writes: Gauge,
+    epoch: Gauge,
+    streaming: Gauge,
+    lag_bytes: Gauge,
+    lease_seconds: Gauge<f64, AtomicU64>,
+    quiet_seconds: Gauge<f64, AtomicU64>,
+}
+
+impl MemberMetrics {
+    pub(super) fn new(registry: &mut Registry) -> MemberMetrics {
+        let metrics = MemberMetrics::default();
+        let registry = registry.sub_registry_with_prefix("member");
+        registry.register(
+            "role",
+            "1 for what this member's PostgreSQL is doing",
+            metrics.role.clone(),
+        );
+        for (name, help, gauge) in [
+            (
+                "accepts_writes",
+                "It is the primary, and has a valid lease or needs none",
+                &metrics.accepts_writes,
+            ),
+            (
+                "epoch",
+                "The epoch of the last election that it knows",
+                &metrics.epoch,
+            ),
+            (
+                "streaming",
+                "It is a standby that streams from its primary",
+                &metrics.streaming,
+            ),
+            (
+                "lag_bytes",
+                "WAL that this standby has yet to replay, as far as it knows",
+                &metrics.lag_bytes,
+            ),
+        ] {
+            registry.register(name, help, gauge.clone());
+        }
+        for (name, help, gauge) in [
+            (
+                "lease_seconds",
+                "Time left of this primary's lease; 0 if it has or needs none",
+                &metrics.lease_seconds,
+            ),
+            (
+                "quiet_seconds",
+                "Time since this standby last received WAL",
+                &metrics.quiet_seconds,
+            ),
+        ] {
+            registry.register(name, help, gauge.clone());
+        }
+        metrics
+    }
+
+    pub(super) fn show(&self, status: &Status) {
+        for (role, name) in ROLES {
+            self.role
+                .get_or_create(&[("role", name)])
+                .set(i64::from(status.role == role));
+        }
+        self.accepts_writes.set(i64::from(status.is_open_primary()));
+        self.epoch.set(status.epoch as i64);
+        self.streaming.set(i64::from(status.streaming));
+        self.lag_bytes.set(status.lag_bytes as i64);
+        self.lease_seconds
+            .set(status.lease_remaining().unwrap_or_default().as_secs_f64());
+        self.quiet_seconds.set(status.quiet_ms as f64 / 1_000.0);
+    }
+}

@@ -1,0 +1,135 @@
+//! `/primary` and `/replica?lag=`, which tell a load balancer where to send writes and reads.
+//!
+//! Both answer from memory, without a connection to PostgreSQL or the registry.
+
+use axum::Router;
+use axum::http::{StatusCode, Uri};
+use axum::routing::get;
+use reeve_domain::replication::{LEASE_MS, Role};
+use tokio::sync::watch;
+
+use crate::postgres::{Instance, Mode};
+use crate::replication::Status;
+
+/// As in PostgreSQL's settings, each is 1024 times the one before.
+const UNITS: [&str; 5] = ["b", "kb", "mb", "gb", "tb"];
+
+type Answer = (StatusCode, String);
+
+/// GET also serves HEAD. HAProxy's default is OPTIONS.
+pub(super) fn routes(instance: Instance, status: watch::Receiver<Status>) -> Router {
+    let primary = {
+        let (instance, status) = (instance.clone(), status.clone());
+        move || std::future::ready(answer("primary", check_primary(&instance, &status.borrow())))
+    };
+    let replica = move |uri: Uri| {
+        std::future::ready(match lag_limit(uri.query().unwrap_or_default()) {
+            Ok(limit) => answer("replica", check_replica(&instance, &status.borrow(), limit)),
+            Err(why) => (StatusCode::BAD_REQUEST, format!("{why}\n")),
+        })
+    };
+    Router::new()
+        .route("/primary", get(primary.clone()).options(primary))
+        .route("/replica", get(replica.clone()).options(replica))
+}
+
+fn answer(role: &str, checked: Result<(), String>) -> Answer {
+    match checked {
+        Ok(()) => (StatusCode::OK, format!("{role}\n")),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+    }
+}
+
+fn check_primary(instance: &Instance, status: &Status) -> Result<(), String> {
+    check_serving(instance)?;
+    match instance.mode() == Mode::Primary && status.is_open_primary() {
+        true => Ok(()),
+        false => Err("this member is not a primary that accepts writes".to_owned()),
+    }
+}
+
+fn check_replica(instance: &Instance, status: &Status, limit: Option<u64>) -> Result<(), String> {
+    check_serving(instance)?;
+    if instance.mode() != Mode::Standby || status.role != Role::Standby {
+        return Err("this member is not a standby that accepts reads".to_owned());
+    }
+    match limit {
+        None => Ok(()),
+        // The primary writes WAL twice a second.
+        Some(_) if !status.streaming || status.quiet_ms > LEASE_MS => {
+            Err("this standby receives no WAL, so its lag is unknown".to_owned())
+        }
+        Some(limit) if status.lag_bytes > limit => Err(format!(
+            "this standby is {} bytes behind, and the limit is {limit}",
+            status.lag_bytes
+        )),
+        Some(_) => Ok(()),
+    }
+}
+
+fn check_serving(instance: &Instance) -> Result<(), String> {
+    if !instance.is_ready() {
+        return Err("PostgreSQL does not accept connections".to_owned());
+    }
+    match instance.blocked().all {
+        true => Err("the group is fenced".to_owned()),
+        false => Ok(()),
+    }
+}
+
+/// A misspelt parameter is refused: ignoring it would send reads to a standby with any lag.
+fn lag_limit(query: &str) -> Result<Option<u64>, String> {
+    let mut limit = None;
+    for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
+        let bytes = parameter.strip_prefix("lag=").and_then(parse_bytes);
+        limit = Some(bytes.ok_or_else(|| {
+            format!("cannot read {parameter:?}: /replica takes lag=SIZE, in bytes or with kB, MB, GB or TB, such as lag=16MB")
+        })?);
+    }
+    Ok(limit)
+}
+
+fn parse_bytes(text: &str) -> Option<u64> {
+    let text = text.replace("%20", "").replace('+', "").to_ascii_lowercase();
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let power = match text[number.len()..].replace("ib", "b").as_str() {
+        "" => 0,
+        unit => UNITS.iter().position(|known| *known == unit)?,
+    };
+    number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lag_limit_is_bytes_with_an_optional_unit() {
+        assert_eq!(lag_limit(""), Ok(None));
+        for (text, bytes) in [
+            ("0", 0),
+            ("1048576", 1 << 20),
+            ("10B", 10),
+            ("2kB", 2 << 10),
+            ("16MB", 16 << 20),
+            ("16%20mb", 16 << 20),
+            ("1GiB", 1 << 30),
+            ("1TB", 1 << 40),
+        ] {
+            assert_eq!(lag_limit(&format!("lag={text}")), Ok(Some(bytes)), "{text}");
+        }
+        for query in [
+            "lag=",
+            "lag",
+            "lag=-1",
+            "lag=5s",
+            "lag=1.5MB",
+            "lag=MB",
+            "lag=é",
+            "lag=99999999999TB",
+            "lga=1",
+        ] {
+            assert!(lag_limit(query).unwrap_err().contains("lag=16MB"), "{query}");
+        }
+    }
+}

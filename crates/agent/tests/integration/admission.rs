@@ -1,0 +1,271 @@
+//! PostgreSQL enforces the registry's admission and the instance's mode.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use reeve_agent::admission::SessionSweeper;
+use reeve_agent::checks::isolation::{CheckTarget, look};
+use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::executor::StepExecutor;
+use reeve_agent::executor::fence::Fence;
+use reeve_agent::executor::journal::Journal;
+use reeve_agent::postgres::hba::access::{Allowlists, Blocked};
+use reeve_agent::postgres::identifiers::RoleSuffix;
+use reeve_agent::postgres::{Instance, Mode, random_password, verifier};
+use reeve_domain::values::Cidr;
+use reeve_local::until;
+use reeve_proto::v1::step_report::Outcome;
+use sqlx::{AssertSqlSafe, PgConnection};
+
+use crate::allowlist::elsewhere;
+use crate::fixture::{FORWARD, FixedCredential, TestInstance, TestTenant, order};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const NOT_ADMITTED: &str = "28000";
+
+async fn onboard(instance: &TestInstance) -> Result<TestTenant> {
+    let files = [("V001__t.sql", "CREATE TABLE t (n int);")];
+    let mut tenant = TestTenant::new(instance, "small").with_files(instance, "small", &files);
+    tenant.tenant.allowlist = vec![Cidr::parse("127.0.0.2/32")?];
+    for step in FORWARD {
+        tenant.forward(step).await?;
+    }
+    Ok(tenant)
+}
+
+fn listing(tenants: &[&TestTenant]) -> Allowlists {
+    let entry = |one: &&TestTenant| (one.tenant.id.clone(), one.tenant.allowlist.clone());
+    tenants.iter().map(entry).collect()
+}
+
+/// As the tenant's service, without a certificate.
+async fn connect(instance: &TestInstance, port: u16, tenant: &TestTenant) -> Result<PgConnection, String> {
+    instance
+        .enter_at(port, tenant, &tenant.login, tenant.tenant.id.as_str())
+        .await
+}
+
+async fn open(instance: &TestInstance, port: u16, tenant: &TestTenant) -> Result<PgConnection> {
+    until("a login", TIMEOUT, async || {
+        Ok(connect(instance, port, tenant).await.ok())
+    })
+    .await
+}
+
+async fn wait_refused(instance: &TestInstance, port: u16, tenant: &TestTenant) -> Result<()> {
+    until("a refusal", TIMEOUT, async || {
+        let code = connect(instance, port, tenant).await.err();
+        Ok((code.as_deref() == Some(NOT_ADMITTED)).then_some(()))
+    })
+    .await
+}
+
+async fn is_alive(session: &mut PgConnection) -> bool {
+    sqlx::query("SELECT 1").execute(session).await.is_ok()
+}
+
+async fn wait_ended(mut session: PgConnection) -> Result<()> {
+    let slept = sqlx::query("SELECT pg_sleep(60)").execute(&mut session).await;
+    anyhow::ensure!(slept.is_err(), "the session goes on");
+    Ok(())
+}
+
+async fn assert_no_findings(instance: &TestInstance, tenants: &[&TestTenant]) -> Result<()> {
+    let known = listing(tenants).into_keys().collect();
+    assert_eq!(
+        look(&instance.host, &instance.allowed(), CheckTarget::All(&known)).await?,
+        []
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() -> Result<()> {
+    let mut instance = TestInstance::new().await;
+    let (mut tenant, other) = (onboard(&instance).await?, onboard(&instance).await?);
+    let (local, remote) = (instance.settings.port, elsewhere(instance.settings.port).await);
+    let sessions = [
+        open(&instance, local, &tenant).await?,
+        open(&instance, remote, &tenant).await?,
+    ];
+    let mut others = open(&instance, remote, &other).await?;
+
+    let suspended = Blocked {
+        all: false,
+        tenants: [tenant.tenant.id.clone()].into(),
+    };
+    instance.host.admit(listing(&[&tenant, &other]), suspended)?;
+    let mut probe = instance
+        .host
+        .as_tenant(&tenant.tenant.id, RoleSuffix::A, &tenant.login.password)
+        .await?;
+    assert_eq!(SessionSweeper::default().sweep(&instance.host).await?, 2);
+    for session in sessions {
+        wait_ended(session).await?;
+    }
+    assert!(is_alive(&mut others).await && is_alive(&mut probe).await);
+
+    instance.host.admit(listing(&[&other]), Blocked::default())?;
+    assert!(
+        instance.host.is_blocked(&tenant.tenant.id),
+        "only a tenant that is listed is admitted again"
+    );
+
+    // The block is saved: no registry repeats it after the restart.
+    instance.host.stop().await?;
+    instance.host = Instance::start(instance.settings.clone()).await?;
+    tenant.host = instance.host.clone();
+    tenant.login = Login {
+        slot: Slot::B,
+        password: random_password(),
+    };
+    tenant.forward("prepare_login").await?;
+    tenant.tenant.active_slot = Slot::B;
+    for step in ["retire_login", "change_doors", "migrate", "probe", "audit"] {
+        tenant.forward(step).await?;
+    }
+    for port in [local, remote] {
+        assert_eq!(
+            connect(&instance, port, &tenant).await.err().as_deref(),
+            Some(NOT_ADMITTED)
+        );
+    }
+    assert_no_findings(&instance, &[&tenant, &other]).await?;
+
+    // In a fenced group, a tenant can still be created and deleted.
+    let others = open(&instance, remote, &other).await?;
+    let fenced = Blocked {
+        all: true,
+        ..Blocked::default()
+    };
+    instance.host.admit(listing(&[&tenant, &other]), fenced)?;
+    SessionSweeper::default().sweep(&instance.host).await?;
+    wait_ended(others).await?;
+    wait_refused(&instance, local, &other).await?;
+    onboard(&instance).await?.undo_all().await;
+
+    instance
+        .host
+        .admit(listing(&[&tenant, &other]), Blocked::default())?;
+    for port in [local, remote] {
+        open(&instance, port, &tenant).await?;
+    }
+    assert_no_findings(&instance, &[&tenant, &other]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() -> Result<()> {
+    let instance = TestInstance::new().await;
+    let host = &instance.host;
+    let (mut tenant, unknown) = (onboard(&instance).await?, onboard(&instance).await?);
+    let (local, remote) = (instance.settings.port, elsewhere(instance.settings.port).await);
+    let written = host.all_doors();
+
+    // A late answer: an earlier allowlist, and a tenant that is missing. A pause without a demotion changes nothing.
+    tenant.tenant.allowlist = vec![Cidr::parse("192.0.2.0/24")?];
+    host.admit(listing(&[&tenant]), Blocked::default())?;
+    let session = open(&instance, remote, &tenant).await?;
+    host.set_mode(Mode::Closed).await?;
+    wait_ended(session).await?;
+    wait_refused(&instance, local, &tenant).await?;
+    host.set_mode(Mode::Primary).await?;
+    assert_eq!(host.all_doors(), written);
+
+    let removed_address = open(&instance, remote, &tenant).await?;
+    let removed_tenant = open(&instance, local, &unknown).await?;
+    let mut stays = open(&instance, local, &tenant).await?;
+    host.set_mode(Mode::Standby).await?;
+    assert_eq!(host.all_doors(), listing(&[&tenant]));
+    let mut sweeper = SessionSweeper::default();
+    sweeper.sweep(host).await?;
+    wait_ended(removed_address).await?;
+    wait_ended(removed_tenant).await?;
+    wait_refused(&instance, remote, &tenant).await?;
+    assert!(is_alive(&mut stays).await);
+
+    // As if replayed: the login is retired, and later gets a new password.
+    let role = format!("{}_a", tenant.tenant.id);
+    let alter = async |how: &str| {
+        host.in_one_transaction("postgres", &[format!("ALTER ROLE {role} {how}")])
+            .await
+    };
+    alter("NOLOGIN").await?;
+    sweeper.sweep(host).await?;
+    wait_ended(stays).await?;
+    alter("LOGIN").await?;
+    let old_password = open(&instance, local, &tenant).await?;
+    sweeper.sweep(host).await?;
+    tenant.login.password = random_password();
+    alter(&format!("PASSWORD '{}'", verifier(&tenant.login.password))).await?;
+    sweeper.sweep(host).await?;
+    wait_ended(old_password).await?;
+
+    // No step runs here until the promotion, after which the replayed password is no finding.
+    let folder = tempfile::tempdir()?;
+    let executor = StepExecutor::new(
+        host.clone(),
+        Journal::open(folder.path())?,
+        Fence::open(folder.path())?,
+        tenant.schemas.clone(),
+        Arc::new(FixedCredential(Login {
+            slot: Slot::A,
+            password: tenant.login.password.clone(),
+        })),
+        instance.allowed(),
+    );
+    let refused = executor
+        .perform(&order(&tenant, (0, "audit"), 1, TIMEOUT))
+        .await?;
+    assert_eq!(
+        (refused.outcome(), refused.code.as_str()),
+        (Outcome::Retry, "NOT_PRIMARY")
+    );
+    host.set_mode(Mode::Primary).await?;
+    let checked = executor
+        .perform(&order(&tenant, (0, "audit"), 2, TIMEOUT))
+        .await?;
+    assert_eq!(checked.outcome(), Outcome::Done, "{checked:?}");
+    host.admit(Allowlists::new(), Blocked::default())?;
+    assert_eq!(host.all_doors(), listing(&[&tenant]));
+
+    host.stop().await?;
+    host.set_mode(Mode::Closed).await?;
+    assert!(!host.hba_names(&tenant.tenant.id)?);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_whose_wait_was_cancelled_does_not_count_as_replicated() -> Result<()> {
+    let instance = TestInstance::new().await;
+    let host = &instance.host;
+    let set_quorum = async |names: &str| {
+        let set = format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'");
+        sqlx::raw_sql(AssertSqlSafe(set)).execute(host).await?;
+        instance.reload().await;
+        anyhow::Ok(())
+    };
+    host.wait_for_quorum().await?;
+    set_quorum("ANY 1 (\"absent\")").await?;
+
+    // Commits wait only once the checkpointer has seen the setting.
+    let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    until("a cancelled wait", TIMEOUT, async || {
+        let change = ["ALTER ROLE ctl_owner CONNECTION LIMIT 7".to_owned()];
+        let mut commit = std::pin::pin!(host.in_one_transaction("postgres", &change));
+        let mut was_cancelled = false;
+        loop {
+            tokio::select! {
+                done = &mut commit => break Ok(done.map(|()| was_cancelled.then_some(()))?),
+                () = tokio::time::sleep(Duration::from_millis(20)) => {
+                    was_cancelled |= !sqlx::query(cancel).fetch_all(host).await?.is_empty();
+                }
+            }
+        }
+    })
+    .await?;
+    let waited = tokio::time::timeout(Duration::from_millis(500), host.wait_for_quorum()).await;
+    assert!(waited.is_err(), "{waited:?}");
+    set_quorum("").await?;
+    Ok(host.wait_for_quorum().await?)
+}

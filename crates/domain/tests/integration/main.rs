@@ -8,6 +8,7 @@ mod compatibility;
 mod operations;
 mod replication;
 mod restore;
+mod standbys;
 mod tenants;
 // Fixtures.
 mod fixture;

@@ -18,6 +18,8 @@ use reeve_domain::operation::{
     SetAllowlist, SetLimits, StartOperation, Timeout,
 };
 use reeve_domain::policy::Role;
+use reeve_domain::replication::commands::Action;
+use reeve_domain::replication::{Advance, Durability, Lsn, Transition};
 use reeve_domain::request::Key;
 use reeve_domain::schema::{Migration, Push, Support};
 use reeve_domain::tenant::{Create, Delete, Setting, Update};
@@ -29,6 +31,7 @@ use reeve_domain::{
 
 use crate::fixture::config::{configure, status};
 use crate::fixture::schema::{file, migrations, push_of, upload};
+use crate::fixture::standbys::{elect, manage, quorum};
 use crate::fixture::{ADMIN, TestCluster, name, sealed};
 use crate::gold;
 
@@ -237,6 +240,8 @@ fn commands() -> Vec<Command> {
         Command::TestAlert(TestAlert { note: "drill".into() }),
         configure("vn-1", "work_mem=8MB jit"),
         Command::RestartGroup { group: name("vn-1") },
+        advance(elect()),
+        manage(Action::Switchover { target: name("vn-2") }),
         upload("a d"),
         Command::PushSchema(Push {
             versions: vec![Migration {
@@ -279,6 +284,65 @@ fn commands() -> Vec<Command> {
             version: 2,
             instance: "reeve-0123456789abcdef".into(),
         }),
+    ]
+}
+
+fn advance(transition: Transition) -> Command {
+    Command::AdvanceReplication(Advance {
+        group: name("vn-1"),
+        planned_at: Revision(7),
+        transition,
+    })
+}
+
+/// The transitions and actions that have fields.
+fn replication() -> Vec<(&'static str, Command)> {
+    let promote = Transition::Promote {
+        candidate: name("vn-2"),
+        position: Lsn(500),
+        quorum: quorum(&["vn-3"]),
+    };
+    let adopt = Transition::Adopt {
+        primary: name("vn-2"),
+        epoch: Epoch(3),
+    };
+    let failover = Action::Failover {
+        target: Some(name("vn-2")),
+        accept_data_loss: true,
+    };
+    vec![
+        ("AdvanceReplication.Promote", advance(promote)),
+        (
+            "AdvanceReplication.Open",
+            advance(Transition::Open { timeline: 2 }),
+        ),
+        (
+            "AdvanceReplication.ChangeQuorum",
+            advance(Transition::ChangeQuorum(quorum(&["vn-2"]))),
+        ),
+        (
+            "AdvanceReplication.SetReadable",
+            advance(Transition::SetReadable([name("vn-2")].into())),
+        ),
+        ("AdvanceReplication.Adopt", advance(adopt)),
+        (
+            "AdvanceReplication.AbandonEpoch",
+            advance(Transition::AbandonEpoch(Epoch(3))),
+        ),
+        ("ManageReplication.Failover", manage(failover)),
+        (
+            "ManageReplication.Pause",
+            manage(Action::Pause { duration_ms: 60_000 }),
+        ),
+        (
+            "ManageReplication.SetDurability",
+            manage(Action::SetDurability(Some(Durability::Strict))),
+        ),
+        (
+            "ManageReplication.RemoveMember",
+            manage(Action::RemoveMember(name("vn-2"))),
+        ),
+        ("ManageReplication.Reinit", manage(Action::Reinit(name("vn-2")))),
     ]
 }
 
@@ -370,6 +434,14 @@ fn grown() -> Vec<(&'static str, Command)> {
         Command::CreateTenant(mut order) => {
             order.locale = Some("vi-VN".into());
             Some(("CreateTenant.locale", Command::CreateTenant(order)))
+        }
+        _ => None,
+    }));
+    grown.extend(replication());
+    grown.extend(commands().into_iter().find_map(|command| match command {
+        Command::ReportMember(mut order) => {
+            order.facts.replication = true;
+            Some(("ReportMember.replication", Command::ReportMember(order)))
         }
         _ => None,
     }));
@@ -511,6 +583,11 @@ fn variants() -> Vec<String> {
         of::<reeve_domain::operation::DesiredChange>("Wanted"),
         of::<Priority>("Priority"),
         of::<Cause>("Cause"),
+        of::<Transition>("Transition"),
+        of::<Action>("replication::Action"),
+        of::<Durability>("Durability"),
+        of::<reeve_domain::replication::Cause>("replication::Cause"),
+        of::<reeve_domain::replication::Phase>("Phase"),
     ]
     .concat()
 }

@@ -11,6 +11,7 @@ use reeve_domain::operation::{
     Limits, Outcome, Priority, Rotate, Scan, SchedulingOptions, SetAllowlist, SetLimits,
 };
 use reeve_domain::policy::Role;
+use reeve_domain::replication::commands::Action;
 use reeve_domain::restore::RevisionBump;
 use reeve_domain::tenant::Status;
 use reeve_domain::values::{Cidr, Claim, Slug};
@@ -19,6 +20,7 @@ use reeve_domain::{
     TenantId, Versions,
 };
 
+use crate::fixture::standbys::{elect, manage};
 use crate::fixture::{self, TestCluster, name, sealed};
 use crate::gold;
 
@@ -245,6 +247,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         certificates: _,
         group_configs: _,
         locales: _,
+        replication: _,
     } = &state;
     let counts = [
         nodes.len(),
@@ -304,6 +307,18 @@ fn a_state_with_settings_and_locales_is_read_as_it_was_written() {
     let state = gold::kept("state.v9/group_config", &world.state);
     assert_eq!(state.group_configs, world.state.group_configs);
     assert_eq!(state.locales, world.state.locales);
+}
+
+#[test]
+fn a_state_with_standbys_is_read_as_it_was_written() {
+    let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
+    world.advance(elect());
+    world.promote();
+    world.say(manage(Action::Reinit(name("vn-1"))));
+    world.say(manage(Action::Pause { duration_ms: 60_000 }));
+    world.advance(elect());
+    let state = gold::kept("state.v9/replication", &world.state);
+    assert_eq!(state.replication, world.state.replication);
 }
 
 #[test]

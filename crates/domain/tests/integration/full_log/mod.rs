@@ -1,6 +1,7 @@
 //! Builds a log that contains every command, and every refusal that State can store.
 
 mod joins;
+mod standbys;
 
 use reeve_domain::alert::{self, Kind, MarkDelivered, RaisedAlert, ReportAlerts, TestAlert};
 use reeve_domain::credential::{self, CredentialRead, NextCredential, Slot};
@@ -38,6 +39,7 @@ pub fn told() -> Vec<Entry> {
     schemas(&mut world);
     group_config(&mut world);
     ends(&mut world);
+    standbys::failover(&mut world);
     for (number, entry) in world.log.iter_mut().enumerate() {
         entry.request.get_or_insert_with(|| Key {
             id: RequestId::parse(&format!("e-{number}")).unwrap(),

@@ -87,7 +87,7 @@ fn order(heard: Vec<Statement>) -> Restore {
     }
 }
 
-fn merged(snapshot: &State, heard: Vec<Statement>) -> (State, RestoredState) {
+pub(crate) fn merged(snapshot: &State, heard: Vec<Statement>) -> (State, RestoredState) {
     let mut state = snapshot.clone();
     let restored = restore(&mut state, snapshot.clock, order(heard)).unwrap();
     (state, restored)

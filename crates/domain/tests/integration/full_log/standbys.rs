@@ -1,0 +1,27 @@
+//! The part of that log in which a group gets standbys and a new primary.
+
+use reeve_domain::replication::Transition;
+use reeve_domain::replication::commands::Action;
+
+use crate::fixture::standbys::{elect, manage};
+use crate::fixture::{TestCluster, name};
+
+pub fn failover(world: &mut TestCluster) {
+    world.say(manage(Action::Resume));
+    *world = std::mem::take(world).with_standbys();
+    world.create(80, "can-tho", "vn", None);
+    world.advance(Transition::SetReadable([name("vn-2")].into()));
+    world.say(manage(Action::Switchover { target: name("vn-2") }));
+    world.advance(Transition::CancelSwitchover);
+    world.advance(elect());
+    world.say(manage(Action::Reinit(name("vn-3"))));
+    world.promote();
+    for action in [
+        Action::Pause { duration_ms: 60_000 },
+        Action::Reinit(name("vn-3")),
+        Action::RemoveMember(name("vn-2")),
+        Action::RemoveMember(name("vn-1")),
+    ] {
+        world.say(manage(action));
+    }
+}

@@ -1,0 +1,57 @@
+//! A restart goes through a group's members one at a time.
+
+use reeve_domain::group::config::{Status, next_to_restart};
+use reeve_domain::replication::{Observation, Report, Role, StandbyStatus};
+use reeve_domain::{Command, Epoch};
+
+use crate::fixture::{TestCluster, name};
+
+/// For vn-2 and vn-3: `None` if its agent does not report, otherwise whether it streams.
+fn next(world: &TestCluster, standbys: [Option<bool>; 2]) -> String {
+    let report = |role| Report {
+        epoch: Epoch(1),
+        role,
+        ..Report::default()
+    };
+    let (mut primary, mut seen) = (report(Role::Primary), Observation::default());
+    for (member, streams) in ["vn-2", "vn-3"].into_iter().zip(standbys) {
+        let status = StandbyStatus {
+            streaming: streams == Some(true),
+            ..Default::default()
+        };
+        primary.standbys.insert(name(member), status);
+        seen.reports
+            .extend(streams.map(|_| (name(member), report(Role::Standby))));
+    }
+    seen.reports.insert(name("vn-1"), primary);
+    seen.leader_age_ms = 60_000;
+    let next = next_to_restart(&world.state, &world.state.groups[&name("vn-1")], &seen);
+    next.map(ToString::to_string).unwrap_or_default()
+}
+
+#[test]
+fn standbys_restart_first_and_the_primary_only_when_they_stream_again() {
+    let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
+    let (streams, stalled) = (Some(true), Some(false));
+    assert_eq!(next(&world, [streams, streams]), "");
+    let restart_revision = world.say(Command::RestartGroup { group: name("vn-1") }).revision;
+    let restarted = |world: &mut TestCluster, member| {
+        let status = Status {
+            restart_revision,
+            ..Status::default()
+        };
+        world.report_member(member, |facts| facts.config = Some(status));
+    };
+    assert_eq!(next(&world, [streams, streams]), "vn-2");
+    assert_eq!(next(&world, [stalled, streams]), "vn-2");
+    assert_eq!(next(&world, [streams, stalled]), "vn-3");
+    restarted(&mut world, "vn-2");
+    assert_eq!(next(&world, [stalled, streams]), "");
+    assert_eq!(next(&world, [streams, streams]), "vn-3");
+    restarted(&mut world, "vn-3");
+    assert_eq!(next(&world, [streams, stalled]), "");
+    assert_eq!(next(&world, [streams, None]), "", "vn-3 is still in the quorum");
+    assert_eq!(next(&world, [streams, streams]), "vn-1");
+    restarted(&mut world, "vn-1");
+    assert_eq!(next(&world, [streams, streams]), "");
+}

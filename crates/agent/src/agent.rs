@@ -26,8 +26,8 @@ use crate::link::Link;
 use crate::postgres::config::tuning::task::Tuner;
 use crate::postgres::{self, Instance};
 use crate::records::{RecordStore, RecordWriter};
+use crate::replication::{self, Replicator};
 
-const WATCH_PERIOD: Duration = Duration::from_secs(1);
 const PRUNE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Joins with a token and says what came of it.
@@ -42,6 +42,9 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
             config.data_dir.join("identity").display()
         );
     }
+    if !files.are_there() {
+        replication::expect_group(&config.data_dir).await?;
+    }
     let joined = files
         .join(
             &config.registry.nodes,
@@ -49,6 +52,8 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
             &CertificateHostnames::of(config).wanted(),
         )
         .await?;
+    let api = Api::connect(&config.registry.nodes, &files.credentials()?)?;
+    replication::learn_group(&config.data_dir, &config.name, &api).await?;
     info!(identity = %joined, "joined the cluster");
     println!("joined as {joined}");
     Ok(())
@@ -79,11 +84,10 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         version = env!("CARGO_PKG_VERSION"),
         "starting the agent"
     );
-    let host = Instance::start(settings(&config, &files))
-        .await
-        .context("PostgreSQL did not start")?;
-
     let api = Api::connect(&config.registry.nodes, &credentials)?;
+    let replicator = Replicator::start(&config, settings(&config, &files), &credentials, &api).await?;
+    let host = replicator.instance();
+
     let performer = StepExecutor::new(
         host.clone(),
         Journal::open(&config.data_dir).context("the journal cannot be opened")?,
@@ -121,6 +125,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         auditor.clone(),
         checker.clone(),
         Tuner::start(host.clone()).await,
+        replicator.status(),
     );
 
     let http = http::serve(
@@ -130,6 +135,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         auditor.clone(),
         config.health.tenant_metrics.then(|| checker.clone()),
         hosted.clone(),
+        replicator.status(),
     );
     tokio::spawn(async move {
         if let Err(error) = http.await {
@@ -137,14 +143,13 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         }
     });
     tokio::spawn(files.keep_fresh(api, credentials, host.clone(), names));
-    tokio::spawn(watch(host.clone()));
     tokio::spawn(prune_logs(host.clone()));
     tokio::spawn(isolation_loop::run(auditor, performer, hosted));
     tokio::spawn(checker.run());
     tokio::spawn(link.run());
 
     wait_for_stop().await?;
-    host.stop().await.context("PostgreSQL did not stop")?;
+    replicator.stop().await?;
     info!("the agent has stopped");
     Ok(())
 }
@@ -158,22 +163,6 @@ fn sweep(data_dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Starts PostgreSQL again when it has died.
-async fn watch(host: Instance) {
-    let mut beat = tokio::time::interval(WATCH_PERIOD);
-    beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        beat.tick().await;
-        // Checked without a connection, which PostgreSQL would log every second.
-        if host.is_running() {
-            continue;
-        }
-        if let Err(error) = host.ensure_running().await {
-            warn!(%error, "PostgreSQL is still down");
-        }
-    }
 }
 
 async fn prune_logs(host: Instance) {

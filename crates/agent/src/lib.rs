@@ -7,6 +7,7 @@
 //! ```
 //! `checks` observe health and isolation, and `repair` corrects what the isolation checks find.
 
+pub mod admission;
 pub mod agent;
 mod backoff;
 pub mod checks;
@@ -15,12 +16,15 @@ pub mod credentials;
 pub mod disk;
 pub mod executor;
 mod failpoint;
+pub mod guard;
 pub mod http;
 pub mod identity;
 pub mod isolation_loop;
 pub mod link;
+mod mutant;
 pub mod postgres;
 pub mod records;
 pub mod repair;
+pub mod replication;
 pub mod schema;
 pub mod steps;

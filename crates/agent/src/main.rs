@@ -84,6 +84,9 @@ fn leave_no_core() -> std::io::Result<()> {
 }
 
 fn main() -> ExitCode {
+    if let Some(code) = reeve_agent::guard::run_if_requested() {
+        return code;
+    }
     let Err(error) = start() else {
         return ExitCode::SUCCESS;
     };

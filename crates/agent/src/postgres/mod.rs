@@ -10,6 +10,8 @@ mod error;
 pub mod hba;
 pub mod identifiers;
 mod logins;
+pub(crate) mod members;
+mod mode;
 mod process;
 mod scram;
 mod sessions;
@@ -25,6 +27,8 @@ use tokio::process::Child;
 
 pub use error::{Error, sqlstate_of};
 pub use hba::probe::{HbaProbe, HbaProbeResult};
+pub use members::{REPLICATOR, SLOT_PREFIX};
+pub use mode::Mode;
 pub use process::liveness::{CheckResult, Liveness};
 pub use process::logs::LogRetention;
 pub use scram::{random_password, verifier};
@@ -104,6 +108,9 @@ pub struct TlsFiles {
     pub cert: PathBuf,
     pub key: PathBuf,
     pub ca: PathBuf,
+    /// The agent's own certificate chain and key, with which it can log in as a blocked tenant.
+    pub agent_cert: PathBuf,
+    pub agent_key: PathBuf,
 }
 
 /// What a look at the instance found.
@@ -145,6 +152,7 @@ struct Inner {
     logins: logins::DesiredLogins,
     rested: sessions::admin_pool::AdminPool,
     tuning: config::tuning::Tuning,
+    members: Mutex<members::MemberSettings>,
     /// Starting and stopping, one at a time.
     turn: tokio::sync::Mutex<()>,
     stopping: std::sync::atomic::AtomicBool,
@@ -161,10 +169,25 @@ fn few(many: i64) -> u32 {
 }
 
 impl Instance {
-    /// Makes the instance when there is none, starts or adopts it, and waits until it answers.
+    /// For a group's only member: makes the instance when there is none, starts or adopts it, and waits until it answers.
     pub async fn start(settings: InstanceSettings) -> Result<Instance, Error> {
+        let host = Instance::open_dir(settings, false).await?;
+        if !host.has_data() {
+            host.initdb().await?;
+        }
+        host.configure()?;
+        host.ensure_running().await?;
+        host.end_former_sessions().await?;
+        host.make_control_roles().await?;
+        host.renew_doors().await?;
+        host.adopt_logins().await?;
+        Ok(host)
+    }
+
+    /// Checks the data directory and the programs, and starts nothing.
+    pub(crate) async fn open_dir(settings: InstanceSettings, may_be_standby: bool) -> Result<Instance, Error> {
         let owner = OsUser::find(settings.run_as.as_deref())?;
-        let version = process::data_dir::inspect(&settings.data_dir)?;
+        let version = process::data_dir::inspect(&settings.data_dir, may_be_standby)?;
         let bin_dir = process::binaries::find(settings.bin_dir.as_deref(), version.as_deref()).await?;
         let doors = hba::rules::HbaRules::open(&settings.state_dir)?;
         let logins = logins::DesiredLogins::open(&settings.state_dir)?;
@@ -182,6 +205,7 @@ impl Instance {
                 logins,
                 rested: sessions::admin_pool::AdminPool::nobody(),
                 tuning,
+                members: Mutex::default(),
                 turn: tokio::sync::Mutex::new(()),
                 stopping: std::sync::atomic::AtomicBool::new(false),
                 starts: std::sync::atomic::AtomicU32::new(0),
@@ -190,19 +214,10 @@ impl Instance {
             }),
         };
         host.prepare_socket_dir().await?;
-        if version.is_none() {
-            host.initdb().await?;
-        }
         // Old logs may be what fills the disk.
         host.prune_logs();
-        host.configure()?;
         // First: one that is adopted may let nobody in.
         host.keep_catalogs_open();
-        host.ensure_running().await?;
-        host.end_former_sessions().await?;
-        host.make_control_roles().await?;
-        host.renew_doors().await?;
-        host.adopt_logins().await?;
         Ok(host)
     }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::process::Command;
 
-use crate::postgres::Error;
+use crate::postgres::{Error, Instance};
 
 /// For a new instance, newest first.
 const VERSIONS: [&str; 4] = ["18", "17", "16", "15"];
@@ -26,22 +26,32 @@ pub(crate) async fn find(bin_dir: Option<&Path>, version: Option<&str>) -> Resul
     if !has_programs(bin_dir) {
         return Err(refused(format!("{shown} does not contain postgres and initdb")));
     }
-    let output = Command::new(bin_dir.join("postgres"))
-        .arg("--version")
-        .output()
-        .await;
-    let output = output.map_err(|error| refused(format!("cannot run {shown}/postgres: {error}")))?;
-    // "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)"
-    let text = String::from_utf8_lossy(&output.stdout);
-    let major = text
-        .split(|c: char| !c.is_ascii_digit())
-        .find(|digits| !digits.is_empty());
+    let major = major_version(bin_dir).await;
+    let major = major.map_err(|error| refused(format!("cannot run {shown}/postgres: {error}")))?;
     match (major, version) {
         (Some(major), Some(version)) if major != version => Err(refused(format!(
             "{shown} holds PostgreSQL {major}, but the data directory is of version {version}. \
              Set postgres.bin_dir to the programs of version {version}"
         ))),
         _ => Ok(bin_dir.to_owned()),
+    }
+}
+
+async fn major_version(bin_dir: &Path) -> std::io::Result<Option<String>> {
+    let output = Command::new(bin_dir.join("postgres"))
+        .arg("--version")
+        .output()
+        .await?;
+    // "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)"
+    let text = String::from_utf8_lossy(&output.stdout);
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit());
+    Ok(numbers.find(|digits| !digits.is_empty()).map(str::to_owned))
+}
+
+impl Instance {
+    /// Of its programs.
+    pub(crate) async fn major_version(&self) -> Result<String, Error> {
+        Ok(major_version(&self.inner.bin_dir).await?.unwrap_or_default())
     }
 }
 

@@ -1,8 +1,10 @@
 //! The PostgreSQL server process, its programs, files and liveness.
 
 pub(super) mod binaries;
+mod control_file;
 pub(super) mod data_dir;
 pub(super) mod liveness;
 pub(super) mod logs;
 pub(super) mod os_user;
 pub(super) mod postmaster;
+mod standby;

@@ -24,14 +24,14 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// What is known of the postmaster, and when it may be started again.
 pub(crate) struct RestartState {
-    phase: Phase,
+    pub(super) phase: Phase,
     backoff: Backoff,
     /// Why the last start failed.
     failure: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Phase {
+pub(super) enum Phase {
     Down,
     /// Started by this agent; it has not accepted a connection yet.
     Starting(u32),
@@ -135,11 +135,12 @@ impl Instance {
     }
 
     /// Returns the new postmaster's pid.
-    fn spawn(&self) -> std::io::Result<u32> {
+    fn spawn(&self, options: &[String]) -> std::io::Result<u32> {
         let data = &self.inner.settings.data_dir;
         let log = self.open_startup_log()?;
         let mut command = self.command("postgres");
-        command.arg("-D").arg(data).stdout(log.try_clone()?).stderr(log);
+        command.arg("-D").arg(data).args(options);
+        command.stdout(log.try_clone()?).stderr(log);
         // A group of its own: what ends the agent does not end the database.
         command.process_group(0);
         let child = command.spawn()?;
@@ -149,7 +150,7 @@ impl Instance {
     }
 
     /// The last line of `postmaster.pid`: "starting", "ready" or "stopping".
-    fn status(&self) -> Option<String> {
+    pub(super) fn status(&self) -> Option<String> {
         let text = fs::read_to_string(self.inner.settings.data_dir.join("postmaster.pid")).ok()?;
         Some(text.lines().nth(7)?.trim().to_owned())
     }
@@ -166,7 +167,7 @@ impl Instance {
     }
 
     /// The postmaster's process, when it lives.
-    fn postmaster(&self) -> Option<Pid> {
+    pub(super) fn postmaster(&self) -> Option<Pid> {
         self.postmaster_state().map(|(pid, _)| pid)
     }
 
@@ -226,6 +227,8 @@ impl Instance {
 
     /// A postmaster that exits at once is started again, with backoff, and all attempts count as one start: the children
     /// of a killed postmaster hold its shared memory for a moment.
+    ///
+    /// In a group with standbys this only waits: replication starts PostgreSQL there, and never as a primary.
     pub(crate) async fn bring_up(&self) -> Result<(), Error> {
         let began = Instant::now();
         let mut is_counted = false;
@@ -239,10 +242,10 @@ impl Instance {
                     self.settle_start();
                     break;
                 }
-                None if self.has_ended() => {
+                None if self.has_ended() && !self.has_standbys() => {
                     self.note_exit().await;
                     self.prepare_start();
-                    if self.start_if_due()? && !std::mem::replace(&mut is_counted, true) {
+                    if self.start_if_due(&[])? && !std::mem::replace(&mut is_counted, true) {
                         self.inner.starts.fetch_add(1, Ordering::Relaxed);
                     }
                 }
@@ -258,13 +261,28 @@ impl Instance {
         self.status().is_some_and(|status| status != "starting") && self.control("postgres").await.is_ok()
     }
 
-    fn start_if_due(&self) -> Result<bool, Error> {
+    pub(super) fn is_start_due(&self) -> bool {
+        self.inner.restarts.lock().backoff.is_due(Instant::now())
+    }
+
+    /// Why the last start failed, unless one has succeeded since.
+    pub(crate) fn start_error(&self) -> Option<Error> {
+        let failure = self.inner.restarts.lock().failure.clone();
+        failure.map(|why| Error::retry("START", format!("PostgreSQL does not start: {why}")))
+    }
+
+    /// For a data directory that was rebuilt.
+    pub(crate) fn forget_start_failures(&self) {
+        *self.inner.restarts.lock() = RestartState::default();
+    }
+
+    pub(super) fn start_if_due(&self, options: &[String]) -> Result<bool, Error> {
         let mut restarts = self.inner.restarts.lock();
         if !restarts.backoff.is_due(Instant::now()) {
             return Ok(false);
         }
         let bin_dir = self.inner.bin_dir.display();
-        let pid = self.spawn().map_err(|error| {
+        let pid = self.spawn(options).map_err(|error| {
             restarts.backoff.note(Instant::now());
             Error::retry("START", format!("cannot start {bin_dir}/postgres: {error}"))
         })?;
@@ -273,7 +291,7 @@ impl Instance {
         Ok(true)
     }
 
-    fn note_running(&self, pid: i32) {
+    pub(super) fn note_running(&self, pid: i32) {
         let running = RestartState {
             phase: Phase::Running(pid),
             ..RestartState::default()
@@ -290,7 +308,7 @@ impl Instance {
     }
 
     /// Logs, once, that the postmaster is gone.
-    async fn note_exit(&self) {
+    pub(super) async fn note_exit(&self) {
         let phase = std::mem::replace(&mut self.inner.restarts.lock().phase, Phase::Down);
         let child = self.inner.child.lock().take();
         // Only its parent learns how a process ended.
@@ -323,7 +341,7 @@ impl Instance {
     }
 
     /// Whether the process that this life started is over.
-    fn has_ended(&self) -> bool {
+    pub(super) fn has_ended(&self) -> bool {
         let mut child = self.inner.child.lock();
         child
             .as_mut()
@@ -337,22 +355,30 @@ impl Instance {
         self.shut_down().await
     }
 
-    /// A fast shutdown. The caller holds `turn`.
+    /// Asks for a fast shutdown, and does not wait for it.
+    pub(crate) fn begin_shutdown(&self) -> Result<(), Error> {
+        if let Some(pid) = self.postmaster() {
+            info!("stopping PostgreSQL");
+            kill_process(pid, Signal::INT).map_err(std::io::Error::from)?;
+            self.inner.restarts.lock().phase = Phase::Down;
+        }
+        Ok(())
+    }
+
+    /// A fast shutdown.
     pub(crate) async fn shut_down(&self) -> Result<(), Error> {
         let Some(pid) = self.postmaster() else {
             return Ok(());
         };
-        info!("stopping PostgreSQL");
-        kill_process(pid, Signal::INT).map_err(std::io::Error::from)?;
+        self.begin_shutdown()?;
         let look = async {
-            while self.postmaster().is_some() {
+            while self.postmaster() == Some(pid) {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         };
         tokio::time::timeout(STOP_MAX, look)
             .await
             .map_err(|_| Error::retry("STOP", "PostgreSQL did not stop in time"))?;
-        self.inner.restarts.lock().phase = Phase::Down;
         info!("PostgreSQL has stopped");
         Ok(())
     }
@@ -361,6 +387,9 @@ impl Instance {
     pub async fn reload_tls(&self) -> Result<(), Error> {
         // Nobody puts the former files back meanwhile.
         let _turn = self.inner.doors.turn.lock().await;
+        if !self.has_data() {
+            return Ok(());
+        }
         self.place_tls()?;
         sqlx::query("SELECT pg_reload_conf()").execute(self).await?;
         Ok(())

@@ -1,0 +1,214 @@
+//! Decides how a member gets onto its leader's timeline: as it is, by a rewind, or by a new clone.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::member::Member;
+use super::saved::Data;
+use super::standby::{Observed, Supervisor};
+use super::sync::QUIET_MS;
+use super::timeline::{self, Fork, History};
+use super::upstream::{Facts, Session, Upstream};
+use crate::backoff::Backoff;
+use crate::postgres::Error;
+
+const PROMOTION_POLL: Duration = Duration::from_millis(10);
+const CHECK_PERIOD: Duration = Duration::from_millis(500);
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A rewound standby that is not consistent after this long is cloned.
+const REWOUND_TIMEOUT: Duration = Duration::from_secs(60);
+/// A standby that accepts no connection for this long is rewound without knowing where its WAL ends.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+
+impl Member {
+    pub(super) async fn follow(&self) -> Infallible {
+        let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
+        loop {
+            if self.note("follow", self.follow_step().await).is_none() {
+                let pause = backoff.note(Instant::now());
+                self.supervised(false, |_| sleep(pause)).await;
+            }
+        }
+    }
+
+    /// Makes one step towards streaming, or streams for as long as that is possible.
+    async fn follow_step(&self) -> Result<(), Error> {
+        let saved = self.store.get();
+        let is_on_timeline = saved.wal_epoch == saved.topology.epoch;
+        let why = if !self.host.has_data() {
+            "it has no data yet"
+        } else if saved.data == Data::Incomplete {
+            "its last clone or rewind did not finish"
+        } else if saved.topology.reinit_revision > saved.reinit_done {
+            "an operator asked for it"
+        } else if is_on_timeline {
+            self.supervised(true, |observed| self.wait_until_stranded(observed))
+                .await
+        } else if saved.data == Data::Rewound {
+            "its primary changed before its rewind was complete"
+        } else {
+            match self.join_timeline().await? {
+                Some(why) => why,
+                None => return Ok(()),
+            }
+        };
+        let upstream = self.supervised(false, |_| self.reach_leader()).await.0.upstream;
+        info!(why, from = upstream.name, "cloning the primary");
+        self.clone_from(&upstream).await
+    }
+
+    /// Keeps PostgreSQL running as a standby, if it can, while `work` runs.
+    async fn supervised<F: Future>(
+        &self,
+        follows: bool,
+        work: impl FnOnce(watch::Receiver<Observed>) -> F,
+    ) -> F::Output {
+        let (publish, observed) = watch::channel(Observed::default());
+        tokio::select! {
+            never = Supervisor::new(self, follows).run(&publish) => match never {},
+            done = work(observed) => done,
+        }
+    }
+
+    /// Compares its WAL with the leader's before it streams: a history that it cannot follow would keep it from
+    /// starting. Returns why it needs a clone, if it does.
+    async fn join_timeline(&self) -> Result<Option<&'static str>, Error> {
+        let data_dir = &self.host.settings().data_dir;
+        let both = |observed| async { tokio::join!(self.wait_for_end_of_wal(observed), self.reach_leader()) };
+        let (known_end, (mut session, timeline)) = self.supervised(false, both).await;
+        let end = known_end.map_or_else(|| timeline::end_of_segments(data_dir), Ok)?;
+        let (own, theirs) = (
+            History::of_local_wal(data_dir, end)?,
+            session.history(timeline).await?,
+        );
+        let fork = own.fork(&theirs).filter(|fork| fork.lsn < end);
+        if let Some(fork) = fork {
+            self.keep_diverged_wal(fork, end).await?;
+        }
+
+        let saved = self.store.get();
+        let mut abandoned = saved.topology.abandoned_epochs.iter();
+        if abandoned.any(|epoch| *epoch >= saved.wal_epoch) {
+            return Ok(Some("it may have WAL of a promotion that was abandoned"));
+        }
+        if own != theirs && own.timeline() >= theirs.timeline() {
+            return Ok(Some("it and the primary have used the same timeline number"));
+        }
+        if fork.is_none() {
+            let epoch = saved.topology.epoch;
+            self.store.update(move |saved| saved.wal_epoch = epoch).await?;
+            return Ok(None);
+        }
+        self.supervised(false, |_| async {
+            while !session.facts().await?.has_checkpoint {
+                sleep(PROMOTION_POLL * 10).await;
+            }
+            Ok::<(), Error>(())
+        })
+        .await?;
+        let rewound = self.rewind_from(&session.upstream).await;
+        let failed = rewound.inspect_err(|error| warn!(%error, "the rewind failed"));
+        Ok(failed.err().map(|_| "its rewind failed"))
+    }
+
+    /// `None` if PostgreSQL cannot tell.
+    async fn wait_for_end_of_wal(&self, mut observed: watch::Receiver<Observed>) -> Option<u64> {
+        let began = Instant::now();
+        loop {
+            let end = observed.borrow_and_update().end;
+            let failure = self.host.start_error().map(|error| error.to_string());
+            let is_hopeless = failure.is_some_and(|message| message.contains("timeline"))
+                || (began.elapsed() > START_TIMEOUT && self.host.has_postmaster() && !self.host.is_ready());
+            if end.is_some() || is_hopeless {
+                return end;
+            }
+            observed.changed().await.ok()?;
+        }
+    }
+
+    async fn keep_diverged_wal(&self, fork: Fork, end: u64) -> Result<(), Error> {
+        let (data_dir, folder) = (
+            self.host.settings().data_dir.clone(),
+            self.agent_dir.join("diverged"),
+        );
+        let epoch = self.topology().epoch;
+        let keep = move || timeline::keep_diverged(&data_dir, &folder, epoch, fork, end);
+        let kept = tokio::task::spawn_blocking(keep)
+            .await
+            .map_err(std::io::Error::from)?;
+        let kept = kept.map_err(|error| Error::from(error).of("the diverged WAL cannot be kept"))?;
+        warn!(
+            path = %kept.path.display(),
+            bytes = kept.bytes,
+            "this member has WAL that the new primary never received; a copy is kept"
+        );
+        Ok(self.store.update(|saved| saved.diverged = Some(kept)).await?)
+    }
+
+    /// Waits until the leader is a primary that this member can follow, and returns its timeline.
+    async fn reach_leader(&self) -> (Session, u32) {
+        self.persist("upstream", async || {
+            let mut session = self.connect_to_leader().await?;
+            let mut facts = session.facts().await?;
+            self.check_leader(&facts).await?;
+            loop {
+                if let Some(timeline) = facts.timeline {
+                    return Ok((session, timeline));
+                }
+                sleep(PROMOTION_POLL).await;
+                facts = session.facts().await?;
+            }
+        })
+        .await
+    }
+
+    async fn connect_to_leader(&self) -> Result<Session, Error> {
+        // Before its first clone, nothing else has installed the certificates.
+        if !self.host.has_data() || self.store.get().data == Data::Incomplete {
+            self.host.place_member_tls()?;
+        }
+        Upstream::of(&self.topology(), &self.host)?.connect().await
+    }
+
+    async fn check_leader(&self, facts: &Facts) -> Result<(), Error> {
+        let (own, theirs) = (self.host.major_version().await?, facts.major_version);
+        if own != theirs.to_string() {
+            let why = format!(
+                "the primary runs PostgreSQL {theirs}, and this member has version {own}. \
+                 Set postgres.bin_dir to the programs of version {theirs}, and restart the agent"
+            );
+            return Err(Error::permanent("NO_POSTGRES", why));
+        }
+        // A directory that is incomplete was checked before it became so.
+        match self.host.has_data() && self.store.get().data != Data::Incomplete {
+            true => self.check_system_identifier(&facts.system_identifier).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Returns only if this standby can never catch up, with the reason.
+    async fn wait_until_stranded(&self, observed: watch::Receiver<Observed>) -> &'static str {
+        let began = Instant::now();
+        loop {
+            sleep(CHECK_PERIOD).await;
+            let has_failed = self.host.start_error().is_some() || began.elapsed() > REWOUND_TIMEOUT;
+            if self.store.get().data == Data::Rewound && has_failed {
+                return "it did not start after its rewind";
+            }
+            let Observed { needs, quiet, .. } = *observed.borrow();
+            let is_removed = match needs.filter(|_| quiet > Duration::from_millis(QUIET_MS)) {
+                Some(lsn) => async { self.connect_to_leader().await?.has_removed(lsn).await }.await,
+                None => Ok(false),
+            };
+            // It may have caught up while the primary was being asked.
+            if self.note("upstream", is_removed) == Some(true) && observed.borrow().needs == needs {
+                return "the primary has removed WAL that it needs";
+            }
+        }
+    }
+}

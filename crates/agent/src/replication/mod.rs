@@ -1,0 +1,235 @@
+//! This agent's part in replication and failover. The registry decides; the agent moves towards its answer.
+//!
+//! ```text
+//! sync ── report ─► registry ── topology ─► saved ─► member ─┬─► alone     the group's only member
+//!   │                                                        ├─► primary   promote, quorum, heartbeat, switchover
+//!   └─► lease ─► guard                                       ├─► standby   detach and report a position
+//!         ▲                                                  └─► follow    stream; or rebuild by rewind or clone
+//!         └── heartbeats that standbys have flushed
+//! ```
+
+mod alone;
+mod follow;
+mod heartbeat;
+mod lease;
+mod member;
+mod primary;
+mod rebuild;
+mod saved;
+mod slots;
+mod standby;
+mod startup;
+mod sync;
+mod timeline;
+mod topology;
+mod upstream;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use reeve_client::Credentials;
+use reeve_client::grpc::Api;
+use reeve_domain::replication::Role;
+use reeve_proto::v1::MemberRole;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+use self::lease::Lease;
+use self::member::Member;
+use self::saved::{Data, Stage, Store};
+pub use self::startup::{expect_group, learn_group};
+use self::topology::Phase;
+use crate::admission::Admission;
+use crate::config::Config;
+use crate::guard;
+use crate::postgres::members::MemberSettings;
+use crate::postgres::{Instance, InstanceSettings, Mode};
+
+/// A frozen PostgreSQL must not hold up the agent that would replace it.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stopping primary's agent stays to tell the election that it is fenced.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// This member's replication state, for probes and metrics.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    pub role: Role,
+    pub epoch: u64,
+    pub has_standbys: bool,
+    /// A standby is connected to its primary.
+    pub streaming: bool,
+    /// WAL that a standby knows of and has not replayed.
+    pub lag_bytes: u64,
+    /// A standby has received no WAL for at least this long.
+    pub quiet_ms: u64,
+    is_open: bool,
+    lease_deadline: Option<Duration>,
+}
+
+impl Status {
+    /// Whether it is the primary, admits tenants, and has a lease if it needs one.
+    pub fn is_open_primary(&self) -> bool {
+        let has_lease = self
+            .lease_remaining()
+            .is_none_or(|left| left > guard::QUIT_BEFORE);
+        self.role == Role::Primary && self.is_open && has_lease
+    }
+
+    /// `None` if it needs no lease.
+    pub fn lease_remaining(&self) -> Option<Duration> {
+        self.lease_deadline
+            .map(|deadline| deadline.saturating_sub(guard::now()))
+    }
+}
+
+/// Owns PostgreSQL's process, in a group of any size.
+pub struct Replicator {
+    member: Arc<Member>,
+}
+
+impl Replicator {
+    /// A group's only member has a running PostgreSQL when this returns. Any other starts it in the background.
+    pub async fn start(
+        config: &Config,
+        settings: InstanceSettings,
+        credentials: &Credentials,
+        api: &Api,
+    ) -> anyhow::Result<Replicator> {
+        let store = Store::open(&config.data_dir)?;
+        startup::decide(&store, &config.name, api, &settings.data_dir).await;
+        let saved = store.get();
+        let was_fenced = saved.has_had_standbys && settings.data_dir.join("standby.signal").exists();
+        let is_alone = saved.topology.is_single_member() && saved.stage == Stage::Open && !was_fenced;
+        let folders = (config.data_dir.clone(), settings.data_dir.clone());
+        let status = watch::Sender::default();
+        let lease = Lease::new(folders, status.clone());
+        if is_alone && saved.has_had_standbys {
+            // An earlier agent may have died before it disarmed the guard.
+            lease.guard().await?;
+            lease.release()?;
+        }
+        let host = match is_alone {
+            true => Instance::start(settings).await,
+            false => Instance::open_dir(settings, true).await,
+        };
+        let host = host.context("PostgreSQL did not start")?;
+        let member = Arc::new(Member {
+            name: config.name.clone(),
+            agent_dir: config.data_dir.clone(),
+            admission: Admission::start(api.clone(), host.clone()),
+            host,
+            store,
+            lease,
+            answers: watch::Sender::default(),
+            status,
+            report_changed: Notify::new(),
+            lease_thread: start_lease_thread().context("the lease thread cannot be started")?,
+            memory: Default::default(),
+        });
+        match is_alone {
+            true => member.set_role(MemberRole::Primary),
+            false => member.take_over().await?,
+        }
+        member.edit_report(|report| report.epoch = saved.topology.epoch);
+
+        // Connections of its own, which that thread drives.
+        let own_api = {
+            let _context = member.lease_thread.enter();
+            Api::connect(&config.registry.nodes, credentials)?
+        };
+        member.lease_thread.spawn(sync::run(member.clone(), own_api));
+        if !is_alone && member.host.has_postmaster() {
+            // They are only leftovers, and no reason to leave PostgreSQL without an agent.
+            let _ = timeout(ADOPTION_TIMEOUT, member.host.end_former_sessions()).await;
+        }
+        tokio::spawn(member.clone().run());
+        Ok(Replicator { member })
+    }
+
+    pub fn instance(&self) -> Instance {
+        self.member.host.clone()
+    }
+
+    pub fn status(&self) -> watch::Receiver<Status> {
+        self.member.status.subscribe()
+    }
+
+    /// Shuts PostgreSQL down. A primary with standbys then tells the registry, which promotes one of them.
+    pub async fn stop(&self) -> anyhow::Result<()> {
+        let member = &self.member;
+        let hands_over = member.host.has_standbys() && member.may_be_primary();
+        member.host.stop().await.context("PostgreSQL did not stop")?;
+        if hands_over {
+            let mut answers = member.answers.subscribe();
+            let is_known = answers.wait_for(|answer| {
+                answer.as_ref().is_some_and(|answer| {
+                    answer.reported == (MemberRole::Stopped, answer.topology.epoch)
+                        && !answer.topology.is_led_here()
+                })
+            });
+            // Without the registry, the others wait for the lease to expire.
+            let _ = timeout(HANDOVER_TIMEOUT, is_known).await;
+        }
+        Ok(())
+    }
+}
+
+impl Member {
+    /// Continues from whatever an earlier agent left running, and starts nothing.
+    async fn take_over(&self) -> anyhow::Result<()> {
+        let (host, saved) = (&self.host, self.store.get());
+        let topology = &saved.topology;
+        let is_running = host.has_postmaster();
+        // Someone may have promoted it by hand.
+        if is_running && !host.has_standby_signal() && saved.stage == Stage::Passive {
+            host.kill().await?;
+        }
+        let is_primary = is_running && self.may_be_primary();
+        let settings = match is_primary {
+            true => MemberSettings {
+                synchronous_standby_names: topology.quorum.setting(),
+                ..self.passive_settings()
+            },
+            false if saved.wal_epoch == topology.epoch && topology.phase != Phase::Removed => self
+                .following_settings()
+                .unwrap_or_else(|_| self.passive_settings()),
+            false => self.passive_settings(),
+        };
+        let mode = match saved.stage {
+            Stage::Open if is_running && topology.is_primary_here() => Mode::Primary,
+            Stage::Passive if is_running && !settings.primary_conninfo.is_empty() => Mode::Standby,
+            _ => Mode::Closed,
+        };
+        self.lease.guard().await?;
+        match is_primary {
+            true => self.lease.inherit().await?,
+            false => self.lease.release()?,
+        }
+        if is_primary && topology.is_primary_here() && !topology.quorum.standbys.is_empty() {
+            self.lease.enforce().await?;
+        }
+        if !is_running && self.may_be_primary() {
+            // The postmaster's children may have outlived it.
+            host.kill().await?;
+        }
+        host.assume(settings, mode, saved.data != Data::Incomplete)
+            .await?;
+        self.set_role(match (is_running, is_primary) {
+            (false, _) => MemberRole::Stopped,
+            (true, true) => MemberRole::Primary,
+            (true, false) => MemberRole::Standby,
+        });
+        Ok(())
+    }
+}
+
+/// A thread for the tasks that renew the lease. It lasts as long as the process.
+fn start_lease_thread() -> std::io::Result<Handle> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name("lease".to_owned());
+    thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+    Ok(handle)
+}

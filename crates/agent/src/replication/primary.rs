@@ -1,0 +1,311 @@
+//! The leader of a group with standbys: its promotion, its quorum, when it admits tenants, and how it ends.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_proto::v1::MemberRole;
+use sqlx::PgConnection;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use super::heartbeat::Heartbeat;
+use super::member::Member;
+use super::saved::{Data, Saved, Stage};
+use super::slots;
+use super::topology::{Phase, Topology};
+use crate::failpoint::{self, Failpoint};
+use crate::postgres::members::MemberSettings;
+use crate::postgres::{Error, Mode};
+
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
+const FAST_POLL: Duration = Duration::from_millis(5);
+const WATCH_PERIOD: Duration = Duration::from_millis(25);
+/// A primary that commits nothing for this long is frozen or hung.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long standbys get to receive the shutdown checkpoint. The postmaster exits sooner unless one of them is dead.
+const LAST_WAL_TIMEOUT: Duration = Duration::from_millis(300);
+/// The checkpoint after a promotion waits this long, so that it does not compete with the opening.
+const CHECKPOINT_DELAY: Duration = Duration::from_millis(500);
+
+const NEEDS_CHECKPOINT: &str = "SELECT upper(lpad(to_hex(timeline_id), 8, '0')) <> left(pg_walfile_name(pg_current_wal_lsn()), 8) \
+     FROM pg_control_checkpoint()";
+
+impl Member {
+    pub(super) async fn lead(self: &Arc<Member>) -> Infallible {
+        let saved = self.store.get();
+        let is_candidate = saved.topology.phase == Phase::Promoting && !self.may_be_primary();
+        let mut is_ready = self.may_be_primary();
+        if is_candidate && saved.wal_epoch != saved.topology.epoch {
+            let timed_out = Error::retry("PROMOTE", "PostgreSQL did not finish its promotion in time");
+            let promoted = timeout(PROMOTION_TIMEOUT, self.promote()).await;
+            is_ready = self.note("promote", promoted.unwrap_or(Err(timed_out))).is_some();
+        }
+        if is_ready && self.host.has_postmaster() {
+            self.set_role(MemberRole::Primary);
+            let why = self.serve(is_candidate).await;
+            warn!(why, "PostgreSQL is no longer the primary");
+        }
+        if self.may_be_primary() {
+            self.report_end().await;
+            self.demote().await;
+        } else if !self.host.has_postmaster() {
+            self.report_stopped().await;
+        }
+        self.edit_report(|report| report.promotion_failed = true);
+        // With other members the registry begins an election now. Alone, it does so once this one is a standby.
+        if !self.host.has_postmaster() {
+            let _ = self
+                .store
+                .watch()
+                .wait_for(|saved| saved.topology.peers.is_empty())
+                .await;
+        }
+        self.stand_by(false).await
+    }
+
+    async fn promote(&self) -> Result<(), Error> {
+        failpoint::at("promote", false, Failpoint::Before).await;
+        if self.store.get().data != Data::Intact {
+            return Err(Error::retry("PROMOTE", "its data directory is incomplete"));
+        }
+        // Sessions that were reading would be able to write.
+        self.host.set_mode(Mode::Closed).await?;
+        let topology = self.topology();
+        self.host.set_member_settings(primary_settings(&topology)).await?;
+        let mut session = self.host.control("postgres").await?;
+        slots::maintain(&mut session, &topology.peer_names()).await?;
+        let promoted =
+            move |saved: &mut Saved| (saved.stage, saved.wal_epoch) = (Stage::Promoted, topology.epoch);
+        self.store.update(promoted).await?;
+        self.set_role(MemberRole::Primary);
+        // With `true` it would poll in steps of 100 ms.
+        sqlx::query("SELECT pg_promote(false)")
+            .execute(&mut session)
+            .await?;
+        while ask(&mut session, "SELECT pg_is_in_recovery()").await? {
+            sleep(FAST_POLL).await;
+        }
+        info!(epoch = topology.epoch, "promoted PostgreSQL");
+        failpoint::at("promote", false, Failpoint::After).await;
+        Ok(())
+    }
+
+    /// Runs the primary, and returns why it has ended or must be killed.
+    async fn serve(self: &Arc<Member>, is_new: bool) -> &'static str {
+        let (applied, applied_revision) = watch::channel(None);
+        let (beat, last_beat) = watch::channel(Instant::now());
+        // Dropping the set stops the heartbeat.
+        let mut tasks = JoinSet::new();
+        let heartbeat = Heartbeat::new(self.clone(), applied_revision, beat);
+        tasks.spawn_on(heartbeat.run(), &self.lease_thread);
+        let duties = async {
+            tokio::join!(self.open(), self.checkpoint_after_promotion(), self.switch_over());
+            pending::<Infallible>().await
+        };
+        tokio::select! {
+            why = self.wait_for_end(last_beat) => why,
+            never = self.apply_quorums(applied, is_new) => match never {},
+            never = duties => match never {},
+        }
+    }
+
+    async fn wait_for_end(&self, last_beat: watch::Receiver<Instant>) -> &'static str {
+        let (mut needed_since, mut shutdown_began) = (Instant::now(), None);
+        loop {
+            if !self.host.has_postmaster() {
+                return "it has exited";
+            }
+            if self.lease.has_run_out() {
+                return "neither the registry nor the standbys have renewed its lease";
+            }
+            self.host.note_if_ready();
+            let is_replaceable = !self.store.get().topology.quorum.standbys.is_empty();
+            if self.host.is_shutting_down() {
+                self.status.send_modify(|status| status.is_open = false);
+                if self.shutdown_lsn().await.is_some() {
+                    return "it has shut down";
+                }
+                let began = *shutdown_began.get_or_insert_with(Instant::now);
+                if is_replaceable && began.elapsed() > SHUTDOWN_TIMEOUT {
+                    return "it did not shut down in time";
+                }
+            } else if !is_replaceable {
+                needed_since = Instant::now();
+            } else if needed_since.max(*last_beat.borrow()).elapsed() > HEARTBEAT_TIMEOUT {
+                return "it commits nothing: it is frozen or hung, or its disk has stalled";
+            }
+            sleep(WATCH_PERIOD).await;
+        }
+    }
+
+    async fn shutdown_lsn(&self) -> Option<u64> {
+        self.host.control_file().await.ok()?.shutdown_lsn()
+    }
+
+    /// Ends what is left of the primary, and tells the registry before anything is written to disk.
+    async fn report_end(&self) {
+        if self.host.is_shutting_down() && self.shutdown_lsn().await.is_some() {
+            let until = Instant::now() + LAST_WAL_TIMEOUT;
+            while self.host.has_postmaster() && Instant::now() < until {
+                sleep(FAST_POLL).await;
+            }
+        }
+        self.persist("stop", async || self.host.kill().await).await;
+        self.report_stopped().await;
+    }
+
+    async fn report_stopped(&self) {
+        let shutdown_lsn = self.shutdown_lsn().await;
+        // One edit: the registry decides on the first report without a primary.
+        self.edit_report(|report| {
+            report.set_role(MemberRole::Stopped);
+            report.standbys.clear();
+            (report.shutdown_lsn, report.quorum_revision) = (shutdown_lsn, None);
+        });
+    }
+
+    /// Keeps the lease and the settings in line with the topology, and names the quorum that they are in effect for.
+    async fn apply_quorums(&self, applied: watch::Sender<Option<u64>>, is_new: bool) -> Infallible {
+        let mut changes = self.store.watch();
+        // Whether the checkpointer is known to have seen a non-empty `synchronous_standby_names`.
+        let mut commits_wait = is_new;
+        loop {
+            let topology = changes.borrow_and_update().topology.clone();
+            let is_synchronous = !topology.quorum.setting().is_empty();
+            commits_wait &=
+                is_synchronous && !self.host.member_settings().synchronous_standby_names.is_empty();
+            let apply = async {
+                self.persist("quorum", async || {
+                    self.apply_quorum(&topology, commits_wait).await
+                })
+                .await;
+                applied.send_replace(Some(topology.quorum.revision));
+                pending::<Infallible>().await
+            };
+            tokio::select! {
+                never = apply => match never {},
+                _ = changes.wait_for(|saved| saved.topology != topology) => {}
+            }
+            commits_wait |= is_synchronous && *applied.borrow() == Some(topology.quorum.revision);
+        }
+    }
+
+    async fn apply_quorum(&self, topology: &Topology, commits_wait: bool) -> Result<(), Error> {
+        failpoint::at("quorum", false, Failpoint::Before).await;
+        self.apply_lease(topology).await?;
+        let settings = primary_settings(topology);
+        let names = settings.synchronous_standby_names.clone();
+        self.host.set_member_settings(settings).await?;
+        if !names.is_empty() && !commits_wait {
+            // Commits begin to wait when the checkpointer reloads, which it does at the latest between checkpoints.
+            let mut session = self.host.control("postgres").await?;
+            let show = sqlx::query_scalar::<_, String>("SHOW synchronous_standby_names");
+            if show.fetch_one(&mut session).await? != names {
+                self.host.signal_reload()?;
+                let why =
+                    "synchronous_standby_names is not in effect yet; if this lasts, ALTER SYSTEM RESET it";
+                return Err(Error::retry("QUORUM", why));
+            }
+            checkpoint(&mut session).await?;
+        }
+        failpoint::at("quorum", false, Failpoint::After).await;
+        if self.store.get().wal_epoch != topology.epoch {
+            let epoch = topology.epoch;
+            self.store.update(move |saved| saved.wal_epoch = epoch).await?;
+        }
+        Ok(())
+    }
+
+    /// A candidate admits no tenant, and so needs no lease yet.
+    async fn apply_lease(&self, topology: &Topology) -> Result<(), Error> {
+        self.lease.guard().await?;
+        match topology.is_primary_here() && !topology.quorum.standbys.is_empty() {
+            true => self.lease.enforce().await,
+            false => self.lease.release(),
+        }
+    }
+
+    /// Admits tenants once the registry has made this member the primary.
+    async fn open(&self) {
+        if self.host.mode() != Mode::Primary {
+            let (mut saved, mut answers) = (self.store.watch(), self.answers.subscribe());
+            // The senders live as long as `self`.
+            let _ = saved.wait_for(|saved| saved.topology.is_primary_here()).await;
+            let granted = answers.wait_for(|answer| answer.as_ref().is_some_and(|a| a.has_lease));
+            let version = granted
+                .await
+                .ok()
+                .and_then(|a| Some(a.as_ref()?.admission_version));
+            self.admission.wait_for(version.unwrap_or_default()).await;
+            self.persist("open", async || {
+                self.apply_lease(&self.topology()).await?;
+                if self.lease.has_run_out() {
+                    return Err(Error::retry("LEASE", "the lease has run out"));
+                }
+                self.host.set_mode(Mode::Primary).await
+            })
+            .await;
+            info!("the new primary admits tenants");
+        }
+        self.status.send_modify(|status| status.is_open = true);
+        self.persist("open", async || {
+            self.store.update(|saved| saved.stage = Stage::Open).await?;
+            self.host.make_standby_role().await
+        })
+        .await;
+    }
+
+    /// Until then, `pg_rewind` takes this server to be on its former timeline.
+    async fn checkpoint_after_promotion(&self) {
+        sleep(CHECKPOINT_DELAY).await;
+        self.persist("checkpoint", async || {
+            let mut session = self.host.control("postgres").await?;
+            match ask(&mut session, NEEDS_CHECKPOINT).await? {
+                true => checkpoint(&mut session).await,
+                false => Ok(()),
+            }
+        })
+        .await;
+    }
+
+    /// Begins a fast shutdown when the registry asks for a switchover, which also rejects tenants.
+    async fn switch_over(&self) {
+        let is_asked = |saved: &Arc<Saved>| saved.topology.phase == Phase::Switchover;
+        loop {
+            let _ = self.store.watch().wait_for(is_asked).await;
+            // It leaves the shutdown's checkpoint, which clients wait for, little to write.
+            if let Ok(mut session) = self.host.control("postgres").await {
+                let _ = checkpoint(&mut session).await;
+            }
+            if is_asked(&self.store.get()) {
+                info!("shutting down for a switchover");
+                return self.persist("stop", async || self.host.begin_shutdown()).await;
+            }
+        }
+    }
+}
+
+fn primary_settings(topology: &Topology) -> MemberSettings {
+    MemberSettings {
+        peers: topology.peer_names(),
+        synchronous_standby_names: topology.quorum.setting(),
+        ..MemberSettings::default()
+    }
+}
+
+async fn ask(session: &mut PgConnection, question: &'static str) -> Result<bool, Error> {
+    Ok(sqlx::query_scalar(question).fetch_one(session).await?)
+}
+
+pub(super) async fn checkpoint(session: &mut PgConnection) -> Result<(), Error> {
+    sqlx::query("SET statement_timeout = 0")
+        .execute(&mut *session)
+        .await?;
+    sqlx::query("CHECKPOINT").execute(session).await?;
+    Ok(())
+}

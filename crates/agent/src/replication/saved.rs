@@ -1,0 +1,173 @@
+//! The replication state that survives the agent: `replication.json` in its data directory.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::topology::Topology;
+use crate::disk;
+
+const FILE: &str = "replication.json";
+const FORMAT: u32 = 1;
+
+/// Without a file, the agent is its group's only member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Saved {
+    format: u32,
+    /// It has joined, and has not learnt yet whether its group has other members.
+    pub is_undecided: bool,
+    pub has_had_standbys: bool,
+    pub topology: Topology,
+    /// The last epoch in which it was the primary, or followed it.
+    pub wal_epoch: u64,
+    pub stage: Stage,
+    pub data: Data,
+    /// The last request for a new clone that it has obeyed.
+    pub reinit_done: u64,
+    pub diverged: Option<DivergedWal>,
+}
+
+/// How far PostgreSQL has come towards being the primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    /// It is stopped, or a standby.
+    Passive,
+    /// Its promotion may have begun. Tenants are rejected.
+    Promoted,
+    #[default]
+    Open,
+}
+
+/// The condition of PostgreSQL's data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Data {
+    #[default]
+    Intact,
+    /// A clone or rewind has begun. It must not be started.
+    Incomplete,
+    /// It was rewound, and has not replayed enough WAL yet to be consistent.
+    Rewound,
+}
+
+/// WAL that a new primary never received, and where it is kept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DivergedWal {
+    pub path: PathBuf,
+    pub timeline: u32,
+    pub from_lsn: u64,
+    pub bytes: u64,
+}
+
+/// The file and its content. A change is visible only once it is on disk.
+#[derive(Clone)]
+pub(super) struct Store {
+    path: Arc<Mutex<PathBuf>>,
+    current: watch::Sender<Arc<Saved>>,
+}
+
+impl Store {
+    pub(super) fn open(folder: &Path) -> io::Result<Store> {
+        let path = folder.join(FILE);
+        let saved = match disk::read_if_there(&path)? {
+            Some(bytes) => {
+                parse(&bytes).map_err(|why| io::Error::other(format!("{} {why}", path.display())))?
+            }
+            None => Saved::default(),
+        };
+        Ok(Store {
+            path: Arc::new(Mutex::new(path)),
+            current: watch::Sender::new(Arc::new(saved)),
+        })
+    }
+
+    pub(super) fn get(&self) -> Arc<Saved> {
+        self.current.borrow().clone()
+    }
+
+    pub(super) fn watch(&self) -> watch::Receiver<Arc<Saved>> {
+        self.current.subscribe()
+    }
+
+    pub(super) async fn update(&self, change: impl FnOnce(&mut Saved) + Send + 'static) -> io::Result<()> {
+        let store = self.clone();
+        tokio::task::spawn_blocking(move || store.write(change)).await?
+    }
+
+    /// Waits for an update whose caller was cancelled.
+    pub(super) async fn settle(&self) {
+        // Nothing changes, so nothing can fail.
+        let _ = self.update(|_| {}).await;
+    }
+
+    fn write(&self, change: impl FnOnce(&mut Saved)) -> io::Result<()> {
+        let path = self.path.lock();
+        let mut next = Saved::clone(&self.get());
+        change(&mut next);
+        if next == *self.get() {
+            return Ok(());
+        }
+        next.has_had_standbys |= !next.topology.is_single_member();
+        // A group that never had a standby needs no file, and so no room on the disk.
+        if next.has_had_standbys || next.is_undecided {
+            next.format = FORMAT;
+            disk::write_durably(&path, &serde_json::to_vec_pretty(&next)?)?;
+        } else if self.get().is_undecided {
+            std::fs::remove_file(&*path)?;
+        }
+        self.current.send_replace(Arc::new(next));
+        Ok(())
+    }
+}
+
+fn parse(bytes: &[u8]) -> Result<Saved, String> {
+    #[derive(Deserialize)]
+    struct Header {
+        format: u32,
+    }
+    let damaged = |error| {
+        format!(
+            "is damaged ({error}). Restore it; or, if the group has standbys, remove this member from the group \
+             and join it again with empty directories"
+        )
+    };
+    match serde_json::from_slice::<Header>(bytes).map_err(damaged)?.format {
+        FORMAT => serde_json::from_slice(bytes).map_err(damaged),
+        format => Err(format!("has format {format}; run the release that wrote it")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replication::topology::Phase;
+
+    #[tokio::test]
+    async fn the_file_exists_once_the_group_has_had_standbys() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::open(folder.path()).unwrap();
+        store.update(|saved| saved.topology.epoch = 3).await.unwrap();
+        assert!(!folder.path().join(FILE).exists());
+        for phase in [Phase::Electing, Phase::Steady] {
+            store
+                .update(move |saved| saved.topology.phase = phase)
+                .await
+                .unwrap();
+            assert_eq!(Store::open(folder.path()).unwrap().get(), store.get());
+        }
+    }
+
+    #[test]
+    fn a_damaged_or_newer_file_is_refused() {
+        for (text, why) in [
+            ("{", "damaged"),
+            (r#"{"format":1}"#, "damaged"),
+            (r#"{"format":2}"#, "format 2"),
+        ] {
+            assert!(parse(text.as_bytes()).unwrap_err().contains(why), "{text}");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Finds out whether a new agent is its group's only member. Only then may it create an instance of its own.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use reeve_client::grpc::Api;
+use reeve_proto::v1::{MemberRole, ReplicationReport};
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use super::saved::{Saved, Store};
+use super::sync;
+use super::topology::Topology;
+use crate::backoff::Backoff;
+
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+const TRIES_AT_JOIN: usize = 5;
+
+/// Call before an agent's first join. From then on it starts no PostgreSQL until it knows its group.
+pub async fn expect_group(agent_dir: &Path) -> anyhow::Result<()> {
+    let store = Store::open(agent_dir)?;
+    let saved = store.update(|saved| saved.is_undecided = true).await;
+    saved.with_context(|| format!("cannot write to {}", agent_dir.display()))
+}
+
+/// Call after the join, so that the first start needs no registry. If it does not answer now, that start asks again.
+pub async fn learn_group(agent_dir: &Path, name: &str, api: &Api) -> anyhow::Result<()> {
+    let store = Store::open(agent_dir)?;
+    for _ in 0..TRIES_AT_JOIN {
+        if !store.get().is_undecided || ask(&store, name, api).await.is_ok() {
+            break;
+        }
+        sleep(PAUSE_MIN).await;
+    }
+    Ok(())
+}
+
+/// Returns once the saved topology can be acted on.
+pub(super) async fn decide(store: &Store, name: &str, api: &Api, data_dir: &Path) {
+    let saved = store.get();
+    // An earlier release may have joined for this agent. Without an answer, it is alone, as it was then.
+    if !saved.is_undecided && saved.topology.is_single_member() && !data_dir.join("PG_VERSION").exists() {
+        let _ = ask(store, name, api).await;
+    }
+    let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
+    while store.get().is_undecided {
+        if let Err(error) = ask(store, name, api).await {
+            warn!(%error, "PostgreSQL is not started until the registry says whether this agent is a standby");
+            sleep(backoff.note(Instant::now())).await;
+        }
+    }
+}
+
+async fn ask(store: &Store, name: &str, api: &Api) -> anyhow::Result<()> {
+    // No group is at epoch 0, so the registry decides nothing from this report.
+    let report = ReplicationReport {
+        role: MemberRole::Stopped as i32,
+        ..ReplicationReport::default()
+    };
+    let topology = match sync::call(api, report).await {
+        Ok(answer) => {
+            Topology::parse(answer.topology.unwrap_or_default(), name).map_err(anyhow::Error::msg)?
+        }
+        Err(status) if sync::is_unsupported(&status) => Topology::default(),
+        Err(status) => anyhow::bail!("{}", status.message()),
+    };
+    let decide = |saved: &mut Saved| {
+        saved.is_undecided = false;
+        if topology.epoch >= saved.topology.epoch {
+            saved.topology = topology;
+        }
+    };
+    Ok(store.update(decide).await?)
+}

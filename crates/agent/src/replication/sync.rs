@@ -1,0 +1,153 @@
+//! Sends this member's report to the registry, renews the lease with the answer, and passes the topology on.
+//!
+//! It runs on the lease thread, and touches neither PostgreSQL nor the disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_client::grpc::{Api, reason};
+use reeve_domain::replication::RENEW_EVERY_MS;
+use reeve_proto::v1::{
+    ErrorReason, MemberRole, ReplicationReport, SyncReplicationRequest, SyncReplicationResponse,
+};
+use tokio::time::{Instant, timeout_at};
+use tonic::{Code, Request, Status};
+use tracing::{debug, info, warn};
+
+use super::member::Member;
+use super::topology::{Phase, Topology};
+use crate::guard;
+
+/// A silent node costs one call; the next goes to another node, before the lease ends.
+const CALL_TIMEOUT: Duration = Duration::from_millis(900);
+const SINGLE_MEMBER_PERIOD: Duration = Duration::from_secs(1);
+const STEADY_PERIOD: Duration = Duration::from_millis(RENEW_EVERY_MS);
+const URGENT_PERIOD: Duration = Duration::from_millis(50);
+/// For a situation that has been urgent for longer than `URGENT_MAX`.
+const LASTING_PERIOD: Duration = Duration::from_millis(250);
+const URGENT_MAX: Duration = Duration::from_secs(10);
+const OLD_REGISTRY_PERIOD: Duration = Duration::from_secs(5);
+/// A standby that has received nothing for this long expects an election.
+pub(super) const QUIET_MS: u64 = 2_000;
+/// A change of policy during a call has the same reason as a revocation, so one refusal is not proof.
+const REFUSALS_MAX: u32 = 3;
+
+/// One answer of the registry.
+#[derive(Clone, Debug)]
+pub(super) struct Answer {
+    pub topology: Topology,
+    pub has_lease: bool,
+    pub admission_version: u64,
+    /// The role and epoch in the report that it answers.
+    pub reported: (MemberRole, u64),
+}
+
+pub(super) async fn call(api: &Api, report: ReplicationReport) -> Result<SyncReplicationResponse, Status> {
+    let mut request = Request::new(SyncReplicationRequest { report: Some(report) });
+    request.set_timeout(CALL_TIMEOUT);
+    Ok(api.agents().sync_replication(request).await?.into_inner())
+}
+
+/// Whether the registry cannot have groups with standbys.
+pub(super) fn is_unsupported(status: &Status) -> bool {
+    status.code() == Code::Unimplemented || reason(status) == Some(ErrorReason::ClusterVersionTooLow)
+}
+
+fn is_removal(status: &Status) -> bool {
+    matches!(
+        reason(status),
+        Some(ErrorReason::GroupNotFound | ErrorReason::PrincipalRevoked)
+    )
+}
+
+/// Makes one call at a time, so that answers arrive in order.
+pub(super) async fn run(member: Arc<Member>, api: Api) {
+    let (mut refusals, mut is_failing, mut urgent_since) = (0, false, None);
+    loop {
+        let (report, sent, lease_start) = (member.report(), Instant::now(), guard::now());
+        let reported = (report.role(), report.epoch);
+        let result = call(&api, report).await;
+        let known = member.store.get().topology.clone();
+        let is_old_registry = result.as_ref().is_err_and(is_unsupported);
+        refusals = if result.as_ref().is_err_and(is_removal) {
+            refusals + 1
+        } else {
+            0
+        };
+        if refusals >= REFUSALS_MAX && !known.is_single_member() {
+            member.answers.send_replace(Some(Answer {
+                topology: Topology {
+                    phase: Phase::Removed,
+                    ..known.clone()
+                },
+                has_lease: false,
+                admission_version: 0,
+                reported,
+            }));
+        }
+        let answer = result.map_err(|status| status.message().to_owned());
+        match answer.and_then(|response| parse(&member.name, &known, response, reported)) {
+            Ok(answer) => {
+                if answer.has_lease {
+                    member.lease.renew(lease_start);
+                }
+                member.admission.offer(answer.admission_version);
+                member.answers.send_replace(Some(answer));
+                if std::mem::take(&mut is_failing) {
+                    info!("the registry answers replication reports again");
+                }
+            }
+            Err(why) if known.is_single_member() || std::mem::replace(&mut is_failing, true) => {
+                debug!(why, "the replication report got no answer");
+            }
+            Err(why) => warn!(why, "the replication report got no answer; retrying"),
+        }
+
+        let latest = member.answers.borrow().as_ref().map(|a| a.topology.clone());
+        let topology = latest.unwrap_or(known);
+        urgent_since = is_urgent(&member, &topology).then(|| urgent_since.unwrap_or(sent));
+        let period = match urgent_since {
+            Some(since) if since.elapsed() < URGENT_MAX => URGENT_PERIOD,
+            Some(_) => LASTING_PERIOD,
+            None if topology.is_single_member() && is_old_registry => OLD_REGISTRY_PERIOD,
+            None if topology.is_single_member() || topology.phase == Phase::Removed => SINGLE_MEMBER_PERIOD,
+            None => STEADY_PERIOD,
+        };
+        // Either way, it is time for the next report.
+        let _ = timeout_at(sent + period, member.report_changed.notified()).await;
+    }
+}
+
+fn parse(
+    own: &str,
+    known: &Topology,
+    response: SyncReplicationResponse,
+    reported: (MemberRole, u64),
+) -> Result<Answer, String> {
+    let topology = Topology::parse(response.topology.ok_or("the answer has no topology")?, own)?;
+    if topology.epoch < known.epoch && !known.is_single_member() {
+        return Err(format!(
+            "the registry is at epoch {}, and this member has obeyed epoch {}",
+            topology.epoch, known.epoch
+        ));
+    }
+    Ok(Answer {
+        has_lease: response.lease_granted && reported.0 == MemberRole::Primary && topology.is_primary_here(),
+        topology,
+        admission_version: response.admission_version,
+        reported,
+    })
+}
+
+/// Whether the registry's next answer may differ from its last.
+fn is_urgent(member: &Member, topology: &Topology) -> bool {
+    let (report, status) = (member.report(), member.status.borrow().clone());
+    match (topology.phase, report.role()) {
+        (Phase::Removed, _) => false,
+        (Phase::Switchover | Phase::Electing | Phase::Promoting, _) => true,
+        _ if topology.peers.is_empty() => false,
+        (_, MemberRole::Primary) => report.quorum_revision != Some(topology.quorum.revision),
+        (_, MemberRole::Standby) => !status.streaming || report.quiet_ms > QUIET_MS,
+        _ => topology.is_led_here(),
+    }
+}

@@ -112,6 +112,11 @@ pub(super) const CODES: &[Row] = &[
         "Start the agent again; the step is retried.",
     ),
     (
+        "NOT_PRIMARY",
+        "The member stopped being its group's primary during the step.",
+        "Wait; the step is repeated on the new primary. `reeve group get` shows whether there is one.",
+    ),
+    (
         "BUSY",
         "Another step is working on the tenant, or a lock is held in its database.",
         "Wait. If it lasts, look for long transactions in `pg_stat_activity`.",

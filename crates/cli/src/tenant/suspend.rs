@@ -8,10 +8,10 @@ use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// Lead nobody to a tenant any more; its data stays
+/// Disconnect and refuse a tenant's clients; its data stays
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant suspend cho-ray --reason 'unpaid since May'\n\nIts services are turned away within the lease of what they know. `reeve tenant resume` undoes it."
+    after_help = "Examples:\n  reeve tenant suspend cho-ray --reason 'unpaid since May'\n\nIt no longer resolves, PostgreSQL refuses its logins, and its sessions are ended. `reeve tenant resume` undoes it."
 )]
 pub struct Suspend {
     /// Its id or slug
@@ -23,7 +23,7 @@ pub struct Suspend {
     trial: DryRunArgs,
 }
 
-/// Lead people to a suspended tenant again
+/// Admit a suspended tenant's clients again
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve tenant resume cho-ray")]
 pub struct Resume {

@@ -27,6 +27,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Member {
     pub(super) async fn follow(&self) -> Infallible {
+        self.yield_to_standbys().await;
         let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
         loop {
             if self.note("follow", self.follow_step().await).is_none() {

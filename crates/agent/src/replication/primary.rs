@@ -29,8 +29,8 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long standbys get to receive the shutdown checkpoint. The postmaster exits sooner unless one of them is dead.
 const LAST_WAL_TIMEOUT: Duration = Duration::from_millis(300);
-/// The checkpoint after a promotion waits this long, so that it does not compete with the opening.
-const CHECKPOINT_DELAY: Duration = Duration::from_millis(500);
+/// The checkpoint after a promotion waits at most this long for the opening, which it would slow down.
+const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 
 const NEEDS_CHECKPOINT: &str = "SELECT upper(lpad(to_hex(timeline_id), 8, '0')) <> left(pg_walfile_name(pg_current_wal_lsn()), 8) \
      FROM pg_control_checkpoint()";
@@ -262,7 +262,7 @@ impl Member {
 
     /// Until then, `pg_rewind` takes this server to be on its former timeline.
     async fn checkpoint_after_promotion(&self) {
-        sleep(CHECKPOINT_DELAY).await;
+        let _ = timeout(CHECKPOINT_DELAY, self.host.wait_until_primary()).await;
         self.persist("checkpoint", async || {
             let mut session = self.host.control("postgres").await?;
             match ask(&mut session, NEEDS_CHECKPOINT).await? {

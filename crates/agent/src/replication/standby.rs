@@ -7,11 +7,12 @@ use reeve_proto::v1::MemberRole;
 use reeve_proto::v1::replication_report::Position;
 use sqlx::PgConnection;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::member::Member;
 use super::saved::Data;
 use super::slots;
+use super::topology::{Phase, Topology};
 use crate::postgres::{Error, Mode};
 
 const POLL: Duration = Duration::from_millis(100);
@@ -84,11 +85,21 @@ pub(super) struct Supervisor<'a> {
 
 impl Member {
     pub(super) async fn take_part_in_election(&self) -> Infallible {
-        let demoted_at = self.memory.lock().demoted_at;
-        if let Some(at) = demoted_at.filter(|_| !self.topology().quorum.standbys.is_empty()) {
-            sleep_until(at + OLD_PRIMARY_DELAY).await;
-        }
+        self.yield_to_standbys().await;
         self.stand_by(true).await
+    }
+
+    /// An old primary waits a moment with its start while the others can change the primary without it.
+    pub(super) async fn yield_to_standbys(&self) {
+        let Some(demoted_at) = self.memory.lock().demoted_at else {
+            return;
+        };
+        let mut saved = self.store.watch();
+        let is_needed = saved.wait_for(|saved| {
+            let Topology { phase, quorum, .. } = &saved.topology;
+            *phase == Phase::Steady || quorum.standbys.is_empty() || quorum.standbys.contains(&self.name)
+        });
+        let _ = timeout_at(demoted_at + OLD_PRIMARY_DELAY, is_needed).await;
     }
 
     /// Runs as a standby without an upstream.

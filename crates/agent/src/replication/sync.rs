@@ -31,6 +31,8 @@ const OLD_REGISTRY_PERIOD: Duration = Duration::from_secs(5);
 pub(super) const QUIET_MS: u64 = 2_000;
 /// A change of policy during a call has the same reason as a revocation, so one refusal is not proof.
 const REFUSALS_MAX: u32 = 3;
+/// Fewer in a row are what a change of the registry's leader costs.
+const FAILURES_LOGGED_AT: u64 = 3;
 
 /// One answer of the registry.
 #[derive(Clone, Debug)]
@@ -62,7 +64,7 @@ fn is_removal(status: &Status) -> bool {
 
 /// Makes one call at a time, so that answers arrive in order.
 pub(super) async fn run(member: Arc<Member>, api: Api) {
-    let (mut refusals, mut is_failing, mut urgent_since) = (0, false, None);
+    let (mut refusals, mut failures, mut urgent_since) = (0, 0_u64, None);
     loop {
         let (report, sent, lease_start) = (member.report(), Instant::now(), guard::now());
         let reported = (report.role(), report.epoch);
@@ -93,14 +95,17 @@ pub(super) async fn run(member: Arc<Member>, api: Api) {
                 }
                 member.admission.offer(answer.admission_version);
                 member.answers.send_replace(Some(answer));
-                if std::mem::take(&mut is_failing) {
+                if std::mem::take(&mut failures) >= FAILURES_LOGGED_AT {
                     info!("the registry answers replication reports again");
                 }
             }
-            Err(why) if known.is_single_member() || std::mem::replace(&mut is_failing, true) => {
-                debug!(why, "the replication report got no answer");
+            Err(why) => {
+                failures += u64::from(!known.is_single_member());
+                match failures {
+                    FAILURES_LOGGED_AT => warn!(why, "replication reports get no answer; retrying"),
+                    _ => debug!(why, "the replication report got no answer"),
+                }
             }
-            Err(why) => warn!(why, "the replication report got no answer; retrying"),
         }
 
         let latest = member.answers.borrow().as_ref().map(|a| a.topology.clone());

@@ -178,7 +178,8 @@ impl Instance {
             let _ = child.try_wait();
         }
         let text = fs::read_to_string(self.inner.settings.data_dir.join("postmaster.pid")).ok()?;
-        let raw: i32 = text.lines().next()?.trim().parse().ok()?;
+        // initdb's single-user server writes a negative number.
+        let raw: i32 = text.lines().next()?.trim().parse().ok().filter(|raw| *raw > 0)?;
         let pid = Pid::from_raw(raw)?;
         // "pid (comm) state …": the number may belong to somebody else by now, or to one that is dead and not
         // collected yet.

@@ -63,7 +63,7 @@
 //!
 //! # Features
 //! - `tracing`, on by default, because a watch that breaks or a certificate that is not renewed would else go unnoticed:
-//!   logs and spans. Each names tenants by their ids.
+//!   logs and spans. Each names tenants by their ids. `commit`, which reports a commit whose outcome is unknown, needs it too.
 //! - `axum`: [`TenantDb`] is an extractor, [`Refused`] an answer.
 //! - `token`: `token::Tokens` verifies signed tokens.
 //! - `metrics`: `Fleet::register_metrics`.
@@ -82,6 +82,8 @@
 )]
 
 mod cache;
+#[cfg(feature = "tracing")]
+mod commit;
 mod error;
 mod fleet;
 pub mod grpc;
@@ -110,6 +112,8 @@ pub mod v1;
 mod watch;
 
 pub use cache::{GRACE, LEASE};
+#[cfg(feature = "tracing")]
+pub use commit::{CommitError, commit};
 pub use error::Error;
 #[cfg(feature = "mock")]
 pub use fleet::mock::{Failure, FleetMock};

@@ -37,6 +37,7 @@ mod tests {
             group: group.to_string(),
             write: None,
             read: Vec::new(),
+            changing_primary: false,
             server_ca_pem: String::new(),
         })
     }

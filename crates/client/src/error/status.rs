@@ -68,6 +68,11 @@ pub(crate) fn revision(status: &Status) -> Option<u64> {
     info(status).metadata.get("revision")?.parse().ok()
 }
 
+/// Whether a tenant was refused only because its group is electing a primary.
+pub(crate) fn is_changing_primary(status: &Status) -> bool {
+    info(status).metadata.contains_key("changing_primary")
+}
+
 fn pause(status: &Status) -> Duration {
     const DEFAULT: Duration = Duration::from_secs(1);
     info(status).retry_after.unwrap_or(DEFAULT)

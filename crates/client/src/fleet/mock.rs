@@ -201,6 +201,7 @@ fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
                 port: 1,
             }),
             read: Vec::new(),
+            changing_primary: false,
             server_ca_pem: String::new(),
         }),
         words: words.expect("a slug has no 65 536 letters"),

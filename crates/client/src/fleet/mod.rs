@@ -1,6 +1,7 @@
 //! `Fleet`, the entry point for a service: resolves tenants and returns their connection pools.
 
 mod builder;
+pub(crate) mod election;
 #[cfg(feature = "mock")]
 pub(crate) mod mock;
 pub(crate) mod reachability;
@@ -29,7 +30,7 @@ use self::reachability::{CallPermit, Reachability};
 use crate::Limits;
 use crate::cache::responses::{self, serving, unknown};
 use crate::cache::{Cache, Lookup};
-use crate::error::status::{reason, revision, unanswered};
+use crate::error::status::{is_changing_primary, reason, revision, unanswered};
 use crate::pools::{Pools, acknowledge};
 use crate::rpc::{AnsweredBy, Api};
 use crate::single_flight::SingleFlight;
@@ -180,14 +181,19 @@ impl Fleet {
     }
 
     /// Finds the tenant. An ACTIVE one is served from memory for a while when no node answers; one that is
-    /// suspended, fenced or unknown is not.
+    /// suspended, fenced or unknown is not. While its group elects a new primary, this waits for up to
+    /// [`Limits::patience`](crate::Limits::patience).
     pub async fn resolve(&self, selector: &Selector) -> Result<Arc<Resolution>, Error> {
         let span = Span::resolve();
-        let (source, found) = match span.within(|| self.remembered(selector)) {
+        let (mut source, mut found) = match span.within(|| self.remembered(selector)) {
             Some(settled) => (Source::Memory, settled),
             // On the heap: a future that is large would be moved about by those who never come here.
             None => span.around(Box::pin(self.find(selector))).await,
         };
+        if election::is_under_way(&found) {
+            let waiting = Box::pin(self.wait_for_primary(selector, (source, found)));
+            (source, found) = span.around(waiting).await;
+        }
         self.rooms.counts.resolved(source, Outcome::of(&found));
         if !span.is_off() {
             span.found(source, found.as_ref().ok().map(|found| &found.tenant));
@@ -387,7 +393,10 @@ impl Fleet {
             Some(ErrorReason::TenantNotFound) => unknown(selector),
             Some(ErrorReason::TenantNotServing) => Error::NotServing {
                 tenant: selector.to_string(),
-                state: status.message().to_owned(),
+                state: match is_changing_primary(&status) {
+                    true => election::CHANGING_PRIMARY.to_owned(),
+                    false => status.message().to_owned(),
+                },
             },
             _ => status.into(),
         };

@@ -135,6 +135,12 @@ impl<P: Evictable> PoolCache<P> {
         slot.map(EvictedPool::from)
     }
 
+    /// Takes off every pool that is still lent and whose key matches.
+    pub(super) fn take_if(&mut self, matches: impl Fn(&PoolKey) -> bool) -> Vec<EvictedPool<P>> {
+        let taken = self.pools.extract_if(|_, slot| matches(&slot.key));
+        taken.map(|(_, slot)| slot.into()).collect()
+    }
+
     /// Takes off every pool of a tenant that is older than this rank, but for those that are leaving its place already.
     pub(super) fn take_older(&mut self, tenant: &str, rank: &super::Rank) -> Vec<EvictedPool<P>> {
         let old = |slot: &Slot<P>| slot.key.place.tenant == tenant && slot.key.rank < *rank;

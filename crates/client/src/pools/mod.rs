@@ -7,6 +7,7 @@
 
 pub(crate) mod acknowledge;
 mod budget;
+mod connections;
 mod counters;
 mod credentials;
 mod environment;
@@ -28,7 +29,7 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
 use sqlx::{
     PgPool,
-    postgres::{PgConnectOptions, PgPoolOptions, PgSslMode},
+    postgres::{PgConnectOptions, PgSslMode},
 };
 use tokio::{runtime::Handle, sync::mpsc::UnboundedSender};
 use tokio_util::sync::CancellationToken;
@@ -51,8 +52,8 @@ use crate::{Error, Host, Resolution};
 /// What the connections are for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Access {
-    /// A standby that serves, if there is one; else the primary. Groups have one member today, so it is the primary. A
-    /// standby may be a moment behind: who must read its own write uses [`Access::Write`].
+    /// A standby that serves, if there is one; else the primary. A standby may lag, so use [`Access::Write`] to read
+    /// your own writes.
     Read,
     /// The primary.
     Write,
@@ -66,7 +67,7 @@ pub struct Limits {
     /// each other. Where fleets name different numbers, each keeps within its own and all together within the largest.
     pub connections_max: u32,
     pub connections_per_pool_max: u32,
-    /// How long a caller waits for a free connection, and a new pool for room in the budget.
+    /// How long a caller waits for a free connection, for room in the budget, and for a group's new primary.
     pub patience: Duration,
     pub idle_max: Duration,
     pub lifetime_max: Duration,
@@ -114,6 +115,8 @@ struct OpenPool {
     lease: Arc<CredentialLease>,
     /// Where it is closed, whichever fleet wants its room.
     runtime: Handle,
+    /// Cancelled when its server may never answer again.
+    abandoned: CancellationToken,
 }
 
 impl Evictable for OpenPool {
@@ -181,6 +184,10 @@ impl Pools {
         &self.held
     }
 
+    pub(crate) fn timeout(&self) -> Duration {
+        self.limits.patience
+    }
+
     /// The pool for a resolution; `unseal` fetches the credential when a new one must be opened.
     pub(crate) async fn get<F>(
         &self,
@@ -198,14 +205,14 @@ impl Pools {
             Access::Read => resolution.read(),
             Access::Write => &[],
         };
-        for standby in standbys {
+        for standby in standby::in_order(standbys, &resolution.tenant) {
             let key = key(resolution, Access::Read, standby);
             if let Some(pool) = self.at(&key, resolution, &unseal).await? {
                 return Ok(pool);
             }
             // Its sessions are dead: when it serves again, it begins anew.
             let gone = self.account.shelf.lock().take(&key);
-            self.retire(gone.into_iter().collect(), &key.place.tenant, key.rank);
+            self.abandon(gone);
         }
         let key = key(resolution, Access::Write, primary);
         let pool = self.at(&key, resolution, &unseal).await?;
@@ -249,12 +256,14 @@ impl Pools {
         // Without a watch this is the first word of a change.
         self.leave(&resolution.tenant, key.rank);
         let share = Arc::new(self.share(|| turn.note(WaitReason::Room)).await?);
-        let pool = self.lazy(options);
+        let abandoned = CancellationToken::new();
+        let pool = self.lazy(options, key.place.access, &abandoned);
         let open = OpenPool {
             pool: pool.clone(),
             share,
             lease: Arc::new(lease),
             runtime: Handle::current(),
+            abandoned,
         };
         if is_standby && !self.standbys.lets_in(&key.host, &pool).await {
             return Ok(None);
@@ -282,7 +291,15 @@ impl Pools {
     /// Closes the pools that lead to where the tenant no longer is; all of them while it does not serve.
     pub(crate) fn supersede(&self, resolution: &Resolution) {
         let rank = rank(resolution);
-        if resolution.serves() {
+        if resolution.serves() || resolution.is_changing_primary() {
+            let is_unlisted = |key: &PoolKey| {
+                key.place.access == Access::Read
+                    && key.place.tenant == resolution.tenant.as_str()
+                    && key.rank == rank
+                    && !resolution.read().contains(&key.host)
+            };
+            let unlisted = self.account.shelf.lock().take_if(is_unlisted);
+            self.abandon(unlisted);
             self.leave(&resolution.tenant, rank);
         } else {
             self.gone(&resolution.tenant);
@@ -305,6 +322,10 @@ impl Pools {
     fn retire(&self, retired: Vec<EvictedPool<OpenPool>>, tenant: &str, newest: Rank) {
         for one in retired {
             let is_own = one.key.place.tenant == tenant;
+            if is_own && is_of_older_epoch(&one.key, newest) {
+                self.abandon([one]);
+                continue;
+            }
             match is_own {
                 true => self.account.tally.supersedes(),
                 false => self.account.tally.evicts(),
@@ -314,6 +335,14 @@ impl Pools {
             } else {
                 tokio::spawn(shut(one.pool));
             }
+        }
+    }
+
+    /// Closes pools without waiting for their server, which may be lost or frozen.
+    fn abandon(&self, pools: impl IntoIterator<Item = EvictedPool<OpenPool>>) {
+        for one in pools {
+            self.account.tally.supersedes();
+            connections::abandon(one.pool, self.a_while());
         }
     }
 
@@ -379,30 +408,6 @@ impl Pools {
         }
     }
 
-    /// A pool that dials when somebody wants a session.
-    fn lazy(&self, options: PgConnectOptions) -> PgPool {
-        let (opened, cleaned) = (self.account.tally.clone(), self.account.tally.clone());
-        PgPoolOptions::new()
-            .max_connections(self.account.share_size)
-            .acquire_timeout(self.limits.patience)
-            .idle_timeout(self.limits.idle_max)
-            .max_lifetime(self.limits.lifetime_max)
-            .after_connect(move |_, _| {
-                opened.session_opened();
-                Box::pin(async { Ok(()) })
-            })
-            .after_release(move |session, _| {
-                let tally = cleaned.clone();
-                Box::pin(async move {
-                    let from = Instant::now();
-                    let is_clean = reset::reset(session).await;
-                    tally.resets.took(from.elapsed());
-                    Ok(is_clean)
-                })
-            })
-            .connect_lazy_with(options)
-    }
-
     fn options(
         &self,
         resolution: &Resolution,
@@ -457,6 +462,11 @@ fn superseded(key: &PoolKey) -> Error {
 /// Whether a pool leads to the same place as the newest, with an earlier credential.
 fn precedes(key: &PoolKey, newest: Rank) -> bool {
     (key.rank.0, key.rank.1) == (newest.0, newest.1) && key.rank.2 < newest.2
+}
+
+/// Whether the pool's group has had an election since it was opened.
+fn is_of_older_epoch(key: &PoolKey, newest: Rank) -> bool {
+    key.rank.0 == newest.0 && key.rank.1 < newest.1
 }
 
 fn rank(resolution: &Resolution) -> Rank {

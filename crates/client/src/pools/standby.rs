@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use sqlx::PgPool;
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::Host;
+use crate::{Host, TenantId};
 
 /// How long a knock may take, and how long what came of it is believed.
 const KNOCK: Duration = Duration::from_secs(1);
@@ -24,6 +24,18 @@ const KNOCK: Duration = Duration::from_secs(1);
 const LOGIN: Duration = Duration::from_secs(2);
 /// For one that lets nobody in.
 const REST: Duration = Duration::from_secs(5);
+
+/// The order in which a tenant tries the standbys. It differs between tenants, which spreads their reads.
+pub(super) fn in_order<'a>(
+    standbys: &'a [Host],
+    tenant: &TenantId,
+) -> impl Iterator<Item = &'a Host> + use<'a> {
+    let first = match standbys.len() {
+        0 | 1 => 0,
+        count => tenant.as_str().bytes().map(usize::from).sum::<usize>() % count,
+    };
+    standbys[first..].iter().chain(&standbys[..first])
+}
 
 /// What is known of each standby.
 #[derive(Default)]

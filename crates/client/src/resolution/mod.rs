@@ -10,6 +10,7 @@ use reeve_proto::v1::not_ready::Cause;
 use reeve_proto::v1::{self, tenant::State};
 
 pub(crate) use self::packed::PackedStrings;
+use crate::fleet::election::CHANGING_PRIMARY;
 use crate::{Error, Selector};
 
 /// Everything needed to open connections for one tenant, except the secret.
@@ -39,6 +40,7 @@ pub(crate) struct GroupEndpoints {
     pub(crate) group: String,
     pub(crate) write: Option<Host>,
     pub(crate) read: Vec<Host>,
+    pub(crate) changing_primary: bool,
     pub(crate) server_ca_pem: String,
 }
 
@@ -91,7 +93,7 @@ impl Resolution {
         &self.home.group
     }
 
-    /// The primary; none while the group is fenced.
+    /// The primary; none while the group is fenced or elects a new one.
     pub fn write(&self) -> Option<&Host> {
         self.home.write.as_ref()
     }
@@ -126,6 +128,11 @@ impl Resolution {
         self.state == State::Active && self.home.write.is_some()
     }
 
+    /// Whether only an election keeps it from serving.
+    pub(crate) fn is_changing_primary(&self) -> bool {
+        self.state == State::Active && self.home.changing_primary
+    }
+
     /// A claim that leads here.
     pub(crate) fn selector(&self) -> Option<Selector> {
         self.words.names().find_map(|(_, name)| Selector::of_key(name))
@@ -139,6 +146,7 @@ impl Resolution {
     /// Why it does not serve, for an error.
     pub(crate) fn not_serving(&self) -> Error {
         let state = match self.state {
+            State::Active if self.home.changing_primary => CHANGING_PRIMARY,
             State::Active => "no primary is open to this client's network",
             State::Provisioning => "provisioning",
             State::Suspended => "suspended",
@@ -176,6 +184,7 @@ impl TryFrom<v1::Resolution> for Resolution {
                 group: wire.group,
                 write: wire.write.map(Host::try_from).transpose()?,
                 read: read?,
+                changing_primary: wire.changing_primary,
                 server_ca_pem: wire.server_ca_pem,
             }),
             words: words.with_settings(wire.settings.map(|settings| Arc::new(known_settings(settings)))),

@@ -2,6 +2,7 @@
 
 // Tests.
 pub(crate) mod cancel;
+pub(crate) mod election;
 pub(crate) mod reset;
 pub(crate) mod scale;
 pub(crate) mod standby;

@@ -1,0 +1,39 @@
+//! Makes a resolve wait while the tenant's group elects a new primary.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep};
+
+use super::Fleet;
+use crate::stats::counters::Source;
+use crate::{Error, Resolution, Selector};
+
+/// The state in [`Error::NotServing`] during an election.
+pub(crate) const CHANGING_PRIMARY: &str = "its group is changing its primary";
+
+/// Between two looks at the cache, which the watch updates.
+const CACHE_POLL: Duration = Duration::from_millis(10);
+/// Between two calls to the registry, where the cache has no answer.
+const REGISTRY_POLL: Duration = Duration::from_millis(200);
+
+type Found = (Source, Result<Arc<Resolution>, Error>);
+
+pub(super) fn is_under_way(found: &Result<Arc<Resolution>, Error>) -> bool {
+    matches!(found, Err(Error::NotServing { state, .. }) if state == CHANGING_PRIMARY)
+}
+
+impl Fleet {
+    /// Resolves again until the election is over, or the timeout in `Limits` has passed.
+    pub(super) async fn wait_for_primary(&self, selector: &Selector, mut found: Found) -> Found {
+        let began = Instant::now();
+        while is_under_way(&found.1) && began.elapsed() < self.rooms.pools.timeout() {
+            let is_cached = matches!(found.0, Source::Memory);
+            sleep(if is_cached { CACHE_POLL } else { REGISTRY_POLL }).await;
+            found = match self.remembered(selector) {
+                Some(settled) => (Source::Memory, settled),
+                None => self.find(selector).await,
+            };
+        }
+        found
+    }
+}

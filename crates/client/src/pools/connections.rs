@@ -1,0 +1,89 @@
+//! Opens, checks and drops the connections of one pool.
+
+use std::time::{Duration, Instant};
+
+use sqlx::{
+    Connection, Executor, PgConnection, PgPool, Row,
+    postgres::{PgConnectOptions, PgPoolOptions},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{Access, OpenPool, Pools, reset};
+
+/// No socket can exist below it, so a connection attempt fails at once.
+const NO_SERVER: &str = "/dev/null";
+
+impl Pools {
+    /// A pool that connects on demand. Once `abandoned` is cancelled, it stops waiting for its server.
+    pub(super) fn lazy(
+        &self,
+        options: PgConnectOptions,
+        access: Access,
+        abandoned: &CancellationToken,
+    ) -> PgPool {
+        let (opened, cleaned) = (self.account.tally.clone(), self.account.tally.clone());
+        let (on_acquire, on_release) = (abandoned.clone(), abandoned.clone());
+        PgPoolOptions::new()
+            .max_connections(self.account.share_size)
+            .acquire_timeout(self.limits.patience)
+            .idle_timeout(self.limits.idle_max)
+            .max_lifetime(self.limits.lifetime_max)
+            .after_connect(move |session, _| {
+                opened.session_opened();
+                Box::pin(async move {
+                    match access {
+                        Access::Write => require_primary(session).await,
+                        Access::Read => Ok(()),
+                    }
+                })
+            })
+            // sqlx's own ping cannot be interrupted.
+            .test_before_acquire(false)
+            .before_acquire(move |session, _| {
+                let abandoned = on_acquire.clone();
+                Box::pin(async move {
+                    let pinged = abandoned.run_until_cancelled(session.ping()).await;
+                    Ok(matches!(pinged, Some(Ok(()))))
+                })
+            })
+            .after_release(move |session, _| {
+                let (tally, abandoned) = (cleaned.clone(), on_release.clone());
+                Box::pin(async move {
+                    let from = Instant::now();
+                    let is_clean = abandoned.run_until_cancelled(reset::reset(session)).await;
+                    tally.resets.took(from.elapsed());
+                    Ok(is_clean == Some(true))
+                })
+            })
+            .connect_lazy_with(options)
+    }
+}
+
+/// A primary becomes a standby only by a restart, so one check for each connection is enough.
+async fn require_primary(session: &mut PgConnection) -> Result<(), sqlx::Error> {
+    let row = session.fetch_one("SELECT pg_catalog.pg_is_in_recovery()").await?;
+    match row.try_get(0)? {
+        true => Err(sqlx::Error::Protocol(
+            "the server is a standby, not the primary".into(),
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Closes a pool whose server may never answer again. Connections in use keep its share of the budget only for `grace`.
+pub(super) fn abandon(open: OpenPool, grace: Duration) {
+    // A caller that is connecting would retry the old address until its timeout, even in a closed pool.
+    let options = PgConnectOptions::clone(&open.pool.connect_options());
+    open.pool.set_connect_options(options.socket(NO_SERVER));
+    // sqlx closes idle connections only after all others have come back.
+    while let Some(idle) = open.pool.try_acquire() {
+        drop(idle.detach());
+    }
+    // This marks the pool closed; the future only waits.
+    drop(open.pool.close());
+    open.abandoned.cancel();
+    tokio::spawn(async move {
+        let _ = tokio::time::timeout(grace, open.pool.close()).await;
+        drop(open);
+    });
+}

@@ -195,8 +195,9 @@ impl Member {
     pub(super) fn following_settings(&self) -> Result<MemberSettings, Error> {
         let conninfo = Upstream::of(&self.topology(), &self.host)?.conninfo(&self.name);
         Ok(MemberSettings {
-            // A dead connection holds the slot until the primary gives up on it.
-            primary_conninfo: conninfo + " options='-c wal_sender_timeout=5s'",
+            // A dead connection holds the slot until the primary gives up on it. A walsender that was told to exit ignores
+            // its own timeout while it writes its last message, and a checkpoint may be waiting for it.
+            primary_conninfo: conninfo + " options='-c wal_sender_timeout=5s -c tcp_user_timeout=5s'",
             primary_slot_name: slot_name(&self.name),
             ..self.passive_settings()
         })

@@ -1,9 +1,11 @@
 //! The invariants, one per file: what each observes, how it is checked, and the mutants it must detect.
 
 pub mod acked_commands_survive;
+pub mod acked_rows_survive;
 pub mod audit_chain_whole;
 pub mod no_role_crosses;
 pub mod nodes_agree;
+pub mod one_writer_per_group;
 pub mod operations_end;
 pub mod reads_report_staleness;
 pub mod resolve_never_names_a_fenced_host;

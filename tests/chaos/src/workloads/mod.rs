@@ -4,5 +4,7 @@ pub mod availability;
 pub mod flood;
 pub(crate) mod register_client;
 pub mod registers;
+pub mod row_writers;
 pub mod steady;
 pub mod tenant_lifecycle;
+pub mod write_sampler;

@@ -4,6 +4,7 @@ mod demo_and_dev;
 mod disk;
 mod divergence;
 mod end_to_end;
+mod failover;
 mod flood;
 mod idempotency;
 mod invariants;

@@ -11,7 +11,7 @@ use reeve_local::Node;
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 /// Big enough for what a test writes.
-const SIZE: &str = "size=48m";
+const NODE_MEGABYTES: u32 = 48;
 /// Less than the reserve of such a disk (an eighth of it), and enough to go on writing for a while.
 pub const NEARLY_FULL: u64 = 3 << 20;
 const CHUNK: usize = 256 << 10;
@@ -28,7 +28,7 @@ pub async fn strike(world: &mut ChaosFleet, who: NodeRole, long: std::time::Dura
     Ok(true)
 }
 
-/// A file system in memory at a node's data folder; it ends with this value.
+/// A file system in memory at a data folder; it ends with this value.
 pub struct SmallDisk {
     at: PathBuf,
 }
@@ -36,12 +36,19 @@ pub struct SmallDisk {
 impl SmallDisk {
     /// Moves the data of a node that does not run to a disk of its own. It takes root.
     pub fn below(node: &Node) -> Result<SmallDisk> {
-        move_below(node, |at| {
-            run(Command::new("mount")
-                .args(["-t", "tmpfs", "-o", SIZE, "tmpfs"])
-                .arg(&at))?;
-            Ok(SmallDisk { at })
-        })
+        move_below(node, |at| SmallDisk::mount(at, NODE_MEGABYTES))
+    }
+
+    /// The same for any folder that no process uses.
+    pub fn at(dir: &Path, megabytes: u32) -> Result<SmallDisk> {
+        move_folder(dir, |at| SmallDisk::mount(at, megabytes))
+    }
+
+    fn mount(at: PathBuf, megabytes: u32) -> Result<SmallDisk> {
+        run(Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "tmpfs"])
+            .arg(&at))?;
+        Ok(SmallDisk { at })
     }
 
     /// Fills it until no more than so many bytes are free.
@@ -81,7 +88,11 @@ impl Drop for SmallDisk {
 /// Puts the data of a node that does not run on what is made at its folder.
 pub(crate) fn move_below<D>(node: &Node, make: impl FnOnce(PathBuf) -> Result<D>) -> Result<D> {
     ensure!(!node.is_running(), "node {} runs", node.id());
-    let at = node.data_dir().to_owned();
+    move_folder(node.data_dir(), make)
+}
+
+fn move_folder<D>(dir: &Path, make: impl FnOnce(PathBuf) -> Result<D>) -> Result<D> {
+    let at = dir.to_owned();
     let aside = at.with_extension("aside");
     std::fs::rename(&at, &aside)?;
     std::fs::create_dir(&at)?;

@@ -1,0 +1,51 @@
+//! Every row that a writer got an acknowledgement for exists after the faults.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail, ensure};
+use reeve_local::Postgres;
+
+use crate::violation::Violation;
+use crate::workloads::row_writers::AckedRow;
+
+/// The ids of the writers' rows on one member.
+pub async fn observe(member: &Postgres, database: &str) -> Result<BTreeSet<String>> {
+    let ids = member
+        .ask(database, "SELECT text FROM note WHERE hospital = 'writer'")
+        .await?;
+    Ok(ids.lines().map(str::to_owned).collect())
+}
+
+/// Checks rows that were acknowledged before `present` was observed on the primary.
+pub fn judge(acked: &[AckedRow], present: &BTreeSet<String>) -> Result<()> {
+    ensure!(!acked.is_empty(), "no row was acknowledged");
+    let lost: Vec<&AckedRow> = acked.iter().filter(|row| !present.contains(&row.id)).collect();
+    if let Some(first) = lost.first() {
+        bail!(Violation(format!(
+            "acked_rows_survive: {} of {} acknowledged rows are lost, the first of them {} on timeline {}",
+            lost.len(),
+            acked.len(),
+            first.id,
+            first.timeline
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::violation::is_broken;
+
+    #[test]
+    fn a_missing_row_is_a_violation_and_an_unacknowledged_one_is_not() {
+        let acked = [AckedRow {
+            id: "a".to_owned(),
+            timeline: 1,
+            began: std::time::Instant::now(),
+        }];
+        judge(&acked, &["a".to_owned(), "b".to_owned()].into()).unwrap();
+        assert!(is_broken(&judge(&acked, &["b".to_owned()].into()).unwrap_err()));
+        assert!(!is_broken(&judge(&[], &BTreeSet::new()).unwrap_err()));
+    }
+}

@@ -1,0 +1,108 @@
+//! Writers that insert rows through `reeve-client`, and record every id that PostgreSQL acknowledged.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use parking_lot::Mutex;
+use reeve_client::{Access, Fleet, Resolution, Selector};
+use tokio::task::JoinSet;
+
+const WRITERS: usize = 3;
+const PAUSE: Duration = Duration::from_millis(25);
+/// An expression for the timeline that the server writes on.
+pub(super) const TIMELINE: &str = "('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int";
+
+/// One acknowledged row.
+#[derive(Clone, Debug)]
+pub struct AckedRow {
+    /// The column `text` of its row in `note`.
+    pub id: String,
+    pub timeline: i32,
+    pub began: Instant,
+}
+
+#[derive(Default)]
+struct Record {
+    acked: Vec<AckedRow>,
+    errors: Vec<String>,
+}
+
+/// They write until this value is dropped or stopped.
+pub struct RowWriters {
+    record: Arc<Mutex<Record>>,
+    tasks: JoinSet<()>,
+}
+
+impl RowWriters {
+    /// Starts writing to the tenant with this domain.
+    pub fn start(service: &Fleet, domain: &str) -> Result<RowWriters> {
+        let record = Arc::<Mutex<Record>>::default();
+        let mut tasks = JoinSet::new();
+        for _ in 0..WRITERS {
+            tasks.spawn(run(service.clone(), Selector::domain(domain)?, record.clone()));
+        }
+        Ok(RowWriters { record, tasks })
+    }
+
+    /// In the order of their acknowledgement.
+    pub fn acked(&self) -> Vec<AckedRow> {
+        self.record.lock().acked.clone()
+    }
+
+    pub fn last_acked(&self) -> Option<AckedRow> {
+        self.record.lock().acked.last().cloned()
+    }
+
+    /// Why writes failed. Each of those rows may or may not exist.
+    pub fn errors(&self) -> Vec<String> {
+        self.record.lock().errors.clone()
+    }
+
+    pub async fn stop(&mut self) {
+        self.tasks.shutdown().await;
+    }
+}
+
+async fn run(service: Fleet, tenant: Selector, record: Arc<Mutex<Record>>) {
+    loop {
+        let (id, began) = (uuid::Uuid::new_v4().to_string(), Instant::now());
+        match write(&service, &tenant, &id).await {
+            Ok(timeline) => record.lock().acked.push(AckedRow { id, timeline, began }),
+            Err(error) => record.lock().errors.push(format!("{error:#}")),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// A write has no timeout, so that a slow machine fails none. It is given up when the tenant's primary changes.
+async fn write(service: &Fleet, tenant: &Selector, id: &str) -> Result<i32> {
+    let resolution = service.resolve(tenant).await?;
+    let insert = async {
+        let pool = service.pool(&resolution, Access::Write).await?;
+        let sql = format!("INSERT INTO note (hospital, text) VALUES ('writer', $1) RETURNING {TIMELINE}");
+        // All rows, because the commit follows the last one.
+        let rows: Vec<i32> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql))
+            .bind(id)
+            .fetch_all(&pool)
+            .await?;
+        rows.first().copied().context("no row was inserted")
+    };
+    tokio::select! {
+        inserted = insert => inserted,
+        () = moved(service, tenant, &resolution) => anyhow::bail!("the primary changed during the write"),
+    }
+}
+
+async fn moved(service: &Fleet, tenant: &Selector, from: &Resolution) {
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        if service
+            .resolve(tenant)
+            .await
+            .is_ok_and(|now| now.write() != from.write())
+        {
+            return;
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! A primary whose agent is dead, or whose processes are frozen, is stopped before another one writes.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use reeve_client::grpc::Api;
+use reeve_client::v1::{MemberRole, ReplicationReport, SyncReplicationRequest};
+use reeve_local::ProxyMode;
+
+use super::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, builder};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_agent_keeps_its_primary_and_a_dead_one_loses_it_to_the_guard() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    let restart = group.attempt(async |primary| {
+        primary.agent.kill9()?;
+        group.keeps_writing(primary).await
+    });
+    restart.await?;
+
+    let primary = group.recover().await?;
+    primary.agent.kill9_and_keep_down()?;
+    group.wait_failover(&primary).await?;
+    ensure!(!primary.is_running(), "the guard did not stop {}", primary.name());
+    group.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_primary_is_replaced_and_acknowledges_nothing_when_it_thaws() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    let primary = group.recover().await?;
+    primary.agent.postgres().freeze();
+    group.wait_failover(&primary).await?;
+    primary.agent.postgres().thaw();
+
+    // Now with its agent and its guard.
+    group.sampler.use_synchronous_commits();
+    let primary = group.recover().await?;
+    group.fleet.freeze_host(primary.name())?;
+    group.wait_failover(&primary).await?;
+    group.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_of_an_earlier_epoch_do_not_bring_the_old_primary_back() -> Result<()> {
+    /// Each way. A round trip then takes longer than the time between two renewals, so one is always under way.
+    const DELAY: Duration = Duration::from_millis(300);
+    let group = LoadedGroup::start(builder()).await?;
+    let primary = group.recover().await?;
+    let old_epoch = group.fleet.replication(GROUP).await?.epoch;
+    let links = format!("agent {}", primary.name());
+    group.fleet.hops().set_around(&links, ProxyMode::Delay(DELAY));
+    tokio::time::sleep(4 * DELAY).await;
+    primary.agent.pause();
+    group.wait_failover(&primary).await?;
+
+    // A late report is answered with the new epoch, and renews no lease.
+    let late = SyncReplicationRequest {
+        report: Some(ReplicationReport {
+            epoch: old_epoch,
+            role: MemberRole::Primary.into(),
+            ..Default::default()
+        }),
+    };
+    let as_agent = Api::connect(&group.fleet.addresses(), &primary.agent.credentials()?)?;
+    let response = as_agent.agents().sync_replication(late).await?.into_inner();
+    let topology = response.topology.unwrap();
+    ensure!(!response.lease_granted, "{topology:?}");
+    ensure!(
+        topology.epoch > old_epoch && topology.leader != primary.name(),
+        "{topology:?}"
+    );
+
+    // The agent reads a late lease from its socket, and receives nothing newer.
+    group.fleet.cut_from_registry(primary.name());
+    primary.agent.resume();
+    tokio::time::sleep(BEYOND_LEASE).await;
+    let in_recovery = primary
+        .agent
+        .postgres()
+        .ask("postgres", "SELECT pg_is_in_recovery()")
+        .await;
+    ensure!(
+        in_recovery.ok().as_deref() != Some("f"),
+        "{} is a primary again",
+        primary.name()
+    );
+    group.finish().await
+}

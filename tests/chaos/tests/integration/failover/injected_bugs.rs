@@ -1,0 +1,39 @@
+//! Each invariant finds a bug that is injected into the agent.
+
+use anyhow::{Context, Result, ensure};
+use reeve_chaos::invariants::one_writer_per_group;
+use reeve_chaos::violation::is_broken;
+use reeve_local::until;
+
+use super::fixture::{LoadedGroup, TIMEOUT, builder};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_that_ignores_its_lease_is_found() -> Result<()> {
+    let group = LoadedGroup::start(builder().agent_env("REEVE_MUTANT", "ignore_lease")).await?;
+    let primary = group.recover().await?;
+    group.fleet.cut_from_registry(primary.name());
+    group.fleet.cut_from_peers(primary.name())?;
+    group.wait_failover(&primary).await?;
+    let found = until("a second writer", TIMEOUT, async || {
+        Ok(one_writer_per_group::judge(&group.sampler.samples()).err())
+    })
+    .await?;
+    ensure!(is_broken(&found), "{found:#}");
+    group.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_whose_commits_skip_the_quorum_is_found() -> Result<()> {
+    let group = LoadedGroup::start(builder().agent_env("REEVE_MUTANT", "async_commits")).await?;
+    let primary = group.recover().await?;
+    group.fleet.cut_from_peers(primary.name())?;
+    group.wait_write().await?;
+    group.fleet.lose_host(primary.name())?;
+    group.wait_failover(&primary).await?;
+    let found = group.recover().await.err().context("the loss was not noticed")?;
+    ensure!(
+        is_broken(&found) && found.to_string().contains("acked_rows_survive"),
+        "{found:#}"
+    );
+    group.shutdown().await
+}

@@ -1,0 +1,15 @@
+//! Groups with standbys lose hosts, processes and links while clients write.
+
+mod admission;
+mod elections;
+mod fencing;
+mod fixture;
+mod haproxy;
+mod injected_bugs;
+mod leader_change;
+mod membership;
+mod primary_loss;
+mod rejoin;
+mod standby_loss;
+mod tenant_state;
+mod upkeep;

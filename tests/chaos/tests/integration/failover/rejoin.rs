@@ -1,0 +1,152 @@
+//! An old primary comes back with WAL that the new one never received, or with a full disk.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use reeve_chaos::faults::disk::full::SmallDisk;
+use reeve_client::v1::manage_replication_request::{Action, Switchover};
+use reeve_local::{ProxyMode, until};
+
+use super::fixture::{LoadedGroup, Primary, TIMEOUT, builder};
+
+const DIVERGED: &str = "a row that no standby received";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_diverged_primary_rejoins_and_its_wal_is_kept_and_reported() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    let old = group
+        .attempt(async |primary| diverge(&group, primary).await)
+        .await?;
+    group.wait_failover(&old).await?;
+    group.recover().await?;
+
+    let count = format!("SELECT count(*) FROM note WHERE text = '{DIVERGED}'");
+    ensure!(old.agent.postgres().ask(&group.database, &count).await? == "0");
+    let member = group
+        .wait_member(old.name(), "to report its WAL", |member| {
+            member.diverged.is_some()
+        })
+        .await?;
+    let kept = member.diverged.unwrap();
+    ensure!(
+        kept.bytes > 0 && contains(Path::new(&kept.path), DIVERGED)?,
+        "the row is not in {kept:?}"
+    );
+    group.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_rejoins_after_its_rewind_or_the_source_was_killed_midway() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    let (old, _) = stall_rewind(&group, "first").await?;
+    group.fleet.lose_host(old.name())?;
+    has_table_after_recovery(&group, &old, "first").await?;
+
+    let (old, source) = stall_rewind(&group, "second").await?;
+    group.fleet.postgres(&source)?.kill9()?;
+    has_table_after_recovery(&group, &old, "second").await?;
+    group.finish().await
+}
+
+/// Replaces the primary, and stalls its `pg_rewind` when that has begun to change files. Returns it and its source.
+async fn stall_rewind(group: &LoadedGroup, table: &str) -> Result<(Primary, String)> {
+    let old = group
+        .attempt(async |primary| diverge(group, primary).await)
+        .await?;
+    let source = group.wait_failover(&old).await?;
+    let postgres = group.fleet.postgres(&source)?;
+    let create = format!("CREATE TABLE {table} AS SELECT generate_series(1, 100000) AS n");
+    postgres.ask(&group.database, &create).await?;
+    let file = postgres
+        .ask(
+            &group.database,
+            &format!("SELECT pg_relation_filepath('{table}')"),
+        )
+        .await?;
+
+    group.fleet.restore_host(old.name())?;
+    let link = group
+        .fleet
+        .hops()
+        .get(&format!("pg {}->pg {source}", old.name()))?;
+    link.set(ProxyMode::Delay(Duration::from_millis(200)));
+    let data_dir = old.agent.postgres().data_dir();
+    until("pg_rewind to create a file", TIMEOUT, async || {
+        Ok(data_dir.join(&file).exists().then_some(()))
+    })
+    .await?;
+    link.set(ProxyMode::Freeze);
+    ensure!(
+        !data_dir.join("backup_label").exists(),
+        "pg_rewind has ended, or this is a clone"
+    );
+    Ok((old, source))
+}
+
+async fn has_table_after_recovery(group: &LoadedGroup, old: &Primary, table: &str) -> Result<()> {
+    group.recover().await?;
+    let rows = old
+        .agent
+        .postgres()
+        .ask(&group.database, &format!("SELECT count(*) FROM {table}"))
+        .await?;
+    ensure!(rows == "100000", "{} has {rows} rows", old.name());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_without_space_for_wal_is_replaced_and_rejoins_once_it_has_space() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    let member = group.recover().await?.standbys.remove(0);
+    group.fleet.lose_host(member.name())?;
+    let disk = SmallDisk::at(member.dir(), 600)?;
+    let primary = until(
+        "the member with the small disk to be the primary",
+        3 * TIMEOUT,
+        async || {
+            let primary = group.recover().await?;
+            if primary.name() == member.name() {
+                return Ok(Some(primary));
+            }
+            let to = member.name().to_owned();
+            group.manage(Action::Switchover(Switchover { to })).await?;
+            group.wait_failover(&primary).await.map(|_| None)
+        },
+    )
+    .await?;
+
+    disk.fill(0)?;
+    // It first uses up the segments that it has recycled.
+    until("PostgreSQL to run out of space", TIMEOUT, async || {
+        let next_segment = "SELECT pg_logical_emit_message(false, 'test', ''), pg_switch_wal()";
+        let switched = member.postgres().ask("postgres", next_segment).await;
+        Ok((switched.is_err() || !primary.is_running()).then_some(()))
+    })
+    .await?;
+    ensure!(group.wait_failover(&primary).await? != member.name());
+    disk.clear()?;
+    group.recover().await?;
+    // The fleet can remove its folder only after this.
+    group.fleet.lose_host(member.name())?;
+    drop(disk);
+    group.shutdown().await
+}
+
+/// Commits a row that reaches no standby, and loses the host.
+async fn diverge(group: &LoadedGroup, primary: &Primary) -> Result<()> {
+    group.fleet.cut_from_peers(primary.name())?;
+    let insert = format!(
+        "INSERT INTO note (hospital, text) VALUES (set_config('synchronous_commit', 'local', true), '{DIVERGED}')"
+    );
+    primary.agent.postgres().ask(&group.database, &insert).await?;
+    group.fleet.lose_host(primary.name())
+}
+
+fn contains(dir: &Path, text: &str) -> Result<bool> {
+    let found = std::process::Command::new("grep")
+        .args(["-rqF", text])
+        .arg(dir)
+        .status()?;
+    Ok(found.success())
+}

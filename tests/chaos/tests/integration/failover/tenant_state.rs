@@ -1,0 +1,168 @@
+//! Operations, credentials and access rules of tenants follow the primary.
+
+use std::net::Ipv4Addr;
+
+use anyhow::{Result, ensure};
+use reeve_chaos::workloads::write_sampler::login;
+use reeve_client::request_id;
+use reeve_client::v1::{RotateCredentialRequest, SetAllowlistRequest, SuspendTenantRequest};
+use reeve_local::until;
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{Connection, PgConnection};
+use tokio::net::{TcpListener, TcpSocket};
+
+use super::fixture::{GROUP, LoadedGroup, TENANT, TIMEOUT, builder, create_tenant, domain, wait_done};
+
+/// The SQLSTATE class of a login that PostgreSQL refuses.
+const INVALID_AUTHORIZATION: &str = "28";
+/// Addresses for allowlists. The agent's own, 127.0.0.1, is always allowed.
+const OLD_CLIENT: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 8);
+const NEW_CLIENT: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 9);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_onboarding_continues_on_the_new_primary() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    for (slug, failpoint) in [
+        ("early", "create_database forward after"),
+        ("late", "open_doors forward journaled"),
+    ] {
+        let primary = group.recover().await?;
+        group.hold_at(failpoint)?;
+        let operation = create_tenant(&group.fleet, slug, &["vn"]).await?;
+        group.wait_held().await?;
+        group.fleet.lose_host(primary.name())?;
+        group.release()?;
+        wait_done(&group.fleet, &operation).await?;
+        wait_admitted(&group, &login(&group.service, &domain(slug)).await?).await?;
+    }
+    group.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_password_rotation_continues_on_the_new_primary() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    for failpoint in ["prepare_login forward set", "retire_login forward before"] {
+        let primary = group.recover().await?;
+        let before = login(&group.service, &domain(TENANT)).await?;
+        group.hold_at(failpoint)?;
+        let rotate = RotateCredentialRequest {
+            request_id: request_id(),
+            tenant: TENANT.to_owned(),
+            // The test's own copy of the password is never acknowledged.
+            grace: Some(std::time::Duration::from_secs(2).try_into()?),
+            ..Default::default()
+        };
+        let response = group.fleet.api().databases().rotate_credential(rotate).await?;
+        group.wait_held().await?;
+        group.fleet.lose_host(primary.name())?;
+        group.release()?;
+        wait_done(&group.fleet, &response.into_inner().operation.unwrap()).await?;
+        group.wait_failover(&primary).await?;
+        wait_admitted(&group, &login(&group.service, &domain(TENANT)).await?).await?;
+        let primary = group.fleet.primary(GROUP).await?.name();
+        ensure!(
+            is_refused(&group, primary, &before, Ipv4Addr::LOCALHOST).await?,
+            "the old password still works"
+        );
+    }
+    group.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promoted_standby_enforces_an_allowlist_and_a_suspension_that_it_had_missed() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    for slug in ["listed", "suspended"] {
+        wait_done(&group.fleet, &create_tenant(&group.fleet, slug, &["vn"]).await?).await?;
+    }
+    let listed = login(&group.service, &domain("listed")).await?;
+    let suspended = login(&group.service, &domain("suspended")).await?;
+    wait_admitted(&group, &suspended).await?;
+    allow_only(&group, OLD_CLIENT).await?;
+    let primary = group.recover().await?;
+    ensure!(!is_refused(&group, primary.name(), &listed, OLD_CLIENT).await?);
+
+    for standby in &primary.standbys {
+        group.fleet.cut_from_registry(standby.name());
+    }
+    allow_only(&group, NEW_CLIENT).await?;
+    let suspend = SuspendTenantRequest {
+        request_id: request_id(),
+        tenant: "suspended".to_owned(),
+        reason: "a test".to_owned(),
+        ..Default::default()
+    };
+    group.fleet.api().tenants().suspend_tenant(suspend).await?;
+    group.fleet.lose_host(primary.name())?;
+    for standby in &primary.standbys {
+        group.fleet.restore_host(standby.name())?;
+    }
+
+    let successor = group.wait_failover(&primary).await?;
+    ensure!(is_refused(&group, &successor, &suspended, Ipv4Addr::LOCALHOST).await?);
+    ensure!(is_refused(&group, &successor, &listed, OLD_CLIENT).await?);
+    ensure!(!is_refused(&group, &successor, &listed, NEW_CLIENT).await?);
+    group.finish().await
+}
+
+async fn allow_only(group: &LoadedGroup, client: Ipv4Addr) -> Result<()> {
+    let request = SetAllowlistRequest {
+        request_id: request_id(),
+        tenant: "listed".to_owned(),
+        allowlist_cidrs: vec![format!("{client}/32")],
+        ends_all: true,
+        ..Default::default()
+    };
+    let response = group.fleet.api().tenants().set_allowlist(request).await?;
+    wait_done(&group.fleet, &response.into_inner().operation.unwrap()).await
+}
+
+/// Waits until this login can write on the primary.
+async fn wait_admitted(group: &LoadedGroup, login: &PgConnectOptions) -> Result<()> {
+    until("the tenant's write", TIMEOUT, async || {
+        let port = group.fleet.primary(GROUP).await?.postgres().port();
+        let mut session = PgConnection::connect_with(&login.clone().port(port)).await?;
+        let insert = sqlx::query("INSERT INTO note (hospital, text) VALUES ('test', '')");
+        insert.execute(&mut session).await?;
+        Ok(Some(()))
+    })
+    .await
+}
+
+/// The member's first answer to this login from this address.
+async fn is_refused(
+    group: &LoadedGroup,
+    member: &str,
+    login: &PgConnectOptions,
+    from: Ipv4Addr,
+) -> Result<bool> {
+    let target = group.fleet.postgres(member)?.port();
+    until("an answer to the login", TIMEOUT, async || {
+        let login = login.clone().port(relay_once(from, target).await?);
+        match PgConnection::connect_with(&login).await {
+            Ok(_) => Ok(Some(false)),
+            Err(error) => {
+                let code = error.as_database_error().and_then(|error| error.code());
+                ensure!(
+                    code.is_some_and(|code| code.starts_with(INVALID_AUTHORIZATION)),
+                    "{error}"
+                );
+                Ok(Some(true))
+            }
+        }
+    })
+    .await
+}
+
+/// Returns a port whose first connection reaches `target` from another loopback address, which sqlx cannot choose.
+async fn relay_once(from: Ipv4Addr, target: u16) -> Result<u16> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let port = listener.local_addr()?.port();
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((from, 0).into())?;
+    let mut server = socket.connect((Ipv4Addr::LOCALHOST, target).into()).await?;
+    tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await?;
+        tokio::io::copy_bidirectional(&mut client, &mut server).await
+    });
+    Ok(port)
+}

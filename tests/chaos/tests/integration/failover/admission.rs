@@ -1,0 +1,265 @@
+//! Fences, suspensions, passwords and settings reach the PostgreSQL of every member.
+
+use anyhow::{Result, ensure};
+use reeve_chaos::workloads::write_sampler::login;
+use reeve_client::request_id;
+use reeve_client::v1::manage_replication_request::{Action, Switchover};
+use reeve_client::v1::{
+    DeleteTenantRequest, FenceGroupRequest, ListFindingsRequest, ManageReplicationRequest, PostgresSetting,
+    ResumeTenantRequest, RotateCredentialRequest, ScanIsolationRequest, SetAllowlistRequest,
+    SuspendTenantRequest, UnfenceGroupRequest, UpdateGroupConfigRequest,
+};
+use reeve_local::{Agent, Fleet, http, until};
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{Connection, PgConnection};
+
+use super::fixture::{GROUP, TIMEOUT, builder, create_tenant, domain, wait_done};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_suspension_and_a_fence_refuse_a_client_that_kept_its_password() -> Result<()> {
+    let fleet = builder().members(1).start().await?;
+    let agent = fleet.agent(GROUP)?;
+    let (kept, other) = (onboard(&fleet, "kept").await?, onboard(&fleet, "other").await?);
+    let (session, mut others) = (open(agent, &kept).await?, open(agent, &other).await?);
+    http::get(&agent.http()?, "/primary").await?;
+
+    suspend(&fleet, "kept").await?;
+    wait_ended(session).await?;
+    wait_refused(agent, &kept).await?;
+    scan(&fleet, "kept").await?;
+    others.ping().await?;
+    let resume = ResumeTenantRequest {
+        request_id: request_id(),
+        tenant: "kept".to_owned(),
+        ..Default::default()
+    };
+    fleet.api().tenants().resume_tenant(resume).await?;
+    open(agent, &kept).await?;
+
+    let fence = FenceGroupRequest {
+        request_id: request_id(),
+        group: GROUP.to_owned(),
+        confirm: GROUP.to_owned(),
+        ..Default::default()
+    };
+    fleet.api().groups().fence_group(fence).await?;
+    wait_ended(others).await?;
+    ensure!(http::get(&agent.http()?, "/primary").await.is_err());
+    fleet.cut_from_registry(GROUP);
+    agent.stop().await?;
+    agent.start()?;
+    until("the agent", TIMEOUT, async || {
+        http::get(&agent.http()?, "/livez").await.map(Some)
+    })
+    .await?;
+    wait_refused(agent, &other).await?;
+
+    fleet.restore_host(GROUP)?;
+    let unfence = UnfenceGroupRequest {
+        request_id: request_id(),
+        group: GROUP.to_owned(),
+        ..Default::default()
+    };
+    fleet.api().groups().unfence_group(unfence).await?;
+    open(agent, &other).await?;
+    ensure_no_finding_ever(&fleet).await?;
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_follows_tenants_changes_and_has_no_findings_once_promoted() -> Result<()> {
+    let fleet = builder().members(2).start().await?;
+    let mut logins = Vec::new();
+    for slug in ["rotated", "suspended", "deleted"] {
+        logins.push(onboard(&fleet, slug).await?);
+    }
+    let primary = fleet.wait_replicated(GROUP).await?;
+    let standby = fleet
+        .agents()
+        .iter()
+        .find(|agent| agent.name() != primary.name())
+        .unwrap();
+    let mut sessions = Vec::new();
+    for login in &logins {
+        sessions.push(open(standby, login).await?);
+    }
+
+    let rotate = RotateCredentialRequest {
+        request_id: request_id(),
+        tenant: "rotated".to_owned(),
+        leaked: true,
+        ..Default::default()
+    };
+    let response = fleet.api().databases().rotate_credential(rotate).await?;
+    wait_done(&fleet, &response.into_inner().operation.unwrap()).await?;
+    suspend(&fleet, "suspended").await?;
+    let delete = DeleteTenantRequest {
+        request_id: request_id(),
+        tenant: "deleted".to_owned(),
+        confirm: "deleted".to_owned(),
+        ..Default::default()
+    };
+    let response = fleet.api().tenants().delete_tenant(delete).await?;
+    wait_done(&fleet, &response.into_inner().operation.unwrap()).await?;
+    for (session, login) in sessions.into_iter().zip(&logins) {
+        wait_ended(session).await?;
+        wait_refused(standby, login).await?;
+    }
+
+    let allowlist = SetAllowlistRequest {
+        request_id: request_id(),
+        tenant: "rotated".to_owned(),
+        allowlist_cidrs: vec!["192.0.2.0/24".to_owned()],
+        ends_all: true,
+        ..Default::default()
+    };
+    let response = fleet.api().tenants().set_allowlist(allowlist).await?;
+    wait_done(&fleet, &response.into_inner().operation.unwrap()).await?;
+    let hba = |agent: &Agent| std::fs::read_to_string(agent.postgres().data_dir().join("pg_hba.conf"));
+    until("the same rules on both members", TIMEOUT, async || {
+        let rules = hba(standby)?;
+        ensure!(
+            rules.contains("192.0.2.0/24") && rules == hba(primary)?,
+            "{rules}"
+        );
+        Ok(Some(()))
+    })
+    .await?;
+
+    let config = UpdateGroupConfigRequest {
+        request_id: request_id(),
+        group: GROUP.to_owned(),
+        set: vec![PostgresSetting {
+            name: "work_mem".to_owned(),
+            value: "7MB".to_owned(),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    fleet.api().groups().update_group_config(config).await?;
+    until("the setting on the standby", TIMEOUT, async || {
+        Ok((standby.postgres().ask("postgres", "SHOW work_mem").await? == "7MB").then_some(()))
+    })
+    .await?;
+
+    switch_over(&fleet, standby).await?;
+    scan(&fleet, "rotated").await?;
+    wait_refused(standby, &logins[1]).await?;
+    until("checks on the new primary alone", TIMEOUT, async || {
+        for (agent, checks) in [(&**standby, true), (primary, false)] {
+            let page = http::get(&agent.http()?, "/metrics").await?;
+            let has_round = !page.contains("reeve_isolation_audit_last_timestamp_seconds 0\n");
+            ensure!(
+                has_round == checks && page.contains("reeve_tenant_up{") == checks,
+                "{page}"
+            );
+            ensure!(
+                page.contains("reeve_member_role{role=\"primary\"} 1") == checks,
+                "{page}"
+            );
+            ensure!(page.contains("reeve_isolation_audit_findings 0\n"), "{page}");
+        }
+        Ok(Some(()))
+    })
+    .await?;
+    ensure_no_finding_ever(&fleet).await?;
+    fleet.shutdown().await
+}
+
+/// Returns once this member is the primary and the others follow it.
+pub async fn switch_over(fleet: &Fleet, to: &Agent) -> Result<()> {
+    until(
+        &format!("a switchover to {}", to.name()),
+        2 * TIMEOUT,
+        async || {
+            if fleet.wait_replicated(GROUP).await?.name() == to.name() {
+                return Ok(Some(()));
+            }
+            let request = ManageReplicationRequest {
+                request_id: request_id(),
+                group: GROUP.to_owned(),
+                action: Some(Action::Switchover(Switchover {
+                    to: to.name().to_owned(),
+                })),
+                ..Default::default()
+            };
+            fleet.api().groups().manage_replication(request).await?;
+            Ok(None)
+        },
+    )
+    .await
+}
+
+pub async fn onboard(fleet: &Fleet, slug: &str) -> Result<PgConnectOptions> {
+    wait_done(fleet, &create_tenant(fleet, slug, &["vn"]).await?).await?;
+    let service = fleet.service_client(slug, &[]).await?;
+    let login = login(&service, &domain(slug)).await;
+    service.close().await;
+    login
+}
+
+async fn suspend(fleet: &Fleet, slug: &str) -> Result<()> {
+    let request = SuspendTenantRequest {
+        request_id: request_id(),
+        tenant: slug.to_owned(),
+        ..Default::default()
+    };
+    Ok(fleet.api().tenants().suspend_tenant(request).await.map(drop)?)
+}
+
+async fn scan(fleet: &Fleet, slug: &str) -> Result<()> {
+    let request = ScanIsolationRequest {
+        request_id: request_id(),
+        tenant: slug.to_owned(),
+        ..Default::default()
+    };
+    let response = fleet.api().databases().scan_isolation(request).await?;
+    wait_done(fleet, &response.into_inner().operation.unwrap()).await
+}
+
+async fn ensure_no_finding_ever(fleet: &Fleet) -> Result<()> {
+    let request = ListFindingsRequest {
+        include_closed: true,
+        ..Default::default()
+    };
+    let findings = fleet
+        .api()
+        .databases()
+        .list_findings(request)
+        .await?
+        .into_inner()
+        .findings;
+    ensure!(findings.is_empty(), "{findings:?}");
+    Ok(())
+}
+
+async fn connect(member: &Agent, login: &PgConnectOptions) -> sqlx::Result<PgConnection> {
+    PgConnection::connect_with(&login.clone().port(member.postgres().port())).await
+}
+
+async fn open(member: &Agent, login: &PgConnectOptions) -> Result<PgConnection> {
+    until("a login", TIMEOUT, async || {
+        Ok(Some(connect(member, login).await?))
+    })
+    .await
+}
+
+async fn wait_refused(member: &Agent, login: &PgConnectOptions) -> Result<()> {
+    until("a refusal", TIMEOUT, async || {
+        match connect(member, login).await {
+            Ok(_) => Ok(None),
+            Err(sqlx::Error::Database(error)) if error.code().is_some_and(|code| code.starts_with("28")) => {
+                Ok(Some(()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    })
+    .await
+}
+
+async fn wait_ended(mut session: PgConnection) -> Result<()> {
+    until("the end of a session", TIMEOUT, async || {
+        Ok(session.ping().await.is_err().then_some(()))
+    })
+    .await
+}

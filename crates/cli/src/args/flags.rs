@@ -8,13 +8,14 @@ use clap::{Arg, ArgMatches, Command};
 use crate::failure::Failure;
 
 /// Arguments whose valid values are all lower case.
-const LOWER_CASE: [&str; 14] = [
+const LOWER_CASE: [&str; 16] = [
     "admin",
     "alert",
     "allow_region",
     "channel",
     "confirm",
     "group",
+    "member",
     "operation",
     "principal",
     "region",
@@ -23,6 +24,7 @@ const LOWER_CASE: [&str; 14] = [
     "slug",
     "tenant",
     "tenants",
+    "to",
 ];
 /// Commands whose `name` is such an argument. Elsewhere it names a context, where case matters.
 const LOWER_CASE_NAME: [&str; 3] = ["create", "init", "join-token"];

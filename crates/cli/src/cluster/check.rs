@@ -13,7 +13,7 @@ use crate::output::{Page, Show};
 use crate::session::Session;
 
 /// Each question, and the alarms that answer it with no.
-const QUESTIONS: [(&str, &[&str]); 17] = [
+const QUESTIONS: [(&str, &[&str]); 18] = [
     ("a node answers, and knows you", &[]),
     ("every node answers", &["unreachable", "silent"]),
     ("a quorum follows a leader", &["no_leader", "quorum_lost"]),
@@ -40,6 +40,10 @@ const QUESTIONS: [(&str, &[&str]); 17] = [
     ),
     ("no certificate ends soon", &["certificate_ends"]),
     ("all clocks agree", &["clock_skew"]),
+    (
+        "every group has a primary, and a safe standby if it has standbys",
+        &["no_primary", "no_safe_standby", "group_unchecked"],
+    ),
 ];
 /// Nodes that are written to are seldom seen at one revision at once.
 const LOOKS_MAX: usize = 5;
@@ -131,6 +135,7 @@ pub async fn look(session: &Session) -> Result<ClusterView, Failure> {
         picture = ClusterView::look_closely(session).await?;
     }
     picture.holders = super::expiry::holders(session).await?;
+    picture.group_alarms = super::groups::alarms(session, picture.leader().is_some()).await?;
     Ok(picture)
 }
 

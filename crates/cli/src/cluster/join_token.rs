@@ -16,7 +16,7 @@ use crate::session::{Session, duration};
 /// Make a single-use token for a node, an agent, a service or a person
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve cluster join-token --role node --out n2.token\n  reeve cluster join-token --role agent --name vn-1 --region vn --out vn-1.token\n  reeve cluster join-token --role service --name kiosk --tenant cho-ray --out kiosk.token\n  reeve cluster join-token --role auditor --name vera --ttl 1h --out vera.token"
+    after_help = "Examples:\n  reeve cluster join-token --role node --out n2.token\n  reeve cluster join-token --role agent --name vn-1 --region vn --out vn-1.token\n  reeve cluster join-token --role agent --name vn-2 --region vn --group vn-1 --out vn-2.token\n  reeve cluster join-token --role service --name kiosk --tenant cho-ray --out kiosk.token\n  reeve cluster join-token --role auditor --name vera --ttl 1h --out vera.token"
 )]
 pub struct JoinToken {
     /// What it will be
@@ -28,7 +28,7 @@ pub struct JoinToken {
     /// Agents: where its PostgreSQL stands
     #[arg(long, required_if_eq("role", "agent"), value_name = "REGION")]
     region: Option<String>,
-    /// Agents: the group it serves; one named like the agent unless told
+    /// Agents: its group, by default a new one named like the agent. Naming an existing group adds a standby to it
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
     /// Services: the tenants it is limited to; all unless told
@@ -96,6 +96,7 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
         })?;
     }
     let name = args.name.filter(|_| args.role != Role::Node).unwrap_or_default();
+    let group = args.group.clone().filter(|_| args.role == Role::Agent);
     let asked = v1::CreateJoinTokenRequest {
         request_id: session.request_id(),
         role: v1::Role::from(args.role).into(),
@@ -116,6 +117,14 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
         .await?
         .into_inner();
     let expire_time = time(made.expire_time);
+    if let Some(group) = group
+        && let Ok(Some(existing)) = crate::group::get(&group, session).await
+    {
+        session.say(&format!(
+            "group {group} exists, so the agent joins it as a standby and clones all data of {}",
+            existing.primary
+        ));
+    }
     if args.trial.dry_run {
         let would = format!("a token would be made, usable once until {expire_time}");
         let minted = JoinTokenResult {

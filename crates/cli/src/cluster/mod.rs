@@ -5,6 +5,7 @@ pub(crate) mod alarms;
 pub(crate) mod check;
 mod enroll;
 mod expiry;
+mod groups;
 mod init;
 mod join_token;
 mod membership;

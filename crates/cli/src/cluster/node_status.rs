@@ -23,6 +23,8 @@ pub struct ClusterView {
     pub now: SystemTime,
     /// Certificates of people, services and agents. Only `cluster check` fetches them.
     pub holders: Vec<super::expiry::Holder>,
+    /// Problems of groups. Only `cluster check` looks for them.
+    pub group_alarms: Vec<super::alarms::Alarm>,
 }
 
 /// What one node said of itself, or why it did not.
@@ -86,6 +88,7 @@ impl ClusterView {
             answers,
             now,
             holders: Vec::new(),
+            group_alarms: Vec::new(),
         }
     }
 

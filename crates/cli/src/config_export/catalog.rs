@@ -39,6 +39,7 @@ impl TenantCatalog {
     pub fn take(&mut self, event: Option<Event>) -> EventOutcome {
         match event {
             Some(Event::Initial(resolution)) => {
+                let resolution = keep_primary(resolution, &self.tenants);
                 if let Some(listing) = &mut self.listing {
                     listing.insert(resolution.tenant_id.clone(), resolution);
                 }
@@ -51,6 +52,7 @@ impl TenantCatalog {
             }
             Some(Event::Delta(delta)) => {
                 for resolution in delta.changed {
+                    let resolution = keep_primary(resolution, &self.tenants);
                     self.tenants.insert(resolution.tenant_id.clone(), resolution);
                 }
                 for tenant in delta.removed_tenant_ids {
@@ -101,6 +103,16 @@ impl TenantCatalog {
         let missing = wanted.iter().filter(|name| !is_there(name));
         missing.map(String::as_str).collect()
     }
+}
+
+/// Keeps the last primary during an election, so that the tenant stays in the file and libpq can find the next one.
+fn keep_primary(mut resolution: v1::Resolution, known: &BTreeMap<String, v1::Resolution>) -> v1::Resolution {
+    if resolution.changing_primary {
+        resolution.write = known
+            .get(&resolution.tenant_id)
+            .and_then(|known| known.write.clone());
+    }
+    resolution
 }
 
 #[cfg(test)]
@@ -157,6 +169,21 @@ mod tests {
         assert_eq!((seen(&roll), roll.revision()), (vec![("a", 2), ("c", 1)], 9));
         assert_eq!(roll.serving(&["t_c".to_owned()]).len(), 1);
         assert_eq!(roll.missing(&["c".to_owned(), "b".to_owned()]), ["b"]);
+    }
+
+    #[test]
+    fn a_tenant_stays_listed_during_an_election_but_not_while_fenced() {
+        let mut roll = TenantCatalog::default();
+        roll.take(delta(1, vec![tenant("a", State::Active, 1)], &[]));
+        for (changing_primary, listed) in [(true, 1), (false, 0)] {
+            let closed = v1::Resolution {
+                write: None,
+                changing_primary,
+                ..tenant("a", State::Active, 1)
+            };
+            roll.take(delta(2, vec![closed], &[]));
+            assert_eq!(seen(&roll).len(), listed);
+        }
     }
 
     #[test]

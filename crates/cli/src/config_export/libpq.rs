@@ -3,9 +3,16 @@
 use std::path::Path;
 
 use super::{FileFormat, ServingTenant, UnsupportedValue};
+use crate::connect::servers::{CONNECT_TIMEOUT_S, primary_first};
 
 /// The longest line that libpq reads, without its end.
 const LINE_BYTES_MAX: usize = 1_021;
+
+/// What makes libpq find the primary among several hosts.
+const MULTI_HOST: [(&str, &str); 2] = [
+    ("target_session_attrs", "read-write"),
+    ("connect_timeout", CONNECT_TIMEOUT_S),
+];
 
 /// `pg_service.conf`.
 pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
@@ -29,6 +36,8 @@ fn is_ours(text: &str) -> bool {
     let Some(services) = text.strip_prefix(&head(Path::new(""))) else {
         return false;
     };
+    let multi_host = MULTI_HOST.map(|(name, value)| format!("{name}={value}\n"));
+    let services = services.replace(&multi_host.concat(), "");
     let lines: Vec<&str> = services.lines().filter(|line| !line.is_empty()).collect();
     lines.len().is_multiple_of(starts.len())
         && lines
@@ -38,11 +47,15 @@ fn is_ours(text: &str) -> bool {
 }
 
 fn entry(one: &ServingTenant<'_>, ca: &Path) -> Result<String, UnsupportedValue> {
-    let (write, of) = (one.write, one.resolution);
-    let port = write.port.to_string();
+    let of = one.resolution;
+    let servers = primary_first(one.write, of).into_iter();
+    let (hosts, ports): (Vec<&str>, Vec<String>) = servers
+        .map(|server| (server.host.as_str(), server.port.to_string()))
+        .unzip();
+    let (host, port) = (hosts.join(","), ports.join(","));
     let ca = ca.to_string_lossy();
     let lines = [
-        ("host", write.host.as_str()),
+        ("host", host.as_str()),
         ("port", &port),
         ("dbname", &of.database),
         ("user", &of.role),
@@ -51,7 +64,8 @@ fn entry(one: &ServingTenant<'_>, ca: &Path) -> Result<String, UnsupportedValue>
         ("sslrootcert", &ca),
     ];
     let mut text = format!("\n[{}]\n", of.slug);
-    for (name, value) in lines {
+    let multi_host = MULTI_HOST.into_iter().filter(|_| hosts.len() > 1);
+    for (name, value) in lines.into_iter().chain(multi_host) {
         let line = format!("{name}={value}");
         let is_plain = !value.is_empty() && value.trim() == value && !value.contains(char::is_control);
         if !is_plain || line.len() > LINE_BYTES_MAX {

@@ -94,8 +94,7 @@ async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
         let fix = format!("`reeve tenant status {}` says why", resolution.slug);
         return Err(Failure::new(Exit::Conflict, what, "it is not serving").fix(fix));
     };
-    let standbys = resolution.read.iter().filter(|standby| *standby != primary);
-    let servers = std::iter::once(primary).chain(standbys);
+    let servers = super::servers::primary_first(primary, &resolution).into_iter();
     let ca_file = store_ca(&resolution.server_ca_pem)?;
     let credential = read_credential(session, &resolution.tenant_id).await?;
     Ok(Login {

@@ -2,6 +2,7 @@
 
 mod login;
 mod psql;
+pub(crate) mod servers;
 mod url;
 
 use std::ffi::OsString;

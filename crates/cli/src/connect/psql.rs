@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use super::login::Login;
+use super::servers::CONNECT_TIMEOUT_S;
 use crate::failure::Failure;
 
 /// The `PG*` variables that psql inherits. All others are removed, including those of future libpq versions, because they
@@ -45,6 +46,9 @@ pub(super) fn exec(login: &Login, arguments: &[OsString]) -> Failure {
         .env("PGGSSENCMODE", "disable");
     if hosts.len() > 1 {
         psql.env("PGTARGETSESSIONATTRS", "read-write");
+        if std::env::var_os("PGCONNECT_TIMEOUT").is_none() {
+            psql.env("PGCONNECT_TIMEOUT", CONNECT_TIMEOUT_S);
+        }
     }
     let error = psql.exec();
     match error.kind() {

@@ -1,6 +1,7 @@
 //! Builds connection URLs in the syntax of each driver.
 
 use super::login::Login;
+use super::servers::CONNECT_TIMEOUT_S;
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(super) enum Format {
@@ -18,11 +19,14 @@ pub(super) fn build(login: &Login, format: Format) -> String {
     let ca = escape_path(login.ca_file.as_os_str().as_encoded_bytes());
     let servers: Vec<String> = login.servers.iter().map(address).collect();
     let all = servers.join(",");
-    let if_several = |parameter| if servers.len() > 1 { parameter } else { "" };
+    let if_several = |parameters: &str| match servers.len() {
+        0 | 1 => String::new(),
+        _ => format!("{parameters}={CONNECT_TIMEOUT_S}"),
+    };
     match format {
         Format::Libpq => format!(
             "postgresql://{user}:{password}@{all}/{database}?sslmode=verify-full&sslrootcert={ca}{}",
-            if_several("&target_session_attrs=read-write")
+            if_several("&target_session_attrs=read-write&connect_timeout")
         ),
         // Prisma takes one host, reads `verify-full` as `prefer`, calls the CA `sslcert`, and verifies only when strict.
         Format::Prisma => format!(
@@ -31,7 +35,7 @@ pub(super) fn build(login: &Login, format: Format) -> String {
         ),
         Format::Jdbc => format!(
             "jdbc:postgresql://{all}/{database}?user={user}&password={password}&sslmode=verify-full&sslrootcert={ca}{}",
-            if_several("&targetServerType=primary")
+            if_several("&targetServerType=primary&connectTimeout")
         ),
     }
 }
@@ -85,7 +89,7 @@ mod tests {
         assert_eq!(
             build(&login, Format::Libpq),
             format!(
-                "postgresql://t_1_a:{password}@{servers}/t_1?sslmode=verify-full&sslrootcert={ca}&target_session_attrs=read-write"
+                "postgresql://t_1_a:{password}@{servers}/t_1?sslmode=verify-full&sslrootcert={ca}&target_session_attrs=read-write&connect_timeout=3"
             )
         );
         assert_eq!(
@@ -97,7 +101,7 @@ mod tests {
         assert_eq!(
             build(&login, Format::Jdbc),
             format!(
-                "jdbc:postgresql://{servers}/t_1?user=t_1_a&password={password}&sslmode=verify-full&sslrootcert={ca}&targetServerType=primary"
+                "jdbc:postgresql://{servers}/t_1?user=t_1_a&password={password}&sslmode=verify-full&sslrootcert={ca}&targetServerType=primary&connectTimeout=3"
             )
         );
     }

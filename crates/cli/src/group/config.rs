@@ -128,7 +128,7 @@ async fn update(
         let would = format!("the agents of {group} would apply this, if PostgreSQL accepts it");
         return options.trial.print(session, would, config.only(&names));
     }
-    let config = wait::until_done(session, config, |member| member.behind)
+    let config = wait::until_done(session, config, |member| member.behind, "has reported")
         .await?
         .only(&names);
     session.print(&config)?;

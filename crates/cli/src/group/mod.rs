@@ -1,7 +1,10 @@
-//! `reeve group`: lists, fences, configures and restarts groups of PostgreSQL instances.
+//! `reeve group`: shows and manages groups of PostgreSQL instances.
 
 mod config;
+mod manage;
+mod promote;
 mod restart;
+pub(crate) mod status;
 mod wait;
 
 use clap::{Args, Subcommand};
@@ -29,7 +32,7 @@ enum Verb {
         #[arg(long, value_name = "REGION")]
         region: Option<String>,
     },
-    /// Show one group and its members
+    /// Show one group, and each member's role, state, timeline and lag
     #[command(after_help = "Examples:\n  reeve group get vn-1\n  reeve group get vn-1 -o json")]
     Get {
         /// Its name
@@ -39,12 +42,25 @@ enum Verb {
     Unfence(Unfence),
     Config(config::Config),
     Restart(restart::Restart),
+    Switchover(promote::Switchover),
+    Failover(promote::Failover),
+    Pause(manage::Pause),
+    Resume(manage::Resume),
+    /// List a group's last changes of primary, newest first
+    #[command(after_help = "Examples:\n  reeve group history vn-1\n  reeve group history vn-1 -o jsonl")]
+    History {
+        /// The group's name
+        group: String,
+    },
+    Durability(manage::Durability),
+    RemoveMember(manage::RemoveMember),
+    Reinit(manage::Reinit),
 }
 
-/// Lead nobody to a group any more, whatever state it is in
+/// Disconnect and refuse all clients of a group, regardless of its state
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group fence vn-1 --reason 'its disk lies'\n  reeve group fence vn-1 --confirm vn-1\n\nAll of its tenants stop being served, and its epoch grows. `reeve group unfence` undoes it."
+    after_help = "Examples:\n  reeve group fence vn-1 --reason 'its disk lies'\n  reeve group fence vn-1 --confirm vn-1\n\nIts tenants no longer resolve, PostgreSQL refuses their logins, and its epoch grows. `reeve group unfence` undoes it."
 )]
 struct Fence {
     /// Its name
@@ -59,7 +75,7 @@ struct Fence {
     trial: DryRunArgs,
 }
 
-/// Lead people to a fenced group again
+/// Admit a fenced group's clients again
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve group unfence vn-1 --reason 'new disk, checked'")]
 struct Unfence {
@@ -75,14 +91,19 @@ struct Unfence {
 pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
     match group.verb {
         Verb::Ls { region } => session.print(&all(session, &region.unwrap_or_default()).await?),
-        Verb::Get { group } => match get(&group, session).await? {
-            Some(shown) => session.print(&shown),
-            None => Ok(()),
-        },
+        Verb::Get { group } => status::show(&group, session).await,
         Verb::Fence(args) => fence(args, session).await,
         Verb::Unfence(args) => unfence(args, session).await,
         Verb::Config(args) => config::run(args, session).await,
         Verb::Restart(args) => restart::run(args, session).await,
+        Verb::Switchover(args) => promote::switchover(args, session).await,
+        Verb::Failover(args) => promote::failover(args, session).await,
+        Verb::Pause(args) => manage::pause(args, session).await,
+        Verb::Resume(args) => manage::resume(args, session).await,
+        Verb::History { group } => status::history(&group, session).await,
+        Verb::Durability(args) => manage::durability(args, session).await,
+        Verb::RemoveMember(args) => manage::remove_member(args, session).await,
+        Verb::Reinit(args) => manage::reinit(args, session).await,
     }
 }
 
@@ -145,6 +166,11 @@ fn print(
 
 /// The groups of a region, or of all of them.
 pub async fn all(session: &Session, region: &str) -> Result<Groups, Failure> {
+    list(session, region, None).await
+}
+
+/// The same at a read level.
+pub async fn list(session: &Session, region: &str, read: Option<v1::ReadLevel>) -> Result<Groups, Failure> {
     let mut groups = Vec::new();
     let mut page_token = String::new();
     loop {
@@ -152,7 +178,7 @@ pub async fn all(session: &Session, region: &str) -> Result<Groups, Failure> {
             page_size: 1000,
             page_token,
             region: region.to_owned(),
-            ..Default::default()
+            read,
         };
         let answer = session
             .api()?

@@ -4,7 +4,7 @@ use clap::Args;
 use reeve_client::v1;
 
 use super::config::Options;
-use super::wait;
+use super::{promote, status, wait};
 use crate::failure::{Exit, Failure};
 use crate::output::views::group_config::{GroupConfig, Member, Setting, State};
 use crate::session::Session;
@@ -12,7 +12,7 @@ use crate::session::Session;
 /// Restart a group's PostgreSQL, which applies the settings that wait for a restart
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
+    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary hands over to one of them and restarts. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
 )]
 pub struct Restart {
     /// The group's name
@@ -33,11 +33,34 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
         .map_err(|status| Failure::from(status).doing(format!("{group} was not restarted")))?
         .into_inner();
     let before = GroupConfig::new(&group, &answer.config.unwrap_or_default(), &answer.members);
+    let is_rolling = before.members.len() > 1;
+    let order = if is_rolling {
+        ": the standbys one at a time, then the primary by a switchover"
+    } else {
+        ""
+    };
     if options.trial.dry_run || options.no_wait {
-        let would = format!("PostgreSQL of {group} would be restarted");
+        let would = format!("PostgreSQL of {group} would be restarted{order}");
         return options.trial.print(session, would, before);
     }
-    let after = wait::until_done(session, before.clone(), |member| member.restart_requested).await?;
+    if is_rolling {
+        session.say(&format!("restarting {group}{order}"));
+    }
+    let after = wait::until_done(
+        session,
+        before.clone(),
+        |member| member.restart_requested,
+        "has restarted",
+    )
+    .await?;
+    if is_rolling {
+        let status = status::replication(session, &group).await?;
+        wait::for_replication(session, &group, status, promote::primary_pending).await?;
+        session.say(&format!(
+            "{} is the primary",
+            promote::primary(session, &group).await?
+        ));
+    }
     if let Some(old) = after.members.iter().find(|member| !member.supported) {
         let why = format!("agent {} is too old to restart PostgreSQL on request", old.name);
         return Err(

@@ -1,4 +1,4 @@
-//! Waits until a group's agents have reported on a change of settings or on a restart.
+//! Waits until a group's agents have carried out a change.
 
 use std::time::Duration;
 
@@ -31,11 +31,13 @@ pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig,
     ))
 }
 
-/// Polls until no member `is_busy`. An agent that is too old to answer is not waited for.
+/// Polls until no member `is_busy`. An agent that is too old to answer is not waited for. In a group with standbys, it
+/// prints `done` for each member that finishes.
 pub(super) async fn until_done(
     session: &Session,
     mut config: GroupConfig,
     is_busy: fn(&Member) -> bool,
+    done: &str,
 ) -> Result<GroupConfig, Failure> {
     let group = config.group.clone();
     let polling = async {
@@ -53,17 +55,65 @@ pub(super) async fn until_done(
             }
             tokio::time::sleep(POLL).await;
             match fetch(session, &group).await {
-                Ok(now) => config = now,
+                Ok(now) => {
+                    let was_busy = |name: &str| config.members.iter().any(|m| m.name == name && is_busy(m));
+                    let finished = now.members.iter().filter(|m| !is_busy(m) && was_busy(&m.name));
+                    for member in finished.filter(|_| now.members.len() > 1) {
+                        session.say(&format!("{} {done}", member.name));
+                    }
+                    config = now;
+                }
                 Err(failure) if failure.exit == Exit::Unavailable => {}
                 Err(failure) => return Err(failure),
             }
         }
         Ok(config)
     };
+    interruptible(session, &group, "config get", polling).await
+}
+
+/// Polls until `pending` names nothing that is left to wait for, and prints each new thing that it names.
+pub(super) async fn for_replication(
+    session: &Session,
+    group: &str,
+    mut status: v1::ReplicationStatus,
+    pending: impl Fn(&v1::ReplicationStatus) -> Option<String>,
+) -> Result<v1::ReplicationStatus, Failure> {
+    let polling = async {
+        let (mut printed, mut has_leader) = (String::new(), true);
+        while let Some(what) = pending(&status) {
+            let what = if has_leader {
+                what
+            } else {
+                "the registry's leader".to_owned()
+            };
+            if what != printed {
+                session.say(&format!("waiting for {what}"));
+                printed = what;
+            }
+            tokio::time::sleep(POLL).await;
+            match super::status::replication_now(session, group).await {
+                Ok(now) => (status, has_leader) = (now, true),
+                Err(failure) if failure.exit == Exit::Unavailable => has_leader = false,
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(status)
+    };
+    interruptible(session, group, "get", polling).await
+}
+
+/// Ends the wait at `--timeout` or Ctrl-C. `verb` is the command that shows the result later.
+async fn interruptible<T>(
+    session: &Session,
+    group: &str,
+    verb: &str,
+    polling: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     let stopped = |exit| {
         let why = "the request is stored, and the agents carry it out as soon as they can";
         Failure::new(exit, format!("stopped waiting for group {group}"), why)
-            .fix(format!("see the result with `reeve group config get {group}`"))
+            .fix(format!("see the result with `reeve group {verb} {group}`"))
     };
     tokio::select! {
         done = polling => done,

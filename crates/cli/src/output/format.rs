@@ -36,7 +36,8 @@ const NAMING: [&str; 11] = [
 ];
 
 /// What lists without names, or goes on and on.
-const LISTING: [&str; 7] = [
+const LISTING: [&str; 8] = [
+    "group history",
     "tenant apply",
     "schema show",
     "isolation scan",
@@ -47,7 +48,7 @@ const LISTING: [&str; 7] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 40] = [
+const SHOWING: [&str; 47] = [
     "tenant create",
     "tenant get",
     "tenant status",
@@ -60,6 +61,13 @@ const SHOWING: [&str; 40] = [
     "group get",
     "group fence",
     "group unfence",
+    "group switchover",
+    "group failover",
+    "group pause",
+    "group resume",
+    "group durability",
+    "group remove-member",
+    "group reinit",
     "region create",
     "principal revoke",
     "whoami",
@@ -105,7 +113,8 @@ const SILENT: [&str; 9] = [
 
 /// What has a table whose columns can be chosen, beside what has names. None of these changes anything: an unknown column
 /// is found only when the table is there.
-const TABULAR: [&str; 6] = [
+const TABULAR: [&str; 7] = [
+    "group history",
     "secret age",
     "audit tail",
     "audit verify",

@@ -11,6 +11,7 @@ mod rpc;
 mod support;
 
 mod clinic;
+mod commit;
 mod fleet;
 mod identity;
 mod join;
@@ -18,5 +19,6 @@ mod metrics;
 mod mock;
 mod prometheus;
 mod surface;
+mod switchover;
 mod warm_up;
 mod warm_up_fleet;

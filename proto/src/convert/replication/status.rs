@@ -68,6 +68,7 @@ pub fn status(
         history: replication.history.iter().rev().map(promotion).collect(),
         next_primary: next_primary.map(Name::to_string).unwrap_or_default(),
         epoch: replication.epoch.0,
+        quorum_confirmed: replication.has_primary() && replication.quorums.len() == 1,
     }
 }
 

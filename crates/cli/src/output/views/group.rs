@@ -91,6 +91,17 @@ impl Group {
         }
     }
 
+    pub fn summary(&self) -> [(&'static str, String); 6] {
+        [
+            ("group", self.name.clone()),
+            ("region", self.region.clone()),
+            ("class", self.class.clone()),
+            ("door", self.door().to_owned()),
+            ("epoch", self.epoch.to_string()),
+            ("databases", format!("{} of {}", self.databases, self.capacity)),
+        ]
+    }
+
     pub fn members_page(&self) -> Page {
         let row = |member: &Member| {
             let role = if member.name == self.primary {
@@ -129,15 +140,7 @@ impl Group {
 
 impl Show for Group {
     fn page(&self) -> Page {
-        let about = pairs([
-            ("group", self.name.clone()),
-            ("region", self.region.clone()),
-            ("class", self.class.clone()),
-            ("door", self.door().to_owned()),
-            ("epoch", self.epoch.to_string()),
-            ("databases", format!("{} of {}", self.databases, self.capacity)),
-        ]);
-        about.and(self.members_page())
+        pairs(self.summary()).and(self.members_page())
     }
 }
 

@@ -10,6 +10,7 @@ pub mod isolation;
 pub mod operation;
 pub mod principal;
 pub mod region;
+pub mod replication;
 pub mod resolution;
 pub mod secret;
 pub mod tenant;

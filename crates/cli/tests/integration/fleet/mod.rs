@@ -3,6 +3,7 @@
 pub(crate) mod group_config;
 pub(crate) mod isolation;
 pub(crate) mod networks;
+pub(crate) mod replication;
 pub(crate) mod scheduling;
 pub(crate) mod schema;
 pub(crate) mod tenant_files;

@@ -285,6 +285,7 @@ async fn a_lost_quorum_is_reported(fleet: &Fleet, admin: &Admin<'_>) -> Result<(
     expect(admin, "resolve unknown.example", 3, &["may be out of date"])?;
     let parts = ["reason: NO_LEADER", "2 of 3 nodes", &down.join(", ")];
     expect(admin, "tenant ls --timeout 2s", 6, &parts)?;
+    expect(admin, "group get vn-1", 0, &["MEMBER", "may be out of date"])?;
     expect(
         admin,
         "region create us --timeout 2s",

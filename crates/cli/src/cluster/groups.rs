@@ -1,0 +1,70 @@
+//! Finds the groups that have no primary or no safe standby, for `reeve cluster check`.
+
+use futures::{StreamExt, stream};
+
+use super::alarms::{Alarm, Level};
+use super::node_status;
+use crate::failure::{Exit, Failure};
+use crate::group::{self, status};
+use crate::output::views::group::Group;
+use crate::output::views::replication::Replication;
+use crate::session::Session;
+
+const CALLS_AT_ONCE: usize = 8;
+
+/// Only the leader knows the state of replication.
+pub async fn alarms(session: &Session, has_leader: bool) -> Result<Vec<Alarm>, Failure> {
+    let groups = match group::list(session, "", node_status::stale().read).await {
+        Ok(listed) => listed.groups,
+        Err(failure) if failure.exit == Exit::Auth => return Ok(Vec::new()),
+        Err(failure) => return Err(failure),
+    };
+    let checks = groups.iter().map(|group| check(group, has_leader, session));
+    let found: Vec<Option<Alarm>> = stream::iter(checks).buffered(CALLS_AT_ONCE).collect().await;
+    Ok(found.into_iter().flatten().collect())
+}
+
+async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Alarm> {
+    let name = &group.name;
+    let (level, kind, what) = match &group.members[..] {
+        [only] if only.state == "down" => (
+            Level::Warning,
+            "no_primary",
+            "has no primary: its only member is down".to_owned(),
+        ),
+        [] | [_] => return None,
+        _ if !has_leader => (
+            Level::Note,
+            "group_unchecked",
+            "was not checked: the registry has no leader".to_owned(),
+        ),
+        _ => match status::replication_now(session, name)
+            .await
+            .map(|status| Replication::from(&status))
+        {
+            Err(failure) => (
+                Level::Note,
+                "group_unchecked",
+                format!("was not checked: {}", failure.what),
+            ),
+            Ok(found) if found.problem.is_empty() => return None,
+            Ok(found) if found.lacks_primary() => (
+                Level::Warning,
+                "no_primary",
+                format!("has no primary that reports: {}", found.problem),
+            ),
+            Ok(found) => (
+                Level::Warning,
+                "no_safe_standby",
+                format!("would not fail over: {}", found.problem),
+            ),
+        },
+    };
+    Some(Alarm {
+        level,
+        kind,
+        node_id: 0,
+        what: format!("group {name} {what}"),
+        fix: format!("look at `reeve group get {name}`"),
+    })
+}

@@ -185,7 +185,10 @@ impl Instance {
     }
 
     /// Checks the data directory and the programs, and starts nothing.
-    pub(crate) async fn open_dir(settings: InstanceSettings, may_be_standby: bool) -> Result<Instance, Error> {
+    pub(crate) async fn open_dir(
+        settings: InstanceSettings,
+        may_be_standby: bool,
+    ) -> Result<Instance, Error> {
         let owner = OsUser::find(settings.run_as.as_deref())?;
         let version = process::data_dir::inspect(&settings.data_dir, may_be_standby)?;
         let bin_dir = process::binaries::find(settings.bin_dir.as_deref(), version.as_deref()).await?;

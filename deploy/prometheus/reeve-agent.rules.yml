@@ -5,13 +5,15 @@ groups:
     rules:
       # --- Whether tenants are served -------------------------------------------------------------------
       - alert: PostgresDown
-        expr: reeve_pg_up == 0
+        expr: |
+          reeve_pg_up == 0
+            unless on (job, instance) reeve_member_role{role=~"standby|cloning|rewinding"} == 1
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: The PostgreSQL of {{ $labels.instance }} does not answer
-          description: It has not answered its agent for a minute. All tenants of that instance are without a database.
+          description: It has not answered its agent for a minute. Its tenants are without a database, unless another member of its group is the primary.
           runbook_url: docs/runbooks/PostgresDown.md
 
       # One that is up again before anybody looks is never found to be down.
@@ -47,7 +49,7 @@ groups:
           description: "{{ $value | humanizePercentage }} of its connections are taken. At all of them, whoever comes next is turned away."
           runbook_url: docs/runbooks/ConnectionsNearLimit.md
 
-      # A standby of the house's own. Behind 4 GB its slot keeps no more log for it.
+      # A member of the group, or a standby that you run yourself. Behind 4 GB its slot keeps no more log for it.
       - alert: ReplicationLag
         expr: reeve_pg_replication_lag_bytes > 1e9 or reeve_pg_replication_lag_seconds > 300
         for: 5m

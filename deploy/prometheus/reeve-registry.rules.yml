@@ -298,7 +298,9 @@ groups:
 
       # --- Who works for it -----------------------------------------------------------------------------
       - alert: AgentSilent
-        expr: time() - max by (job, agent) (reeve_agent_last_heartbeat_timestamp_seconds) > 60
+        expr: |
+          time() - max by (job, agent) (reeve_agent_last_heartbeat_timestamp_seconds) > 60
+            unless on (job, agent) reeve_standby_streaming == 0
         for: 2m
         labels:
           severity: critical
@@ -306,6 +308,49 @@ groups:
           summary: Agent {{ $labels.agent }} of {{ $labels.job }} is silent
           description: Nothing was heard of it for {{ $value | humanizeDuration }}. Operations on its tenants wait.
           runbook_url: docs/runbooks/AgentSilent.md
+
+      # --- Groups with standbys -------------------------------------------------------------------------
+      - alert: GroupWithoutPrimary
+        expr: max by (job, group) (reeve_group_has_primary) == 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: Group {{ $labels.group }} of {{ $labels.job }} has no primary
+          description: Its tenants cannot write. `reeve group get {{ $labels.group }}` shows what the failover waits for.
+          runbook_url: docs/runbooks/GroupWithoutPrimary.md
+
+      - alert: NoSafeStandby
+        expr: max by (job, group) (reeve_group_can_fail_over) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Group {{ $labels.group }} of {{ $labels.job }} cannot fail over
+          description: If it loses its primary now, no standby is promoted automatically. A strict group without any standby also accepts no writes.
+          runbook_url: docs/runbooks/NoSafeStandby.md
+
+      - alert: StandbyDown
+        expr: |
+          max by (job, group, agent) (reeve_standby_streaming) == 0
+            unless on (job, group) reeve_group_has_primary == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Standby {{ $labels.agent }} of group {{ $labels.group }} does not stream
+          description: It serves no reads and protects no commits.
+          runbook_url: docs/runbooks/StandbyDown.md
+
+      - alert: ReplicationSlotLost
+        expr: max by (job, group, agent) (reeve_standby_slot_lost) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Standby {{ $labels.agent }} of group {{ $labels.group }} has lost its replication slot
+          description: The primary has removed WAL that it needs, so it must be cloned again.
+          runbook_url: docs/runbooks/ReplicationSlotLost.md
 
       # --- Whether tenants stay behind their own walls ----------------------------------------------------
       - alert: IsolationFindingCritical

@@ -23,7 +23,7 @@ tests:
               instance: vn-1:7413
             exp_annotations:
               summary: The PostgreSQL of vn-1:7413 does not answer
-              description: It has not answered its agent for a minute. All tenants of that instance are without a database.
+              description: It has not answered its agent for a minute. Its tenants are without a database, unless another member of its group is the primary.
               runbook_url: docs/runbooks/PostgresDown.md
       - eval_time: 15m
         alertname: TenantsNotReady

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use reeve_domain::Command;
-use reeve_domain::replication::{Advance, Decision, plan};
+use reeve_domain::replication::{Advance, Decision, Transition, plan};
 use reeve_domain::values::Name;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -59,14 +59,27 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
             return;
         };
         let (action, detail) = order.transition.summary();
+        let is_promotion = matches!(order.transition, Transition::Open { .. });
         let command = Command::AdvanceReplication(order);
         match policy::propose(&context, permit.clone(), command, COMMIT_TIMEOUT).await {
             Ok(committed) => match committed.outcome {
-                Ok(_) => info!(%group, action, detail, "replication"),
+                Ok(_) => {
+                    info!(%group, action, detail, "replication");
+                    if is_promotion {
+                        count_promotion(&context, &group);
+                    }
+                }
                 Err(refusal) => debug!(%group, action, %refusal, "the transition is planned again"),
             },
             Err(error) => return warn!(%error, %group, action, "the transition was not committed"),
         }
+    }
+}
+
+fn count_promotion(context: &NodeContext, group: &Name) {
+    let state = &context.consensus.published().state;
+    if let Some(promotion) = state.replication.get(group).and_then(|r| r.history.last()) {
+        context.metrics.replication.promoted(promotion.cause);
     }
 }
 

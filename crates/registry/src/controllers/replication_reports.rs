@@ -1,6 +1,7 @@
 //! Each member's last replication report. It is held in the leader's memory only, and for one term only.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_consensus::Consensus;
@@ -24,7 +25,7 @@ pub struct ReplicationTracker {
     reports: Shared<Option<TermReports>>,
     admissions: Shared<VersionCache>,
     /// One lock for each group, held while its transitions are committed.
-    planners: Shared<BTreeMap<Name, std::sync::Arc<tokio::sync::Mutex<()>>>>,
+    planners: Shared<BTreeMap<Name, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 struct TermReports {
@@ -38,7 +39,7 @@ struct LastReport {
     arrived: Instant,
     report: Report,
     details: ReportDetails,
-    /// When it last reported itself as a primary, and where its WAL ended then.
+    /// When it last renewed its lease as the primary, and where its WAL ended then.
     as_primary: Option<(Instant, u64)>,
 }
 
@@ -62,9 +63,14 @@ impl ReplicationTracker {
 
     /// Remembers a report. `None` unless this node leads.
     pub fn note(&self, member: &Name, report: Report, details: ReportDetails) -> Option<Receipt> {
+        // An old primary that cannot be stopped goes on reporting, and must not hold up its own replacement.
+        let state = &self.consensus.published().state;
+        let is_leader = |group: &Group| state.replication_of(group).leader(group) == Some(member);
+        let renews_lease =
+            report.role == Role::Primary && state.group_of_agent(member).is_some_and(is_leader);
         self.in_this_term(|memory| Receipt {
             term: memory.term,
-            renews_lease: memory.note(member, report, details, Instant::now()),
+            renews_lease: memory.note(member, report, details, renews_lease) && renews_lease,
         })
     }
 
@@ -100,7 +106,7 @@ impl ReplicationTracker {
         next == Some(member)
     }
 
-    pub(super) fn planner(&self, group: &Name) -> std::sync::Arc<tokio::sync::Mutex<()>> {
+    pub(super) fn planner(&self, group: &Name) -> Arc<tokio::sync::Mutex<()>> {
         self.planners.lock().entry(group.clone()).or_default().clone()
     }
 
@@ -121,23 +127,22 @@ impl ReplicationTracker {
 }
 
 impl TermReports {
-    /// Returns whether the report renews a lease. One that a report of a newer epoch has overtaken is dropped.
-    fn note(&mut self, member: &Name, report: Report, details: ReportDetails, now: Instant) -> bool {
-        let last = self.members.get(member);
+    /// Returns false for a report that one of a newer epoch has overtaken, and drops it.
+    fn note(&mut self, member: &Name, report: Report, details: ReportDetails, renews_lease: bool) -> bool {
+        let (last, now) = (self.members.get(member), Instant::now());
         if last.is_some_and(|last| last.is_fresh(now) && last.report.epoch > report.epoch) {
             return false;
         }
-        let is_primary = report.role == Role::Primary;
         let last = LastReport {
             arrived: now,
-            as_primary: is_primary
+            as_primary: renews_lease
                 .then_some((now, details.lsn))
                 .or(last.and_then(|last| last.as_primary)),
             report,
             details,
         };
         self.members.insert(member.clone(), last);
-        is_primary
+        true
     }
 
     fn view(&self, group: &Group, now: Instant) -> LeaderView {

@@ -30,6 +30,8 @@ const MATRIX: &str = "\
 /reeve.v1.AgentService/Join                    ------
 /reeve.v1.AgentService/Session                 -g----
 /reeve.v1.AgentService/Renew                   -g----
+/reeve.v1.AgentService/SyncReplication         -g----
+/reeve.v1.AgentService/GetAdmission            -g----
 /reeve.v1.AlertService/ListAlerts              ---oua
 /reeve.v1.AlertService/AcknowledgeAlert        ---o-a
 /reeve.v1.AlertService/TestAlert               ---o-a
@@ -56,6 +58,8 @@ const MATRIX: &str = "\
 /reeve.v1.GroupService/GetGroupConfig          ---oua
 /reeve.v1.GroupService/UpdateGroupConfig       ---o-a
 /reeve.v1.GroupService/RestartGroup            ---o-a
+/reeve.v1.GroupService/GetReplication          ---oua
+/reeve.v1.GroupService/ManageReplication       ---o-a
 /reeve.v1.OperationService/GetOperation        ---oua
 /reeve.v1.OperationService/ListOperations      ---oua
 /reeve.v1.OperationService/WaitOperation       ---oua

@@ -193,6 +193,7 @@ fn count_tenants(metrics: &Metrics, state: &State, mut census: TenantCounts) -> 
 fn count(rooms: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stamp>) {
     let metrics = &rooms.metrics;
     metrics.agents.show(agents(state));
+    metrics.replication.update(state, &rooms.replication, now);
     metrics.isolation_findings.show(findings(state));
     metrics.alerts.show(alerts(state));
     let untold = state.alerts_told.map_or(0, |_| alert::untold(state).len());
@@ -238,7 +239,13 @@ fn agents(state: &State) -> Rows<2> {
                 MemberStatus::Ready => "ready",
                 MemberStatus::Down => "down",
             };
-            *rows.entry(in_region(word, group.region.to_string())).or_default() += 1;
+            let region = state
+                .replication
+                .get(&group.name)
+                .and_then(|r| r.regions.get(&member.name));
+            *rows
+                .entry(in_region(word, region.unwrap_or(&group.region).to_string()))
+                .or_default() += 1;
         }
     }
     rows
@@ -326,21 +333,26 @@ fn status_of(operation: &Operation) -> &'static str {
 
 /// When each agent was last heard. A new leader has heard nobody: it counts silence from its own beginning.
 fn heartbeats(state: &State, heard: &AgentLiveness, since: Stamp) -> Rows<1> {
-    last_times(state, since, |agent| {
+    let members = state.groups.values().flat_map(|group| &group.members);
+    last_times(members.map(|member| &member.name), since, |agent| {
         heard.agents.get(agent).map(|sighting| sighting.seen)
     })
 }
 
-/// When each agent's audit last came to the end of a round, likewise.
+/// When each primary's isolation check last came to the end of a round, likewise. Standbys run none.
 fn audits(state: &State, heard: &AgentLiveness, since: Stamp) -> Rows<1> {
-    last_times(state, since, |agent| heard.agents.get(agent)?.audited)
+    let primaries = state.groups.values().map(|group| &group.primary);
+    last_times(primaries, since, |agent| heard.agents.get(agent)?.audited)
 }
 
-fn last_times(state: &State, since: Stamp, last: impl Fn(&Name) -> Option<Stamp>) -> Rows<1> {
-    let members = state.groups.values().flat_map(|group| &group.members);
-    let row = members.map(|member| {
-        let at = last(&member.name).unwrap_or_default().max(since);
-        ([("agent", member.name.to_string())], (at.0 / 1_000) as i64)
+fn last_times<'a>(
+    agents: impl Iterator<Item = &'a Name>,
+    since: Stamp,
+    last: impl Fn(&Name) -> Option<Stamp>,
+) -> Rows<1> {
+    let row = agents.map(|agent| {
+        let at = last(agent).unwrap_or_default().max(since);
+        ([("agent", agent.to_string())], (at.0 / 1_000) as i64)
     });
     row.collect()
 }

@@ -13,6 +13,7 @@ use prometheus_client::registry::{Metric, Registry};
 
 use crate::telemetry::flush_latency::RecentFlushes;
 use crate::telemetry::gauge_table::{GaugeTable, Labels};
+use crate::telemetry::replication::ReplicationMetrics;
 use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
 /// From 0.1 ms to 10 s; an alert's limit is an edge, so that a quantile beyond it is told from one before it.
@@ -55,7 +56,7 @@ pub struct BackupFailure {
 }
 
 /// One label and its value.
-type SingleLabel = [(&'static str, &'static str); 1];
+pub(super) type SingleLabel = [(&'static str, &'static str); 1];
 
 /// A node's metrics. Recording is lock-free where calls pass; gauges are set by the watchers of the node.
 pub struct Metrics {
@@ -98,6 +99,7 @@ pub struct Metrics {
     pub credential_oldest: Gauge,
     pub rotation_every_seconds: Gauge,
     pub agent_last_heartbeat: GaugeTable<1>,
+    pub replication: ReplicationMetrics,
     pub operations: GaugeTable<2>,
     operation_seconds: Family<[(&'static str, &'static str); 2], Histogram>,
     pub operation_oldest_running_seconds: GaugeTable<1>,
@@ -275,6 +277,7 @@ impl Metrics {
                 "agent_last_heartbeat_timestamp_seconds",
                 "when an agent was last heard, or the leader began if later; at the leader alone",
             ),
+            replication: ReplicationMetrics::new(to),
             operations: add(to, "operations", "operations in the state, by kind and state"),
             operation_seconds: with(
                 to,
@@ -468,7 +471,7 @@ impl Metrics {
 
 /// A counter by one label. All values are there from the start: what first appears with a count would be no increase to
 /// anybody.
-fn each(
+pub(super) fn each(
     to: &mut Registry,
     name: &str,
     help: &str,
@@ -487,7 +490,7 @@ fn one() -> Gauge {
     gauge
 }
 
-fn add<M: Metric + Clone + Default>(to: &mut Registry, name: &str, help: &str) -> M {
+pub(super) fn add<M: Metric + Clone + Default>(to: &mut Registry, name: &str, help: &str) -> M {
     with(to, name, help, M::default())
 }
 

@@ -13,6 +13,7 @@ mod gauge_table;
 mod gauges;
 mod logs;
 mod metrics;
+mod replication;
 mod state_checksum;
 
 #[cfg(test)]

@@ -173,6 +173,17 @@ fn page() -> String {
     metrics.isolation_findings.show([(finding, 1)].into());
     metrics.agent_last_audit.show(one("agent", "vn-1"));
     metrics.agent_last_heartbeat.show(one("agent", "vn-1"));
+    let replication = &metrics.replication;
+    for gauge in [&replication.has_primary, &replication.can_fail_over] {
+        gauge.show(one("group", "vn-1"));
+    }
+    for gauge in [
+        &replication.streaming,
+        &replication.lag_bytes,
+        &replication.slot_lost,
+    ] {
+        gauge.show(two("group", "agent"));
+    }
     metrics.operations.show(two("kind", "state"));
     metrics.operation_ended("onboard", "done", Duration::from_secs(2));
     metrics.alerts.show(two("severity", "acknowledged"));

@@ -6,6 +6,7 @@
 
 pub mod agents;
 mod registry;
+mod replication;
 mod schemas;
 mod tenants;
 
@@ -45,6 +46,7 @@ pub fn doors(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(registry::doors(world));
     all.extend(schemas::doors());
     all.extend(agents::doors());
+    all.extend(replication::specs());
     all
 }
 

@@ -31,7 +31,11 @@ const LOOKS: [&str; 9] = [
     "Empty",
 ];
 /// What is written down and cannot be tried, and why.
-const NOT_TRIED: [(&str, &str); 9] = [
+const NOT_TRIED: [(&str, &str); 10] = [
+    (
+        "AgentService/SyncReplication",
+        "a program's: what its PostgreSQL is doing",
+    ),
     (
         "ClusterService/SaveSnapshot",
         "a copy changes nothing; the audit log says who took it",
@@ -280,6 +284,16 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, groups.restart_group(restart));
+    super::services::replication::join_standby(&world, "vn-2").await;
+    let durability = v1::ManageReplicationRequest {
+        group: "vn-1".into(),
+        action: Some(v1::manage_replication_request::Action::SetDurability(
+            v1::Durability::Async.into(),
+        )),
+        ..Default::default()
+    };
+    let (would, _) = try_and_mean!(world, seen, groups.manage_replication(durability));
+    assert_eq!(would.status.unwrap().durability(), v1::Durability::Async);
 
     let mut schemas = SchemaServiceClient::new(world.channel_as(ADMIN));
     let upload = v1::UploadSchemaChunksRequest {

@@ -33,6 +33,7 @@ impl FakeAgent {
             postgres_up: true,
             system_identifier: "7".into(),
             config: Some(Default::default()),
+            replication: true,
             ..Default::default()
         };
         let hello = Hello {

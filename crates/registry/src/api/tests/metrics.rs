@@ -6,7 +6,7 @@ use super::fake_agent::{ONBOARD, onboarding};
 use super::*;
 
 /// Reads the page until it has all of these lines.
-async fn shows(world: &TestNode, lines: &[&str]) {
+pub(super) async fn shows(world: &TestNode, lines: &[&str]) {
     let begun = Instant::now();
     loop {
         let page = world.rooms.metrics.page().unwrap();

@@ -14,7 +14,7 @@ use crate::api::tests::*;
 fn look(told: &mut DeliveredRecords, state: &State) -> Vec<(TenantId, Revision)> {
     let agent = Name::parse("vn-1").unwrap();
     let group = state.group_of_agent(&agent).unwrap();
-    let lacking = told.lacking(state, group, &agent).into_iter().flatten();
+    let lacking = told.lacking(state, group).into_iter().flatten();
     let tenants = lacking.filter_map(|(revision, said)| match said {
         StatementBody::Hosts(hosted) => Some((hosted.id, revision)),
         StatementBody::Group(_) | StatementBody::Gone(_) => None,

@@ -5,6 +5,7 @@ pub(super) mod agent_records;
 pub(super) mod bench;
 pub(super) mod join;
 pub(super) mod membership;
+pub(super) mod replication;
 pub(super) mod rotation;
 pub(super) mod save_snapshot;
 pub(super) mod schema;

@@ -1,0 +1,117 @@
+//! The metrics of groups with standbys. Only the leader knows members' reports, so only it exports the gauges.
+
+use std::collections::BTreeMap;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::Registry;
+use reeve_domain::group::failover;
+use reeve_domain::replication::{Blocker, Cause, Decision, plan};
+use reeve_domain::{Stamp, State};
+use reeve_proto::convert::replication::status;
+
+use super::gauge_table::GaugeTable;
+use super::metrics::{SingleLabel, add, each};
+use crate::controllers::ReplicationTracker;
+
+/// Part of a node's [`Metrics`](super::Metrics).
+pub struct ReplicationMetrics {
+    pub(super) has_primary: GaugeTable<1>,
+    pub(super) can_fail_over: GaugeTable<1>,
+    pub(super) streaming: GaugeTable<2>,
+    pub(super) lag_bytes: GaugeTable<2>,
+    pub(super) slot_lost: GaugeTable<2>,
+    failovers: Family<SingleLabel, Counter>,
+}
+
+impl ReplicationMetrics {
+    pub(super) fn new(to: &mut Registry) -> ReplicationMetrics {
+        let causes = [
+            "primary_stopped",
+            "primary_lost",
+            "switchover",
+            "manual",
+            "forced",
+        ];
+        ReplicationMetrics {
+            has_primary: add(
+                to,
+                "group_has_primary",
+                "0 while a group with standbys is electing a primary, or has lost it and cannot elect one; leader only",
+            ),
+            can_fail_over: add(
+                to,
+                "group_can_fail_over",
+                "1 if losing the primary now would lead to a failover; absent while paused, electing or without a standby in the primary's region; leader only",
+            ),
+            streaming: add(
+                to,
+                "standby_streaming",
+                "1 while a standby streams from its primary; leader only",
+            ),
+            lag_bytes: add(
+                to,
+                "standby_lag_bytes",
+                "WAL that a standby has not received; absent if unknown; leader only",
+            ),
+            slot_lost: add(
+                to,
+                "standby_slot_lost",
+                "1 if the primary has removed WAL that a standby needs; leader only",
+            ),
+            failovers: each(
+                to,
+                "failovers",
+                "promotions that this node completed as the leader, by cause",
+                ("cause", &causes),
+            ),
+        }
+    }
+
+    /// Counts a completed promotion.
+    pub fn promoted(&self, cause: Cause) {
+        let cause = match cause {
+            Cause::PrimaryStopped => "primary_stopped",
+            Cause::PrimaryLost => "primary_lost",
+            Cause::Switchover => "switchover",
+            Cause::Manual => "manual",
+            Cause::Forced => "forced",
+        };
+        self.failovers.get_or_create(&[("cause", cause)]).inc();
+    }
+
+    pub(super) fn update(&self, state: &State, reports: &ReplicationTracker, now: Stamp) {
+        let [mut has_primary, mut can_fail_over] = [BTreeMap::new(), BTreeMap::new()];
+        let [mut streaming, mut lag_bytes, mut slot_lost] =
+            [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()];
+        let groups = state.groups.values().filter(|group| group.members.len() > 1);
+        for (group, view) in groups.filter_map(|group| Some((group, reports.view(group)?))) {
+            let replication = state.replication_of(group);
+            let shown = status(group, &replication, &view, now);
+            let is_lost = match plan(group, &replication, &view.seen, now) {
+                Decision::Wait(blocker) => blocker != Blocker::PrimaryStillStreams,
+                Decision::Healthy | Decision::Commit(_) => false,
+            };
+            let of_group = || ("group", group.name.to_string());
+            has_primary.insert([of_group()], i64::from(replication.has_primary() && !is_lost));
+            if replication.has_primary() && failover::is_expected(group, &replication, now) {
+                can_fail_over.insert([of_group()], i64::from(shown.can_fail_over));
+            }
+            for member in shown.members.iter().filter(|m| m.name != group.primary.as_str()) {
+                let labels = || [of_group(), ("agent", member.name.clone())];
+                streaming.insert(labels(), i64::from(member.streaming));
+                slot_lost.insert(labels(), i64::from(member.slot_lost));
+                lag_bytes.extend(
+                    member
+                        .lag_bytes
+                        .map(|lag| (labels(), i64::try_from(lag).unwrap_or(i64::MAX))),
+                );
+            }
+        }
+        self.has_primary.show(has_primary);
+        self.can_fail_over.show(can_fail_over);
+        self.streaming.show(streaming);
+        self.lag_bytes.show(lag_bytes);
+        self.slot_lost.show(slot_lost);
+    }
+}

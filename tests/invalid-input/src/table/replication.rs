@@ -1,0 +1,82 @@
+//! Table rows for the replication RPCs.
+
+use reeve_domain::agent_record::NUMBER_MAX;
+use serde_json::json;
+
+use super::*;
+
+const EPOCH: FieldKind = FieldKind::Number(|epoch| epoch <= NUMBER_MAX);
+
+pub(super) fn specs() -> Vec<RpcSpec> {
+    vec![
+        RpcSpec {
+            call: "AgentService/SyncReplication",
+            who: Caller::Agent,
+            base: json!({"report": {"role": "MEMBER_ROLE_STOPPED", "standbys": [{"name": "vn-9"}]}}),
+            ends: BaselineOutcome::Done,
+            fields: vec![
+                ("report", FieldKind::Part(Some("report"))),
+                ("report.epoch", EPOCH),
+                ("report.role", FieldKind::Enum(false)),
+                ("report.timeline", ANY),
+                ("report.position", FieldKind::Part(None)),
+                ("report.position.wal_epoch", EPOCH),
+                ("report.position.lsn", ANY),
+                ("report.quiet_ms", FieldKind::Number(|_| true)),
+                ("report.shutdown_lsn", ANY),
+                ("report.promotion_failed", ANY),
+                ("report.quorum_revision", ANY),
+                ("report.reinit_revision", ANY),
+                ("report.standbys", FieldKind::Many(16)),
+                ("report.standbys[].name", NEVER),
+                ("report.standbys[].streaming", ANY),
+                ("report.standbys[].stalled_ms", ANY),
+                ("report.standbys[].flush_lag_bytes", ANY),
+                ("report.standbys[].replay_lag_bytes", ANY),
+                ("report.standbys[].slot_lost", ANY),
+                ("report.lsn", ANY),
+                // Shortened and made printable, never refused.
+                ("report.error", FieldKind::Text(|_| true)),
+                ("report.diverged.*", ANY),
+            ],
+        },
+        RpcSpec {
+            call: "AgentService/GetAdmission",
+            who: Caller::Agent,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: Vec::new(),
+        },
+        RpcSpec {
+            call: "GroupService/GetReplication",
+            who: Caller::Admin,
+            base: json!({"group": "vn-1"}),
+            ends: BaselineOutcome::Done,
+            fields: vec![("group", NEVER)],
+        },
+        RpcSpec {
+            call: "GroupService/ManageReplication",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "group": "nowhere", "resume": {}}),
+            ends: BaselineOutcome::Refused(Reason::GroupNotFound),
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("validate_only", ANY),
+                ("group", NEVER),
+                ("reason", REASON),
+                ("switchover", ANY),
+                ("switchover.to", EMPTY_OR_NOT),
+                ("failover", ANY),
+                ("failover.to", EMPTY_OR_NOT),
+                ("failover.accept_data_loss", ANY),
+                // Read only together with accept_data_loss.
+                ("failover.confirm", ANY),
+                ("pause", FieldKind::Length(|_, _| false)),
+                ("resume", FieldKind::Part(Some("action"))),
+                ("set_durability", FieldKind::Enum(true)),
+                ("remove_member", NEVER),
+                ("reinit", NEVER),
+            ],
+        },
+    ]
+}

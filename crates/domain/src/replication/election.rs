@@ -155,14 +155,15 @@ impl<'a> Planner<'a> {
             < GRACE_MS
     }
 
-    /// A member that missed a promotion takes a timeline number that is already in use.
+    /// A member that missed the last promotion has, or will take, a timeline number that is already in use.
     fn epoch_to_abandon(&self, election: &Election, candidate: &Name) -> Option<Epoch> {
         let last = self
             .replication
             .history
             .iter()
             .rfind(|promotion| promotion.timeline.is_some())?;
-        let is_behind = Some(self.report(candidate)?.timeline) < last.timeline;
+        let wal_epoch = self.position(candidate)?.wal_epoch;
+        let is_behind = Some(self.report(candidate)?.timeline) < last.timeline || wal_epoch < last.epoch;
         let is_known = self.replication.abandoned >= Some(last.epoch);
         (election.cause == Cause::Forced && is_behind && !is_known).then_some(last.epoch)
     }

@@ -1,12 +1,13 @@
 //! Injects faults and operators' commands.
 
 use reeve_domain::replication::commands::{Action, switchover_target};
-use reeve_domain::replication::{Blocker, Decision, Phase};
+use reeve_domain::replication::{Blocker, Decision, LEASE_MS, Phase, Report};
 
 use super::agent::Agent;
 use super::registry::{member_index, member_name};
 use super::world::World;
 use super::{HOSTS, Random};
+use crate::replication::fixture::failover;
 
 /// The registry's index, after those of the hosts.
 pub const REGISTRY: usize = HOSTS;
@@ -42,6 +43,7 @@ impl Faults {
 impl World {
     /// Faults are more likely during a change, and on the leader.
     pub fn inject_fault(&mut self) {
+        self.fail_over_unreachable_primary();
         let replication = &self.registry.replication;
         let is_changing = matches!(
             replication.phase,
@@ -67,6 +69,20 @@ impl World {
             _ => return self.operate(other),
         };
         self.log(format!("{victim} (other {other}, until {until}): {fault}"));
+    }
+
+    /// Replaces a primary that runs and cannot learn of it, so that only the leases keep two writers apart.
+    fn fail_over_unreachable_primary(&mut self) {
+        let primary = self.registry.primary();
+        let is_quiet = |report: &Report| report.quiet_ms > LEASE_MS;
+        let has_one_lease = self.registry.seen.reports.values().any(is_quiet)
+            || self.registry.decision == Decision::Wait(Blocker::PrimaryStillStreams);
+        if has_one_lease && self.admits_tenants(primary) && self.random.one_in(30) {
+            let (cut_until, until) = (&mut self.faults.cut_until, self.now + 2 * LEASE_MS);
+            (cut_until[primary][REGISTRY], cut_until[REGISTRY][primary]) = (until, until);
+            self.log(format!("{primary} (until {until}): cut from the registry"));
+            self.command(failover(None, false));
+        }
     }
 
     fn break_host(&mut self, victim: usize, until: u64) -> &'static str {

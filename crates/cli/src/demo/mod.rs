@@ -1,13 +1,14 @@
 //! `reeve demo`: starts a fleet, onboards eight hospitals, injects failures and reports the results.
 //!
 //! ```text
-//! fleet ─► hospitals ─► patients ─► clinic ─► leader_kill ─► onboarding_faults ─► isolation ─► audit_log ─► summary
+//! fleet ─► hospitals ─► patients ─► clinic ─► leader_kill ─► onboarding_faults ─► isolation ─► failover ─► audit_log
 //! ```
 //! With `--schema`, a list of its tables replaces patients and clinic.
 //! The demo needs no input. Each stage checks one property and fails with a message; no process is left running.
 
 mod audit_log;
 mod clinic;
+mod failover;
 pub mod hospitals;
 mod isolation;
 mod leader_kill;
@@ -137,6 +138,7 @@ impl Demo {
         self.storm().await.context("the leader's death")?;
         self.trouble().await.context("what goes wrong")?;
         self.walls().await.context("the walls between hospitals")?;
+        self.failover().await.context("the loss of a primary's host")?;
         self.chain().await.context("the audit chain")
     }
 

@@ -2,20 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::program;
 
-/// Processes that run out of a folder: nodes, agents, PostgreSQL.
+/// Processes that run out of a folder: nodes, agents, guards, PostgreSQL.
 fn running_in(dir: &str) -> Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
     for entry in std::fs::read_dir("/proc")? {
-        let path = entry?.path().join("cmdline");
+        let process = entry?.path();
         // Most of /proc are no processes, and some end while one looks.
-        let command = std::fs::read(path).unwrap_or_default();
+        let command = std::fs::read(process.join("cmdline")).unwrap_or_default();
         let command = String::from_utf8_lossy(&command).replace('\0', " ");
-        if command.contains(dir) {
+        let works_there = std::fs::read_link(process.join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
+        if works_there || command.contains(dir) {
             found.insert(command);
         }
     }
@@ -39,6 +41,10 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
     );
     ensure!(told.trim_end().ends_with("demo: ok"), "{told}");
     ensure!(told.contains("visits through the web service"), "{told}");
+    ensure!(
+        told.contains("the write gap") && told.contains(": 0 acknowledged rows lost"),
+        "{told}"
+    );
     let mut shown = output.stdout.iter().chain(&output.stderr);
     ensure!(
         !shown.any(|byte| b"\x1b\r".contains(byte)),
@@ -61,31 +67,49 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
 #[test]
 fn a_development_fleet_is_gone_after_an_interrupt() -> Result<()> {
     let home = tempfile::tempdir()?;
-    let context = home.path().join("config.toml");
+    let (_, tenants) = run_dev(reachable(&home)?, &[], &["tenant", "ls"])?;
+    ensure!(
+        tenants.contains("cho-ray"),
+        "the context leads nowhere: {tenants}"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_persisted_development_fleet_comes_back_with_its_standbys_and_gains_more() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let dir = home.path().join("fleet").display().to_string();
+    for members in [2, 3] {
+        let options = ["--persist", &dir, "--members", &members.to_string()];
+        let (banner, group) = run_dev(reachable(&home)?, &options, &["group", "get", "vn-1"])?;
+        ensure!(banner.matches("  postgres  vn-").count() == members, "{banner}");
+        ensure!(group.contains(&format!("vn-{members}")), "{group}");
+    }
+    Ok(())
+}
+
+/// Starts `reeve dev`, runs one command against it, and interrupts it. Returns what each of the two printed.
+fn run_dev(home: &Path, options: &[&str], command: &[&str]) -> Result<(String, String)> {
+    let context = home.join("config.toml");
     let mut dev = Command::new(program("reeve")?)
         .args(["dev", "--nodes", "1", "--regions", "vn", "--tenants", "1"])
-        .env("TMPDIR", reachable(&home)?)
+        .args(options)
+        .env("TMPDIR", home)
         .env("REEVE_CONFIG", &context)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()?;
     let mut lines = BufReader::new(dev.stdout.take().context("no output")?).lines();
-    let mut told = String::new();
-    while !told.contains("Ctrl-C ends it") {
-        told.push_str(&lines.next().context("it ended early")??);
-        told.push('\n');
+    let mut banner = String::new();
+    while !banner.contains("Ctrl-C ends it") {
+        banner.push_str(&lines.next().context("it ended early")??);
+        banner.push('\n');
     }
-    ensure!(told.contains("WARNING"), "{told}");
-    ensure!(
-        !running_in(&home.path().display().to_string())?.is_empty(),
-        "nothing runs"
-    );
-    let listed = Command::new(program("reeve")?)
-        .args(["tenant", "ls"])
+    let running = running_in(&home.display().to_string())?;
+    let output = Command::new(program("reeve")?)
+        .args(command)
         .env("REEVE_CONFIG", &context)
         .output()?;
-    let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
-    ensure!(listed.contains("cho-ray"), "the context leads nowhere: {listed}");
 
     let pid = dev.id().to_string();
     ensure!(
@@ -94,13 +118,15 @@ fn a_development_fleet_is_gone_after_an_interrupt() -> Result<()> {
     );
     let rest: Vec<String> = lines.collect::<Result<_, _>>()?;
     ensure!(dev.wait()?.success(), "{rest:?}");
-    let left = running_in(&home.path().display().to_string())?;
+    ensure!(banner.contains("WARNING"), "{banner}");
+    ensure!(!running.is_empty(), "nothing ran");
+    let left = running_in(&home.display().to_string())?;
     ensure!(left.is_empty(), "still running: {left:?}");
-    Ok(())
+    Ok((banner, String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
 /// The fleet's folder inside must be open to PostgreSQL's own user.
-fn reachable(home: &tempfile::TempDir) -> Result<&std::path::Path> {
+fn reachable(home: &tempfile::TempDir) -> Result<&Path> {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(home.path(), std::fs::Permissions::from_mode(0o755))?;
     Ok(home.path())

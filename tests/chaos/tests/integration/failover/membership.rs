@@ -104,7 +104,8 @@ async fn a_group_from_before_the_upgrade_gets_standbys_without_a_failed_write() 
     group.wait_write().await?;
     let first = group.fleet.agents()[0].clone();
     let postmaster = first.postgres().pid();
-    first.stop().await?;
+    // SIGTERM would stop PostgreSQL too. The new agent adopts it.
+    first.kill9_and_keep_down()?;
     install(&current.agent, &installed.agent)?;
     first.start()?;
     group.add_member("vn").await?;

@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-databases alerts deny buf docs
+.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-databases bench-failover alerts deny buf docs
 .DEFAULT_GOAL := help
 
 help: ## what can be made
@@ -53,6 +53,10 @@ bench: ## the registry beside an etcd of this machine, as ratios, plots and a CP
 bench-databases: setup ## onboarding, connecting and the audit, with up to 1 000 tenants on one PostgreSQL
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
+
+bench-failover: setup ## the write gap beside Patroni: TRIALS (10) each of a lost host, a killed PostgreSQL and a switchover
+	@scripts/setup.sh bench
+	@scripts/bench-failover.sh --trials "$(or $(TRIALS),10)" $(ARGS)
 
 chaos: ## faults at random for MINUTES (10) from SEED; a round that fails says how to play it again
 	@scripts/setup.sh test

@@ -1,0 +1,175 @@
+//! Measures the write gap of Reeve and of Patroni after the same faults, with the same client.
+//!
+//! Each has three PostgreSQL servers and three consensus nodes on this machine. Their trials alternate.
+
+mod patroni;
+mod reeve;
+mod writer;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Parser;
+use comfy_table::{Table, presets};
+use reeve_bench::gap;
+use sqlx::postgres::PgConnectOptions;
+
+use crate::patroni::Patroni;
+use crate::reeve::Reeve;
+use crate::writer::Writer;
+
+const MEMBERS: usize = 3;
+const TIMEOUT: Duration = Duration::from_secs(180);
+
+#[derive(Parser)]
+struct Args {
+    /// The folder with `patroni` and `patronictl`
+    #[arg(long)]
+    patroni: PathBuf,
+    /// etcd's server
+    #[arg(long)]
+    etcd: PathBuf,
+    /// Trials of each fault, for each system
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    trials: u32,
+    /// Tenants in Reeve's group; each takes 25 MB of disk
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    tenants: u32,
+    /// Then keep every core busy for this long, and count Reeve's failovers
+    #[arg(long, default_value_t = 10)]
+    busy_minutes: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Fault {
+    /// All of the host's processes are stopped with SIGSTOP, so that its peers get neither data nor a reset.
+    HostLost,
+    PostgresKilled,
+    Switchover,
+}
+
+/// Each fault, its name, and the most that Reeve's median gap should be, as a multiple of Patroni's.
+const FAULTS: [(Fault, &str, f64); 3] = [
+    (Fault::HostLost, "Host lost", 0.2),
+    (Fault::PostgresKilled, "PostgreSQL killed", 0.3),
+    (Fault::Switchover, "Planned switchover", 0.5),
+];
+
+/// A group of PostgreSQL servers under one of the two systems. Members are identified by their index.
+trait Cluster {
+    /// How a client connects to each member.
+    fn logins(&self) -> Vec<PgConnectOptions>;
+    /// Waits until all standbys stream and commits wait for one, and returns the primary.
+    async fn wait_healthy(&self) -> Result<usize>;
+    async fn inject(&self, fault: Fault, primary: usize) -> Result<()>;
+    /// Ends all processes of a member's host, and starts it again.
+    async fn reboot(&self, member: usize) -> Result<()>;
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    let reeve = Reeve::start(args.tenants).await.context("starting Reeve")?;
+    let measure = async {
+        println!("{}", compare(&args, &reeve).await?);
+        saturate(&reeve, args.busy_minutes).await
+    };
+    let measured = tokio::select! {
+        measured = measure => measured,
+        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
+    };
+    let stopped = reeve.stop().await;
+    measured.and(stopped)
+}
+
+/// Runs two spinning threads for each core beside a writer.
+async fn saturate(reeve: &Reeve, minutes: u64) -> Result<()> {
+    if minutes == 0 {
+        return Ok(());
+    }
+    let writer = Writer::start(reeve.logins(), reeve.wait_healthy().await?).await?;
+    let epoch = reeve.epoch().await?;
+    let end = Instant::now() + Duration::from_secs(minutes * 60);
+    for _ in 0..2 * std::thread::available_parallelism()?.get() {
+        std::thread::spawn(move || while Instant::now() < end {});
+    }
+    tokio::time::sleep_until(end.into()).await;
+    let (acknowledged, lost) = writer.finish(reeve.wait_healthy().await?).await?;
+    let elections = reeve.epoch().await? - epoch;
+    let gap = gap::longest(acknowledged).context("fewer than two writes were acknowledged")?;
+    println!(
+        "{minutes} minutes with every core busy: {elections} elections, {lost} rows lost, longest gap {gap:.2?}"
+    );
+    Ok(())
+}
+
+async fn compare(args: &Args, reeve: &Reeve) -> Result<Table> {
+    let patroni = Patroni::start(&args.patroni, &args.etcd, &reeve.postgres_bin_dir()?).await;
+    let patroni = patroni.context("starting Patroni")?;
+    let mut table = Table::new();
+    table.load_style(presets::ASCII_MARKDOWN);
+    table.set_header([
+        "Write gap: median (least to most)",
+        "Reeve",
+        "Patroni",
+        "Ratio",
+        "Aim",
+    ]);
+    for (fault, name, aim) in FAULTS {
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        for number in 1..=args.trials {
+            let our_gap = trial(reeve, fault)
+                .await
+                .with_context(|| format!("Reeve: {name}"))?;
+            let their_gap = trial(&patroni, fault)
+                .await
+                .with_context(|| format!("Patroni: {name}"))?;
+            eprintln!("{name}, trial {number}: Reeve {our_gap:.2} s, Patroni {their_gap:.2} s");
+            ours.push(our_gap);
+            theirs.push(their_gap);
+        }
+        let [(our_median, ours), (their_median, theirs)] = [summarize(&ours)?, summarize(&theirs)?];
+        let ratio = our_median / their_median;
+        let verdict = if ratio <= aim { "met" } else { "missed" };
+        table.add_row([
+            name.to_owned(),
+            ours,
+            theirs,
+            format!("{ratio:.2}"),
+            format!("{aim}: {verdict}"),
+        ]);
+    }
+    Ok(table)
+}
+
+/// Returns the longest time between two acknowledged writes, in seconds. A lost row is an error.
+async fn trial(cluster: &impl Cluster, fault: Fault) -> Result<f64> {
+    let old = cluster.wait_healthy().await?;
+    let writer = Writer::start(cluster.logins(), old).await?;
+    // Keeps the trials from meeting the systems' timers at the same phase each time.
+    tokio::time::sleep(Duration::from_millis(rand::random_range(0..1_000))).await;
+    let injected = writer.elapsed();
+    cluster.inject(fault, old).await?;
+    let new = writer.wait_for_successor(old, injected).await?;
+    let (acknowledged, lost) = writer.finish(new).await?;
+    ensure!(
+        lost == 0,
+        "{lost} of {} acknowledged rows were lost",
+        acknowledged.len()
+    );
+    if matches!(fault, Fault::HostLost) {
+        cluster.reboot(old).await?;
+    }
+    let gap = gap::longest(acknowledged).context("fewer than two writes were acknowledged")?;
+    Ok(gap.as_secs_f64())
+}
+
+/// The median, and a cell of the table.
+fn summarize(gaps: &[f64]) -> Result<(f64, String)> {
+    let [Some(least), Some(median), Some(most)] = [0.0, 0.5, 1.0].map(|part| gap::quantile(gaps, part))
+    else {
+        bail!("no trial was run");
+    };
+    Ok((median, format!("{median:.2} s ({least:.2} to {most:.2})")))
+}

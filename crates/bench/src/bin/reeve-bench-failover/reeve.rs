@@ -1,0 +1,130 @@
+//! Runs one Reeve group with its default settings.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::request_id;
+use reeve_client::v1::manage_replication_request::{Action, Switchover};
+use reeve_client::v1::{GetCredentialRequest, ManageReplicationRequest, operation};
+use reeve_local::{EXAMPLE_CHANNELS, Fleet, tenants};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+
+use crate::writer::CREATE_TABLE;
+use crate::{Cluster, Fault, MEMBERS, TIMEOUT};
+
+const REGION: &str = "vn";
+const GROUP: &str = "vn-1";
+const DOMAIN: &str = "bench.example";
+
+pub struct Reeve {
+    fleet: Fleet,
+    login: PgConnectOptions,
+}
+
+impl Reeve {
+    pub async fn start(tenant_count: u32) -> Result<Reeve> {
+        let builder = Fleet::builder().regions([REGION]).members(MEMBERS);
+        let fleet = builder.builtin_examples().direct().start().await?;
+        onboard(&fleet, "bench", DOMAIN).await?;
+        for number in 1..tenant_count {
+            onboard(
+                &fleet,
+                &format!("idle-{number}"),
+                &format!("idle-{number}.example"),
+            )
+            .await?;
+        }
+
+        let service = fleet.service_client("bench", &[]).await?;
+        let tenant = tenants::heard(&service, DOMAIN).await?;
+        let primary = fleet.primary(GROUP).await?;
+        primary.postgres().ask(tenant.database(), CREATE_TABLE).await?;
+        let request = GetCredentialRequest {
+            tenant_id: tenant.tenant.to_string(),
+            ..Default::default()
+        };
+        let credential = service
+            .api()
+            .resolver()
+            .get_credential(request)
+            .await?
+            .into_inner();
+        let login = PgConnectOptions::new_without_pgpass()
+            .host("127.0.0.1")
+            .database(tenant.database())
+            .username(&credential.role)
+            .password(&credential.password)
+            .ssl_mode(PgSslMode::Require);
+        Ok(Reeve { fleet, login })
+    }
+
+    /// Where the agents found PostgreSQL, so that Patroni runs the same version.
+    pub fn postgres_bin_dir(&self) -> Result<PathBuf> {
+        let pid = self.fleet.postgres(GROUP)?.pid().context("PostgreSQL is down")?;
+        let mut program = std::fs::read_link(format!("/proc/{pid}/exe"))?;
+        program.pop();
+        Ok(program)
+    }
+
+    /// Each election raises it by one.
+    pub async fn epoch(&self) -> Result<u64> {
+        Ok(self.fleet.replication(GROUP).await?.epoch)
+    }
+
+    pub async fn stop(self) -> Result<()> {
+        for agent in self.fleet.agents() {
+            self.fleet.restore_host(agent.name())?;
+        }
+        self.fleet.shutdown().await
+    }
+}
+
+async fn onboard(fleet: &Fleet, slug: &str, domain: &str) -> Result<()> {
+    let order = tenants::order(slug, domain, REGION, EXAMPLE_CHANNELS[0]);
+    let onboarding = tenants::create(fleet.api(), order).await?;
+    let ended = tenants::ended(fleet.api(), &onboarding.id, TIMEOUT).await?;
+    ensure!(
+        ended.state() == operation::State::Done,
+        "onboarding failed: {ended:?}"
+    );
+    Ok(())
+}
+
+impl Cluster for Reeve {
+    fn logins(&self) -> Vec<PgConnectOptions> {
+        let ports = self.fleet.agents().iter().map(|agent| agent.postgres().port());
+        ports.map(|port| self.login.clone().port(port)).collect()
+    }
+
+    async fn wait_healthy(&self) -> Result<usize> {
+        let primary = self.fleet.wait_replicated(GROUP).await?.name();
+        let mut agents = self.fleet.agents().iter();
+        agents
+            .position(|agent| agent.name() == primary)
+            .context("the primary is no member")
+    }
+
+    async fn inject(&self, fault: Fault, primary: usize) -> Result<()> {
+        let agent = &self.fleet.agents()[primary];
+        match fault {
+            Fault::HostLost => self.fleet.freeze_host(agent.name()),
+            Fault::PostgresKilled => agent.postgres().kill9(),
+            Fault::Switchover => {
+                let request = ManageReplicationRequest {
+                    request_id: request_id(),
+                    group: GROUP.to_owned(),
+                    action: Some(Action::Switchover(Switchover::default())),
+                    ..Default::default()
+                };
+                self.fleet.api().groups().manage_replication(request).await?;
+                Ok(())
+            }
+        }
+    }
+
+    async fn reboot(&self, member: usize) -> Result<()> {
+        let name = self.fleet.agents()[member].name();
+        self.fleet.lose_host(name)?;
+        self.fleet.restore_host(name)
+    }
+}

@@ -62,8 +62,10 @@ pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet
             })
             .await?;
         let groups = listed.into_inner().groups;
-        let members = groups.iter().flat_map(|group| &group.members);
-        let ready = members
+        let ready = groups
+            .iter()
+            .filter(|group| group.region == region)
+            .flat_map(|group| &group.members)
             .filter(|member| member.state() == member::State::Ready)
             .count();
         Ok((ready == count).then_some(()))

@@ -82,16 +82,16 @@ fn pause(reason: Reason) -> Option<Duration> {
 /// message with one of these reasons leave it out.
 pub fn next_step(reason: Reason) -> Option<&'static str> {
     Some(match reason {
-        Reason::TenantNotFound => "`reeve tenant ls` shows those that you may see",
-        Reason::GroupNotFound => "`reeve group ls` shows those that there are",
-        Reason::OperationNotFound => "`reeve op ls` shows those that are known",
-        Reason::PrincipalNotFound => "`reeve principal ls` shows those that there are",
-        Reason::NodeNotFound => "`reeve cluster members` shows those that there are",
-        Reason::OperationEnded => "`reeve op get` shows how",
-        Reason::AlreadyExists => "look at what is there, or choose another name",
-        Reason::ConfirmationMissing => "type it again, and look whether it is the right one",
-        Reason::TenantNotServing => "ask again later",
-        Reason::Fenced => "read what is true now",
+        Reason::TenantNotFound => "`reeve tenant ls` lists the tenants that you can access",
+        Reason::GroupNotFound => "`reeve group ls` lists the groups",
+        Reason::OperationNotFound => "`reeve op ls` lists the operations",
+        Reason::PrincipalNotFound => "`reeve principal ls` lists the principals",
+        Reason::NodeNotFound => "`reeve cluster members` lists the nodes",
+        Reason::OperationEnded => "`reeve op get` shows its result",
+        Reason::AlreadyExists => "use the existing one, or choose another name",
+        Reason::ConfirmationMissing => "check that you named the right one, and type it again",
+        Reason::TenantNotServing => "try again later",
+        Reason::Fenced => "read the current state before you retry",
         _ => return None,
     })
 }
@@ -129,8 +129,7 @@ pub fn field(field: &str, why: impl ToString) -> Status {
 
 /// A field of a change that this program does not know, by its path, which ends in its number.
 pub fn unknown_field(field: &str) -> Status {
-    let why = "is a field that this node does not know, and nothing was changed without it; ask a node that is as new \
-               as you are, or leave it out";
+    let why = "is a field that this node does not know, so nothing was changed; upgrade the node, or omit the field";
     of_field(Reason::UnknownField, field, why)
 }
 
@@ -331,7 +330,7 @@ mod tests {
     fn what_to_do_next_is_said_at_the_door_and_not_in_state() {
         let missing = Refusal::TenantNotFound("nobody".into());
         assert_eq!(missing.to_string(), "no tenant nobody");
-        let told = "no tenant nobody; `reeve tenant ls` shows those that you may see";
+        let told = "no tenant nobody; `reeve tenant ls` lists the tenants that you can access";
         assert_eq!(refusal(&missing).message(), told);
         let stranger = refusal(&Refusal::Unauthenticated("eve".into()));
         assert_eq!(

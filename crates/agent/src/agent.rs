@@ -38,7 +38,7 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     files.finish()?;
     if files.are_there() && !files.has_expired() {
         bail!(
-            "this agent has joined already, and its certificate is valid; its identity is in {}",
+            "this agent has already joined, and its certificate is valid; its identity is in {}",
             config.data_dir.join("identity").display()
         );
     }
@@ -71,11 +71,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let spiffe = credentials.spiffe();
     let name = match spiffe.kind() {
         reeve_pki::Kind::Agent(name) => name,
-        other => bail!("the certificate is of {other:?}, not of an agent"),
+        other => bail!("the certificate is for {other:?}, not for an agent"),
     };
     if *name != config.name {
         bail!(
-            "name: the certificate is of agent {name}, the configuration says {}",
+            "name: the certificate is for agent {name}, but the configuration says {}",
             config.name
         );
     }
@@ -91,7 +91,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let performer = StepExecutor::new(
         host.clone(),
         Journal::open(&config.data_dir).context("the journal cannot be opened")?,
-        Fence::open(&config.data_dir).context("the fence cannot be opened")?,
+        Fence::open(&config.data_dir).context("the file of known epochs cannot be opened")?,
         config.schemas.clone(),
         Arc::new(api.clone()),
         config.allowed(),

@@ -93,7 +93,7 @@ async fn fetch(api: &Api, tenant: &TenantId, wanted: CredentialSelector) -> Resu
     let slot = match answer.role.strip_prefix(tenant.as_str()) {
         Some("_a") => Slot::A,
         Some("_b") => Slot::B,
-        _ => return Err("a credential of another role was given".to_owned()),
+        _ => return Err("the registry returned a credential for another role".to_owned()),
     };
     Ok(Login {
         slot,

@@ -135,7 +135,7 @@ impl Scanner {
             Ok(round) => round,
             // What could not be looked at is no finding, and no proof either: the last round stays the last.
             Err(error) => {
-                warn!(%error, "the isolation audit did not come to its end");
+                warn!(%error, "the isolation check did not complete");
                 // It may be what lies in the agent's own files that keeps it out.
                 return foreign(&self.host).await;
             }
@@ -183,11 +183,11 @@ impl RepairWorker {
         for tenant in due {
             match self.performer.reap(&tenant).await {
                 Ok(proof) => {
-                    info!(%tenant, proof = proof.join("; "), "what it left was taken away");
+                    info!(%tenant, proof = proof.join("; "), "removed the leftovers of a deleted tenant");
                     changed = true;
                 }
                 Err(error) => {
-                    warn!(%tenant, %error, "what it left stays");
+                    warn!(%tenant, %error, "cannot remove the leftovers of a deleted tenant");
                     self.reaper.stays(&tenant, Instant::now());
                 }
             }
@@ -207,7 +207,7 @@ impl RepairWorker {
                 rule = one.rule.code(),
                 tenant,
                 what = one.subject,
-                "it was to be mended, and is found again: a person has to look at it"
+                "a finding came back after its automatic repair; an operator must investigate"
             );
         }
         let mut broken: BTreeMap<Option<&TenantId>, BTreeSet<Rule>> = BTreeMap::new();
@@ -230,7 +230,7 @@ impl RepairWorker {
                     changed = true;
                 }
                 Ok(false) => {}
-                Err(error) => warn!(tenant, rules = codes.join(" "), %error, "not mended"),
+                Err(error) => warn!(tenant, rules = codes.join(" "), %error, "repair failed"),
             }
         }
         changed
@@ -251,7 +251,12 @@ impl RepairWorker {
         let allowed = &self.eyes.auditor.plan().allowed;
         let mending = repair::tenant(&performer.host, allowed, tenant, rules, login.as_ref());
         let in_turn = tokio::time::timeout(MENDING_MAX, performer.in_turn(tenant, mending)).await;
-        in_turn.unwrap_or_else(|_| Err(Error::retry("BUSY", "a step is at work on it, or a lock is held")))
+        in_turn.unwrap_or_else(|_| {
+            Err(Error::retry(
+                "BUSY",
+                "a step is running on the tenant, or a lock is held",
+            ))
+        })
     }
 
     /// Probes the next few of those who are served, and hears whose walls steps have proved; whether that changed of whom

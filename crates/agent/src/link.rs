@@ -181,8 +181,8 @@ impl Link {
                             backoff.reset();
                         }
                     }
-                    Ok(Some(_)) => debug!("a message that this version does not know"),
-                    Ok(None) => return DisconnectReason::Closed("the node closed it".to_owned()),
+                    Ok(Some(_)) => debug!("the registry sent a message that this version does not support"),
+                    Ok(None) => return DisconnectReason::Closed("the node closed the connection".to_owned()),
                     Err(status) => return DisconnectReason::Closed(status.message().to_owned()),
                 },
                 _ = beat.tick() => {
@@ -284,13 +284,16 @@ impl Link {
             Down::Records(batch) => self.records.take(batch.records),
             Down::FindingsAck(ack) => {
                 if !ack.refused.is_empty() {
-                    warn!(why = ack.refused, "the registry turned a round of the audit away");
+                    warn!(
+                        why = ack.refused,
+                        "the registry rejected an isolation check report"
+                    );
                 }
                 self.auditor.acknowledged(ack.round, ack.refused.is_empty());
             }
             Down::ReportAck(ack) => {
                 if !ack.refused.is_empty() {
-                    warn!(why = ack.refused, "the registry turned a report away");
+                    warn!(why = ack.refused, "the registry rejected a step report");
                 }
                 if let Some(key) = &ack.key {
                     self.unsaid.lock().remove(&key_of(key));
@@ -315,7 +318,7 @@ impl Link {
                 Ok(report) => {
                     link.unsaid.lock().insert(key.clone(), report);
                 }
-                Err(error) => warn!(%error, step = order.name, "an order was not carried out"),
+                Err(error) => warn!(%error, step = order.name, "a step was not run"),
             }
             link.at_work.lock().remove(&at_work);
             link.finished.notify_one();
@@ -329,7 +332,7 @@ impl Link {
             .map_err(|_| io::Error::other("this member is not the primary"))?;
         // Another primary may have carried the operation further since.
         if order.epoch < self.replication.borrow().epoch {
-            return Err(io::Error::other("the order is from before the last election"));
+            return Err(io::Error::other("the step is from before the last election"));
         }
         self.performer.perform(order).await
     }

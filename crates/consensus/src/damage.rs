@@ -46,10 +46,7 @@ impl DamageList {
     /// Notes a place: the file, and where in it.
     pub fn found(&self, part: DataDirPart, place: impl Into<String>) {
         let place = place.into();
-        error!(
-            part = part.word(),
-            place, "the disk gave back something else than was written"
-        );
+        error!(part = part.word(), place, "found damaged data on the disk");
         let mut kept = self.0.lock();
         kept.last.insert(part, SystemTime::now());
         if kept.places.len() == KEPT_MAX {

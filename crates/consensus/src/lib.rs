@@ -88,7 +88,7 @@ use types::Raft;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
     /// Send it again with the same request id.
-    #[error("no leader answered within the deadline; send it again with the same request_id")]
+    #[error("no leader answered within the deadline; retry with the same request_id")]
     NoLeader,
     /// This node is behind.
     #[error("this node has not caught up to revision {asked}")]
@@ -329,7 +329,7 @@ impl Consensus {
                 .await;
             // Without it the node would lead on, and do less than a leader must.
             if done.is_err() && !stop.is_cancelled() {
-                fatal.raise("a task of consensus panicked");
+                fatal.raise("a Raft task panicked");
             }
         }));
     }
@@ -391,7 +391,7 @@ impl Consensus {
             let now = metrics.borrow_watched().clone();
             if let Err(error) = &now.running_state {
                 if !matches!(error, openraft::errors::Fatal::Stopped) {
-                    self.0.fatal.raise(&format!("consensus has stopped: {error}"));
+                    self.0.fatal.raise(&format!("Raft has stopped: {error}"));
                 }
                 return;
             }
@@ -403,9 +403,7 @@ impl Consensus {
             if metrics.changed().await.is_err() {
                 // Whoever stops in order says so before.
                 if !self.0.stop.is_cancelled() {
-                    self.0
-                        .fatal
-                        .raise("consensus has ended without a word: it panicked");
+                    self.0.fatal.raise("Raft stopped unexpectedly: it panicked");
                 }
                 return;
             }

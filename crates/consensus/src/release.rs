@@ -39,8 +39,8 @@ pub fn known() -> Versions {
 pub fn check_pretence(asked: Option<&str>) -> Result<(), String> {
     match asked {
         Some(_) if cfg!(not(feature = "mutants")) => Err(
-            "REEVE_PRETEND_VERSION asks for another release, and this program is only itself; \
-             build it with the feature `mutants`"
+            "REEVE_PRETEND_VERSION is set, but only a test build supports it; unset it, or build with the \
+             feature `mutants`"
                 .to_owned(),
         ),
         Some(text) if text.parse::<u32>().is_err() => Err(format!(
@@ -68,7 +68,7 @@ fn unfit(version: u32) -> String {
 
 /// What a person does about it.
 pub const NEXT: &str =
-    "install the program that the other nodes run and start this node again: it goes on from where it was";
+    "install the program that the other nodes run and restart this node; it resumes where it stopped";
 
 /// What the next release would make of a command: under a name that begins with `next-` it says it in a new way.
 #[cfg(feature = "mutants")]

@@ -74,7 +74,7 @@ impl ConsensusThread {
         // It may have ended by itself, and then there is nobody to tell and nothing to wait for.
         let _ = self.stop.send(());
         if self.thread.join().is_err() {
-            tracing::warn!("the thread of consensus did not end well");
+            tracing::warn!("the Raft thread did not stop cleanly");
         }
     }
 }
@@ -82,7 +82,7 @@ impl ConsensusThread {
 /// Puts this thread behind all others, for good.
 pub fn step_back() {
     if let Err(error) = rustix::process::nice(NICE) {
-        tracing::debug!(%error, "work in the background takes as much as any other");
+        tracing::debug!(%error, "cannot lower the priority of background work");
     }
 }
 
@@ -105,7 +105,7 @@ pub async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 
         .spawn(run)?;
     is_done
         .await
-        .map_err(|_| io::Error::other("work in the background panicked"))
+        .map_err(|_| io::Error::other("a background task panicked"))
 }
 
 /// One thread for all calls when one is all there is: then nothing is handed from one to another.

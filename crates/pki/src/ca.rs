@@ -80,19 +80,19 @@ pub struct IssuedCertificate {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("request is no readable PEM certificate request")]
+    #[error("request is not a readable PEM certificate request")]
     Request,
     #[error("request is not signed by its own key")]
     Proof,
-    #[error("request's key is not ECDSA P-256; make a new key and ask again")]
+    #[error("request's key is not ECDSA P-256; generate a new key and retry")]
     Key,
     #[error("host {0:?} is neither a DNS name nor an address")]
     Host(String),
-    #[error("{0} hosts asked for, a certificate carries 1 to {HOSTS_MAX}")]
+    #[error("{0} hosts were requested, but a certificate must have 1 to {HOSTS_MAX}")]
     Hosts(usize),
     #[error("issuing CA has expired; a new one must be signed by the root")]
     Expired,
-    #[error("no randomness to be had")]
+    #[error("the system's random number generator failed")]
     Randomness,
     #[error("certificate authority cannot be read")]
     Authority(#[from] credentials::Error),

@@ -33,7 +33,7 @@ pub struct Certificate {
 pub enum Error {
     #[error("certificate cannot be read: {0}")]
     Malformed(String),
-    #[error("certificate carries {0} URI names, an identity carries exactly one")]
+    #[error("certificate has {0} URI names, but an identity must have exactly one")]
     Names(usize),
     #[error("certificate's URI name is refused")]
     Spiffe(#[from] spiffe::Error),
@@ -53,7 +53,7 @@ impl Certificate {
         let malformed = |e: String| Error::Malformed(e);
         let (rest, cert) = X509Certificate::from_der(der).map_err(|e| malformed(e.to_string()))?;
         if !rest.is_empty() {
-            return Err(malformed("bytes follow the certificate".to_owned()));
+            return Err(malformed("there is data after the certificate".to_owned()));
         }
         let names = cert
             .subject_alternative_name()

@@ -45,13 +45,15 @@ pub enum Error {
     Pem(&'static str, &'static str),
     #[error("certificate is refused")]
     Certificate(#[from] certificate::Error),
-    #[error("key and certificate do not go together, or the roots cannot verify")]
+    #[error("key and certificate do not match, or the root certificates are unusable")]
     Tls(#[from] rustls::Error),
     #[error("roots cannot verify clients")]
     Roots(#[from] rustls::server::VerifierBuilderError),
-    #[error("certificate chain does not lead to the given roots")]
+    #[error("certificate was not issued by one of the given root CAs")]
     Chain(#[source] rustls::Error),
-    #[error("new certificate is {found}, this process is {expected}; an identity is never swapped")]
+    #[error(
+        "new certificate is for {found}, but this process is {expected}; a renewal cannot change the identity"
+    )]
     Identity { found: SpiffeId, expected: SpiffeId },
 }
 

@@ -73,19 +73,21 @@ pub enum Error {
     Unreadable(String),
     #[error("it has format {0}, and this program reads format {FORMAT}; use a newer one")]
     Format(u32),
-    #[error("it is larger than any record: {0}")]
+    #[error("it is too large for a record: {0}")]
     TooLarge(&'static str),
     #[error(transparent)]
     Absurd(#[from] NumberOutOfRange),
-    #[error("its chain does not lead to the root of this cluster, or did not hold when it was said: {0}")]
+    #[error(
+        "the signer's certificate was not issued by this cluster's CA, or was not valid at the time of signing: {0}"
+    )]
     Chain(rustls::Error),
     #[error("its signer is refused")]
     Signer(#[from] certificate::Error),
-    #[error("{0} signed it, and only a node of the registry may")]
+    #[error("it was signed by {0}, but only a registry node may sign records")]
     NotANode(String),
-    #[error("its signature does not fit: it was altered, or never said")]
+    #[error("its signature is invalid: it was altered or forged")]
     Signature,
-    #[error("it is of cluster {found:?}, this is {expected:?}")]
+    #[error("it belongs to cluster {found:?}, this is {expected:?}")]
     Cluster { found: String, expected: String },
     #[error("it cannot be signed")]
     Sign(#[from] credentials::Error),

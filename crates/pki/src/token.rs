@@ -29,7 +29,7 @@ pub enum Error {
     Shape,
     #[error("join token's {0} is damaged; ask for a new token")]
     Part(&'static str),
-    #[error("no randomness to be had")]
+    #[error("the system's random number generator failed")]
     Randomness,
     #[error("root certificate cannot be read")]
     Root,

@@ -107,7 +107,7 @@ fn leave_no_core() -> io::Result<()> {
 /// filling all of them with zeroes takes a third of a start.
 fn use_small_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        eprintln!("huge pages cannot be declined, which costs memory and nothing else: {error}");
+        eprintln!("cannot disable transparent huge pages, so memory use may be higher: {error}");
     }
 }
 
@@ -200,9 +200,9 @@ fn tell_rejoined(done: &rejoin::RejoinOutcome) {
         .map(|was| format!(" (it was node {was})"))
         .unwrap_or_default();
     println!("joined as node {}{was}", done.id);
-    println!("what it had before is kept in {}", done.quarantine.display());
+    println!("its old data is kept in {}", done.quarantine.display());
     for was in &done.listed {
-        println!("node {was} is still on the roll; an admin takes it off: reeve cluster remove-node {was}");
+        println!("node {was} is still a member; have an admin run: reeve cluster remove-node {was}");
     }
     println!("start it as before");
 }

@@ -9,9 +9,9 @@ use aws_lc_rs::rand;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The bytes were changed, or encrypted with another key or other associated data.
-    #[error("sealed bytes for {0} cannot be opened: changed, or sealed by another key")]
+    #[error("encrypted data for {0} cannot be decrypted: it was changed, or encrypted with another key")]
     Broken(String),
-    #[error("the system gives no random bytes")]
+    #[error("the system's random number generator failed")]
     NoRandomness,
 }
 

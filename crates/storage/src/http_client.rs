@@ -56,7 +56,7 @@ pub fn is_loopback(host: Option<Host<&str>>) -> bool {
 pub enum RequestError {
     #[error("{server} cannot be reached: {why}")]
     Connect { server: String, why: String },
-    #[error("{server} shows a certificate that is not trusted: {why}")]
+    #[error("{server} presented a certificate that is not trusted: {why}")]
     Certificate { server: String, why: String },
     #[error("{server} did not respond in time")]
     Timeout { server: String },
@@ -114,7 +114,7 @@ fn roots(ca_file: &Path) -> Result<RootCertStore, String> {
         roots.add(cert).map_err(|error| wrong(error.to_string()))?;
     }
     match roots.is_empty() {
-        true => Err(wrong("no certificate is in it".to_owned())),
+        true => Err(wrong("it contains no certificate".to_owned())),
         false => Ok(roots),
     }
 }

@@ -155,7 +155,7 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
     if let Some(i) = endpoints.iter().position(|e| !networks.insert(&e.network)) {
         return Err(BadField::new(
             format!("facts.endpoints[{i}].network"),
-            "has an endpoint already",
+            "already has an endpoint",
         ));
     }
     line("facts.postgres_version", &wire.postgres_version, FACT_BYTES_MAX)?;
@@ -192,12 +192,12 @@ fn endpoint_from_wire(field: &str, wire: &v1::Endpoint) -> Result<Endpoint, BadF
     let port = u16::try_from(wire.port).ok().filter(|port| *port != 0);
     let is_host = |b: u8| b.is_ascii_alphanumeric() || b".-_:".contains(&b);
     if !(1..=HOST_BYTES_MAX).contains(&wire.host.len()) || !wire.host.bytes().all(is_host) {
-        return Err(bad("host", "is a DNS name or an address"));
+        return Err(bad("host", "must be a DNS name or an IP address"));
     }
     if !(1..=NETWORK_BYTES_MAX).contains(&wire.network.len())
         || !wire.network.bytes().all(|b| b.is_ascii_graphic())
     {
-        return Err(bad("network", "has 1 to 63 visible ASCII characters"));
+        return Err(bad("network", "must have 1 to 63 visible ASCII characters"));
     }
     Ok(Endpoint {
         network: wire.network.clone(),

@@ -62,7 +62,7 @@ pub struct TenantHealthReport {
 pub fn told_from_wire(wire: v1::session_request::Health) -> Result<Vec<TenantHealthReport>, BadField> {
     let got = wire.tenants.len();
     if got > TENANTS_MAX {
-        let why = format!("has {got}; at most {TENANTS_MAX} are told");
+        let why = format!("has {got}; at most {TENANTS_MAX} are allowed");
         return Err(BadField::new("health.tenants", why));
     }
     let read = wire.tenants.into_iter().enumerate().map(|(i, one)| {
@@ -71,9 +71,8 @@ pub fn told_from_wire(wire: v1::session_request::Health) -> Result<Vec<TenantHea
         let not_ready = match one.not_ready {
             None => None,
             Some(not) => {
-                let cause = cause_from_wire(not.cause).ok_or_else(|| {
-                    BadField::new(field("not_ready.cause"), "is no cause that is known here")
-                })?;
+                let cause = cause_from_wire(not.cause)
+                    .ok_or_else(|| BadField::new(field("not_ready.cause"), "is not a known cause"))?;
                 Some(ProbeOutcome::Not(cause, plain(&not.detail)))
             }
         };

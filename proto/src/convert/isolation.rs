@@ -74,12 +74,13 @@ pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<ObservedFindin
     if wire.len() > OPEN_MAX {
         return Err(BadField::new(
             "findings.found",
-            format!("has {}; at most {OPEN_MAX} are told", wire.len()),
+            format!("has {}; at most {OPEN_MAX} are allowed", wire.len()),
         ));
     }
     let read = wire.into_iter().enumerate().map(|(i, one)| {
-        let rule = Rule::parse(&one.rule)
-            .ok_or_else(|| BadField::new(format!("findings.found[{i}].rule"), "is F1 to F13, P1 or P2"))?;
+        let rule = Rule::parse(&one.rule).ok_or_else(|| {
+            BadField::new(format!("findings.found[{i}].rule"), "must be F1 to F13, P1 or P2")
+        })?;
         let tenant = match one.tenant_id.as_str() {
             "" => None,
             id => Some(

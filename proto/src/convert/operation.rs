@@ -68,13 +68,18 @@ pub fn turn_from_wire(wire: Option<&v1::Turn>) -> Result<SchedulingOptions, BadF
     let queue = match v1::turn::OnConflict::try_from(wire.on_conflict) {
         Ok(v1::turn::OnConflict::Queue) => true,
         Ok(v1::turn::OnConflict::Unspecified | v1::turn::OnConflict::Refuse) => false,
-        Err(_) => return Err(BadField::new("turn.on_conflict", "is refuse or queue")),
+        Err(_) => return Err(BadField::new("turn.on_conflict", "must be refuse or queue")),
     };
     let priority = match v1::operation::Priority::try_from(wire.priority) {
         Ok(v1::operation::Priority::Urgent) => Priority::Urgent,
         Ok(v1::operation::Priority::Unspecified | v1::operation::Priority::Normal) => Priority::Normal,
         Ok(v1::operation::Priority::Background) => Priority::Background,
-        Err(_) => return Err(BadField::new("turn.priority", "is urgent, normal or background")),
+        Err(_) => {
+            return Err(BadField::new(
+                "turn.priority",
+                "must be urgent, normal or background",
+            ));
+        }
     };
     Ok(SchedulingOptions { queue, priority })
 }

@@ -88,7 +88,7 @@ pub fn class_from_wire(wire: i32) -> Result<Class, BadField> {
     match v1::tenant::Class::try_from(wire) {
         Ok(v1::tenant::Class::Dedicated) => Ok(Class::Dedicated),
         Ok(v1::tenant::Class::Shared | v1::tenant::Class::Unspecified) => Ok(Class::Shared),
-        Err(_) => Err(BadField::new("class", "is SHARED or DEDICATED")),
+        Err(_) => Err(BadField::new("class", "must be SHARED or DEDICATED")),
     }
 }
 

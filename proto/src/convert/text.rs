@@ -17,7 +17,7 @@ pub fn line(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField> {
         true => Ok(()),
         false => Err(BadField::new(
             field,
-            format!("is one line of at most {bytes_max} bytes, without control characters"),
+            format!("must be one line of at most {bytes_max} bytes, without control characters"),
         )),
     }
 }
@@ -72,7 +72,7 @@ pub fn settings_from_wire(
         }
         let Some(setting) = setting_from_wire(value) else {
             let why = format!(
-                "must be a boolean, a whole number or a text of at most {SETTING_BYTES_MAX} bytes without NUL"
+                "must be a boolean, an integer or a string of at most {SETTING_BYTES_MAX} bytes without NUL"
             );
             return Err(BadField::new(format!("{field}.{key}"), why));
         };

@@ -71,7 +71,7 @@ impl Prober {
         *times += 1;
         if *times >= UNPROVED_MAX {
             self.open.insert(tenant.clone());
-            let subject = format!("tenant {tenant}: its walls could not be proved");
+            let subject = format!("tenant {tenant}: its isolation could not be verified");
             let why = error.to_string();
             told.found
                 .push(found(Rule::Unproved, Some(tenant.clone()), subject, why));
@@ -134,7 +134,10 @@ mod tests {
     }
 
     fn leak() -> Result<(), Error> {
-        Err(Error::permanent("LEAK", "database postgres: the door is open"))
+        Err(Error::permanent(
+            "LEAK",
+            "database postgres: the HBA rules allow the connection",
+        ))
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub(super) fn read(postgres: &Postgres) -> Result<Vec<AdvertisedEndpoint>, Error
         let field = format!("postgres.networks.{network}");
         check_network(&field, network)?;
         if *network == postgres.network {
-            let why = "is the network of postgres.network already; its address is advertise_host and advertise_port";
+            let why = "is already named in postgres.network; set its address with advertise_host and advertise_port";
             return Err(Error::field(field, why));
         }
         check_host(&format!("{field}.host"), &reach.host)?;
@@ -94,7 +94,7 @@ fn check_network(field: &str, name: &str) -> Result<(), Error> {
         true => Ok(()),
         false => Err(Error::field(
             field,
-            "a network's name has 1 to 63 visible ASCII characters",
+            "a network's name must have 1 to 63 visible ASCII characters",
         )),
     }
 }

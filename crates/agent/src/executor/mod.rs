@@ -141,7 +141,10 @@ impl StepFailure {
     }
 
     fn overtaken() -> StepFailure {
-        StepFailure::retry("OVERTAKEN", "a later order of this operation has come")
+        StepFailure::retry(
+            "OVERTAKEN",
+            "a newer step of this operation has superseded this one",
+        )
     }
 
     /// How soon to look again, where PostgreSQL is starting, stopping, not to be reached or without room. None: it
@@ -210,7 +213,7 @@ impl StepExecutor {
     /// as done is in the journal.
     pub async fn perform(&self, order: &StepOrder) -> io::Result<StepReport> {
         let Some(key) = &order.key else {
-            return Err(io::Error::other("an order without a key"));
+            return Err(io::Error::other("the step has no key"));
         };
         let limit = limit_of(order);
         // As for a PostgreSQL that is away: what could not be kept is to be told before the step is taken for lost.
@@ -222,7 +225,7 @@ impl StepExecutor {
         };
         if let EpochCheck::Older { known } = word {
             return Err(io::Error::other(format!(
-                "order of epoch {} turned away: epoch {known} of group {} is known",
+                "rejected a step from epoch {}: the agent has seen epoch {known} of group {}",
                 order.epoch, order.group
             )));
         }
@@ -236,7 +239,9 @@ impl StepExecutor {
         }
         let turned_back = self.journal.has_turned_back(&key.operation_id, order.epoch);
         if !self.latest.note(key, order.epoch, turned_back) {
-            return Err(io::Error::other("a later order of this operation has come"));
+            return Err(io::Error::other(
+                "a newer step of this operation has superseded this one",
+            ));
         }
         let result = self.host.while_primary(self.carry_out(order, key)).await;
         let result = result.unwrap_or_else(|| {
@@ -298,12 +303,7 @@ impl StepExecutor {
             probed
         };
         let limited = tokio::time::timeout(PROBE_MAX, self.look_in_turn(tenant, probe));
-        let timed_out = |_| {
-            Err(postgres::Error::retry(
-                "TIMEOUT",
-                "the probe did not come to its end",
-            ))
-        };
+        let timed_out = |_| Err(postgres::Error::retry("TIMEOUT", "the probe timed out"));
         Some(limited.await.unwrap_or_else(timed_out))
     }
 
@@ -316,7 +316,12 @@ impl StepExecutor {
         let reaping = async {
             match self.credentials.is_gone(tenant).await {
                 Ok(true) => {}
-                Ok(false) => return Err(postgres::Error::permanent("PLACED", "the registry knows it here")),
+                Ok(false) => {
+                    return Err(postgres::Error::permanent(
+                        "PLACED",
+                        "the registry still has this tenant on this server",
+                    ));
+                }
                 Err(error) => return Err(postgres::Error::retry("REGISTRY", error)),
             }
             let mut proof = Vec::new();
@@ -329,7 +334,7 @@ impl StepExecutor {
             Ok(proof)
         };
         let limited = tokio::time::timeout(TIMEOUT_DEFAULT, self.in_turn(tenant, reaping));
-        let timed_out = |_| Err(postgres::Error::retry("TIMEOUT", "it did not come to its end"));
+        let timed_out = |_| Err(postgres::Error::retry("TIMEOUT", "it timed out"));
         limited.await.unwrap_or_else(timed_out)
     }
 
@@ -404,7 +409,7 @@ impl StepExecutor {
     async fn give_up(&self, tenant: &TenantId) -> StepFailure {
         let ending = tokio::time::timeout(TIMEOUT_DEFAULT, steps::close_role(&self.host, tenant));
         if !matches!(ending.await, Ok(Ok(()))) {
-            warn!("the session of a step that was given up may go on for a while");
+            warn!("the session of an abandoned step may still be running");
         }
         StepFailure::overtaken()
     }
@@ -423,7 +428,7 @@ impl StepExecutor {
         loop {
             let tried = tokio::time::timeout_at(until, self.step(order, tenant, undo)).await;
             let result = tried.unwrap_or_else(|_| {
-                let why = format!("not done within {} s", limit.as_secs());
+                let why = format!("timed out after {} s", limit.as_secs());
                 Err(StepFailure::retry("TIMEOUT", why))
             });
             let pause = match &result {
@@ -511,7 +516,7 @@ async fn patiently_kept<T>(until: Instant, mut keep: impl FnMut() -> io::Result<
         match keep() {
             Err(error) if Instant::now() < until => {
                 if std::mem::take(&mut is_first) {
-                    warn!(%error, "the agent's own disk takes nothing; it is tried again");
+                    warn!(%error, "cannot write to the agent's disk; retrying");
                 }
                 tokio::time::sleep(AWAY_PAUSE).await;
             }
@@ -597,7 +602,7 @@ fn report(order: &StepOrder, result: Result<Outcome, StepFailure>) -> StepReport
                 step = order.name,
                 code = failure.code,
                 error = failure.message,
-                "a step did not reach its goal"
+                "step failed"
             );
             report.outcome = failure.outcome as i32;
             report.code = failure.code;
@@ -605,7 +610,7 @@ fn report(order: &StepOrder, result: Result<Outcome, StepFailure>) -> StepReport
             return report;
         }
     };
-    info!(step = order.name, "a step reached its goal");
+    info!(step = order.name, "step completed");
     report.proof = proof.lines;
     if let Some((version, checksum)) = proof.schema {
         report.schema_version = version;

@@ -34,23 +34,23 @@ impl MemberMetrics {
         let registry = registry.sub_registry_with_prefix("member");
         registry.register(
             "role",
-            "1 for what this member's PostgreSQL is doing",
+            "1 for the current role of this member's PostgreSQL server",
             metrics.role.clone(),
         );
         for (name, help, gauge) in [
             (
                 "accepts_writes",
-                "It is the primary, and has a valid lease or needs none",
+                "1 if this member is the primary, and has a valid lease or needs none",
                 &metrics.accepts_writes,
             ),
             (
                 "epoch",
-                "The epoch of the last election that it knows",
+                "Epoch of the last election that this member knows of",
                 &metrics.epoch,
             ),
             (
                 "streaming",
-                "It is a standby that streams from its primary",
+                "1 if this member is a standby that streams from its primary",
                 &metrics.streaming,
             ),
             (

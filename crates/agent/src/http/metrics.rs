@@ -45,7 +45,7 @@ impl Metrics {
     pub(super) fn new() -> Metrics {
         let mut registry = Registry::with_prefix("reeve");
         let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
-        registry.register("build", "This program", build);
+        registry.register("build", "Version and identity of this agent", build);
         let by_state = Family::<[(&str, &str); 1], Gauge<i64, AtomicI64>>::default();
         let connections = STATES.map(|state| by_state.get_or_create(&[("state", state)]).clone());
         registry.register("pg_connections", "Client connections to PostgreSQL", by_state);
@@ -54,57 +54,60 @@ impl Metrics {
             registry.register(name, help, gauge.clone());
             gauge
         };
-        let pg_up = gauge("pg_up", "PostgreSQL answers");
-        let is_primary = gauge("pg_is_primary", "PostgreSQL answers and is not in recovery");
-        let timeline = gauge("pg_timeline", "Timeline of its last checkpoint");
-        let connections_limit = gauge(
-            "pg_connections_limit",
-            "Connections that PostgreSQL takes at the most",
-        );
+        let pg_up = gauge("pg_up", "1 if PostgreSQL responds");
+        let is_primary = gauge("pg_is_primary", "1 if PostgreSQL responds and is not in recovery");
+        let timeline = gauge("pg_timeline", "Timeline of PostgreSQL's last checkpoint");
+        let connections_limit = gauge("pg_connections_limit", "PostgreSQL's max_connections");
         let starts = gauge(
             "pg_starts",
-            "How often the agent has started PostgreSQL since it started itself",
+            "Times that the agent has started PostgreSQL since the agent started",
         );
         let lockers_ended = gauge(
             "pg_catalog_lockers_ended",
-            "Tenants' sessions that were ended for locking a catalog since the agent started",
+            "Tenant sessions terminated for locking a system catalog since the agent started",
         );
         let xid_age = gauge(
             "pg_xid_age",
-            "Transactions since the oldest row of any database that is not frozen",
+            "Age of the oldest unfrozen transaction ID in any database",
         );
         let connected = gauge(
             "agent_registry_connected",
-            "A session with a registry node is open",
+            "1 while the agent is connected to a registry node",
         );
-        let steps = gauge("agent_steps_at_work", "Steps being carried out");
+        let steps = gauge("agent_steps_at_work", "Steps in progress");
         let reports = gauge(
             "agent_reports_unacknowledged",
-            "Reports that no node has acknowledged",
+            "Step reports that the registry has not acknowledged",
         );
         let records = [
-            gauge("agent_records", "Records of the registry on disk"),
-            gauge("agent_records_kept", "Records kept since the agent started"),
+            gauge("agent_records", "Signed registry records on the agent's disk"),
+            gauge(
+                "agent_records_kept",
+                "Signed records saved since the agent started",
+            ),
             gauge(
                 "agent_records_not_kept",
-                "Records that were not believed or could not be written since the agent started",
+                "Signed records that failed verification or could not be saved since the agent started",
             ),
         ];
         let audit = [
             gauge(
                 "isolation_audit_last_timestamp_seconds",
-                "When the isolation audit last came to the end of a round; 0 before the first",
+                "When the last round of the isolation check completed; 0 before the first",
             ),
             gauge(
                 "isolation_audit_findings",
-                "What is open, as far as the agent has seen since it started",
+                "Open isolation findings that the agent has seen since it started",
             ),
-            gauge("isolation_audit_databases", "Databases that it looked into"),
+            gauge(
+                "isolation_audit_databases",
+                "Databases that the isolation check has inspected",
+            ),
         ];
         let audit_took = Gauge::<f64, AtomicU64>::default();
         registry.register(
             "isolation_audit_duration_seconds",
-            "How long the last round took",
+            "Duration of the last round of the isolation check",
             audit_took.clone(),
         );
         let lags = StandbyMetrics::new(&mut registry);

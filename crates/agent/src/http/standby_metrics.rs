@@ -24,12 +24,12 @@ impl StandbyMetrics {
         };
         registry.register(
             "pg_replication_lag_bytes",
-            "What a standby that streams from here has still to replay",
+            "WAL that a standby of this server has yet to replay",
             lags.bytes.clone(),
         );
         registry.register(
             "pg_replication_lag_seconds",
-            "How long it took lately until that standby had replayed what was written here",
+            "Recent delay between a write on this server and its replay on a standby",
             lags.seconds.clone(),
         );
         lags

@@ -40,32 +40,32 @@ impl TenantMetrics {
         };
         registry.register(
             "tenant_up",
-            "Whether its services come in, as the agent tries it",
+            "1 if the agent's last login probe for the tenant succeeded",
             tenants.up.clone(),
         );
         registry.register(
             "tenant_probe_seconds",
-            "How long coming in took, TLS and password included",
+            "Duration of the last login probe, including TLS and authentication",
             tenants.probe_seconds.clone(),
         );
         registry.register(
             "tenant_database_bytes",
-            "Size of its database",
+            "Size of the tenant's database",
             tenants.database_bytes.clone(),
         );
         registry.register(
             "tenant_schema_behind",
-            "Versions that its schema lacks, up to the one it is to have",
+            "Schema versions that the tenant is behind its target",
             tenants.schema_behind.clone(),
         );
         registry.register(
             "tenant_credential_age_seconds",
-            "How long ago its password was published",
+            "Time since the tenant's password was published",
             tenants.credential_age_seconds.clone(),
         );
         registry.register(
             "metrics_tenant_series_dropped",
-            "Tenants that are here and have no series, because too many are",
+            "Tenants on this server that have no series because the limit is reached",
             tenants.dropped.clone(),
         );
         tenants

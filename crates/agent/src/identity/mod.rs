@@ -37,9 +37,9 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    #[error("the join token cannot be read; copy it whole")]
+    #[error("the join token is malformed; copy all of it")]
     Token(#[source] reeve_pki::token::Error),
-    #[error("no key could be made")]
+    #[error("cannot generate a key")]
     Key(#[source] rcgen::Error),
     #[error("the join token is for another cluster than the one that this agent belongs to")]
     OtherCluster,
@@ -50,9 +50,9 @@ pub enum Error {
          with a new token for the same name, and start it"
     )]
     Expired,
-    #[error("the registry did not let this agent in")]
+    #[error("the registry did not accept this agent's request to join")]
     Join(#[source] reeve_client::Error),
-    #[error("the certificate files do not belong together")]
+    #[error("the certificate and key files do not match")]
     Files(#[source] reeve_pki::credentials::Error),
     #[error("the registry did not renew the certificates")]
     Renew(#[source] Box<tonic::Status>),
@@ -272,7 +272,7 @@ impl IdentityFiles {
         ];
         self.swap(&files)?;
         if let Err(error) = host.reload_tls().await {
-            warn!(%error, "PostgreSQL did not take its new certificate");
+            warn!(%error, "PostgreSQL did not load its new certificate");
         }
         names.read(&renewed.postgres_certificate_chain_pem);
         Ok(())

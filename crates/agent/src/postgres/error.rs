@@ -87,7 +87,7 @@ fn passes(code: &str) -> bool {
 /// Of trouble that passes once somebody does something about it: what it is, and what that would be.
 fn remedy(code: &str) -> Option<&'static str> {
     match code {
-        "53100" => Some("PostgreSQL's disk is full: make room there"),
+        "53100" => Some("PostgreSQL's disk is full: free space there"),
         "53300" => Some("PostgreSQL has no free connection: close some, or raise the limit"),
         "58030" => Some("PostgreSQL cannot read or write its disk: see the machine's log"),
         _ => None,
@@ -117,7 +117,7 @@ impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Error {
         let sqlx::Error::Database(said) = &error else {
             // Sockets, TLS and protocol: none of it holds a value.
-            return Error::retry("CONNECTION", "PostgreSQL does not answer: its log says why");
+            return Error::retry("CONNECTION", "PostgreSQL does not answer: see its log");
         };
         let code = said.code().map(|c| c.into_owned()).unwrap_or_default();
         refused(code, said.table())
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn a_refusal_says_what_to_do_where_somebody_can() {
         for (code, next) in [
-            ("53100", "make room"),
+            ("53100", "free space"),
             ("53300", "close some"),
             ("58030", "see the machine's log"),
         ] {

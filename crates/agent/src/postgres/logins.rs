@@ -73,7 +73,7 @@ impl Instance {
         if !taken.is_empty() {
             tracing::warn!(
                 count = taken.len(),
-                "no record of logins was there; those that are there were taken"
+                "found no saved list of logins; adopted the existing logins"
             );
         }
         Ok(self.inner.logins.keep(taken)?)

@@ -55,8 +55,8 @@ impl Instance {
         }
         let looked = sqlx::query_as(LAGS).fetch_all(self);
         let looked = tokio::time::timeout(LOOK_PATIENCE, looked).await;
-        let rows: Vec<(String, i64, f64)> =
-            looked.map_err(|_| Error::retry("SILENT", "PostgreSQL does not say who streams"))??;
+        let rows: Vec<(String, i64, f64)> = looked
+            .map_err(|_| Error::retry("SILENT", "cannot list the standbys that stream from PostgreSQL"))??;
         Ok(rows
             .into_iter()
             .filter(|(name, ..)| !standbys.late.contains(name))

@@ -34,11 +34,11 @@ const CRC_BYTES: usize = 4;
 /// Why a record was not kept.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the registry's record is not believed: {0}")]
+    #[error("the registry's record failed verification: {0}")]
     Record(#[from] signed_record::Error),
     #[error("the record is for agent {0}")]
     Other(String),
-    #[error("{RECORDS_MAX} records are kept already")]
+    #[error("the limit of {RECORDS_MAX} records is reached")]
     Full,
     #[error("{} is in use; another agent runs on this folder: stop it first", .0.display())]
     InUse(PathBuf),
@@ -111,7 +111,7 @@ impl RecordStore {
         let mut held = BTreeMap::new();
         for (path, read) in files(&folder).map_err(failed)? {
             let Some(signed) = read else {
-                warn!(path = %path.display(), "a record is damaged; it is taken away and asked for again");
+                warn!(path = %path.display(), "a record is damaged; deleting it and requesting it again");
                 fs::remove_file(&path).map_err(failed)?;
                 continue;
             };
@@ -120,7 +120,7 @@ impl RecordStore {
                     held.insert(told.said.subject().to_string(), RecordSummary::of(&told));
                 }
                 Err(error) => {
-                    warn!(path = %path.display(), %error, "a record is not believed; it is asked for again");
+                    warn!(path = %path.display(), %error, "a record failed verification; requesting it again");
                 }
             }
         }
@@ -253,7 +253,8 @@ impl RecordWriter {
     /// Takes a batch; never waits.
     pub fn take(&self, records: Vec<v1::SignedRecord>) {
         if self.queue.try_send(records).is_err() {
-            self.counts.stop("more records come than the disk takes");
+            self.counts
+                .stop("records arrive faster than the disk can store them");
         }
     }
 
@@ -306,7 +307,7 @@ impl WriterCounters {
     fn stop(&self, why: &str) {
         self.failed.fetch_add(1, Ordering::Relaxed);
         if !self.stopped.swap(true, Ordering::SeqCst) {
-            warn!(why, "records are not kept until the next session");
+            warn!(why, "records will not be saved until the agent reconnects");
         }
     }
 }
@@ -318,7 +319,7 @@ pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize
     for (path, read) in files(&folder)? {
         match read {
             Some(signed) => records.push(signed),
-            None => warn!(path = %path.display(), "a record is damaged and left out"),
+            None => warn!(path = %path.display(), "skipped a damaged record"),
         }
     }
     let count = records.len();
@@ -337,7 +338,7 @@ pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize
         );
     }
     disk::write_durably(&file, &export.to_bytes()?)?;
-    info!(count, file = %file.display(), "records are exported");
+    info!(count, file = %file.display(), "exported the records");
     Ok(count)
 }
 

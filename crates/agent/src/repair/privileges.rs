@@ -115,7 +115,7 @@ async fn revoke(host: &Instance, allowed: &AllowedObjects, database: &str) -> Re
         true => Ok(true),
         false => Err(Error::retry(
             "GRANT",
-            format!("rights on {database} are left, which others gave"),
+            format!("privileges on {database} remain that other roles granted"),
         )),
     }
 }

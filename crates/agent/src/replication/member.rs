@@ -249,7 +249,7 @@ impl Member {
             Err(error) => {
                 if memory.errors.insert(activity, error.to_string()) != Some(error.to_string()) {
                     drop(memory);
-                    warn!(activity, %error, "replication is hindered");
+                    warn!(activity, %error, "a replication task failed");
                 }
             }
         }

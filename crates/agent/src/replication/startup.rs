@@ -47,7 +47,7 @@ pub(super) async fn decide(store: &Store, name: &str, api: &Api, data_dir: &Path
     let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
     while store.get().is_undecided {
         if let Err(error) = ask(store, name, api).await {
-            warn!(%error, "PostgreSQL is not started until the registry says whether this agent is a standby");
+            warn!(%error, "PostgreSQL stays stopped until the registry reports whether this agent is a standby");
             sleep(backoff.note(Instant::now())).await;
         }
     }

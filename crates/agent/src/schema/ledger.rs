@@ -51,7 +51,7 @@ impl Ledger {
         let mut applied = 0;
         for (entry, expected) in self.of(word(Kind::Version)).zip(1..) {
             if entry.number != expected {
-                return Err(drift(format!("version {expected} is missing in the database")));
+                return Err(drift(format!("version {expected} is missing from the database")));
             }
             if let Some(version) = versions.get(applied).filter(|v| !v.file.matches(&entry.checksum)) {
                 return Err(changed(version));
@@ -115,7 +115,7 @@ fn word(kind: Kind) -> &'static str {
 
 fn changed(migration: &Migration) -> Error {
     let path = &migration.file.path;
-    drift(format!("{path} was applied with another content than it has now"))
+    drift(format!("{path} has changed since it was applied"))
 }
 
 fn drift(why: String) -> Error {

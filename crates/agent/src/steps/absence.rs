@@ -15,7 +15,7 @@ pub(super) async fn prove(context: &Context<'_>) -> StepResult {
         left.push("a database".to_owned());
     }
     if host.doors_of(id).is_some() || host.hba_names(id)? {
-        left.push("a door".to_owned());
+        left.push("HBA rules".to_owned());
     }
     let sessions: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_stat_activity WHERE datname = $1 OR usename LIKE $1 || '%'",
@@ -29,10 +29,10 @@ pub(super) async fn prove(context: &Context<'_>) -> StepResult {
     if !left.is_empty() {
         return Err(Error::retry(
             "LEFTOVER",
-            format!("still there: {}", left.join(", ")),
+            format!("still present: {}", left.join(", ")),
         ));
     }
     Ok(Outcome::Done(Proof::of(
-        "absence: no role, no database, no door, no session",
+        "absence: no role, no database, no HBA rule, no session",
     )))
 }

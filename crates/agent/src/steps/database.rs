@@ -13,7 +13,7 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     if comment(host, &tenant.id).await?.as_deref() == Some(READY) {
         return Ok(Outcome::AlreadyTrue(Proof::of(
-            "database: there, and closed to PUBLIC",
+            "database: exists, closed to PUBLIC",
         )));
     }
     let database = Ident::of(&tenant.id);
@@ -28,7 +28,7 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
         .await
         .map_err(|error| match error.code() {
             // An abandoned try may still be making it: the next one finds it there.
-            "23505" => Error::retry("23505", "another session is making the database"),
+            "23505" => Error::retry("23505", "another session is creating the database"),
             _ => error,
         })?;
     }
@@ -38,7 +38,7 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     host.alone(format!("COMMENT ON DATABASE {name} IS {}", literal(READY)))
         .await?;
     Ok(Outcome::Done(Proof::of(
-        "database: made, closed to PUBLIC, default privileges set",
+        "database: created, closed to PUBLIC, default privileges set",
     )))
 }
 
@@ -82,7 +82,7 @@ fn inside(tenant: &TenantId) -> Vec<Statement> {
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     if !exists(host, &tenant.id).await? {
-        return Ok(Outcome::AlreadyTrue(Proof::of("database: not there")));
+        return Ok(Outcome::AlreadyTrue(Proof::of("database: does not exist")));
     }
     // FORCE ends who is connected to it, once nobody else has it locked.
     host.insist_alone(format!(
@@ -92,7 +92,7 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     .await?;
     match exists(host, &tenant.id).await? {
         false => Ok(Outcome::Done(Proof::of("database: dropped"))),
-        true => Err(Error::retry("DATABASE", "the database is still there")),
+        true => Err(Error::retry("DATABASE", "the database still exists")),
     }
 }
 

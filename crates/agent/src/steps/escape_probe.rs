@@ -115,7 +115,7 @@ fn judge(text: &str, tried: Result<(), sqlx::Error>, another_code_leaks: bool) -
     let leak = || {
         Err(Error::permanent(
             "LEAK",
-            format!("the tenant's login may: {text}"),
+            format!("the tenant's login was allowed to run: {text}"),
         ))
     };
     let Err(error) = tried else {
@@ -131,7 +131,7 @@ fn judge(text: &str, tried: Result<(), sqlx::Error>, another_code_leaks: bool) -
         }
         Some(code) => Err(Error::retry(
             "INCONCLUSIVE",
-            format!("{text}: turned away with {code}, which proves nothing"),
+            format!("{text}: rejected with {code}, which is inconclusive"),
         )),
         None => Err(error.into()),
     }

@@ -16,7 +16,7 @@ pub(super) async fn open(context: &Context<'_>) -> StepResult {
     let were_open = host.doors_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
     // What is wanted may be on disk and not in force: it is made so each time, and knocked at.
     host.set_doors(&tenant.id, Some(tenant.allowlist.clone())).await?;
-    let proof = Proof::of("doors: written, checked, reloaded, in force");
+    let proof = Proof::of("HBA rules: written, checked, reloaded, in effect");
     Ok(if were_open {
         Outcome::AlreadyTrue(proof)
     } else {
@@ -43,7 +43,7 @@ pub(super) async fn set(context: &Context<'_>) -> StepResult {
         list => format!("{} ranges", list.len()),
     };
     Ok(Outcome::Done(Proof::of(format!(
-        "doors: open to {from}, in force; {ended} sessions from elsewhere ended"
+        "HBA rules: allow {from}, in effect; {ended} sessions from other addresses terminated"
     ))))
 }
 
@@ -82,8 +82,8 @@ fn somebody_stays(inside: &[SessionsByNetwork]) -> Result<(), Error> {
         from.push(format!("others from {} more networks", inside.len() - NAMED_MAX));
     }
     let why = format!(
-        "no session of the tenant's services could stay, and {all} would end: {}; if that is meant, order it again with \
-         --ends-all (`ends_all` in a request)",
+        "this would disconnect all {all} sessions of the tenant's services: {}; if that is \
+         intended, repeat it with --ends-all (`ends_all` in a request)",
         from.join(", ")
     );
     Err(Error::permanent("ENDS_ALL", why))
@@ -115,7 +115,7 @@ async fn end_strangers(host: &Instance, tenant: &TenantSpec) -> Result<u64, Erro
         .bind(&from)
         .fetch_all(host)
         .await?;
-        if let Some(ended) = looks.made("from elsewhere", found.len() as u64).await? {
+        if let Some(ended) = looks.made("from other addresses", found.len() as u64).await? {
             return Ok(ended);
         }
     }
@@ -141,10 +141,10 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
     shut?;
     match were_open || ended > 0 {
         true => Ok(Outcome::Done(Proof::of(format!(
-            "doors: closed, logins taken away, {ended} sessions ended"
+            "HBA rules: removed, logins disabled, {ended} sessions terminated"
         )))),
         false => Ok(Outcome::AlreadyTrue(Proof::of(
-            "doors: closed, and nobody is inside",
+            "HBA rules: removed, no sessions remain",
         ))),
     }
 }
@@ -191,7 +191,7 @@ mod tests {
         assert!(refused.is_permanent() && refused.code() == "ENDS_ALL");
         let told = refused.to_string();
         for part in [
-            "6000 would end",
+            "disconnect all 6000 sessions",
             "1000 from 2001:db8:ffff:0::/64, ",
             "2 more networks",
             "--ends-all",

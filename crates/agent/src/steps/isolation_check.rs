@@ -9,7 +9,7 @@ pub(super) async fn audit(context: &Context<'_>) -> StepResult {
     let found = isolation::look_at(context.host, context.allowed, &context.tenant.id).await?;
     let Some(first) = found.first() else {
         return Ok(Outcome::Done(Proof::of(
-            "audit: F1 to F13 looked at, and nothing found that bars the tenant",
+            "isolation check: F1 to F13 checked, no blocking finding",
         )));
     };
     let more = match found.len() {

@@ -44,7 +44,7 @@ pub(super) async fn migrate(context: &Context<'_>) -> StepResult {
         0 => newest,
         target if target <= newest => target,
         target => {
-            let why = format!("version {target} is wanted, {newest} is the newest");
+            let why = format!("the target version is {target}, but the newest is {newest}");
             return Err(Error::permanent("SCHEMA_FOLDER", why));
         }
     };

@@ -37,7 +37,7 @@ pub(super) async fn close<T>(
     let _ = session.close().await;
     if result.is_ok() {
         let closed = close_role(host, tenant).await;
-        closed.map_err(|error| error.of("the migration role could not be closed"))?;
+        closed.map_err(|error| error.of("the migration role could not be disabled"))?;
     } else {
         close_after_error(host, tenant).await;
     }
@@ -46,7 +46,7 @@ pub(super) async fn close<T>(
 
 async fn close_after_error(host: &Instance, tenant: &TenantId) {
     if let Err(error) = close_role(host, tenant).await {
-        warn!(%error, "the migration role could not be closed; its password expires in 15 minutes");
+        warn!(%error, "the migration role could not be disabled; its password expires in 15 minutes");
     }
 }
 
@@ -86,6 +86,6 @@ pub(crate) async fn close_role(host: &Instance, tenant: &TenantId) -> Result<(),
     }
     Err(Error::retry(
         "SESSIONS",
-        "a session of the migration role does not end",
+        "a session of the migration role does not terminate",
     ))
 }

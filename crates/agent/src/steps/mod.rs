@@ -145,7 +145,7 @@ pub async fn forward(name: &str, context: &Context<'_>) -> StepResult {
         "prove_absence" => absence::prove(context).await,
         _ => Err(postgres::Error::permanent(
             "UNKNOWN_STEP",
-            format!("this agent knows no step {name}"),
+            format!("this agent does not support the step {name}"),
         )),
     }
 }
@@ -159,13 +159,11 @@ pub async fn undo(name: &str, context: &Context<'_>) -> StepResult {
         // The order says what the tenant's own list is still.
         "change_doors" => hba::set(context).await,
         "prepare_login" => rotate::take_back(context).await,
-        "migrate" | "seed" | "probe" | "audit" => {
-            Ok(Outcome::AlreadyTrue(Proof::of("it leaves nothing of its own")))
-        }
+        "migrate" | "seed" | "probe" | "audit" => Ok(Outcome::AlreadyTrue(Proof::of("nothing to undo"))),
         "prove_absence" => absence::prove(context).await,
         _ => Err(postgres::Error::permanent(
             "UNKNOWN_STEP",
-            format!("this agent cannot take back {name}"),
+            format!("this agent cannot undo {name}"),
         )),
     }
 }

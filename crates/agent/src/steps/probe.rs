@@ -33,14 +33,14 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
             },
         ),
         (
-            "the canary's database",
+            "the canary database",
             HbaProbe {
                 database: CANARY.to_owned(),
                 ..own()
             },
         ),
         (
-            "a database that is not there",
+            "a nonexistent database",
             HbaProbe {
                 database: "t_000000000000".to_owned(),
                 ..own()
@@ -93,11 +93,12 @@ fn judge(what: &str, said: HbaProbeResult) -> Result<String, Error> {
         }
         HbaProbeResult::Refused(code) => Err(Error::retry(
             "INCONCLUSIVE",
-            format!("{what}: turned away with {code}, which proves nothing"),
+            format!("{what}: rejected with {code}, which is inconclusive"),
         )),
-        HbaProbeResult::AsksForPassword | HbaProbeResult::LetIn => {
-            Err(Error::permanent("LEAK", format!("{what}: the door is open")))
-        }
+        HbaProbeResult::AsksForPassword | HbaProbeResult::LetIn => Err(Error::permanent(
+            "LEAK",
+            format!("{what}: the HBA rules allow the connection"),
+        )),
     }
 }
 
@@ -106,7 +107,9 @@ async fn reach(context: &Context<'_>) -> Result<String, Error> {
     let mut session = login(context).await?;
     let refused = escape_probe::try_all(&mut session, context.tenant.id.as_str()).await?;
     let _ = session.close().await;
-    Ok(format!("refused (42501): {refused} ways out from inside"))
+    Ok(format!(
+        "refused (42501): {refused} attempts to escape the tenant's database"
+    ))
 }
 
 /// In as the tenant, with the login that is in use.
@@ -136,10 +139,13 @@ async fn inside(context: &Context<'_>) -> Result<String, Error> {
     if database != tenant.id.as_str() || !ssl || mighty {
         return Err(Error::permanent(
             "LEAK",
-            "the tenant's login is elsewhere, without TLS, or may too much",
+            "the tenant's login reached the wrong database, connected without TLS, or has too many privileges",
         ));
     }
-    Ok(format!("in as the tenant over {}", version.unwrap_or_default()))
+    Ok(format!(
+        "logged in as the tenant over {}",
+        version.unwrap_or_default()
+    ))
 }
 
 async fn neighbour(context: &Context<'_>) -> Result<Option<String>, Error> {

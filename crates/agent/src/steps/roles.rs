@@ -17,7 +17,7 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     let mark = mark(tenant.credential_version);
     if is_marked(host, &tenant.id, &mark).await? {
-        return Ok(Outcome::AlreadyTrue(Proof::of("roles: all five are there")));
+        return Ok(Outcome::AlreadyTrue(Proof::of("roles: all five exist")));
     }
     let login = context.login()?;
     let group = Ident::of(&tenant.id).quoted();
@@ -59,7 +59,7 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
         ))),
         false => Err(Error::retry(
             "ROLES",
-            "the roles are not there after they were made",
+            "the roles do not exist after they were created",
         )),
     }
 }
@@ -79,7 +79,7 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     host.want_no_login(&tenant.id)?;
     let roles = existing(host, &tenant.id).await?;
     if roles.is_empty() {
-        return Ok(Outcome::AlreadyTrue(Proof::of("roles: none is there")));
+        return Ok(Outcome::AlreadyTrue(Proof::of("roles: none exist")));
     }
     // Somebody may have kept its data under another name: what would be dropped with its owner waits for a person.
     own_nothing_elsewhere(host, &tenant.id).await?;
@@ -108,7 +108,7 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     }
     let named = naming
         .iter()
-        .map(|database| format!("; database {database} names it"));
+        .map(|database| format!("; database {database} refers to it"));
     let why = format!("a role is still in use{}", named.collect::<String>());
     Err(Error::retry(IN_USE[0], why))
 }
@@ -158,7 +158,7 @@ pub(crate) async fn own_nothing_elsewhere(host: &Instance, tenant: &TenantId) ->
         true => Ok(()),
         false => Err(Error::permanent(
             "OWNS",
-            format!("its roles own what is elsewhere: {}", owned.join(", ")),
+            format!("its roles own objects outside its database: {}", owned.join(", ")),
         )),
     }
 }

@@ -35,7 +35,10 @@ const ALTERING: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity
 pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     let (host, tenant, next) = (context.host, context.tenant, context.login()?);
     if next.slot == tenant.active_slot {
-        return Err(Error::permanent("BAD_ORDER", "the login in use is not prepared"));
+        return Err(Error::permanent(
+            "BAD_ORDER",
+            "cannot set a new password on the login that is in use",
+        ));
     }
     let role = Ident::role(&tenant.id, next.slot.ending());
     // A try that was cut off may have written a password down that was never set.
@@ -46,7 +49,7 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
             .await
             .is_ok();
     let mut proof = match was_set {
-        true => Proof::of(format!("login {}: lets in with the next password", role.as_str())),
+        true => Proof::of(format!("login {}: accepts the new password", role.as_str())),
         false => set(context, &role, next).await?,
     };
     // A standby that does not know the next password yet does less harm than a leaked one that is in force.
@@ -93,9 +96,12 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
     // The answer is here; how the session ends changes nothing.
     let _ = tried.close().await;
     if who != role.as_str() || database != tenant.id.as_str() {
-        return Err(Error::permanent("LOGIN", "the login leads elsewhere"));
+        return Err(Error::permanent(
+            "LOGIN",
+            "the login reached the wrong role or database",
+        ));
     }
-    Ok(Proof::of(format!("login {who}: set, and lets in over TLS")))
+    Ok(Proof::of(format!("login {who}: password set, verified over TLS")))
 }
 
 /// The login that is not in use lets nobody in, on no standby either, and nobody is inside with it here.
@@ -126,7 +132,7 @@ async fn close(context: &Context<'_>, patience: Option<Duration>) -> StepResult 
     }
     prove_one_is_left(host, tenant).await?;
     let mut proof = Proof::of(format!(
-        "login {}: taken away, {ended} sessions ended; {} is the only one",
+        "login {}: disabled, {ended} sessions terminated; {} is the only one",
         role.as_str(),
         Ident::role(&tenant.id, tenant.active_slot.ending()).as_str()
     ));
@@ -235,7 +241,7 @@ async fn can_log_in(host: &Instance, role: &Ident) -> Result<bool, Error> {
         .bind(role.as_str())
         .fetch_optional(host)
         .await?;
-    can.ok_or_else(|| Error::permanent("ROLES", format!("role {} is not there", role.as_str())))
+    can.ok_or_else(|| Error::permanent("ROLES", format!("role {} does not exist", role.as_str())))
 }
 
 /// Alters the role, and ends those of its sessions that may be in the way, for as long as one is; how many were ended.
@@ -265,7 +271,7 @@ async fn alter(
     }
     Err(Error::retry(
         LOCK_NOT_AVAILABLE,
-        format!("the row of role {} is held", role.as_str()),
+        format!("role {} is locked by another transaction", role.as_str()),
     ))
 }
 

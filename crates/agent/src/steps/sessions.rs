@@ -33,7 +33,10 @@ impl TerminationProgress {
             return Ok(Some(self.ended));
         }
         if self.made == LOOKS_MAX {
-            return Err(Error::retry("SESSIONS", format!("sessions {whose} do not end")));
+            return Err(Error::retry(
+                "SESSIONS",
+                format!("sessions {whose} do not terminate"),
+            ));
         }
         tokio::time::sleep(LOOK_EVERY).await;
         Ok(None)
@@ -90,6 +93,9 @@ async fn end_those(host: &Instance, logins: &[Ident], mut those: Vec<i32>) -> Re
     }
     Err(Error::retry(
         "SESSIONS",
-        format!("{} sessions that are coming in do not end", those.len()),
+        format!(
+            "{} sessions that are still connecting do not terminate",
+            those.len()
+        ),
     ))
 }

@@ -27,7 +27,7 @@ async fn a_hospital_comes_and_goes_and_leaves_nothing() {
         panic!("a probe is always done anew")
     };
     for expected in [
-        "in as the tenant over TLSv1.3",
+        "logged in as the tenant over TLSv1.3",
         "refused (28000): without TLS",
         "refused (28000): physical replication",
     ] {
@@ -310,7 +310,7 @@ async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs() {
     let sum = hex::encode(Sha256::digest("CREATE TABLE c ();"));
     let old = hex::encode(Sha256::digest("CREATE TABLE b ();"));
     std::fs::write(folder.join("versions.toml"), manifest.replace(&old, &sum)).unwrap();
-    refused("was applied with another content").await;
+    refused("has changed since it was applied").await;
     std::fs::write(
         folder.join("versions.toml"),
         manifest.replace("number = 2", "number = 3"),
@@ -328,7 +328,7 @@ async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs() {
         manifest.replace("V002__b.sql", "../V002__b.sql"),
     )
     .unwrap();
-    refused("leads out of the folder").await;
+    refused("is outside the folder").await;
     case.undo_all().await;
 }
 
@@ -458,7 +458,7 @@ async fn doors_that_postgresql_does_not_take_are_put_back() {
     let refused = case.forward("change_doors").await.unwrap_err();
     assert!(refused.is_permanent() && refused.code() == "HBA", "{refused}");
     assert!(
-        refused.to_string().contains("the doors are as they were"),
+        refused.to_string().contains("the HBA rules are unchanged"),
         "{refused}"
     );
     assert_eq!(std::fs::read_to_string(&hba).unwrap(), before);

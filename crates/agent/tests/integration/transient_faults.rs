@@ -115,7 +115,7 @@ async fn a_step_that_hangs_ends_with_its_time_says_so_and_leaves_no_session_behi
     assert!(began.elapsed() >= limit, "it had its time");
     assert_eq!(hung.outcome(), Reported::Retry, "{hung:?}");
     assert_eq!(hung.code, "TIMEOUT");
-    assert_eq!(hung.error, "not done within 2 s");
+    assert_eq!(hung.error, "timed out after 2 s");
     // Asked again, the journal answers: it is not done twice.
     let again = performer
         .perform(&order(&case, (3, "migrate"), 1, limit))
@@ -302,7 +302,7 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
     let (roles, database) = ((0, "create_roles"), (1, "create_database"));
     fixture::quit(&bench.settings.data_dir);
     while bench.host.is_up().await {}
-    let away = "PostgreSQL does not answer: its log says why";
+    let away = "PostgreSQL does not answer: see its log";
     is_waited_for_in_vain(&performer, &case, roles, ("CONNECTION", away)).await;
 
     // Back within the time it costs no try.

@@ -77,7 +77,7 @@ fn the_place_is_named() {
     let text = String::from_utf8(export()).unwrap();
     let odd = text.replacen("\"sequence\":2", "\"sequence\":4", 1);
     let error = check(odd.as_bytes()).unwrap_err().to_string();
-    assert_eq!(error, "line 2: shard fleet: record 4 stands where 2 belongs");
+    assert_eq!(error, "line 2: shard fleet: found record 4 where 2 was expected");
     let loose = text.replacen(",\"sequence\":1", ", \"sequence\":1", 1);
     let error = check(loose.as_bytes()).unwrap_err().to_string();
     assert!(error.starts_with("line 1, after nothing: "), "{error}");

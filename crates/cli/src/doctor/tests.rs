@@ -239,7 +239,7 @@ fn files_that_do_not_go_together_are_told_with_the_odd_one() {
     let key = fs::read(&context.key).unwrap();
     fs::copy(other.context().key, &context.key).unwrap();
     let checks = hospital.looked_at();
-    only(&checks, "identity_matches", Level::Failure, "do not go together");
+    only(&checks, "identity_matches", Level::Failure, "do not match");
     assert!(
         of(&checks, "identity_matches")
             .fix
@@ -252,7 +252,7 @@ fn files_that_do_not_go_together_are_told_with_the_odd_one() {
         &checks,
         "identity_matches",
         Level::Failure,
-        "does not lead to the given roots",
+        "was not issued by one of the given root CAs",
     );
     assert!(
         of(&checks, "identity_matches")

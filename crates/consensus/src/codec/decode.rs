@@ -38,7 +38,7 @@ fn unknown(index: u64, bytes: &[u8], why: &str) -> String {
             )
         }
         Ok(seen) => format!("command {}", seen.command.0),
-        Err(_) => "something else than an entry".to_owned(),
+        Err(_) => "something other than an entry".to_owned(),
     };
     format!(
         "log entry {index} holds {what}, which this program ({}, cluster versions {}) does not know{why}; {NEXT}",
@@ -100,7 +100,8 @@ pub(crate) struct PartialCluster {
 pub(crate) fn unknown_state(cluster: &PartialCluster, why: &str) -> String {
     let why = why.split(", expected").next().unwrap_or_default();
     format!(
-        "it holds a State of cluster version {}, which this program ({}, cluster versions {}) cannot read: {why}; {NEXT}",
+        "it holds a state of cluster version {}, which this program ({}, cluster versions {}) cannot read: \
+         {why}; {NEXT}",
         cluster.version,
         release::program(),
         release::known()

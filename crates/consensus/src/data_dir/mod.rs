@@ -13,8 +13,8 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 /// How a node comes back whose own data cannot be believed.
-pub(crate) const REJOIN: &str = "it comes back as a new node by `reeve-registry --config FILE rejoin` \
-                                 (docs/guides/nodes.md, \"Rejoin a damaged node\")";
+pub(crate) const REJOIN: &str = "add it back as a new node with `reeve-registry --config FILE rejoin` \
+     (docs/guides/nodes.md, \"Rejoin a damaged node\")";
 
 const OWNER: &str = "owner.json";
 pub(crate) const LOCK: &str = "lock";
@@ -50,7 +50,7 @@ pub(crate) fn owner(path: &Path) -> io::Result<(String, u64)> {
     let file = path.join(OWNER);
     let told = |kind, why: &dyn std::fmt::Display| {
         let why = format!(
-            "{} is no data folder of a node: {}: {why}",
+            "{} is not a node's data folder: {}: {why}",
             path.display(),
             file.display()
         );
@@ -74,7 +74,7 @@ impl DataDirLock {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let why = format!(
-                    "{} is not there: node {node_id} has lost its data, and with it the votes that it gave; {REJOIN}",
+                    "{} is missing: node {node_id} has lost its data, including its Raft votes; {REJOIN}",
                     file.display()
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));

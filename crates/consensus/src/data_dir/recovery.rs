@@ -21,8 +21,8 @@ use crate::snapshot::SnapshotStore;
 use crate::state_machine::divergence;
 
 /// The way back when the others are too few to let a folder's node in again.
-pub(crate) const RECOVER: &str = "when no quorum is left for that, `reeve cluster recover` begins anew \
-                                  from the folder (docs/guides/disaster-recovery.md)";
+pub(crate) const RECOVER: &str = "if no quorum is left, `reeve cluster recover` starts a new cluster from \
+     the folder (docs/guides/disaster-recovery.md)";
 
 /// Entries read at once.
 const CHUNK: u64 = 1_000;
@@ -102,7 +102,7 @@ pub fn read(
         for entry in log.read(from, to)? {
             let index = entry.log_id.index;
             if index != from {
-                let why = format!("log entry {from} is missing; the log goes on at {index}");
+                let why = format!("log entry {from} is missing; the log continues at {index}");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
             from += 1;

@@ -70,7 +70,7 @@ impl RollbackGuard {
     /// Begins with what was written down, and with a log of this node's own that ends there.
     pub(crate) fn begin(&self, folder: &Path, fatal: Fatal, own: u64) {
         let held = read(folder).unwrap_or_else(|error| {
-            tracing::error!(%error, "how far the others were is forgotten; they tell it again");
+            tracing::error!(%error, "cannot read the saved log positions of the other nodes; they will report them again");
             DurableIndexes::default()
         });
         self.0.own.store(own, Ordering::SeqCst);
@@ -114,8 +114,8 @@ impl RollbackGuard {
             return Ok(());
         }
         let why = format!(
-            "this node held the log up to entry {upto}, as the others remember, and its data folder ends at entry {own}: \
-             all of {} was rolled back; {REJOIN}; {RECOVER}",
+            "the other nodes saw this node's log reach entry {upto}, but its data folder ends at entry \
+             {own}: all of {} was rolled back; {REJOIN}; {RECOVER}",
             home.folder.display()
         );
         divergence::condemn(&home.folder, &home.fatal, DataDirFault::RolledBack(upto), &why);
@@ -162,7 +162,7 @@ pub(crate) fn read(folder: &Path) -> io::Result<BTreeMap<u64, u64>> {
     let read: OnDisk = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
     match sum(&read.held) == read.crc32c {
         true => Ok(read.held),
-        false => Err(damaged("it has another sum".to_owned())),
+        false => Err(damaged("its checksum does not match".to_owned())),
     }
 }
 

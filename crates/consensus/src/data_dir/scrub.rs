@@ -57,8 +57,9 @@ impl Consensus {
             Box::pin(std::future::ready(builder))
         });
         let builder = builder.await.map_err(io::Error::other)?;
-        let full =
-            || io::Error::other("the disk is full: a damaged snapshot keeps its place until there is room");
+        let full = || {
+            io::Error::other("the disk is full: a damaged snapshot cannot be replaced until space is freed")
+        };
         builder.ok_or_else(full)?.write().await.map(drop)
     }
 }

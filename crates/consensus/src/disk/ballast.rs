@@ -21,7 +21,7 @@ pub(super) fn give_up_when_needed(data_dir: &Path, settings: DiskSettings) -> io
     }
     tracing::error!(
         free,
-        "the disk is full: the ballast is given up, so that this node can start"
+        "the disk is full: deleting the ballast file so that this node can start"
     );
     fs::remove_file(path(data_dir))
 }

@@ -132,8 +132,8 @@ impl DiskMonitor {
         let before = self.health().full;
         self.inner.lock().space.looked(free, total);
         match (before, self.health().full) {
-            (false, true) => tracing::error!(free, "the disk is full: nothing more is taken, reads go on"),
-            (true, false) => tracing::warn!(free, "the disk has room again"),
+            (false, true) => tracing::error!(free, "the disk is full: writes are refused, reads continue"),
+            (true, false) => tracing::warn!(free, "the disk has free space again"),
             _ => {}
         }
         let thrown_away = self.look_at_log();
@@ -148,7 +148,7 @@ impl DiskMonitor {
             return Vec::new();
         };
         if let Err(error) = hold_for_log(newest) {
-            tracing::debug!(%error, "the log holds no more room than it has");
+            tracing::debug!(%error, "cannot preallocate space for the log");
         }
         self.old_log.lock().look(older)
     }
@@ -157,7 +157,7 @@ impl DiskMonitor {
         let before = self.health().slow;
         self.inner.lock().slowness.flushing(under_way.unwrap_or_default());
         if !before && self.health().slow {
-            tracing::warn!("the disk is slow: it should not be the leader's");
+            tracing::warn!("the disk is too slow for this node to be the leader");
         }
     }
 
@@ -226,7 +226,7 @@ impl Consensus {
                 Ok(Ok(thrown_away)) if !thrown_away.is_empty() => {
                     runtime::spawn(runtime::in_background(move || old_segments::free(thrown_away)));
                 }
-                Ok(Err(error)) => tracing::warn!(%error, "the disk cannot be looked at"),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot read the disk's free space"),
                 _ => {}
             }
         }
@@ -249,9 +249,9 @@ impl Consensus {
                 && !self.is_leaving()
                 && self.0.disk.may_hand_over()
             {
-                tracing::warn!(heir, health = ?self.disk_health(), "handing leadership over: this disk cannot lead");
+                tracing::warn!(heir, health = ?self.disk_health(), "transferring leadership: this node's disk is full or slow");
                 if let Err(error) = self.transfer_leader(heir).await {
-                    tracing::warn!(%error, "leadership was not handed over");
+                    tracing::warn!(%error, "leadership was not transferred");
                 }
             }
         }

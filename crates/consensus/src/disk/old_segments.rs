@@ -37,7 +37,7 @@ impl OldSegments {
 pub(super) fn free(thrown_away: Vec<File>) {
     for file in thrown_away {
         if let Err(error) = free_piece_by_piece(&file) {
-            tracing::warn!(%error, "the rest of an old file of the log is freed in one piece");
+            tracing::warn!(%error, "cannot shrink an old log file gradually; freeing the rest at once");
         }
     }
 }

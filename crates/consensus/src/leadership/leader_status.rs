@@ -33,7 +33,7 @@ impl Consensus {
             beat.tick().await;
             let save_mark = self.0.save_mark.clone();
             let marked = runtime::spawn_blocking(move || save_mark()).await;
-            is_marked = self.is_written("the durable mark", marked.unwrap_or(Ok(())), is_marked);
+            is_marked = self.is_written("the durable watermark", marked.unwrap_or(Ok(())), is_marked);
             if self.is_leader() {
                 self.tell_once();
             }
@@ -49,7 +49,7 @@ impl Consensus {
                 .raise_for(&format!("{what} cannot be written"), &error);
         }
         if was_written {
-            tracing::warn!(%error, "{what} is not written, until it can be");
+            tracing::warn!(%error, "{what} cannot be written; retrying");
         }
         false
     }

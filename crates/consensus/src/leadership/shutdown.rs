@@ -21,13 +21,13 @@ impl Consensus {
         self.leave().await;
         self.0.stop.cancel();
         if let Err(error) = self.0.raft.shutdown().await {
-            tracing::warn!(%error, "consensus did not stop cleanly");
+            tracing::warn!(%error, "Raft did not stop cleanly");
         }
         if let Err(error) = (self.0.save_mark)() {
-            tracing::warn!(%error, "the durable mark was not written");
+            tracing::warn!(%error, "the durable watermark was not written");
         }
         if let Err(error) = self.others().save() {
-            tracing::warn!(%error, "how far the others are was not written down");
+            tracing::warn!(%error, "the log positions of the other nodes were not saved");
         }
     }
 
@@ -37,10 +37,10 @@ impl Consensus {
         let wait = self.0.raft.wait(Some(CHANGE_MAX));
         let uniform = wait.metrics(
             |metrics| metrics.membership_config.membership().get_joint_config().len() <= 1,
-            "a change of the group to end",
+            "a membership change to finish",
         );
         if let Err(error) = uniform.await {
-            tracing::warn!(%error, "a change of the group is left half done");
+            tracing::warn!(%error, "a membership change is left unfinished");
         }
     }
 
@@ -54,14 +54,14 @@ impl Consensus {
             .await;
         let Some(heir) = self.heir() else { return };
         if let Err(error) = self.transfer_leader(heir).await {
-            tracing::warn!(%error, "leadership was not handed over");
+            tracing::warn!(%error, "leadership was not transferred");
             return;
         }
         let (mut leadership, me) = (self.leadership(), self.node_id());
         let handed = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != me));
         let limit = Duration::from_millis(2 * self.0.settings.timing.election_max_ms);
         if !matches!(time::timeout(limit, handed).await, Ok(Ok(_))) {
-            tracing::warn!("leadership was not handed over in time");
+            tracing::warn!("leadership was not transferred in time");
         }
     }
 

@@ -40,7 +40,7 @@ const CACHE_ITEMS_MAX: usize = 4_096;
 /// What goes to another node in one message, unless a single entry is larger.
 const READ_BYTES_MAX: usize = 4 << 20;
 
-const WRITER_ENDED: &str = "the log's writer has ended";
+const WRITER_ENDED: &str = "the log writer has stopped";
 
 /// The log of one node. Clones share it.
 #[derive(Clone)]
@@ -386,7 +386,7 @@ impl Shared {
 /// Why the writer takes nothing more. Of one that lives this would wait.
 fn end_of_writer(log: &RaftLog<Wal>) -> io::Error {
     let why = log.wait_worker_idle().err();
-    why.unwrap_or_else(|| io::Error::other("it does not say why"))
+    why.unwrap_or_else(|| io::Error::other("no reason was given"))
 }
 
 /// What is sent to another node begins where it was asked to, or is nothing. A stream that failed is read a moment

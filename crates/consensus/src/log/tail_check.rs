@@ -135,7 +135,8 @@ fn unreadable(
             && sealer.open(&place(*index), payload).is_err()
         {
             let why = format!(
-                "{} holds an entry {index} at byte {at} that does not open: it is damaged, or was sealed for another place",
+                "{} holds an entry {index} at byte {at} that cannot be decrypted: it is damaged, or was \
+                 encrypted for another position",
                 path.display()
             );
             return Ok(Some(UnreadableRecord { at, why }));
@@ -176,7 +177,7 @@ fn damage(bytes: &[u8], end: usize) -> Option<String> {
         return None;
     }
     match next {
-        Some(at) => Some(format!("and has a whole record behind it at byte {at}")),
+        Some(at) => Some(format!("and has an intact record after it at byte {at}")),
         None if is_cut_short => None,
         None => Some("and no part of it is missing".to_owned()),
     }
@@ -188,7 +189,7 @@ fn cut(path: &Path, bytes: &[u8], end: usize) -> io::Result<()> {
     if torn == 0 {
         return Ok(());
     }
-    tracing::warn!(path = %path.display(), end, torn, "a crash tore the end of the log off");
+    tracing::warn!(path = %path.display(), end, torn, "discarding an incomplete write that a crash left at the end of the log");
     let file = fs::OpenOptions::new().write(true).open(path)?;
     file.set_len(end as u64)?;
     file.sync_all()

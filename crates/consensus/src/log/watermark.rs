@@ -129,7 +129,7 @@ impl DurableWatermark {
         if read.crc32c != sum {
             let all = bytes.len();
             return Err(damaged(format!(
-                "the sum of its {all} bytes is {sum}, and it says {}",
+                "the checksum of its {all} bytes is {sum}, but it records {}",
                 read.crc32c
             )));
         }

@@ -301,8 +301,8 @@ impl Consensus {
             if needed != still && !needed.is_empty() {
                 tracing::warn!(
                     nodes = ?needed,
-                    "they are off the roll and keep their votes: too few of the others answer and have room to decide \
-                     without them; bring those back, or add a node"
+                    "these removed nodes keep their votes, because too few other nodes are reachable and \
+                     have disk space to form a quorum; restore those, or add a node"
                 );
             }
             let Some(next) = next_move(&published.state, &group) else {
@@ -313,8 +313,8 @@ impl Consensus {
             {
                 tracing::warn!(
                     node = id,
-                    "no voter's archive is whole, so nobody can give this node what it lacks; it gets its vote with \
-                     a hole in its archive"
+                    "no voter has a complete archive to copy from; this node becomes a voter with a gap in \
+                     its archive"
                 );
             }
             if matches!(next, MembershipChange::FinishJoint(_)) && Mutant::LeaveJoint.is_planted() {
@@ -323,9 +323,9 @@ impl Consensus {
             if self.is_leaving() && !matches!(next, MembershipChange::FinishJoint(_)) {
                 continue;
             }
-            tracing::info!(change = ?next, "changing the consensus group");
+            tracing::info!(change = ?next, "changing the Raft membership");
             if let Err(error) = self.carry_out(next).await {
-                tracing::warn!(%error, "the consensus group was not changed; trying again");
+                tracing::warn!(%error, "the Raft membership was not changed; retrying");
             }
         }
     }

@@ -31,16 +31,16 @@ pub struct Voters {
 /// Why a node must stay.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemovalBlocker {
-    #[error("node {0} is the last voter; without it nothing is decided any more: add another one first")]
+    #[error("node {0} is the last voter, and the cluster cannot run without one; add another one first")]
     LastVoter(u64),
     #[error(
-        "node {leaving} is off the roll, and its vote is needed until the group has let it go; node {node} can go when \
-         that is done, and before it neither of the two may be stopped"
+        "node {leaving} is still being removed, and its vote is needed until then; remove node {node} \
+         afterwards, and keep both running meanwhile"
     )]
     AnotherLeaves { node: u64, leaving: u64 },
     #[error(
-        "without node {node} {voters} would vote and {quorum} be a quorum, but only {healthy} of them \
-         answer and have room; nothing could be written any more"
+        "without node {node} there would be {voters} voters and a quorum of {quorum}, but only {healthy} \
+         of them are reachable and have disk space; all writes would fail"
     )]
     NoQuorum {
         node: u64,

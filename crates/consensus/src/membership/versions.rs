@@ -160,7 +160,7 @@ impl Consensus {
         let behind = state.nodes.keys().filter_map(|id| match versions.get(&id.0) {
             Some(program) if program.known.max >= needs => None,
             Some(program) => Some(format!("node {id} runs {}", program.version)),
-            None => Some(format!("node {id} was not heard")),
+            None => Some(format!("node {id} has not reported its version")),
         });
         let behind: Vec<String> = behind.collect();
         match behind.is_empty() {

@@ -205,7 +205,7 @@ impl RaftNetworkV2<C> for PeerClient {
         let reader = self.look_at(&file, SnapshotStore::blocks).await;
         let reader = reader.map_err(|error| unreachable(error.to_string()))?;
         if reader.id() != id {
-            return Err(unreachable("another snapshot has taken its place".to_owned()));
+            return Err(unreachable("a newer snapshot has replaced it".to_owned()));
         }
         let (sender, receiver) = tokio::sync::mpsc::channel(SNAPSHOT_QUEUE);
         let taken = Arc::new(AtomicU64::new(0));
@@ -216,7 +216,7 @@ impl RaftNetworkV2<C> for PeerClient {
             biased;
             closed = &mut cancel => return Err(StreamingError::Closed(closed)),
             answer = send => answer.map_err(|status| unreachable(status.message().to_owned()))?,
-            () = stands_still(&taken) => return Err(unreachable("nobody takes the snapshot".to_owned())),
+            () = stands_still(&taken) => return Err(unreachable("the snapshot's receiver has stopped".to_owned())),
         };
         match feed.await {
             Ok(Ok(())) => {}
@@ -267,7 +267,7 @@ impl PeerClient {
         let client = self.links.client(self.target, &self.address, ChannelKind::Beat);
         let asked = runtime::spawn(time::timeout(BALLOT_MAX, ask(envelope, client)));
         self.call(RPCTypes::Vote, option.hard_ttl(), async {
-            let gone = |_| tonic::Status::deadline_exceeded("no answer to a call for a vote");
+            let gone = |_| tonic::Status::deadline_exceeded("a vote request timed out");
             let answered = asked
                 .await
                 .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
@@ -300,7 +300,7 @@ impl PeerClient {
             // A node of an older version begins anew each time.
             Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(0),
             Ok(Err(status)) => Err(status.message().to_owned()),
-            Err(_) => Err("it does not say how much of the snapshot it has".to_owned()),
+            Err(_) => Err("the peer did not report how much of the snapshot it has".to_owned()),
         }
     }
 }

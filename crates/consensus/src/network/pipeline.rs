@@ -64,7 +64,7 @@ where
     let opened = loop {
         tokio::select! {
             biased;
-            opened = &mut opening => break opened.map_err(|_| unreachable("no answer to a stream"))?,
+            opened = &mut opening => break opened.map_err(|_| unreachable("opening a replication stream timed out"))?,
             sent = outbound.send() => sent?,
         }
     };
@@ -131,7 +131,7 @@ impl<S: Stream<Item = Request> + Unpin> Outbound<S> {
                     }
                 }
                 // Before more is sent: a node that takes all and says nothing must be noticed, too.
-                () = pass(patience) => return Some(Err(unreachable("the stream fell silent"))),
+                () = pass(patience) => return Some(Err(unreachable("the replication stream timed out"))),
                 sent = self.send() => {
                     if let Err(error) = sent {
                         return Some(Err(error));
@@ -139,7 +139,7 @@ impl<S: Stream<Item = Request> + Unpin> Outbound<S> {
                 }
             }
         }
-        let why = "the entries that follow are purged: this stream would never bring them";
+        let why = "the next entries have been purged, so this stream cannot deliver them";
         Some(Err(RPCError::Network(NetworkError::from_string(why))))
     }
 }

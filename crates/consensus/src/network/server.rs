@@ -101,7 +101,7 @@ impl PeerServer {
         let is_shown = matches!(spiffe.map(|id| id.kind()), Some(Kind::Node(id)) if *id == envelope.from);
         if self.check_identity && !is_shown {
             return Err(Status::permission_denied(
-                "the certificate is not of the node that sends",
+                "the certificate does not belong to the sending node",
             ));
         }
         let by_vote = by != RequiredCaller::Roll && !Mutant::DenyByRoll.is_planted();
@@ -167,8 +167,7 @@ impl PeerService for PeerServer {
                 let envelope = next.ok()??.envelope?;
                 let checked = server.check(&envelope, peer.as_ref(), RequiredCaller::Member);
                 let entries = checked.and_then(|()| server.admit(&envelope.body));
-                let told =
-                    |why: &Status| tracing::warn!(from = envelope.from, %why, "a replication stream is cut");
+                let told = |why: &Status| tracing::warn!(from = envelope.from, %why, "a replication stream was interrupted");
                 Some((entries.inspect_err(told).ok()?, inbound))
             }
         });
@@ -339,7 +338,7 @@ impl PeerService for PeerServer {
             RequiredCaller::Roll,
         )?;
         if !self.consensus.is_leader() {
-            return Err(Status::unavailable("this node does not lead"));
+            return Err(Status::unavailable("this node is not the leader"));
         }
         let handler = self.consensus.handlers();
         let body = handler.ask(body).await.map_err(fatal)?;

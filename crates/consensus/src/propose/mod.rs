@@ -298,7 +298,7 @@ impl Consensus {
             _ => ENTRY_BYTES_MAX,
         };
         if bytes.len() > bytes_max {
-            let why = format!("it is {} bytes long; {bytes_max} is the most", bytes.len());
+            let why = format!("it is {} bytes long; the limit is {bytes_max}", bytes.len());
             return LeaderDecision::Refused(Refusal::field("request", why));
         }
         self.under_way().write(self.term(), &entry);

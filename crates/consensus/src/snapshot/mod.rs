@@ -74,7 +74,7 @@ struct Draft(PathBuf);
 impl Drop for Draft {
     fn drop(&mut self) {
         if let Err(error) = remove_if_there(&self.0) {
-            tracing::warn!(%error, path = %self.0.display(), "a draft of a snapshot is left over");
+            tracing::warn!(%error, path = %self.0.display(), "cannot delete an unfinished snapshot file");
         }
     }
 }
@@ -131,7 +131,7 @@ impl SnapshotStore {
             };
             tries += 1;
             if is_same(&path, &evidence_of(&path))? {
-                return Err(damaged(&path, "another one is to take its place"));
+                return Err(damaged(&path, "it is waiting to be replaced"));
             }
             match meta_of(self, &path) {
                 Ok(meta) => return Ok(Some((meta, SnapshotFile { path, _draft: None }))),
@@ -147,7 +147,7 @@ impl SnapshotStore {
         if is_damage(&why) {
             self.owe();
             if let Err(error) = self.keep_evidence(path, &why) {
-                warn!(%error, "a damaged snapshot is not kept as evidence");
+                warn!(%error, "cannot keep a damaged snapshot as evidence");
             }
         }
         why
@@ -200,7 +200,8 @@ impl SnapshotStore {
             return Ok(whole);
         }
         let why = format!(
-            "the log begins behind entry {}, and no whole snapshot in {} reaches so far (the best: {last:?}); {REJOIN}",
+            "the log begins after entry {}, and no intact snapshot in {} reaches that entry (the best: \
+             {last:?}); {REJOIN}",
             purged.unwrap_or_default(),
             self.folder.display()
         );
@@ -221,7 +222,7 @@ impl SnapshotStore {
             format!("{why}; it is kept as {}", aside.display()),
         );
         if let Err(error) = files::restrict(path) {
-            warn!(%error, "what is set aside may be open to others");
+            warn!(%error, "cannot restrict access to the file that was set aside");
         }
         if !is_same(path, &aside)? {
             remove_if_there(&aside)?;
@@ -304,7 +305,7 @@ impl SnapshotStore {
             fs::rename(&file.path, &path)?;
             folder.sync_all()?;
             if let Err(error) = self.prune() {
-                warn!(%error, "older snapshots keep their places");
+                warn!(%error, "cannot delete older snapshots");
             }
         }
         Ok(SnapshotFile { path, _draft: None })

@@ -134,7 +134,7 @@ fn take_name(path: &Path) -> io::Result<Option<File>> {
 fn free(file: File) {
     let work = move || {
         if let Err(error) = free_piece_by_piece(&file) {
-            tracing::warn!(%error, "the rest of an old snapshot is freed in one piece");
+            tracing::warn!(%error, "cannot shrink an old snapshot gradually; freeing the rest at once");
         }
     };
     // It begins with this, and nobody waits for its end. Without a thread all of the file is freed here.

@@ -89,7 +89,7 @@ impl Reader {
         if crc32c::crc32c(&sealed) != sum {
             return Err(damaged(
                 &self.path,
-                &format!("block {} has another checksum", self.blocks),
+                &format!("block {} fails its checksum", self.blocks),
             ));
         }
         let place = format!("snapshot/{}", self.blocks);
@@ -134,7 +134,7 @@ fn read_header(store: &SnapshotStore, path: &Path, from: &mut impl Read) -> io::
     let mut magic = [0; 8];
     from.read_exact(&mut magic)?;
     if &magic != MAGIC {
-        return Err(damaged(path, "it does not begin as a snapshot"));
+        return Err(damaged(path, "it has no snapshot header"));
     }
     let len = read_u32(from)? as usize;
     if len > HEADER_BYTES_MAX {
@@ -148,7 +148,7 @@ fn read_header(store: &SnapshotStore, path: &Path, from: &mut impl Read) -> io::
         .map_err(|e| damaged(path, &e.to_string()))?;
     let header: Header = rmp_serde::from_slice(&header).map_err(|e| damaged(path, &e.to_string()))?;
     if header.format != FORMAT || header.cluster != store.cluster {
-        return Err(damaged(path, "it is of another cluster or format"));
+        return Err(damaged(path, "it has another cluster's name or another format"));
     }
     Ok(header.meta)
 }
@@ -182,7 +182,7 @@ pub(super) fn check_sum(
     from.read_exact(&mut written)?;
     if sum.finish().as_ref() != written.as_slice() {
         let place = odd_place(store, path).unwrap_or_else(|error| error.to_string());
-        return Err(damaged(path, &format!("its sum does not match, {place}")));
+        return Err(damaged(path, &format!("its checksum does not match, {place}")));
     }
     Ok(written)
 }
@@ -196,13 +196,16 @@ fn odd_place(store: &SnapshotStore, path: &Path) -> io::Result<String> {
         usize::try_from(u32::from_be_bytes(*four)).ok()
     };
     if !body.starts_with(MAGIC) {
-        return Ok("from byte 0 on: it does not begin as a snapshot".to_owned());
+        return Ok("from byte 0 on: it has no snapshot header".to_owned());
     }
     let begins = MAGIC.len() + 4;
     let mut at = begins + number(MAGIC.len()).unwrap_or(body.len());
     let opens = |header: &[u8]| store.sealer.open(b"snapshot/header", header).is_ok();
     if !body.get(begins..at).is_some_and(opens) {
-        return Ok(format!("from byte {} on: its header does not open", MAGIC.len()));
+        return Ok(format!(
+            "from byte {} on: its header cannot be decrypted",
+            MAGIC.len()
+        ));
     }
     for block in 0.. {
         let Some(len) = number(at) else {
@@ -214,7 +217,7 @@ fn odd_place(store: &SnapshotStore, path: &Path) -> io::Result<String> {
         let is_whole = body.get(at + 8..at + 8 + len).map(crc32c::crc32c).map(u64::from)
             == number(at + 4).map(|sum| sum as u64);
         if !is_whole {
-            return Ok(format!("from byte {at} on: block {block} has another checksum"));
+            return Ok(format!("from byte {at} on: block {block} fails its checksum"));
         }
         at += 8 + len;
     }

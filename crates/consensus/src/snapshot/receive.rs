@@ -111,7 +111,7 @@ impl SnapshotReceiver {
             None if offset == 0 => PartialSnapshot::begin(store, which).await.map_err(failed)?,
             None => {
                 return Err(Status::failed_precondition(
-                    "that much of the snapshot is not here; begin at 0",
+                    "this node does not have the snapshot up to that offset; restart at 0",
                 ));
             }
         };
@@ -132,7 +132,7 @@ impl SnapshotReceiver {
             half = half.take(message.block).await.map_err(failed)?;
         };
         if half.sum.finalize().as_slice() != sum.as_ref() {
-            return Err(Status::data_loss("the snapshot was changed on the way"));
+            return Err(Status::data_loss("the snapshot was corrupted in transit"));
         }
         let file = runtime::spawn_blocking(move || half.writer.finish()).await;
         file.map_err(failed)?.map_err(failed)
@@ -158,7 +158,7 @@ impl SnapshotReceiver {
         half.number = self.put_down.fetch_add(1, Ordering::Relaxed);
         tracing::info!(
             offset = half.offset,
-            "the transfer of a snapshot was cut; what came is kept"
+            "a snapshot transfer was interrupted; keeping the part received"
         );
         runtime::spawn(forget(Arc::downgrade(&self.slot), half.number));
         *turn.slot = Some(half);
@@ -185,7 +185,7 @@ async fn next(
         () = turn.is_over.cancelled() => Err(Status::aborted("another transfer of a snapshot has begun")),
         message = time::timeout(STILL_MAX, inbound.message()) => match message {
             Ok(message) => message?.ok_or_else(|| Status::invalid_argument("the snapshot is cut off")),
-            Err(_) => Err(Status::deadline_exceeded("the sender of the snapshot is silent")),
+            Err(_) => Err(Status::deadline_exceeded("the snapshot's sender stopped responding")),
         },
     }
 }

@@ -188,7 +188,7 @@ impl DivergenceCheck {
     pub(crate) fn condemn(&self, index: u64) {
         let own = self.own().map(|mark| hex(&mark.hash)).unwrap_or_default();
         let why = format!(
-            "this node's State differs from the others' at log entry {index} (its hash here is {own}); {REJOIN}"
+            "this node's state differs from the others' at log entry {index} (its hash here is {own}); {REJOIN}"
         );
         condemn(&self.0.folder, &self.0.fatal, DataDirFault::Strayed(index), &why);
     }
@@ -204,7 +204,7 @@ impl DataDirFault {
 pub(crate) fn condemn(folder: &Path, fatal: &Fatal, flaw: DataDirFault, why: &str) {
     let text = serde_json::json!({ "flaw": flaw, "why": why, "crc32c": flaw.sum() }).to_string();
     if let Err(error) = files::write(&folder.join(CONDEMNED), text.as_bytes()) {
-        tracing::error!(%error, "why this node must not start again could not be noted");
+        tracing::error!(%error, "cannot write the marker that keeps this diverged node from restarting");
     }
     fatal.raise(why);
 }
@@ -215,7 +215,10 @@ pub(crate) fn check(folder: &Path) -> io::Result<()> {
     match std::fs::read(&file) {
         Ok(text) => {
             let text = String::from_utf8_lossy(&text);
-            let why = format!("{} stands in the way: {text}; {REJOIN}", file.display());
+            let why = format!(
+                "{} prevents this node from starting: {text}; {REJOIN}",
+                file.display()
+            );
             Err(io::Error::new(io::ErrorKind::InvalidData, why))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -301,17 +304,19 @@ impl Consensus {
             self.compare().note_differed(time::now());
         }
         match found {
-            DivergenceOutcome::Same => tracing::debug!(index, nodes = answers.len(), "the nodes agree"),
+            DivergenceOutcome::Same => {
+                tracing::debug!(index, nodes = answers.len(), "the nodes' states match")
+            }
             DivergenceOutcome::Torn => tracing::error!(
                 index,
                 ?answers,
-                "the nodes differ, and no majority says who is right"
+                "the nodes' states differ, and no majority agrees on one"
             ),
             DivergenceOutcome::Odd(nodes) => {
                 tracing::error!(
                     index,
                     ?nodes,
-                    "these nodes differ from the others and are stopped"
+                    "these nodes' states differ from the majority's; stopping them"
                 );
                 if nodes.contains(&self.node_id()) {
                     // The others shall know why they lost their leader.

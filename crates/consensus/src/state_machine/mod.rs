@@ -185,9 +185,7 @@ impl StateMachine {
     /// Tells the others in this process what was applied.
     fn tell(&self, applied: &[Arc<Applied>]) -> io::Result<()> {
         let told = catch_unwind(AssertUnwindSafe(|| self.sink.applied(applied)));
-        told.map_err(|_| {
-            self.stop("what was applied could not be handed on: the program panicked".to_owned())
-        })
+        told.map_err(|_| self.stop("applied changes could not be published: the program panicked".to_owned()))
     }
 
     fn stop(&self, why: String) -> io::Error {
@@ -287,7 +285,7 @@ impl RaftStateMachine<C> for StateMachine {
             match taken.await.map_err(io::Error::other)? {
                 // openraft ends a node that cannot take a snapshot in, and this passes.
                 Err(error) if files::is_wanting(&error) => {
-                    tracing::warn!(%error, "a snapshot cannot be taken in; it is tried again");
+                    tracing::warn!(%error, "cannot install a snapshot; retrying");
                     time::sleep(AGAIN).await;
                 }
                 taken => break taken,
@@ -367,7 +365,7 @@ impl RaftSnapshotBuilder<C> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         match self.write().await {
             Err(error) if !files::has_failed(&error) => {
-                tracing::warn!(%error, "no snapshot could be made; it is tried again");
+                tracing::warn!(%error, "cannot create a snapshot; retrying");
                 self.store.owe();
                 let (meta, snapshot) = self.store.none();
                 Ok(openraft::Snapshot { meta, snapshot })

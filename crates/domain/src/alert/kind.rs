@@ -107,19 +107,23 @@ impl Kind {
     /// What it means, in a line.
     pub fn summary(self) -> &'static str {
         match self {
-            Kind::AgentSilent => "an agent is not heard: nobody looks after its instance",
-            Kind::PostgresDown => "PostgreSQL does not answer its agent: its tenants have no database",
-            Kind::TenantsNotReady => "services of active tenants do not come into their databases",
-            Kind::IsolationFindingCritical => "somebody may read or write what is not theirs",
-            Kind::IsolationFindingWarning => "one wall of two is weaker than it should be",
-            Kind::IsolationAuditStale => "nobody looks whether the walls between tenants stand",
-            Kind::TransactionIdsEnding => {
-                "PostgreSQL will soon take no more writes: its transaction ids run out"
+            Kind::AgentSilent => {
+                "an agent has stopped sending heartbeats: its PostgreSQL server is unmanaged"
             }
-            Kind::TransactionIdsAging => "rows are not frozen as fast as transactions are made",
-            Kind::OperationStuck => "operations wait for a person",
-            Kind::CredentialOverdue => "credentials are older than the schedule lets them be",
-            Kind::Test => "somebody tries whether alerts arrive",
+            Kind::PostgresDown => {
+                "PostgreSQL does not respond to its agent: its tenants' databases are unavailable"
+            }
+            Kind::TenantsNotReady => "services cannot connect to the databases of active tenants",
+            Kind::IsolationFindingCritical => "tenant isolation is broken: a tenant's data may be exposed",
+            Kind::IsolationFindingWarning => "one layer of tenant isolation is weaker than it should be",
+            Kind::IsolationAuditStale => "the isolation check has not completed recently",
+            Kind::TransactionIdsEnding => {
+                "PostgreSQL will soon refuse writes to prevent transaction ID wraparound"
+            }
+            Kind::TransactionIdsAging => "vacuum is not freezing old rows fast enough",
+            Kind::OperationStuck => "operations are stuck and need an operator",
+            Kind::CredentialOverdue => "credentials are overdue for rotation",
+            Kind::Test => "this is a test of alert delivery",
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",
             Kind::StandbyDown => "a standby's agent or PostgreSQL does not answer",

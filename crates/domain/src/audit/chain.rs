@@ -8,7 +8,7 @@ use crate::ids::{Revision, Stamp};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainBreak {
     /// A record is missing, doubled or out of place.
-    #[error("shard {shard}: record {got} stands where {expected} belongs")]
+    #[error("shard {shard}: found record {got} where {expected} was expected")]
     Gap {
         /// Which shard.
         shard: String,
@@ -38,7 +38,7 @@ pub enum ChainBreak {
         error: DecodeError,
     },
     /// The chain ends before, or differs from, the head it should have.
-    #[error("shard {shard}: ends at {got}, and its head says {expected}")]
+    #[error("shard {shard}: ends at record {got}, but its head is at {expected}")]
     Tail {
         /// Which shard.
         shard: String,

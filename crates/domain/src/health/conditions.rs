@@ -106,7 +106,7 @@ pub fn conditions(
         condition(
             "backup",
             Grade::Unknown,
-            "none is taken of its database by this version",
+            "this version does not back up tenant databases",
         ),
     ]
 }
@@ -125,7 +125,7 @@ fn serving(state: &State, tenant: &Tenant) -> Condition {
     match tenant.status {
         Status::Active if tenant.dispute.is_some() => tell(
             Grade::Bad,
-            "fenced by a restore until a person decides".to_owned(),
+            "fenced after a restore conflict; resume or delete it".to_owned(),
         ),
         Status::Active if resolution.serves() => {
             let told = format!(
@@ -140,12 +140,12 @@ fn serving(state: &State, tenant: &Tenant) -> Condition {
         ),
         Status::Active => tell(
             Grade::Bad,
-            format!("group {} names no place to write", resolution.group),
+            format!("group {} has no writable endpoint", resolution.group),
         ),
         Status::Provisioning | Status::Suspended | Status::Deleting => {
             tell(Grade::Warning, format!("it is {}", tenant.status.word()))
         }
-        Status::Failed => tell(Grade::Bad, "it failed and waits for a person".to_owned()),
+        Status::Failed => tell(Grade::Bad, "it failed and needs an operator".to_owned()),
     }
 }
 
@@ -155,13 +155,17 @@ fn heard(state: &State, tenant: &Tenant, sightings: &AgentLiveness, now: Stamp) 
     };
     let agent = &group.primary;
     match sightings.agents.get(agent) {
-        None => condition("agent", Grade::Unknown, format!("{agent} was not heard yet")),
+        None => condition("agent", Grade::Unknown, format!("no heartbeat from {agent} yet")),
         Some(_) if sightings.hears(agent, now) => {
-            condition("agent", Grade::Good, format!("{agent} is heard"))
+            condition("agent", Grade::Good, format!("{agent} is connected"))
         }
         Some(sighting) => {
             let silent = ago(now, sighting.seen);
-            condition("agent", Grade::Bad, format!("{agent}: silent for {silent}"))
+            condition(
+                "agent",
+                Grade::Bad,
+                format!("no heartbeat from {agent} for {silent}"),
+            )
         }
     }
 }
@@ -173,11 +177,11 @@ fn ready(state: &State, tenant: &Tenant, vitals: Option<&DatabaseMeasurements>, 
         return tell(Grade::Bad, told.trim_end_matches(": ").to_owned());
     }
     let Some(tried) = vitals.and_then(|vitals| vitals.tried) else {
-        return tell(Grade::Unknown, "nobody has tried to come in lately".to_owned());
+        return tell(Grade::Unknown, "no recent login probe".to_owned());
     };
     let took = vitals.and_then(|vitals| vitals.tried_ms).unwrap_or_default();
     let told = format!(
-        "in as the tenant over TLS in {took} ms; checked {} ago",
+        "logged in as the tenant over TLS in {took} ms; checked {} ago",
         ago(now, tried)
     );
     let counts_ms = counts_for_ms(PROVED_MS, state.databases_in(&tenant.placement.group));
@@ -207,15 +211,15 @@ fn isolated(
     }
     let group = state.groups.get(&tenant.placement.group);
     let Some(round) = group.and_then(|group| sightings.agents.get(&group.primary)?.audited) else {
-        return tell(Grade::Unknown, "no round of the audit has ended yet".to_owned());
+        return tell(Grade::Unknown, "no isolation check has completed yet".to_owned());
     };
     // A round looks at the whole instance, and into a few databases.
     let Some(inside) = vitals.and_then(|vitals| vitals.audited) else {
-        let told = "nobody is known to have looked into its database lately";
+        let told = "no recent isolation check of its database";
         return tell(Grade::Unknown, told.to_owned());
     };
     let told = format!(
-        "nothing found: on its instance {} ago, in its database {} ago",
+        "no findings: server checked {} ago, database checked {} ago",
         ago(now, round),
         ago(now, inside)
     );
@@ -245,7 +249,7 @@ fn schema(tenant: &Tenant) -> Condition {
     match schema.target {
         0 => condition("schema", Grade::Good, told),
         target if target == schema.applied => condition("schema", Grade::Good, told),
-        target => condition("schema", Grade::Warning, format!("{told}, {target} is wanted")),
+        target => condition("schema", Grade::Warning, format!("{told}, target {target}")),
     }
 }
 
@@ -256,13 +260,13 @@ fn operation(state: &State, tenant: &Tenant) -> Condition {
             let told = format!("{} is stuck: {}", operation.id, operation.detail);
             condition("operation", Grade::Bad, told)
         }
-        Some(operation) => condition("operation", Grade::Good, format!("{} is at work", operation.id)),
+        Some(operation) => condition("operation", Grade::Good, format!("{} is running", operation.id)),
     }
 }
 
 fn load(tenant: &Tenant, vitals: Option<&DatabaseMeasurements>) -> Condition {
     let Some(vitals) = vitals else {
-        return condition("load", Grade::Unknown, "nobody has measured it lately");
+        return condition("load", Grade::Unknown, "no recent statistics");
     };
     let DatabaseMeasurements {
         connections,
@@ -293,14 +297,14 @@ fn load(tenant: &Tenant, vitals: Option<&DatabaseMeasurements>) -> Condition {
 
 fn upkeep(vitals: Option<&DatabaseMeasurements>) -> Condition {
     let Some(vitals) = vitals else {
-        return condition("upkeep", Grade::Unknown, "nobody has measured it lately");
+        return condition("upkeep", Grade::Unknown, "no recent statistics");
     };
     let mut told = Vec::new();
     told.extend(vitals.size_bytes.map(|bytes| format!("{} MiB", bytes >> 20)));
     told.extend(
         vitals
             .hits_permille
-            .map(|permille| format!("{}.{} % from memory", permille / 10, permille % 10)),
+            .map(|permille| format!("{}.{} % cache hits", permille / 10, permille % 10)),
     );
     told.push(format!("xid age {}", vitals.xid_age));
     let mut grade = match vitals.xid_age {

@@ -38,12 +38,12 @@ impl fmt::Display for Reason {
                 .join(", ")
         };
         match self {
-            Reason::Silent(nodes) => write!(f, "nodes {} have not told what they know", list(nodes)),
+            Reason::Silent(nodes) => write!(f, "nodes {} have not reported their versions", list(nodes)),
             Reason::Behind(nodes) => write!(f, "nodes {} are not upgraded", list(nodes)),
             Reason::Apart { needed, known } => {
                 write!(
                     f,
-                    "one node knows {known} at the most, another one {needed} at the least"
+                    "one node supports cluster versions up to {known}, but another needs at least {needed}"
                 )
             }
         }

@@ -76,27 +76,36 @@ impl std::fmt::Display for Reason {
                 agent,
                 silent_ms: Some(ms),
             } => {
-                write!(f, "agent {agent}, silent for {:.1} s", *ms as f64 / 1000.0)
+                write!(f, "agent {agent}, no heartbeat for {:.1} s", *ms as f64 / 1000.0)
             }
             Reason::AgentSilent {
                 agent,
                 silent_ms: None,
-            } => write!(f, "agent {agent}, not heard yet"),
+            } => write!(f, "agent {agent}, no heartbeat yet"),
             Reason::NoPrimary(group) => write!(f, "group {group}, which is changing its primary"),
-            Reason::Pause { .. } => write!(f, "its next try"),
-            Reason::Person => write!(f, "a person"),
+            Reason::Pause { .. } => write!(f, "its next attempt"),
+            Reason::Person => write!(f, "an operator"),
             Reason::Approval(of) => write!(f, "approval: {of}"),
             Reason::Acknowledged { behind: 0 } => {
-                write!(f, "its grace: who holds the former credential is not known")
+                write!(
+                    f,
+                    "the grace period: it is not known which clients hold the old credential"
+                )
             }
-            Reason::Tenant { holder } => write!(f, "its turn: {holder} holds its tenant"),
+            Reason::Tenant { holder } => write!(f, "the queue: {holder} is running on its tenant"),
             Reason::Room(ExhaustedLimit::Server(server)) => {
-                write!(f, "its turn: server {server} has as many at work as it may")
+                write!(
+                    f,
+                    "the queue: server {server} is at its limit of running operations"
+                )
             }
             Reason::Room(ExhaustedLimit::Region(region)) => {
-                write!(f, "its turn: region {region} has as many at work as it may")
+                write!(
+                    f,
+                    "the queue: region {region} is at its limit of running operations"
+                )
             }
-            Reason::Acknowledged { behind } => write!(f, "{behind} clients that hold the former credential"),
+            Reason::Acknowledged { behind } => write!(f, "{behind} clients that hold the old credential"),
         }
     }
 }

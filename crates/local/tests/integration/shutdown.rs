@@ -78,9 +78,9 @@ async fn a_leader_stops_in_order_and_waits_for_the_work_under_way_alone() -> Res
 fn in_order(node: &Node) -> Result<()> {
     let log = std::fs::read_to_string(node.log())?;
     let said = [
-        "leadership is handed over",
-        "no new calls are taken",
-        "the calls under way have ended",
+        "stopping: transferring leadership",
+        "no longer accepting calls",
+        "calls in progress have finished",
         "the streams of other nodes are closed",
         "stopped",
     ];
@@ -91,7 +91,7 @@ fn in_order(node: &Node) -> Result<()> {
             .with_context(|| format!("{words:?} is missing, or too early:\n{log}"))?;
         rest = &rest[at + words.len()..];
     }
-    ensure!(!log.contains("did not end in time"), "{log}");
+    ensure!(!log.contains("did not finish in time"), "{log}");
     Ok(())
 }
 

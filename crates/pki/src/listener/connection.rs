@@ -72,7 +72,7 @@ impl ConnectionHandle {
         match self.0.is_cut.load(Ordering::Acquire) {
             true => Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
-                "it was cut off by whoever answers its calls",
+                "the server closed the connection",
             )),
             false => Ok(()),
         }

@@ -127,8 +127,8 @@ impl ConnectionLimiter {
             "limits.connections_nameless_per_address",
             bounds.connections_nameless_per_address,
         );
-        let told = bound("connections that are told", TOLD_MAX);
-        let told_each = bound("connections that are told", TOLD_EACH);
+        let told = bound("connections being rejected", TOLD_MAX);
+        let told_each = bound("connections being rejected", TOLD_EACH);
         let reserved = bound("connections of agents and nodes", RESERVED_MAX);
         let reserved_each = bound("connections of one agent or node", RESERVED_EACH);
         let lines = (0..LINES).map(|_| Arc::new(Semaphore::new(bounds.handshakes_per_address)));
@@ -247,7 +247,7 @@ impl PreHandshakeQueue {
         tokio::select! {
             biased;
             heard = word => heard,
-            _ = leaves => Err(io::Error::new(io::ErrorKind::TimedOut, "it said nothing, and others came")),
+            _ = leaves => Err(io::Error::new(io::ErrorKind::TimedOut, "the client sent no TLS handshake, and newer connections needed its slot")),
         }
     }
 

@@ -173,7 +173,7 @@ async fn handshake(
         .transpose()
         .map_err(io::Error::other)?;
     let held = keeper.recognise(held, addr.ip(), spiffe.as_ref());
-    let held = held.ok_or_else(|| io::Error::other("the door is full"))?;
+    let held = held.ok_or_else(|| io::Error::other("the connection limit is reached"))?;
     let peer = Peer {
         spiffe,
         cert_sha256: leaf.as_ref().map(|l| l.sha256),
@@ -224,7 +224,7 @@ impl TlsConn {
         match until.is_some_and(|until| until.as_mut().poll(cx).is_ready()) {
             true => Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
-                "the door is full",
+                "the connection limit is reached",
             )),
             false => Ok(()),
         }

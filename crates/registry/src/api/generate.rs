@@ -35,19 +35,19 @@ pub(super) fn tenant(authority: &Authority, wanted: NewTenantSpec) -> Result<Cre
         locale: wanted.locale,
         credential_a: password(authority, &id, Slot::A)?,
         credential_b: password(authority, &id, Slot::B)?,
-        audit_key: audit_key.map_err(|error| status::internal("sealing an audit key", &error))?,
+        audit_key: audit_key.map_err(|error| status::internal("encrypting an audit key", &error))?,
         id,
     })
 }
 
 fn password(authority: &Authority, tenant: &TenantId, slot: Slot) -> Result<Sealed, Status> {
     let sealed = authority.new_credential(tenant, slot, VERSION_FIRST);
-    sealed.map_err(|error| status::internal("sealing a credential", &error))
+    sealed.map_err(|error| status::internal("encrypting a credential", &error))
 }
 
 /// A token that pins this cluster's root.
 pub(super) fn join_token(state: &State) -> Result<JoinToken, Status> {
     let pin = token::pin_of(&state.cluster.root_ca_pem);
     let token = pin.and_then(JoinToken::mint);
-    token.map_err(|error| status::internal("minting a join token", &error))
+    token.map_err(|error| status::internal("creating a join token", &error))
 }

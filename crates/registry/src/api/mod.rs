@@ -55,7 +55,7 @@ pub struct Options {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The descriptors that this program carries cannot be read.
-    #[error("reflection cannot be offered")]
+    #[error("cannot start gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
 

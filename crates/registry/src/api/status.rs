@@ -95,7 +95,7 @@ fn no_room(state: &State, region: &Name, class: Class) -> String {
     let there = state.groups.values().filter(|group| &group.region == region);
     if there.count() > obstacles(state, region, class).count() {
         return format!(
-            "region {region} had no room for a {word} tenant and has by now; ask with a new request_id"
+            "region {region} had no capacity for a {word} tenant, but has now; retry with a new request_id"
         );
     }
     let mut each = obstacles(state, region, class).map(|(group, why)| format!("{group} {why}"));
@@ -108,7 +108,7 @@ fn no_room(state: &State, region: &Name, class: Class) -> String {
         named.push(format!("and {more} more"));
     }
     format!(
-        "no group in region {region} takes a {word} tenant: {}; mend that, or add an agent there",
+        "no group in region {region} can take a {word} tenant: {}; fix that, or add an agent there",
         named.join(", ")
     )
 }
@@ -129,13 +129,13 @@ pub(super) fn no_tenant_at(text: &str, revision: Revision, is_stale: bool) -> St
 
 /// Nobody decided in time.
 pub(super) fn no_leader() -> Status {
-    let message = "no leader was found in time; send it again, with the same request_id";
+    let message = "no leader was found in time; retry with the same request_id";
     error::retry(Reason::NoLeader, message, LEADER_PAUSE)
 }
 
 /// This node is about to stop.
 pub(super) fn stopping() -> Status {
-    let message = "this node is stopping; ask another one";
+    let message = "this node is stopping; try another node";
     error::status(Reason::NodeStopping, message, &[])
 }
 
@@ -147,11 +147,7 @@ pub(super) fn behind(message: impl Into<String>) -> Status {
 /// Something of ours is broken; the cause is in this node's log and not in the answer.
 pub(super) fn internal(what: &str, cause: &(dyn std::error::Error + 'static)) -> Status {
     tracing::error!(what, cause, "a call failed");
-    error::status(
-        Reason::Internal,
-        format!("{what}; this node's log says more"),
-        &[],
-    )
+    error::status(Reason::Internal, format!("{what}; see this node's log"), &[])
 }
 
 /// A request that could not be read says so as every refusal does, in the field `request`. It was read by the library
@@ -171,8 +167,9 @@ pub(super) fn unreadable(status: Status) -> Status {
 /// caller could do instead stays beside it.
 fn not_offered(status: &Status) -> Status {
     let message = match status.message() {
-        "" => "this node has no such call; look at its name, and whether the node is as new as you are"
-            .to_owned(),
+        "" => {
+            "this node has no such method; check the name, and whether the node needs an upgrade".to_owned()
+        }
         why => format!("{why}; send it without compression"),
     };
     let mut told = error::status(Reason::NotOffered, message, &[]);
@@ -182,6 +179,10 @@ fn not_offered(status: &Status) -> Status {
 
 /// An answer that does not belong to its command: a defect of ours.
 pub(super) fn odd_answer(what: &'static str) -> Status {
-    tracing::error!(what, "the state machine gave an answer of another kind");
-    error::status(Reason::Internal, format!("{what} was answered oddly"), &[])
+    tracing::error!(what, "the state machine returned an unexpected response type");
+    error::status(
+        Reason::Internal,
+        format!("unexpected response for {what}; see this node's log"),
+        &[],
+    )
 }

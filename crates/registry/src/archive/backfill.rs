@@ -42,18 +42,21 @@ async fn fill_once(rooms: &NodeContext) -> bool {
             Ok(changes) if !changes.is_empty() => changes,
             Ok(_) => continue,
             Err(error) => {
-                warn!(peer = peer.id, %error, "a peer could not fill a gap of the archive");
+                warn!(peer = peer.id, %error, "a peer could not fill a gap in the archive");
                 continue;
             }
         };
         let count = changes.len();
         for change in changes.into_iter().filter(|change| change.revision <= to) {
             if let Err(error) = rooms.archive.write(change) {
-                warn!(%error, "the archive did not take a fetched change");
+                warn!(%error, "cannot write a fetched change to the archive");
                 return false;
             }
         }
-        info!(peer = peer.id, count, "fetched what the archive lacked");
+        info!(
+            peer = peer.id,
+            count, "fetched the changes that the archive was missing"
+        );
         return true;
     }
     false

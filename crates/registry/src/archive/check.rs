@@ -78,7 +78,7 @@ impl Store {
                 found.lost(
                     at,
                     self.end_of_hole(at)?,
-                    &format!("{what} does not open"),
+                    &format!("{what} cannot be decrypted"),
                     offset,
                 );
                 return Ok(());
@@ -100,7 +100,9 @@ impl Store {
         for inside in self.keys_within(first + 1, last)? {
             // It was removed when this one was written, and would be found before it.
             let place = hex::encode(&inside);
-            found.tell(format!("block {place} has come back inside of block {first}"));
+            found.tell(format!(
+                "deleted block {place} has reappeared inside block {first}"
+            ));
             self.forget_block(&inside)?;
         }
         for change in changes.into_iter().skip((at - first) as usize) {

@@ -11,10 +11,12 @@ use reeve_consensus::release::NEXT;
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// Something is missing here and being fetched; another node may have it.
-    #[error("{what} {from} to {to} are missing on this node and being fetched; ask another node or later")]
+    #[error(
+        "{what} {from} to {to} are missing on this node and being fetched; try another node, or retry later"
+    )]
     Incomplete { what: String, from: u64, to: u64 },
     /// A value does not open, or is not what its key says; it is being fetched again.
-    #[error("archived {what} is damaged on this node and being fetched; ask another node or later")]
+    #[error("archived {what} is damaged on this node and being fetched; try another node, or retry later")]
     Damaged {
         what: String,
         /// In the block file; none when it is in the store's own.
@@ -24,7 +26,7 @@ pub enum ArchiveError {
     #[error("archive: {what} failed")]
     Disk { what: &'static str, source: io::Error },
     /// The disk failed under a write or a flush, and what it has is not known.
-    #[error("archive takes nothing more since its disk has failed")]
+    #[error("archive accepts no more writes because its disk has failed")]
     Failed(#[source] io::Error),
     /// The store failed.
     #[error("archive's store failed")]
@@ -33,25 +35,27 @@ pub enum ArchiveError {
     #[error("archive's store panicked and is being replaced: {0}")]
     Panicked(String),
     /// Less is there than was once durable.
-    #[error("archive ends at revision {found}, though {durable} was durable once")]
+    #[error("archive ends at revision {found}, but revision {durable} had been flushed to disk")]
     Short { found: u64, durable: u64 },
     /// An older program wrote it.
-    #[error("archive is laid out in an earlier way ({0})")]
+    #[error("archive has an older layout ({0})")]
     Earlier(u32),
     /// A newer program wrote it, and will find it as it left it.
-    #[error("archive is of a later release")]
+    #[error("archive was written by a newer release")]
     Later(#[source] io::Error),
     /// A value could not be sealed or encoded.
-    #[error("archive cannot seal a value: {0}")]
+    #[error("archive cannot encrypt a value: {0}")]
     Seal(String),
     /// It was not read whole yet since the node started: what is not found may have been lost.
-    #[error("this node has not read its whole archive since it started; ask another node or later")]
+    #[error(
+        "this node has not finished checking its archive since it started; try another node, or retry later"
+    )]
     Unchecked,
     /// The disk does not take what was handed in: what is not found may be among that.
-    #[error("this node cannot write its archive; ask another node or later")]
+    #[error("this node cannot write its archive; try another node, or retry later")]
     Behind,
     /// The node has started a moment ago.
-    #[error("this node is still opening its archive; ask another node or later")]
+    #[error("this node is still opening its archive; try another node, or retry later")]
     Opening,
     /// The node is stopping.
     #[error("archive has stopped")]

@@ -22,7 +22,7 @@ pub(super) fn place(dir: &Path, offset: Option<u64>) -> String {
 pub(super) fn odd_file(dir: &Path) -> String {
     let inside = dir.join("sled");
     match first_odd(&inside) {
-        Ok(Some((path, bytes))) => format!("{path}: its {bytes} bytes have another sum"),
+        Ok(Some((path, bytes))) => format!("{path}: checksum mismatch in its {bytes} bytes"),
         Ok(None) => place(dir, None),
         Err(error) => format!("{}: {error}", inside.display()),
     }

@@ -203,7 +203,7 @@ impl Archive {
         cipher: Arc<dyn Cipher>,
         failed: impl FnOnce(ArchiveError) + Send + 'static,
     ) -> Result<Archive, ArchiveError> {
-        info!("the archive is large, and is opened beside everything else");
+        info!("the archive is large; opening it in the background");
         Archive::start(Shared::closed(dir, cipher), |worker| {
             match worker.open() {
                 Ok(worker) => worker.run(failed),

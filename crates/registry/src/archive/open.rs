@@ -40,7 +40,7 @@ pub(super) fn open_or_set_aside(
             };
             damages.found(
                 DataDirPart::Archive,
-                format!("{place}: {}; it is set aside and fetched anew", chain(&cause)),
+                format!("{place}: {}; it is set aside and fetched again", chain(&cause)),
             );
             set_aside(dir)?;
             open(dir, cipher)
@@ -60,10 +60,10 @@ pub(super) fn set_aside(dir: &Path) -> Result<(), ArchiveError> {
     let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let aside = dir.with_file_name(format!("{name}.aside-{now}"));
     if let Err(error) = files::restrict(dir) {
-        warn!(%error, folder = %dir.display(), "what is set aside may be open to others");
+        warn!(%error, folder = %dir.display(), "cannot restrict access to the folder that was set aside");
     }
     fs::rename(dir, aside).map_err(disk("setting the folder aside"))?;
-    prune(dir, &format!("{name}.aside-")).map_err(disk("removing what was set aside long ago"))
+    prune(dir, &format!("{name}.aside-")).map_err(disk("removing old folders that were set aside"))
 }
 
 fn prune(dir: &Path, prefix: &str) -> io::Result<()> {

@@ -50,7 +50,7 @@ pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
         });
     Ok(read.ok_or_else(|| {
         format!(
-            "{} is damaged: its {} bytes have another sum",
+            "{} is damaged: checksum mismatch in its {} bytes",
             path.display(),
             bytes.len()
         )

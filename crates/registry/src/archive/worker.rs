@@ -129,7 +129,7 @@ impl Worker {
         }
         self.write().unwrap_or_else(told);
         self.shared.opened.cancel();
-        info!(changes, "the archive is open, and has what came meanwhile");
+        info!(changes, "the archive is open and has caught up");
         Ok(self)
     }
 
@@ -189,7 +189,7 @@ impl Worker {
             Ok(()) => self.shared.owes_flush.store(false, Ordering::SeqCst),
             Err(failure) => {
                 self.flush_failed = Some(Instant::now());
-                error!(%failure, "what was fetched is not on the disk, and the archive does not count as whole");
+                error!(%failure, "cannot flush fetched changes to disk; the archive is still incomplete");
             }
         }
     }
@@ -289,7 +289,7 @@ impl Worker {
         let place = odd_file(&self.shared.dir);
         self.shared.damages.found(
             DataDirPart::Archive,
-            format!("{place}: {cause}; it is set aside and fetched anew"),
+            format!("{place}: {cause}; it is set aside and fetched again"),
         );
         set_aside(&self.shared.dir)?;
         let store = open(&self.shared.dir, &self.shared.cipher)?;
@@ -321,7 +321,7 @@ fn linger(inbox: &Receiver<Job>, until: Instant) -> Option<Job> {
 }
 
 fn told(failure: ArchiveError) {
-    error!(%failure, "the archive did not take a change");
+    error!(%failure, "cannot write a change to the archive");
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub struct Authority {
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
     /// The leader could not be asked; ask again.
-    #[error("no leader signed")]
+    #[error("the leader did not respond to the signing request")]
     Unanswered(#[source] PeerRpcError),
     /// This node does not lead, or not any more; ask again.
     #[error("leadership is not confirmed: {0}")]

@@ -34,7 +34,9 @@ pub async fn run(
 ) {
     let mut asked = match signal(SignalKind::hangup()) {
         Ok(asked) => asked,
-        Err(error) => return warn!(%error, "certificates are not renewed: no signal can be heard"),
+        Err(error) => {
+            return warn!(%error, "certificates will not be renewed: cannot install the signal handler");
+        }
     };
     let mut is_asked = credentials.not_after() <= credentials.issued() + RECOVERY_TTL;
     let mut retry = RETRY_MIN;

@@ -65,7 +65,7 @@ impl Authority {
             .await;
         let view = read.map_err(|error| IssueError::NotLeader(error.to_string()))?;
         if !self.consensus.is_leader() {
-            return Err(IssueError::NotLeader("another node leads".to_owned()));
+            return Err(IssueError::NotLeader("another node is the leader".to_owned()));
         }
         let ttl = |kind: &Kind| match kind {
             Kind::Person(_) => self.person_ttl,
@@ -91,11 +91,12 @@ pub(super) fn issue(
     let sealed = cluster
         .issuing_key
         .as_ref()
-        .ok_or_else(|| refused(&"the cluster is not founded yet"))?;
+        .ok_or_else(|| refused(&"the cluster is not bootstrapped yet"))?;
     let issuing = first_block(&cluster.issuing_chain_pem);
     let key = root.open(sealed, ISSUING_KEY).map_err(|error| refused(&error))?;
-    let key =
-        Zeroizing::new(String::from_utf8(key.to_vec()).map_err(|_| refused(&"the issuing key is no PEM"))?);
+    let key = Zeroizing::new(
+        String::from_utf8(key.to_vec()).map_err(|_| refused(&"the issuing key is not valid PEM"))?,
+    );
     let issuer = Issuer::new(issuing, &key, &cluster.root_ca_pem).map_err(|error| refused(&error))?;
     let ttl = ttl(id.kind());
     // Whoever was let in anew by a clock that was ahead of this one needs a certificate from after that.

@@ -53,7 +53,7 @@ pub fn testimony(folder: &Path, state: &State) -> Result<AgentRecords, BackupErr
     files.sort();
     if files.is_empty() || files.len() > FILES_MAX {
         let why = format!(
-            "{} files in it end in .{EXTENSION}; 1 to {FILES_MAX} are read",
+            "it has {} .{EXTENSION} files; 1 to {FILES_MAX} are allowed",
             files.len()
         );
         return Err(BackupError::file(folder, why));
@@ -83,7 +83,10 @@ fn hear(
         .map_err(|error| BackupError::file(path, error))?
         .len();
     if length > FILE_BYTES_MAX {
-        return Err(BackupError::file(path, "it is larger than any agent's records"));
+        return Err(BackupError::file(
+            path,
+            "it is too large to be an agent's records",
+        ));
     }
     let bytes = fs::read(path).map_err(|error| BackupError::file(path, error))?;
     let export = match RecordExport::from_bytes(&bytes) {
@@ -117,7 +120,7 @@ fn believe(judge: &RecordVerifier, state: &State, signed: &SignedRecord) -> Resu
     match state.principals.get(&principal) {
         // A node that was taken off the roll has nothing to say of what came later.
         Some(known) if known.revoked && statement.revision > known.modified => Err(format!(
-            "node {node} signed it, which was removed at revision {}",
+            "it was signed by node {node}, which was removed at revision {}",
             known.modified
         )),
         _ => Ok(statement),

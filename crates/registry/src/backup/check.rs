@@ -114,7 +114,7 @@ fn look_inside<R: Read>(
 ) -> Result<(BackupContents, State), BackupError> {
     let open = |frame: &Frame| {
         let opened = sealer.open(&frame.kind.place(frame.number), &frame.body);
-        opened.map_err(|_| frame.damaged("it does not open under its key"))
+        opened.map_err(|_| frame.damaged("it cannot be decrypted with its key"))
     };
     let odd = |why: &str| BackupError::Odd(why.to_owned());
 
@@ -131,7 +131,7 @@ fn look_inside<R: Read>(
     let state_bytes = state.len() as u64;
     let decoded = rmp_serde::from_slice(&state);
     drop(state);
-    let state: State = decoded.map_err(|error| BackupError::Odd(format!("State: {error}")))?;
+    let state: State = decoded.map_err(|error| BackupError::Odd(format!("state: {error}")))?;
     fits(&header, &state)?;
 
     let mut chains = ChainVerifier::new(&state);
@@ -147,10 +147,10 @@ fn look_inside<R: Read>(
         next = frames.next()?;
     }
     let foot = next.filter(|frame| frame.kind == FrameKind::Foot);
-    let foot = foot.ok_or_else(|| odd("it has no foot"))?;
+    let foot = foot.ok_or_else(|| odd("it has no footer"))?;
     let foot: Footer = unpack(&foot, &open(&foot)?)?;
     if frames.next()?.is_some() {
-        return Err(odd("blocks follow its foot"));
+        return Err(odd("blocks follow its footer"));
     }
     let inside = chains.end(&header)?;
     let counted = Footer {
@@ -160,7 +160,7 @@ fn look_inside<R: Read>(
     };
     if foot != counted {
         return Err(BackupError::Odd(format!(
-            "it says {foot:?}, and {counted:?} is in it"
+            "its footer lists {foot:?}, but it contains {counted:?}"
         )));
     }
     Ok((inside, state))
@@ -169,14 +169,12 @@ fn look_inside<R: Read>(
 fn fits(header: &Header, state: &State) -> Result<(), BackupError> {
     if state.hash() != header.state_hash {
         return Err(BackupError::Odd(
-            "State has another hash than its header says".to_owned(),
+            "the state's hash does not match the header".to_owned(),
         ));
     }
     let said = (header.revision, header.tenants, &header.cluster_id);
     if said != (state.revision.0, state.tenants.len() as u64, &state.cluster.id) {
-        return Err(BackupError::Odd(
-            "State is not the one that its header says".to_owned(),
-        ));
+        return Err(BackupError::Odd("the state does not match the header".to_owned()));
     }
     Ok(())
 }
@@ -217,7 +215,10 @@ impl ChainVerifier {
 
     fn hear(&mut self, change: &Change) -> Result<(), BackupError> {
         if change.revision != self.next {
-            let why = format!("revision {} stands where {} belongs", change.revision, self.next);
+            let why = format!(
+                "found revision {} where {} was expected",
+                change.revision, self.next
+            );
             return Err(BackupError::Odd(why));
         }
         self.next = self.next.next();
@@ -234,7 +235,7 @@ impl ChainVerifier {
             .check(record)?;
         if shown.revision != change.revision {
             let why = format!(
-                "the record of revision {} stands at {}",
+                "the record of revision {} is stored at {}",
                 shown.revision, change.revision
             );
             return Err(BackupError::Odd(why));
@@ -245,7 +246,7 @@ impl ChainVerifier {
     fn end(self, header: &Header) -> Result<BackupContents, BackupError> {
         if self.next != self.last.next() {
             let why = format!(
-                "its archive ends before revision {}, State is at {}",
+                "its archive ends before revision {}, but its state is at {}",
                 self.next, self.last
             );
             return Err(BackupError::Odd(why));

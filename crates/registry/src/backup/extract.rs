@@ -31,7 +31,7 @@ pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<ExtractR
     if !data_dir.join("node.key").exists() {
         return Err(BackupError::file(
             &data_dir.join("node.key"),
-            "it is not there: nothing here can be opened",
+            "it is missing, so this folder cannot be decrypted",
         ));
     }
     let work = ScratchDir::begin(file)?;
@@ -61,7 +61,7 @@ fn write(
     };
     let (state, missing) = read_survivor(folder, &survivor.cluster, sealer, heard)?;
     if state.cluster.id.is_empty() {
-        let why = "it holds no State: this node never caught up with its cluster";
+        let why = "it holds no state: this node never caught up with its cluster";
         return Err(BackupError::Odd(why.to_owned()));
     }
     archive.reach(&state)?;
@@ -107,7 +107,7 @@ impl ScratchDir {
 impl Drop for ScratchDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(%error, path = %self.0.display(), "a copy of the folder is left over; remove it");
+            tracing::warn!(%error, path = %self.0.display(), "cannot delete a temporary copy of the folder; remove it");
         }
     }
 }

@@ -141,7 +141,7 @@ impl<R: Read> FrameReader<R> {
         from.read_exact(&mut magic)
             .map_err(|_| BackupError::NoSnapshot("it is too short".to_owned()))?;
         if &magic != MAGIC {
-            let why = "byte 0: it does not begin as one, or its first bytes were changed";
+            let why = "byte 0: the file header is missing or damaged";
             return Err(BackupError::NoSnapshot(why.to_owned()));
         }
         Ok(FrameReader {
@@ -195,7 +195,7 @@ impl<R: Read> FrameReader<R> {
         let [byte, a, b, c, d] = head;
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         let kind =
-            FrameKind::of(byte).ok_or_else(|| self.damaged(format!("it is of no known kind ({byte})")))?;
+            FrameKind::of(byte).ok_or_else(|| self.damaged(format!("its type is unknown ({byte})")))?;
         if length > BODY_MAX {
             return Err(self.damaged(format!("it claims to be {length} bytes long")));
         }
@@ -226,13 +226,13 @@ impl<R: Read> FrameReader<R> {
     fn end(&mut self, frame: &Frame) -> Result<(), BackupError> {
         let sum: [u8; 32] = self.sum.clone().finalize().into();
         if frame.body != sum {
-            return Err(frame.damaged("the sum over the file does not match"));
+            return Err(frame.damaged("the file's checksum does not match"));
         }
         self.ended = Some(sum);
         let mut more = [0; 1];
         match self.from.read(&mut more)? {
             0 => Ok(()),
-            _ => Err(frame.damaged("bytes follow the end")),
+            _ => Err(frame.damaged("there is data after the end")),
         }
     }
 }

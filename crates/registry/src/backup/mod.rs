@@ -74,18 +74,19 @@ pub enum BackupError {
     #[error("block {block} (byte {at}) is damaged: {why}; use another copy")]
     Damaged { block: u64, at: u64, why: String },
     /// It does not begin like one.
-    #[error("this is no snapshot of a registry: {0}")]
+    #[error("this is not a registry snapshot: {0}")]
     NoSnapshot(String),
     /// Written by a program of another age.
     #[error("it has format {found}, and this program reads format {FORMAT}; use a newer reeve-registry")]
     Format { found: u32 },
     /// Sealed under another key.
     #[error(
-        "it was sealed under root key {sealed}, and the root key given is {given}; give the root.key of the cluster it was saved from"
+        "it was encrypted with root key {sealed}, but the given root key is {given}; use the root.key of \
+         the cluster it was saved from"
     )]
     WrongKey { sealed: String, given: String },
     /// All bytes are as written, and what they say does not hold together.
-    #[error("what is in it does not hold together: {0}; use another copy")]
+    #[error("its contents are inconsistent: {0}; use another copy")]
     Odd(String),
     /// An audit chain in it is not whole.
     #[error("an audit chain in it is broken: {0}; use another copy")]

@@ -74,7 +74,7 @@ pub enum Error {
     Backup(#[from] BackupError),
     #[error("{what}; {fix}")]
     Store { what: String, fix: &'static str },
-    #[error("the settings of the store cannot be used: {0}")]
+    #[error("the backup store's settings are invalid: {0}")]
     Settings(String),
 }
 
@@ -182,7 +182,7 @@ impl DownloadedFile {
         file.push(".snapshot");
         let file = PathBuf::from(file);
         if file.exists() {
-            return Err(BackupError::file(&file, "it is there already; move it away").into());
+            return Err(BackupError::file(&file, "it already exists; move it away").into());
         }
         let fetched = DownloadedFile(file);
         source.fetch(&fetched.0).await?;
@@ -193,7 +193,7 @@ impl DownloadedFile {
 impl Drop for DownloadedFile {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.0) {
-            tracing::warn!(%error, path = %self.0.display(), "a copy of the snapshot is left over; remove it");
+            tracing::warn!(%error, path = %self.0.display(), "cannot delete a temporary copy of the snapshot; remove it");
         }
     }
 }

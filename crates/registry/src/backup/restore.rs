@@ -106,7 +106,7 @@ pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupErro
     if order.out.exists() {
         return Err(BackupError::file(
             &order.out,
-            "it is there already; name another folder",
+            "it already exists; name another folder",
         ));
     }
     let hosts = hosts(&[&order.api_address, &order.peer_address])?;
@@ -114,7 +114,7 @@ pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupErro
     let (report, state) = check(open(&order.file)?, Some(&root), &mut |_| Ok(()))?;
     is_meant(order.sum.as_deref(), &report)?;
     let (Some(inside), Some(mut state)) = (report.inside, state) else {
-        return Err(BackupError::Odd("nothing is in it".to_owned()));
+        return Err(BackupError::Odd("it is empty".to_owned()));
     };
     let header = inside.header;
     release::check(state.cluster.version).map_err(BackupError::Odd)?;

@@ -36,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 enum ScheduleError {
     #[error(transparent)]
     Shelf(#[from] BackupStoreError),
-    #[error("it was not written down: {0}")]
+    #[error("the backup could not be recorded in the registry: {0}")]
     Unsaid(String),
     #[error("it took longer than {} s", .0.as_secs())]
     Late(Duration),
@@ -82,7 +82,7 @@ pub async fn run(rooms: NodeContext, settings: Backup, stop: CancellationToken) 
             Err(failure) => {
                 failed += 1;
                 let trouble = failure.trouble();
-                error!(failure = %error_chain(&failure), reason = trouble.reason, fix = trouble.fix, "no backup was kept; a later look tries again");
+                error!(failure = %error_chain(&failure), reason = trouble.reason, fix = trouble.fix, "the backup failed; it will be retried");
                 rooms.metrics.backup_failures.inc();
                 rooms.metrics.backup(Some(trouble));
             }
@@ -125,12 +125,12 @@ async fn round(rooms: &NodeContext, settings: &Backup) -> Result<(), ScheduleErr
         return Ok(());
     }
     if !rooms.archive.is_whole() {
-        debug!("the archive is not whole yet; no backup now");
+        debug!("backup postponed: the archive is not complete yet");
         return Ok(());
     }
     // Whoever believes to lead and does not must not act on it.
     let Ok(permit) = policy::for_pilot(&rooms.consensus).await else {
-        debug!("leadership is not confirmed; no backup now");
+        debug!("backup postponed: leadership is not confirmed");
         return Ok(());
     };
     let witness = AuditOnly {
@@ -162,7 +162,7 @@ async fn round(rooms: &NodeContext, settings: &Backup) -> Result<(), ScheduleErr
     let gone = shelf.tidy(&seen, settings.keep, oldest(settings)).await?;
     let swept = shelf.sweep_uploads(&seen).await.unwrap_or_else(|error| {
         // The backup is kept all the same.
-        warn!(error = %error_chain(&error), "what cut uploads left cannot be swept; let the bucket end unfinished uploads by a rule");
+        warn!(error = %error_chain(&error), "cannot clean up interrupted uploads; add a lifecycle rule to the bucket that aborts incomplete uploads");
         0
     });
     match kept {
@@ -171,9 +171,9 @@ async fn round(rooms: &NodeContext, settings: &Backup) -> Result<(), ScheduleErr
             kept = seen.kept(),
             gone,
             swept,
-            "a backup was kept and read back"
+            "a backup was stored and verified"
         ),
-        SlotOutcome::Theirs => info!(slot = slot.0, "another node kept the backup of this time"),
+        SlotOutcome::Theirs => info!(slot = slot.0, "another node has already stored this backup"),
     }
     Ok(())
 }
@@ -184,7 +184,8 @@ fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
         Some(slot) if slot.0 > now_ms.saturating_add(AHEAD_MAX_MS) => Err(StoreError::new(
             Reason::ClockSkew,
             format!(
-                "the newest backup is of {} ms after 1970, which has not come; set the clock, or move that backup away",
+                "the newest backup is dated in the future (Unix time {} ms); set the clock, or move that \
+                 backup away",
                 slot.0
             ),
         )),

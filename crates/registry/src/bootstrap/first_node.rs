@@ -95,12 +95,12 @@ pub fn read(data_dir: &Path) -> anyhow::Result<Option<Bootstrap>> {
     }
     let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let text = Zeroizing::new(text);
-    let read: Bootstrap =
-        serde_json::from_str(&text).with_context(|| format!("{} is not what init writes", path.display()))?;
+    let read: Bootstrap = serde_json::from_str(&text)
+        .with_context(|| format!("{} is not a valid bootstrap file", path.display()))?;
     if read.crc32c.is_some_and(|sum| sum != read.sum()) {
         bail!(
-            "{} is damaged: its fields have another sum than it says; make the cluster anew, or bring this file from \
-             where it was made",
+            "{} is damaged: its checksum does not match; create the cluster again, or copy this file again \
+             from where it was created",
             path.display()
         );
     }
@@ -135,9 +135,9 @@ pub async fn found(
     };
     let said = consensus.propose(proposal, Instant::now() + PATIENCE).await?;
     match said.outcome {
-        Ok(_) => info!("the cluster is founded"),
-        Err(Refusal::AlreadyExists(_)) => info!("the cluster was founded in an earlier life"),
-        Err(refusal) => bail!("the cluster could not be founded: {refusal}"),
+        Ok(_) => info!("bootstrapped the cluster"),
+        Err(Refusal::AlreadyExists(_)) => info!("the cluster was already bootstrapped"),
+        Err(refusal) => bail!("cannot bootstrap the cluster: {refusal}"),
     }
     files::wipe(&path(data_dir)).context("cannot wipe bootstrap.json")
 }

@@ -47,7 +47,7 @@ fn read_token(config: &Config, token_file: &Path) -> anyhow::Result<JoinToken> {
     let text = std::fs::read_to_string(token_file)
         .with_context(|| format!("cannot read the join token in {}", token_file.display()))?;
     let token = JoinToken::parse(Zeroizing::new(text).trim())
-        .context("the join token cannot be read; copy it whole")?;
+        .context("the join token is malformed; copy all of it")?;
     check_seeds(config)?;
     Ok(token)
 }
@@ -56,8 +56,8 @@ fn read_token(config: &Config, token_file: &Path) -> anyhow::Result<JoinToken> {
 pub fn check_seeds(config: &Config) -> anyhow::Result<()> {
     if config.seeds.api.is_empty() {
         bail!(
-            "seeds.api: must name at least one node to ask, as host:port; \
-             in the configuration, or with --set 'seeds.api=[\"HOST:PORT\"]'"
+            "seeds.api: must name at least one existing node as host:port; set it in the configuration, or \
+             with --set 'seeds.api=[\"HOST:PORT\"]'"
         );
     }
     Ok(())
@@ -90,7 +90,7 @@ pub async fn join_if(
     accept: impl FnOnce(u64) -> anyhow::Result<()>,
 ) -> anyhow::Result<JoinOutcome> {
     if let Some(id) = known_id(&config.data_dir)? {
-        bail!("this node has joined already, as node {id}");
+        bail!("this node has already joined, as node {id}");
     }
     let token = read_token(config, token_file)?;
     let request = request(&config.data_dir)?;
@@ -113,17 +113,17 @@ pub async fn join_if(
     .await?;
     if answer.cluster != config.cluster {
         bail!(
-            "cluster: the token is of cluster {}, the configuration says {}",
+            "cluster: the token is for cluster {}, but the configuration says {}",
             answer.cluster,
             config.cluster
         );
     }
     let root = root_of(&answer.certificate_chain_pem)?;
     let credentials = Credentials::from_pem(&answer.certificate_chain_pem, &request.key_pem, &root)
-        .context("the certificate that came back does not fit")?;
+        .context("the certificate that the registry returned is not valid for this node")?;
     let pin = reeve_pki::token::pin_of(&root)?;
     if pin != token.pin() {
-        bail!("the certificate does not lead to the root that the token names");
+        bail!("the certificate was not issued by the CA that the token pins");
     }
     accept(answer.node_id)?;
     Consensus::make_folder(&config.data_dir, &config.cluster, answer.node_id)?;
@@ -163,7 +163,7 @@ pub fn known_id(data_dir: &Path) -> anyhow::Result<Option<u64>> {
     text.trim()
         .parse()
         .map(Some)
-        .with_context(|| format!("{} holds no node id, but {text:?}", path.display()))
+        .with_context(|| format!("{} must hold a node id, but holds {text:?}", path.display()))
 }
 
 pub(crate) fn id_path(data_dir: &Path) -> PathBuf {
@@ -198,7 +198,7 @@ fn shown(key: &Path, csr: &Path) -> anyhow::Result<KeyRequest> {
     let key_pem = std::fs::read_to_string(key).map(Zeroizing::new);
     let key_pem = key_pem.with_context(|| damaged(key))?;
     if !is_of(&csr_pem, &key_pem).with_context(|| damaged(key))? {
-        bail!("{}: {} is of another key", damaged(key), csr.display());
+        bail!("{}: {} belongs to another key", damaged(key), csr.display());
     }
     Ok(KeyRequest { key_pem, csr_pem })
 }
@@ -236,7 +236,9 @@ async fn ask<T>(
 /// The last certificate of a chain.
 fn root_of(chain_pem: &str) -> anyhow::Result<String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    let at = chain_pem.rfind(BEGIN).context("no certificate came back")?;
+    let at = chain_pem
+        .rfind(BEGIN)
+        .context("the response has no certificate")?;
     Ok(chain_pem[at..].to_owned())
 }
 

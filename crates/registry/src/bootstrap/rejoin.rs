@@ -37,7 +37,7 @@ const IDENTITY: [&str; 2] = ["identity.crt", "identity.key"];
 /// The token that this node draws for itself when it is given none.
 const TOKEN: &str = "rejoin.token";
 const MAKE_TOKEN: &str =
-    "make a token with `reeve cluster join-token --role node`, and run `rejoin` with --token-file";
+    "create a token with `reeve cluster join-token --role node`, and run `rejoin` with --token-file";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -77,8 +77,8 @@ impl RejoinProgress {
         if self.was == Some(id) || self.former.contains(&id) {
             join::wipe_request(data_dir)?;
             bail!(
-                "the token gives this node the id {id} again, which it had before: that token is spent; make another \
-                 one with `reeve cluster join-token --role node`, and run `rejoin` again with it"
+                "the token is already used: it gives this node its old id {id}; create another one with \
+                 `reeve cluster join-token --role node`, and run `rejoin` again with it"
             );
         }
         let joined = Some(id);
@@ -106,7 +106,7 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
     let data_dir = &config.data_dir;
     if !data_dir.is_dir() {
         bail!(
-            "data_dir: {} is not there; a node without any data comes in by `join`",
+            "data_dir: {} does not exist; use `join` for a node without data",
             data_dir.display()
         );
     }
@@ -116,7 +116,7 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
     check_keys_apart(config)?;
     if begun.is_none() {
         renew::finish(&config.identity)
-            .context("identity: a renewal that was cut short cannot be finished")?;
+            .context("identity: cannot complete an interrupted certificate renewal")?;
     }
     let former = match token_file {
         Some(file) => {
@@ -129,8 +129,8 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
     if let (None, Some(former)) = (&begun, &former) {
         join::check_quorum(config, former).await.with_context(|| {
             format!(
-                "no quorum takes the old certificate, and nothing was moved; bring the other nodes back if they are \
-                 away, or else {MAKE_TOKEN}"
+                "no quorum accepted the old certificate, and nothing was moved; start the other nodes if \
+                 they are down, or else {MAKE_TOKEN}"
             )
         })?;
     }
@@ -157,7 +157,7 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
             let joined = join::join_if(config, &token_file, former.as_ref(), accept).await;
             match former {
                 Some(_) => joined.with_context(|| {
-                    format!("the old certificate did not let this node in; try again, or {MAKE_TOKEN}")
+                    format!("cannot rejoin with the old certificate; try again, or {MAKE_TOKEN}")
                 })?,
                 None => joined?,
             }
@@ -171,7 +171,7 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
         if spent.exists()
             && let Err(error) = files::wipe(&spent)
         {
-            warn!(%error, path = %spent.display(), "it is of no use any more, and left over; remove it");
+            warn!(%error, path = %spent.display(), "cannot delete a file that is no longer needed; remove it");
         }
     }
     let earlier = note.was.into_iter().chain(note.joined);
@@ -198,7 +198,7 @@ pub fn former(data_dir: &Path) -> anyhow::Result<BTreeSet<u64>> {
 pub fn check(data_dir: &Path) -> anyhow::Result<()> {
     if data_dir.join(NOTE).exists() {
         bail!(
-            "data_dir: a rejoin was cut off ({}); run the same `rejoin` again",
+            "data_dir: a rejoin was interrupted ({}); run the same `rejoin` again",
             data_dir.join(NOTE).display()
         );
     }
@@ -211,7 +211,8 @@ fn check_keys_apart(config: &Config) -> anyhow::Result<()> {
     let needed = [&identity.cert, &identity.key, &identity.ca, &config.keys.path];
     if let Some(inside) = needed.iter().find(|file| file.starts_with(&config.data_dir)) {
         bail!(
-            "{} lies in data_dir, all of which is set aside; move it elsewhere first, and say so in the configuration",
+            "{} is inside data_dir, all of which is set aside; move it elsewhere first, and update the \
+             configuration",
             inside.display()
         );
     }
@@ -242,7 +243,7 @@ fn former_identity(config: &Config, begun: Option<&RejoinProgress>) -> anyhow::R
     let former = Credentials::from_files(&cert, &key, &files.ca)
         .with_context(|| format!("the old certificate cannot be used; {MAKE_TOKEN}"))?;
     if former.not_after() <= SystemTime::now() {
-        bail!("the old certificate has ended; {MAKE_TOKEN}");
+        bail!("the old certificate has expired; {MAKE_TOKEN}");
     }
     Ok(former)
 }
@@ -273,13 +274,13 @@ fn begin(config: &Config) -> anyhow::Result<RejoinProgress> {
         crc32c: None,
     };
     let aside = data_dir.join(&note.quarantine);
-    files::make_private(&aside).with_context(|| format!("cannot make {}", aside.display()))?;
+    files::make_private(&aside).with_context(|| format!("cannot create {}", aside.display()))?;
     // Its certificate tells who it was, and speaks for it; it is written over when the new one comes.
     let identity = [&config.identity.cert, &config.identity.key];
     for (file, name) in identity.into_iter().zip(IDENTITY) {
         let bytes = fs::read(file).map(Zeroizing::new);
         if let Err(error) = bytes.and_then(|bytes| files::write(&aside.join(name), &bytes)) {
-            warn!(%error, file = %file.display(), "the old certificate is not kept whole");
+            warn!(%error, file = %file.display(), "cannot keep a copy of the old certificate or key");
         }
     }
     // A request that the old node left behind is not this rejoin's.
@@ -333,7 +334,7 @@ fn set_aside(data_dir: &Path, aside: &Path, is_new: bool) -> anyhow::Result<()> 
         moved += 1;
     }
     // Keys are in it, and whoever looks into it later may not be careful.
-    files::restrict(aside).with_context(|| format!("cannot close {} to others", aside.display()))?;
+    files::restrict(aside).with_context(|| format!("cannot restrict access to {}", aside.display()))?;
     File::open(aside)?.sync_all()?;
     File::open(data_dir)?.sync_all()?;
     info!(moved, kept = %aside.display(), "the old data is set aside");
@@ -485,11 +486,11 @@ mod tests {
         drop(held);
         let mut keys_inside = config.clone();
         keys_inside.keys.path = folder.path().join("root.key");
-        assert!(said(&keys_inside).contains("root.key lies in data_dir"));
+        assert!(said(&keys_inside).contains("root.key is inside data_dir"));
         let gone = Config {
             data_dir: folder.path().join("gone"),
             ..config
         };
-        assert!(said(&gone).contains("comes in by `join`"));
+        assert!(said(&gone).contains("use `join`"));
     }
 }

@@ -48,23 +48,21 @@ impl Alerts {
         }
         let wrong = |why: &str| Err(Error::field("alerts.webhook", why));
         let Ok(url) = Url::parse(&self.webhook) else {
-            return wrong("is no URL; write https://host/path");
+            return wrong("is not a URL; write https://host/path");
         };
         match url.scheme() {
             "https" => {}
             "http" if is_loopback(url.host()) => {}
             "http" => {
-                return wrong(
-                    "is plain http, where everybody on the way can read and change what passes; use https",
-                );
+                return wrong("uses plain http, which can be read and changed in transit; use https");
             }
             _ => return wrong("is neither https://host/path nor, on this machine, http://localhost/path"),
         }
         if !url.username().is_empty() || url.password().is_some() {
-            return wrong("holds a name or a password; put a token into alerts.token_file");
+            return wrong("contains a user name or password; put a token in alerts.token_file instead");
         }
         if url.fragment().is_some() {
-            return wrong("has a #fragment, which is never sent; leave it away");
+            return wrong("has a #fragment, which is never sent; remove it");
         }
         Ok(())
     }
@@ -75,16 +73,16 @@ impl Alerts {
             return Ok(());
         }
         let Ok(url) = Url::parse(&self.runbooks) else {
-            return wrong("is no URL; write https://host/folder");
+            return wrong("is not a URL; write https://host/folder");
         };
         if !matches!(url.scheme(), "https" | "http") {
             return wrong("is neither https://host/folder nor http://host/folder");
         }
         if url.query().is_some() || url.fragment().is_some() {
-            return wrong("has a ?query or a #fragment; a page's name is put behind it, so name a folder");
+            return wrong("has a ?query or a #fragment; page names are appended to it, so name a folder");
         }
         if !url.username().is_empty() || url.password().is_some() {
-            return wrong("holds a name or a password, and is told to whoever reads an alert");
+            return wrong("contains a user name or password, which every alert would disclose; remove it");
         }
         Ok(())
     }

@@ -56,7 +56,7 @@ async fn round(rooms: &NodeContext, led: &mut Option<TermState>) {
     }
     let permit = match policy::for_pilot(&rooms.consensus).await {
         Ok(permit) => permit,
-        Err(error) => return warn!(%error, "leadership is not confirmed; the pilot waits"),
+        Err(error) => return warn!(%error, "leadership is not confirmed; alert evaluation waits"),
     };
     // Looked at again behind the confirmation: all that an earlier leader has written is in it.
     let Some(order) = news(rooms, &mut term.memory, &mut term.census).await else {
@@ -66,10 +66,10 @@ async fn round(rooms: &NodeContext, led: &mut Option<TermState>) {
     match policy::propose(rooms, permit, Command::ReportAlerts(order), PATIENCE).await {
         Ok(committed) => {
             if let Err(refusal) = committed.outcome {
-                warn!(%refusal, "alerts were not written down; the next round looks again");
+                warn!(%refusal, "alert changes were not committed; they will be evaluated again");
             }
         }
-        Err(error) => warn!(%error, "alerts were not written down; the next round tries again"),
+        Err(error) => warn!(%error, "alert changes were not committed; retrying"),
     }
 }
 

@@ -36,7 +36,7 @@ async fn round(rooms: &NodeContext, waits: &mut Option<Reason>) {
         VersionDecision::Current => return,
         VersionDecision::Wait(reason) if waits.as_ref() == Some(&reason) => return,
         VersionDecision::Wait(reason) => {
-            info!(%reason, "the cluster version waits");
+            info!(%reason, "the cluster version cannot be raised yet");
             *waits = Some(reason);
             return;
         }
@@ -44,7 +44,7 @@ async fn round(rooms: &NodeContext, waits: &mut Option<Reason>) {
     };
     let permit = match policy::for_pilot(&rooms.consensus).await {
         Ok(permit) => permit,
-        Err(error) => return warn!(%error, "leadership is not confirmed; the pilot waits"),
+        Err(error) => return warn!(%error, "leadership is not confirmed; raising the cluster version waits"),
     };
     info!(
         to = order.to,
@@ -54,9 +54,9 @@ async fn round(rooms: &NodeContext, waits: &mut Option<Reason>) {
     match policy::propose(rooms, permit, Command::RaiseVersion(order), PATIENCE).await {
         Ok(committed) => {
             if let Err(refusal) = committed.outcome {
-                warn!(%refusal, "the cluster version was not raised; the next round looks again");
+                warn!(%refusal, "the cluster version was not raised; it will be evaluated again");
             }
         }
-        Err(error) => warn!(%error, "the cluster version was not raised; the next round tries again"),
+        Err(error) => warn!(%error, "the cluster version was not raised; retrying"),
     }
 }

@@ -62,7 +62,7 @@ impl DatabaseStatsTracker {
         let question = LeaderRequest::Measured(measured);
         let asked = tokio::time::timeout(PATIENCE, ask_leader(&self.consensus, &question)).await;
         if let Ok(Err(error)) = asked {
-            tracing::debug!(%error, "what was measured is not with the leader");
+            tracing::debug!(%error, "cannot send database statistics to the leader");
         }
     }
 

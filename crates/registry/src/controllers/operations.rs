@@ -57,12 +57,12 @@ async fn round(rooms: &NodeContext, led: &mut LeaderTenure) {
     let (sightings, now) = (rooms.sightings.own(), controllers::now(state));
     let mut due: Vec<Command> = Vec::new();
     for timeout in operations::plan(state, &sightings, now) {
-        info!(operation = %timeout.operation, step = timeout.step, attempt = timeout.attempt, "the time of a try is over");
+        info!(operation = %timeout.operation, step = timeout.step, attempt = timeout.attempt, "a step's attempt timed out");
         due.push(Command::TimeoutStep(timeout));
     }
     if led.for_long(rooms.consensus.term()) {
         for begin in queue::plan(state, &sightings, now) {
-            info!(operation = %begin.operation, "nobody is heard whom it waits for");
+            info!(operation = %begin.operation, "starting a queued operation: the operations ahead of it wait for unresponsive agents");
             due.push(Command::BeginOperation(begin));
         }
     }
@@ -72,11 +72,11 @@ async fn round(rooms: &NodeContext, led: &mut LeaderTenure) {
     // Whoever believes to lead and does not must not act on it.
     let permit = match policy::for_pilot(&rooms.consensus).await {
         Ok(permit) => permit,
-        Err(error) => return warn!(%error, "leadership is not confirmed; the pilot waits"),
+        Err(error) => return warn!(%error, "leadership is not confirmed; operations wait"),
     };
     for command in due {
         if let Err(error) = policy::propose(rooms, permit.clone(), command, PATIENCE).await {
-            warn!(%error, "it was not written down; the next round tries again");
+            warn!(%error, "an operation's command was not committed; retrying");
         }
     }
 }

@@ -61,22 +61,22 @@ async fn round(rooms: &NodeContext, settings: Rotation, census: &mut TenantCount
     }
     let permit = match policy::for_pilot(&rooms.consensus).await {
         Ok(permit) => permit,
-        Err(error) => return warn!(%error, "leadership is not confirmed; the pilot waits"),
+        Err(error) => return warn!(%error, "leadership is not confirmed; credential rotation waits"),
     };
     for tenant in due {
         let Some(order) = order(rooms, state, &tenant, settings.grace_ms) else {
             continue;
         };
-        info!(%tenant, version = order.next.version, "a credential is due");
+        info!(%tenant, version = order.next.version, "a credential is due for rotation");
         let command = Command::RotateCredential(order);
         match policy::propose(rooms, permit.clone(), command, PATIENCE).await {
             Ok(committed) => {
                 if let Err(refusal) = committed.outcome {
-                    warn!(%tenant, %refusal, "the credential is not changed now; the next round looks again");
+                    warn!(%tenant, %refusal, "the rotation was not started; it will be evaluated again");
                 }
             }
             Err(error) => {
-                warn!(%tenant, %error, "the credential is not changed now; the next round tries again")
+                warn!(%tenant, %error, "the rotation was not started; retrying")
             }
         }
     }
@@ -99,7 +99,7 @@ fn order(rooms: &NodeContext, state: &State, id: &TenantId, grace_ms: u64) -> Op
             },
         }),
         Err(cause) => {
-            error!(tenant = %id, %cause, "a credential cannot be sealed");
+            error!(tenant = %id, %cause, "cannot encrypt a credential");
             None
         }
     }

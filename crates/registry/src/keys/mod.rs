@@ -35,7 +35,8 @@ pub enum Error {
     #[error("{} can be read by others; set its mode to 0600", .0.display())]
     TooOpen(PathBuf),
     /// The wrapped key belongs to another root key, cluster or node.
-    #[error("{} does not open: it is damaged, or was wrapped by another root key or for another node; use the root key it was made with, or bring the node back by `rejoin`", .0.display())]
+    #[error("{} cannot be decrypted: it is damaged, or was encrypted with another root key or for another \
+         node; use the original root key, or run `rejoin`", .0.display())]
     WrongRoot(PathBuf),
     #[error(transparent)]
     Envelope(#[from] envelope::Error),

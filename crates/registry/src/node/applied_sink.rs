@@ -26,7 +26,7 @@ impl AppliedSink for ChangeSink {
         let (count, first, last) = (changes.len() as u64, first.revision, last.revision);
         if let Err(error) = self.archive.write_all(changes) {
             // The next snapshot will not become durable, so the log keeps the changes.
-            error!(%error, %first, %last, "the archive did not take what was changed");
+            error!(%error, %first, %last, "cannot send applied changes to the archive");
         }
         self.metrics.audit_records.inc_by(count);
         let changed = batch.iter().filter(|applied| applied.record.is_some());
@@ -36,7 +36,7 @@ impl AppliedSink for ChangeSink {
 
     fn installed(&self, state: &State) {
         if let Err(error) = self.archive.reach(state) {
-            error!(%error, "the archive did not hear of a snapshot");
+            error!(%error, "cannot notify the archive of a snapshot");
         }
         self.hub.restart_after(state.revision);
     }

@@ -24,7 +24,7 @@ pub fn for_connections(wanted: usize) -> usize {
         warn!(
             wanted,
             fits,
-            "limits.connections is cut to what this process's descriptors allow; raise its nofile limit"
+            "limits.connections was lowered to fit this process's open file limit; raise its nofile limit"
         );
     }
     fits

@@ -49,7 +49,8 @@ use reeve_consensus::{Consensus, Dialer, DiskSettings, Fatal, Settings, Timing};
 pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
     rejoin::check(&config.data_dir)?;
     let node_id = node_id(&config)?;
-    renew::finish(&config.identity).context("identity: a renewal that was cut short cannot be finished")?;
+    renew::finish(&config.identity)
+        .context("identity: cannot complete an interrupted certificate renewal")?;
     let credentials =
         Credentials::from_files(&config.identity.cert, &config.identity.key, &config.identity.ca)
             .context("identity: the certificate files cannot be used")?;
@@ -65,7 +66,7 @@ pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
     let (rooms, answers) = {
         let (config, credentials, root) = (config.clone(), credentials.clone(), root.clone());
         let built = home.spawn(async move { build(&config, node_id, &credentials, root).await });
-        built.await.context("the rooms could not be built")??
+        built.await.context("cannot initialize the node")??
     };
     let parts = NodeTasks::default();
     let leaving = parts.calls.stop.clone();
@@ -150,7 +151,7 @@ fn node_id(config: &Config) -> anyhow::Result<u64> {
             true => {
                 warn!(
                     set,
-                    id, "this node came back under a new id; the configuration still says the old one"
+                    id, "this node rejoined under a new id; the configuration still has the old one"
                 );
                 Ok(id)
             }
@@ -169,14 +170,14 @@ fn check_identity(credentials: &Credentials, config: &Config, node_id: u64) -> a
     let (spiffe, cluster) = (credentials.spiffe(), &config.cluster);
     if spiffe.cluster() != cluster {
         bail!(
-            "cluster: the certificate is of cluster {}, the configuration says {cluster}",
+            "cluster: the certificate is for cluster {}, but the configuration says {cluster}",
             spiffe.cluster()
         );
     }
     match spiffe.kind() {
         Kind::Node(id) if *id == node_id => Ok(()),
         _ => bail!(
-            "node_id: the certificate is of {spiffe}, and the configuration or {} says node {node_id}",
+            "node_id: the certificate is for {spiffe}, but the configuration or {} says node {node_id}",
             join::id_path(&config.data_dir).display()
         ),
     }
@@ -233,7 +234,7 @@ async fn build(
         )
     });
     let archive = archive.context("the archive cannot be opened")?;
-    let recalled = recalled.context("consensus cannot be opened")?;
+    let recalled = recalled.context("cannot open the Raft log and state")?;
     let metrics = Arc::new(Metrics::new(node_id, &config.cluster));
     let hub = WatchHub::default();
     let answers = Arc::new(PeerRpcHandler::new(archive.clone()));
@@ -255,7 +256,7 @@ async fn build(
         fatal,
     )
     .await
-    .context("consensus cannot be opened")?;
+    .context("cannot open the Raft log and state")?;
     let published = consensus.clone();
     archive
         .follow(move || Arc::new(published.published().state.clone()))
@@ -299,7 +300,7 @@ async fn serve_peers(
     let until = part.stop.cancelled_owned();
     part.tasks.spawn(async move {
         if let Err(error) = server.serve_with_incoming_shutdown(connections, until).await {
-            warn!(%error, "the peer door is closed");
+            warn!(%error, "the peer listener has stopped");
         }
     });
     Ok(())
@@ -334,7 +335,7 @@ async fn serve_api(
     let until = part.stop.clone().cancelled_owned();
     part.tasks.spawn(async move {
         if let Err(error) = server.serve_with_incoming_shutdown(connections, until).await {
-            warn!(%error, "the API door is closed");
+            warn!(%error, "the API listener has stopped");
         }
     });
     Ok(())
@@ -347,7 +348,7 @@ async fn serve_http(
     stop: CancellationToken,
 ) {
     if let Err(error) = probes::serve(listen, rooms, leaving, stop).await {
-        warn!(%error, %listen, "the door for probes and metrics is closed");
+        warn!(%error, %listen, "the listener for probes and metrics has stopped");
     }
 }
 
@@ -376,7 +377,7 @@ impl Dialer for PeerDialer {
         match dialled {
             Ok(channel) => channel,
             Err(error) => {
-                warn!(node, address, error, "a peer's address cannot be dialled");
+                warn!(node, address, error, "cannot connect to a peer's address");
                 // Leads nowhere, and fails each call with a reason: the others are served meanwhile.
                 Channel::from_static("http://127.0.0.1:1").connect_lazy()
             }

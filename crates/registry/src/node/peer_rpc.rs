@@ -126,7 +126,7 @@ pub enum PeerRpcError {
     Unanswered(String),
     #[error("{0}")]
     Refused(String),
-    #[error("the nodes do not understand each other; run the same version on all of them")]
+    #[error("cannot decode another node's message; run the same version on all nodes")]
     Garbled,
 }
 

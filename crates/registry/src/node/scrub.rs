@@ -36,7 +36,7 @@ pub async fn run(rooms: NodeContext, settings: Scrub, stop: CancellationToken) {
                 .and(snapshots.map_err(Into::into))
             {
                 Ok(()) => {
-                    info!("everything on this node's disk was read again");
+                    info!("scrub completed: all data on this node's disk was checked");
                     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
                     let now = now.unwrap_or_default().as_secs();
                     rooms
@@ -46,7 +46,7 @@ pub async fn run(rooms: NodeContext, settings: Scrub, stop: CancellationToken) {
                 }
                 Err(error) => warn!(
                     error = format!("{error:#}"),
-                    "not everything on this node's disk could be read again"
+                    "scrub incomplete: some data on this node's disk could not be checked"
                 ),
             }
             wait(&rooms, pause, bytes_per_second).await;
@@ -62,10 +62,7 @@ async fn wait(rooms: &NodeContext, every: Duration, bytes_per_second: u64) {
             rooms.archive.doubted().await;
             tokio::time::sleep(DOUBT_PAUSE).await;
             if let Err(error) = check_archive(rooms, bytes_per_second).await {
-                warn!(
-                    error = format!("{error:#}"),
-                    "the archive could not be read again"
-                );
+                warn!(error = format!("{error:#}"), "the archive could not be scrubbed");
             }
         }
     };

@@ -34,26 +34,26 @@ pub(crate) struct NodeTasks {
 
 /// Ends all of it. What takes longer than `drain` is left behind.
 pub(crate) async fn in_order(rooms: &NodeContext, parts: NodeTasks, drain: Duration) -> anyhow::Result<()> {
-    info!("stopping: leadership is handed over");
+    info!("stopping: transferring leadership");
     rooms.consensus.leave().await;
 
-    info!("stopping: no new calls are taken");
+    info!("stopping: no longer accepting calls");
     let limit = Instant::now() + drain;
     parts.calls.stop.cancel();
     parts.loops.stop.cancel();
     match parts.calls.ended(limit).await {
-        true => info!("stopping: the calls under way have ended"),
-        false => warn!("stopping: calls under way did not end in time"),
+        true => info!("stopping: calls in progress have finished"),
+        false => warn!("stopping: calls in progress did not finish in time"),
     }
 
     rooms.consensus.shutdown().await;
     parts.peers.stop.cancel();
     match parts.peers.ended(limit).await {
         true => info!("stopping: the streams of other nodes are closed"),
-        false => warn!("stopping: streams of other nodes did not end in time"),
+        false => warn!("stopping: streams of other nodes did not finish in time"),
     }
     if !parts.loops.ended(limit).await {
-        warn!("stopping: a loop did not end in time");
+        warn!("stopping: a background task did not finish in time");
     }
     // What waits for it to be opened is in the log: no snapshot is made before the archive has it. What lies
     // before one that the leader sent is a gap after the next start, and is fetched from the others.

@@ -48,17 +48,17 @@ const REFUSALS_MAX: u32 = 10;
 enum DeliveryError {
     #[error("alerts.token_file: {0}")]
     Token(io::Error),
-    #[error("alerts.token_file holds what no header can: a token is one line of visible ASCII")]
+    #[error("alerts.token_file must hold one line of visible ASCII characters")]
     OddToken,
     #[error("alerts.{0}")]
     Settings(String),
     #[error(transparent)]
     Request(RequestError),
-    #[error("it answers {0}")]
+    #[error("it responded with {0}")]
     Refused(StatusCode),
     #[error("leadership is not confirmed: {0}")]
     NoLeader(String),
-    #[error("that it was told was not written down: {0}")]
+    #[error("the delivery could not be recorded: {0}")]
     Unsaid(String),
 }
 
@@ -79,12 +79,12 @@ pub async fn run(rooms: NodeContext, settings: Alerts, stop: CancellationToken) 
             Ok(told) => {
                 failed = 0;
                 rooms.metrics.alert_delivery("ok");
-                info!(told, "the webhook knows of alerts");
+                info!(told, "delivered alerts to the webhook");
             }
             Err(failure) => {
                 failed += 1;
                 rooms.metrics.alert_delivery("failed");
-                warn!(%failure, "the webhook was not told of alerts; it will be told later");
+                warn!(%failure, "cannot deliver alerts to the webhook; delivery will be retried");
             }
         }
         if stop.run_until_cancelled(sleep(pause(failed))).await.is_none() {
@@ -119,7 +119,7 @@ async fn round(
     };
     for alert in &next {
         if !rooms.consensus.is_leader() {
-            return Err(DeliveryError::NoLeader("another node leads".to_owned()));
+            return Err(DeliveryError::NoLeader("another node is the leader".to_owned()));
         }
         if unwanted.is_settled(alert) {
             continue;
@@ -128,7 +128,7 @@ async fn round(
             Ok(()) => unwanted.was_taken(alert),
             Err(DeliveryError::Refused(status)) if unwanted.was_refused(alert, status) => {
                 rooms.metrics.alert_delivery("left_out");
-                warn!(alert = %alert.id, %status, "the webhook refuses this alert for good; the next ones are told");
+                warn!(alert = %alert.id, %status, "the webhook permanently rejected this alert; skipping it");
             }
             Err(failure) => return Err(failure),
         }

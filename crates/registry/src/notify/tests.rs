@@ -65,7 +65,7 @@ fn a_message_reads_as_one_of_alertmanagers() {
             "subject": "vn-0",
         });
         let annotations = json!({
-            "summary": "services of active tenants do not come into their databases",
+            "summary": "services cannot connect to the databases of active tenants",
             "description": "t_000000000001 turned away",
             "runbook_url": runbook,
         });

@@ -58,7 +58,7 @@ fn write(caller: &Caller, has_root_key: bool) -> Result<Vec<u8>, Unavailable> {
 /// Who was seen at another node's door.
 pub fn read_caller(bytes: &[u8]) -> Result<Caller, Refusal> {
     let seen: ForwardedCaller = rmp_serde::from_slice(bytes)
-        .map_err(|_| Refusal::Unauthenticated("whom another node saw".to_owned()))?;
+        .map_err(|_| Refusal::Unauthenticated("the forwarded caller".to_owned()))?;
     seen.caller()
 }
 
@@ -154,7 +154,7 @@ impl LeaderCheck {
             (Actor::Principal(id), Requirement::Agent(name)) => {
                 let caller = unpack(id, proposal)?.caller()?;
                 if caller.agent().as_ref() != Some(name) {
-                    return Err(Refusal::Fenced(format!("{id} may not speak for agent {name}")));
+                    return Err(Refusal::Fenced(format!("{id} may not act for agent {name}")));
                 }
                 decided(id, decide(state, &caller, Action::ServeAsAgent, None))
             }

@@ -36,7 +36,7 @@ pub enum Denied {
     #[error("{0} is not a principal of this cluster; enrol with a join token")]
     Unknown(String),
     /// All rights were taken away.
-    #[error("the rights of {0} were revoked; an admin can enrol it anew")]
+    #[error("the rights of {0} were revoked; an admin can enrol it again")]
     Revoked(String),
     /// The role's table does not hold the action.
     #[error("{} may not do {}; ask an admin for another role", role.word(), action.word())]

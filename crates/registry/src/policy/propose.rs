@@ -93,7 +93,7 @@ async fn say(
     };
     if !leader_check::covers(&permit, &intent.command) {
         return Err(Unavailable::Broken(
-            "a permit was shown for another command".to_owned(),
+            "the authorization is for another command".to_owned(),
         ));
     }
     let caller = leader_check::pack(&permit)?;

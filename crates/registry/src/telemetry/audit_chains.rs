@@ -54,7 +54,7 @@ pub(super) async fn run(rooms: NodeContext) {
         .await
         {
             Ok(()) => {
-                info!("every audit chain of this node is whole");
+                info!("all audit chains on this node are intact");
                 rooms.metrics.audit_chain_ok.set(1);
                 rooms.metrics.audit_last_verify.set(seconds(SystemTime::now()));
                 EVERY
@@ -65,7 +65,7 @@ pub(super) async fn run(rooms: NodeContext) {
                 EVERY
             }
             Err(ChainError::Unread(error)) => {
-                debug!(%error, "the audit chains were not read to their ends; trying again");
+                debug!(%error, "the audit chain check did not complete; retrying");
                 AGAIN
             }
         };

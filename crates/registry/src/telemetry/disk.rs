@@ -24,7 +24,7 @@ pub(super) async fn run(metrics: Arc<Metrics>, data_dir: PathBuf) {
         let (metrics, data_dir) = (metrics.clone(), data_dir.clone());
         let looked = tokio::task::spawn_blocking(move || look(&metrics, &data_dir)).await;
         if let Ok(Err(error)) = looked {
-            warn!(%error, "the data folder cannot be looked at");
+            warn!(%error, "cannot measure the data folder");
         }
     }
 }

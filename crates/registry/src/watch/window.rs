@@ -64,7 +64,9 @@ impl Batch {
 
 /// The start that was asked for is behind the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("changes before revision {oldest} are compacted; read everything again and watch from there")]
+#[error(
+    "changes before revision {oldest} are compacted; list everything again, and watch from that revision"
+)]
 pub struct Compacted {
     /// The first revision that can still be had.
     pub oldest: Revision,

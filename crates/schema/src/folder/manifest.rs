@@ -115,7 +115,7 @@ fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>,
         {
             return Err(Error::new(
                 MANIFEST,
-                format!("{word} {number}: {file} leads out of the folder"),
+                format!("{word} {number}: {file} is outside the folder"),
                 "put it inside",
             ));
         }

@@ -405,7 +405,7 @@ fn versions_toml_must_agree_with_the_folder() {
         (
             "versions.toml",
             good.replace("sub/a", "../a"),
-            "leads out of the folder; put it inside",
+            "is outside the folder; put it inside",
         ),
         (
             "versions.toml",

@@ -36,7 +36,8 @@ pub fn hold_ahead(file: &File) -> io::Result<()> {
 /// After a failed sync the kernel keeps unwritten pages as if they were written, and the next process would read them.
 pub fn forget_cached(file: &File) {
     if let Err(error) = fadvise(file, 0, None, Advice::DontNeed) {
-        tracing::warn!(%error, "a file may be read as it never was on the disk, until the machine starts again");
+        tracing::warn!(%error, "cannot drop a file from the page cache; until the machine reboots, reads \
+             may return data that never reached the disk");
     }
 }
 

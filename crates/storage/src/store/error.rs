@@ -112,17 +112,17 @@ impl StoreError {
             return of_code(code, &text);
         }
         if text.contains("redirect") || text.contains("301 ") {
-            return StoreError::new(Reason::WrongRegion, "the store points elsewhere");
+            return StoreError::new(Reason::WrongRegion, "the store redirected the request");
         }
         match error {
             object_store::Error::Unauthenticated { .. } => {
                 StoreError::new(Reason::WrongKey, "the store does not know this key")
             }
             object_store::Error::PermissionDenied { .. } if !is_local(&text) => {
-                StoreError::new(Reason::Denied, "the store refuses")
+                StoreError::new(Reason::Denied, "the store denied access")
             }
             object_store::Error::NotFound { path, .. } => {
-                StoreError::new(Reason::Missing, format!("{path} is not there"))
+                StoreError::new(Reason::Missing, format!("{path} does not exist"))
             }
             _ => match between(&text, "non-2xx status code: ", ":") {
                 Some(status) if status.starts_with("507") => {
@@ -133,7 +133,7 @@ impl StoreError {
                 }
                 Some(status) => StoreError::new(Reason::Other, format!("the store answers {status}")),
                 None if is_local(&text) => StoreError::new(Reason::Folder, text),
-                None => StoreError::new(Reason::Other, "the store answers what is not understood"),
+                None => StoreError::new(Reason::Other, "the store's response cannot be parsed"),
             },
         }
     }
@@ -152,14 +152,10 @@ impl StoreError {
 fn of_code(code: &str, page: &str) -> StoreError {
     let (reason, what) = match code {
         "NoSuchBucket" => (Reason::NoBucket, "there is no such bucket"),
-        "SignatureDoesNotMatch" => (
-            Reason::WrongKey,
-            "the secret key is not the one of the access key",
-        ),
-        "InvalidAccessKeyId" | "NotSignedUp" | "InvalidToken" | "ExpiredToken" => (
-            Reason::WrongKey,
-            "the store does not know the access key, or not any more",
-        ),
+        "SignatureDoesNotMatch" => (Reason::WrongKey, "the secret key does not match the access key"),
+        "InvalidAccessKeyId" | "NotSignedUp" | "InvalidToken" | "ExpiredToken" => {
+            (Reason::WrongKey, "the access key is unknown or has expired")
+        }
         "RequestTimeTooSkewed" | "RequestExpired" => (
             Reason::ClockSkew,
             "this machine's clock and the store's differ too much",
@@ -167,16 +163,18 @@ fn of_code(code: &str, page: &str) -> StoreError {
         "AuthorizationHeaderMalformed" | "PermanentRedirect" | "IllegalLocationConstraintException" => {
             (Reason::WrongRegion, "the bucket is in another region")
         }
-        "AccessDenied" | "AllAccessDisabled" | "AccountProblem" => (Reason::Denied, "the store refuses"),
+        "AccessDenied" | "AllAccessDisabled" | "AccountProblem" => {
+            (Reason::Denied, "the store denied access")
+        }
         "QuotaExceeded" | "XMinioStorageFull" | "XMinioAdminBucketQuotaExceeded" | "EntityTooLarge" => {
-            (Reason::Full, "the store takes no more")
+            (Reason::Full, "the store is out of space or over its quota")
         }
         "SlowDown" | "InternalError" | "ServiceUnavailable" | "RequestTimeout" => {
             (Reason::Busy, "the store is busy")
         }
-        "NoSuchKey" | "NoSuchUpload" => (Reason::Missing, "it is not there any more"),
-        "NotImplemented" => (Reason::Other, "the store lacks a part of S3 that is needed"),
-        _ => (Reason::Other, "the store refuses"),
+        "NoSuchKey" | "NoSuchUpload" => (Reason::Missing, "it no longer exists"),
+        "NotImplemented" => (Reason::Other, "the store does not support a required S3 feature"),
+        _ => (Reason::Other, "the store denied access"),
     };
     // Nothing but letters, whatever the store sends.
     let code: String = code
@@ -262,7 +260,7 @@ mod tests {
             s3:AbortMultipartUpload</Message><StringToSign>hidden</StringToSign></Error>";
         assert_eq!(
             StoreError::of_page(403, page).what,
-            "the store refuses (AccessDenied: Key '***' may not s3:AbortMultipartUpload)"
+            "the store denied access (AccessDenied: Key '***' may not s3:AbortMultipartUpload)"
         );
     }
 }

@@ -36,7 +36,7 @@ impl Location {
         let is_word = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '.' | '-');
         if !(3..=63).contains(&bucket.len()) || !bucket.chars().all(is_word) {
             return Err(format!(
-                "{bucket:?} is no bucket: 3 to 63 of a-z, 0-9, '.' and '-'"
+                "{bucket:?} is not a valid bucket name: 3 to 63 of a-z, 0-9, '.' and '-'"
             ));
         }
         let prefix = prefix.trim_end_matches('/');
@@ -46,7 +46,8 @@ impl Location {
         };
         if !prefix.is_empty() && !prefix.split('/').all(is_part) {
             return Err(format!(
-                "{prefix:?} is no prefix: words of a-z, A-Z, 0-9, '.', '-' and '_' with one '/' between"
+                "{prefix:?} is not a valid prefix: use a-z, A-Z, 0-9, '.', '-' and '_', with single '/' \
+                 separators"
             ));
         }
         Ok(Location::Bucket {

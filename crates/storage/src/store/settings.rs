@@ -61,7 +61,7 @@ impl S3Settings {
         if self.region.is_empty() {
             return wrong(
                 "backup.s3.region",
-                "must be set; any word will do for a server without regions",
+                "must be set; any value will do for a server without regions",
             );
         }
         if self.access_key_file.as_os_str().is_empty() != self.secret_key_file.as_os_str().is_empty() {
@@ -94,7 +94,8 @@ impl S3Settings {
         let url = origin(&self.endpoint)?;
         if url.scheme() == "http" && !self.allow_plain_http && !is_loopback(url.host()) {
             return Err(
-                "it is plain http, where everybody on the way can read and change what passes; use https, or set backup.s3.allow_plain_http"
+                "it uses plain http, which can be read and changed in transit; use https, or set \
+                 backup.s3.allow_plain_http"
                     .to_owned(),
             );
         }

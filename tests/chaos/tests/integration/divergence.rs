@@ -63,7 +63,7 @@ async fn a_node_that_strays_is_stopped_and_stays_away() -> Result<()> {
     .await?;
     let log = std::fs::read_to_string(strayed.log())?;
     ensure!(
-        log.contains("diverged.json stands in the way"),
+        log.contains("diverged.json prevents this node from starting"),
         "its log does not say why it stays away"
     );
     let others = fleet.nodes().iter().filter(|node| node.id() != 3);

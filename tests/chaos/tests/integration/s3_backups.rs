@@ -211,7 +211,7 @@ async fn a_leader_that_comes_back_in_the_middle_of_its_upload_takes_nobodys_plac
     until("an old leader that knows it was too late", PATIENCE, async || {
         let log = std::fs::read_to_string(old.log())?;
         Ok(log
-            .contains("another node kept the backup of this time")
+            .contains("another node has already stored this backup")
             .then_some(()))
     })
     .await?;

@@ -135,7 +135,7 @@ pub fn mistaken(world: &TestFleet) -> Result<Vec<(&'static str, Leaf, &'static s
         (
             "of-another-authority",
             other.issued(admin, now)?,
-            "does not lead to the given roots",
+            "was not issued by one of the given root CAs",
         ),
         ("for-servers", for_servers, "does not allow"),
         (

@@ -71,7 +71,7 @@ fn folders() -> impl Iterator<Item = CliCase> {
         ["version 2 is missing", "number them"],
         ["version 1 is listed twice", "number them"],
         ["V001__people.sql was changed", "put it back"],
-        ["leads out", "put it inside"],
+        ["is outside the folder", "put it inside"],
     ];
     spoilt()
         .into_iter()

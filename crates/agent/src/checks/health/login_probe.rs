@@ -65,7 +65,7 @@ async fn try_once(host: &Instance, tenant: &TenantId, login: &Login) -> Result<L
         Ok(LoginSuccess { took, schema_version })
     };
     let in_time = tokio::time::timeout(PATIENCE, coming).await;
-    in_time.unwrap_or_else(|_| Err(Error::retry("TIMEOUT", "it does not come to its end in time")))
+    in_time.unwrap_or_else(|_| Err(Error::retry("TIMEOUT", "the login probe timed out")))
 }
 
 /// What the tenant itself sees in its book of versions. It may not see it, or may have made it up: it is its own word.

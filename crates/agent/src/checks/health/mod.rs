@@ -234,7 +234,7 @@ impl HealthChecker {
                 }
             }
             // Without a PostgreSQL that answers nobody is tried: the instance as a whole is told of elsewhere.
-            Err(error) => return warn!(%error, "loads could not be looked at"),
+            Err(error) => return warn!(%error, "cannot read connection and activity statistics"),
         }
         let chosen = self.chosen(turn, &known);
         self.try_to_come_in(chosen, began).await;
@@ -328,7 +328,7 @@ impl HealthChecker {
         for (tenant, looked) in looked {
             match (looked, board.get_mut(&tenant)) {
                 (Ok(inside), Some(fares)) => fares.note_inside(inside),
-                (Err(error), _) => warn!(%error, %tenant, "a database could not be measured"),
+                (Err(error), _) => warn!(%error, %tenant, "cannot read a database's statistics"),
                 (Ok(_), None) => {}
             }
         }

@@ -21,7 +21,7 @@ pub(super) fn look(host: &Instance, whom: CheckTarget<'_>) -> Vec<ObservedFindin
         .filter_map(|role| TenantId::parse(role.rsplit_once('_')?.0).ok());
     let kept: BTreeSet<TenantId> = host.all_doors().into_keys().chain(with_login).collect();
     let strange = kept.difference(known).map(|tenant| {
-        let subject = format!("{NOBODYS}door or login of {tenant}, in the agent's own files");
+        let subject = format!("{NOBODYS}HBA rules or login of {tenant}, in the agent's own files");
         found(Rule::Unknown, Some(tenant.clone()), subject, "")
     });
     strange.collect()

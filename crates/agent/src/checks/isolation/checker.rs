@@ -173,7 +173,7 @@ impl IsolationChecker {
                     scope.inside.insert(tenant);
                 }
                 Err(error) => {
-                    warn!(%error, %tenant, "a database could not be looked into");
+                    warn!(%error, %tenant, "cannot run the isolation check in a database");
                     found.extend(turn.unproved(&tenant, &error));
                 }
             }
@@ -209,7 +209,7 @@ impl IsolationChecker {
                 rule = new.rule.code(),
                 tenant,
                 what = new.subject,
-                "a wall is broken"
+                "the isolation check opened a finding"
             );
         }
         let is_gone = |open: &ObservedFinding| {
@@ -226,7 +226,7 @@ impl IsolationChecker {
             info!(
                 rule = gone.rule.code(),
                 what = gone.subject,
-                "a wall stands again"
+                "an isolation finding is resolved"
             );
         }
         told.open = open.into_iter().chain(now).collect();
@@ -279,7 +279,7 @@ impl IsolationSchedule {
         const TIMES: u32 = 3;
         let times = self.dark.entry(tenant.clone()).or_default();
         *times += 1;
-        let subject = reeve_domain::isolation::inside(tenant, "could not be looked into");
+        let subject = reeve_domain::isolation::inside(tenant, "could not be checked");
         (*times >= TIMES).then(|| found(Rule::Object, Some(tenant.clone()), subject, error.to_string()))
     }
 
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(turn.unproved(&tenant, &error), None);
         assert_eq!(turn.unproved(&tenant, &error), None);
         let told = turn.unproved(&tenant, &error).unwrap();
-        assert_eq!(told.subject, "t_000000000001: could not be looked into");
+        assert_eq!(told.subject, "t_000000000001: could not be checked");
         let (known, nobody) = (BTreeSet::from([tenant.clone()]), BTreeSet::new());
         turn.settle(&known, &nobody);
         assert!(turn.unproved(&tenant, &error).is_some());

@@ -62,7 +62,10 @@ impl HbaProbe {
     pub async fn go(&self) -> Result<HbaProbeResult, Error> {
         match tokio::time::timeout(PATIENCE, self.knock()).await {
             Ok(said) => said,
-            Err(_) => Err(Error::retry("KNOCK", "the door does not answer")),
+            Err(_) => Err(Error::retry(
+                "KNOCK",
+                "PostgreSQL did not answer the connection probe",
+            )),
         }
     }
 
@@ -82,7 +85,7 @@ impl HbaProbe {
         let name = match self.host.parse::<IpAddr>() {
             Ok(address) => ServerName::from(address),
             Err(_) => ServerName::try_from(self.host.clone())
-                .map_err(|_| Error::permanent("TLS", "postgres.listen is no host name"))?,
+                .map_err(|_| Error::permanent("TLS", "postgres.listen is not a valid host name"))?,
         };
         let connector = tokio_rustls::TlsConnector::from(Arc::new(self.tls_config()?));
         self.speak(connector.connect(name, socket).await?).await
@@ -115,7 +118,7 @@ impl HbaProbe {
         let mut heard = BytesMut::new();
         loop {
             if socket.read_buf(&mut heard).await? == 0 || heard.len() > ANSWER_BYTES_MAX {
-                return Err(Error::retry("KNOCK", "the door was slammed"));
+                return Err(Error::retry("KNOCK", "PostgreSQL closed the connection"));
             }
             match Message::parse(&mut heard)? {
                 None => {}

@@ -274,13 +274,13 @@ impl Instance {
         if let Err(error) = changed {
             if !open {
                 // Shut stays shut: the next try proves it.
-                return Err(error.of("the doors are shut, which could not be proved"));
+                return Err(error.of("the tenant's HBA rules were removed, but that could not be verified"));
             }
             self.inner.doors.keep(before)?;
             // Where PostgreSQL reads nothing just now, the file that lies there is the former one already.
             return Err(error.of(match self.write_hba().await {
-                Ok(()) => "the doors were put back as they were",
-                Err(_) => "the doors are as they were, and PostgreSQL does not take their file",
+                Ok(()) => "the previous HBA rules were restored",
+                Err(_) => "the HBA rules are unchanged, and PostgreSQL does not load pg_hba.conf",
             }));
         }
         Ok(())
@@ -301,7 +301,7 @@ impl Instance {
             }
         };
         let waited = tokio::time::timeout(IN_FORCE_MAX, look).await;
-        waited.map_err(|_| Error::retry("HBA", "the files were put back, and PostgreSQL does not answer"))
+        waited.map_err(|_| Error::retry("HBA", "the files were restored, but PostgreSQL does not answer"))
     }
 
     /// Makes the file what is wanted, after a start.
@@ -359,7 +359,7 @@ impl Instance {
         };
         match tokio::time::timeout(IN_FORCE_MAX, look).await {
             Ok(result) => result,
-            Err(_) => Err(Error::retry("HBA", "the new doors were not read")),
+            Err(_) => Err(Error::retry("HBA", "PostgreSQL did not reload the new HBA rules")),
         }
     }
 
@@ -381,7 +381,7 @@ impl Instance {
         };
         match tokio::time::timeout(IN_FORCE_MAX, look).await {
             Ok(result) => result,
-            Err(_) => Err(Error::retry("HBA", "the new doors are not in force")),
+            Err(_) => Err(Error::retry("HBA", "the new HBA rules are not in effect")),
         }
     }
 }

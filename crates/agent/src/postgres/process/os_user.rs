@@ -39,7 +39,7 @@ impl OsUser {
         match ids {
             Some((0, _)) | None => Err(Error::permanent(
                 "RUN_AS",
-                format!("postgres.run_as: {name} is no unprivileged user here"),
+                format!("postgres.run_as: {name} is not an unprivileged user on this machine"),
             )),
             Some(ids) => Ok(OsUser {
                 ids: Some(ids),

@@ -129,7 +129,7 @@ impl Instance {
             let ProcessTitle { role, command, .. } = &title;
             warn!(
                 role,
-                command, is_guess, "a session locks a catalog of PostgreSQL's, and is ended"
+                command, is_guess, "terminating a session that locks a system catalog"
             );
             self.end_locker(pid);
             if !is_guess {

@@ -28,7 +28,7 @@ impl Instance {
             if Instant::now() >= until {
                 return Err(Error::retry(
                     "SESSIONS",
-                    format!("{left} sessions of a former life do not end"),
+                    format!("{left} sessions from the agent's previous run do not terminate"),
                 ));
             }
             tokio::time::sleep(PAUSE).await;

@@ -22,7 +22,7 @@ pub(crate) fn end(pid: i32) -> io::Result<()> {
     tokio::spawn(async move {
         tokio::time::sleep(FAREWELL).await;
         if let Err(error) = cut(&process) {
-            error!(pid, %error, "a session does not end, and its connection cannot be cut: end its client");
+            error!(pid, %error, "a session does not terminate, and its connection cannot be closed: stop its client");
         }
     });
     Ok(())

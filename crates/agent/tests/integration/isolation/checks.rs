@@ -253,7 +253,7 @@ async fn with_every_door_open_each_violation_is_found_all_the_same_and_rights_al
     let leak = pair.a.forward("probe").await.unwrap_err();
     assert_eq!(
         (leak.code(), leak.to_string().as_str()),
-        ("LEAK", "database postgres: the door is open")
+        ("LEAK", "database postgres: the HBA rules allow the connection")
     );
     for seed in &SEEDS {
         pair.seed(seed, &open).await;
@@ -782,7 +782,7 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
         let told = leak.to_string();
         assert!(leak.is_permanent() && leak.code() == "LEAK", "{given}: {leak}");
         assert!(
-            told.contains(&pair.named(way)) || told.contains("may too much"),
+            told.contains(&pair.named(way)) || told.contains("too many privileges"),
             "{given}: {told}"
         );
         pair.say("postgres", &pair.named(taken)).await;
@@ -867,9 +867,9 @@ async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
     // A door stands open; and the other one's login does not work, for the password is the first one's.
     pair.bench.open_every_door().await;
     let (auditor, rounds) = go_round(2);
-    let leak = "tenant {a}: database postgres: the door is open";
+    let leak = "tenant {a}: database postgres: the HBA rules allow the connection";
     until_told(&auditor, "a leak", |round| tells(round, Rule::Leak, leak)).await;
-    let unproved = "tenant {b}: its walls could not be proved";
+    let unproved = "tenant {b}: its isolation could not be verified";
     until_told(&auditor, "no proof", |round| {
         tells(round, Rule::Unproved, unproved)
     })

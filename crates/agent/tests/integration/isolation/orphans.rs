@@ -118,7 +118,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
         assert_eq!(refused.code(), "OWNS");
         assert_eq!(
             refused.to_string(),
-            format!("its roles own what is elsewhere: {why}")
+            format!("its roles own objects outside its database: {why}")
         );
         assert_eq!(count(&bench, "kept", OWNED, &owner).await, kept, "its tables");
         assert_eq!(count(&bench, "postgres", ROLES, name).await, 5);
@@ -159,7 +159,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
             .filter(|found| found.tenant.as_ref() == Some(&id));
         its.map(|found| found.subject).collect::<Vec<String>>()
     };
-    let strange = format!("nobody's door or login of {id}, in the agent's own files");
+    let strange = format!("nobody's HBA rules or login of {id}, in the agent's own files");
     host.want_login(&id, RoleSuffix::B, "its verifier").unwrap();
     assert_eq!(told().await, [strange.as_str()]);
     host.set_doors(&id, Some(vec![])).await.unwrap();

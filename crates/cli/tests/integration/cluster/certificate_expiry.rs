@@ -41,7 +41,7 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
     site.ok("reeve cluster join-token --role agent --name vn-1 --region vn --out early.token")?;
     site.fails(
         "reeve-agent --config agent.toml join --token-file early.token",
-        "joined already",
+        "already joined",
     )?;
     agent.stop().await?;
     let rotation = site.json("reeve secret rotate cho-ray --no-wait")?;

@@ -54,7 +54,7 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
     let other = admin.json("secret rotate bach-mai --priority background --no-wait", 0)?;
     ensure!(
         other["state"] == "queued"
-            && other["waits_for"] == "its turn: server vn-1 has as many at work as it may",
+            && other["waits_for"] == "the queue: server vn-1 is at its limit of running operations",
         "{other}"
     );
     let told = admin.json("op ls --state queued", 0)?;

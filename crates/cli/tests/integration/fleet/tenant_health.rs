@@ -73,7 +73,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     .await?;
     ensure!(well["health"]["grade"] == "unknown", "{well}");
     let (_, told) = condition(&well, "ready").context("no word on readiness")?;
-    ensure!(told.starts_with("in as the tenant over TLS in "), "{told}");
+    ensure!(told.starts_with("logged in as the tenant over TLS in "), "{told}");
     let (_, told) = condition(&well, "upkeep").context("no word on upkeep")?;
     ensure!(told.contains("MiB") && told.contains("xid age"), "{told}");
     let (code, table) = admin.said("tenant status cho-ray")?;

@@ -58,7 +58,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
         "cluster snapshot verify",
         &[file.as_path(), Path::new("--root-key"), &other],
     )?;
-    ensure!(told.contains("was sealed under root key"), "{told}");
+    ensure!(told.contains("was encrypted with root key"), "{told}");
 
     let asked = [vec![file.clone()], place("new").owned()].concat();
     let made = reeve(&ashes, "cluster snapshot restore", &asked)?;

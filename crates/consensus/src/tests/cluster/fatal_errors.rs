@@ -37,7 +37,7 @@ async fn a_node_ends_when_a_part_of_it_panicked() {
     let node = cluster.nodes[&1].consensus.clone();
     node.spawn(async { panic!("on purpose") });
     let why = cluster.end_of(1).await;
-    assert!(why.contains("a task of consensus panicked"), "{why}");
+    assert!(why.contains("a Raft task panicked"), "{why}");
 
     cluster.ended.lock().clear();
     let gone = node.raft().with_raft_state(|_| panic!("on purpose")).await;
@@ -180,7 +180,7 @@ async fn a_log_whose_writer_has_ended_ends_the_node() {
     let why = heard.recv_timeout(Duration::from_secs(20));
     let why = why.expect("the node lives on, and flushes nothing any more");
     assert!(
-        why.contains("the log's writer has ended") && why.contains("No such file"),
+        why.contains("the log writer has stopped") && why.contains("No such file"),
         "{why}"
     );
     let later = log.save_vote(&vote_from_wal(((2, 1), 0))).await;

@@ -130,7 +130,7 @@ async fn a_scrub_opens_every_entry() {
     let another = EnvelopeKey::new(&[9; 32]);
     tail_check::check(&wal, &another, |_| Ok(()), |place| places.push(place)).unwrap();
     assert!(
-        places[0].contains("holds an entry") && places[0].contains("does not open"),
+        places[0].contains("holds an entry") && places[0].contains("cannot be decrypted"),
         "{places:?}"
     );
     let ended = tail_check::check(&wal, &sealer(), |_| Err(std::io::Error::other("enough")), |_| {});
@@ -237,7 +237,13 @@ fn each_bit_of_the_small_files_is_missed_by_name() {
     fs::write(&condemned, r#"{"index":7,"hash":"00","why":"it strayed"}"#).unwrap();
     let stays_away = || match divergence::check(path) {
         Ok(()) => Ok(false),
-        Err(error) if error.to_string().contains("diverged.json stands in the way") => Ok(true),
+        Err(error)
+            if error
+                .to_string()
+                .contains("diverged.json prevents this node from starting") =>
+        {
+            Ok(true)
+        }
         Err(error) => Err(error),
     };
     each_bit(&condemned, stays_away);

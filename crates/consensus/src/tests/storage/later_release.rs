@@ -111,7 +111,7 @@ async fn an_entry_that_this_program_does_not_know_is_named_and_never_passed_over
             later(9, LaterCommand::Rest),
             "holds layout 9 of an entry, with command Rest",
         ),
-        (b"no entry".to_vec(), "holds something else than an entry"),
+        (b"no entry".to_vec(), "holds something other than an entry"),
     ];
     for (payload, what) in cases {
         let said = last_words(payload).await;
@@ -193,7 +193,7 @@ async fn a_snapshot_of_a_later_release_is_no_damage_and_is_not_taken_in() {
         ),
         (
             with_a_later_field(&founded(next)),
-            format!("a State of cluster version {next}, which"),
+            format!("a state of cluster version {next}, which"),
         ),
     ];
     for (bytes, what) in &cases {

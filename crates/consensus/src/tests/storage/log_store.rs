@@ -292,7 +292,7 @@ async fn what_a_crash_cut_off_is_let_go_and_what_lies_before_damage_is_not() {
             damaged += 1;
             let refused = reopened(with(&bytes).path()).await.unwrap_err().to_string();
             assert!(
-                refused.contains("a whole record behind it"),
+                refused.contains("an intact record after it"),
                 "byte {at}: {refused}"
             );
         }

@@ -120,7 +120,7 @@ async fn everything_in_the_log_counts() {
     assert_eq!(missing, None);
     let nobody = tempfile::tempdir().unwrap();
     let refused = SurvivingNode::take(nobody.path()).err().unwrap().to_string();
-    assert!(refused.contains("is no data folder of a node"), "{refused}");
+    assert!(refused.contains("is not a node's data folder"), "{refused}");
 }
 
 /// No node may run on such a folder, and it may be all that is left.

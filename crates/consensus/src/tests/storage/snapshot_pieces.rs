@@ -121,7 +121,7 @@ fn pieces_of_a_later_release_are_no_damage() {
         assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
         let said = error.to_string();
         assert!(
-            said.contains(what) && said.contains("a State of cluster version"),
+            said.contains(what) && said.contains("a state of cluster version"),
             "{said}"
         );
     }

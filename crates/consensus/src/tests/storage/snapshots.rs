@@ -359,7 +359,7 @@ fn a_damaged_snapshot_is_set_aside_for_an_older_one_that_the_log_reaches() {
     }
     std::fs::write(&newest, &whole[..whole.len() / 2]).unwrap();
     let refused = open().best(Some(11)).unwrap_err().to_string();
-    assert!(refused.contains("begins behind entry 11"), "{refused}");
+    assert!(refused.contains("begins after entry 11"), "{refused}");
     std::fs::rename(&aside, &newest).unwrap();
     std::fs::write(&newest, whole).unwrap();
     assert_eq!(open().best(Some(11)).unwrap().unwrap().1.revision, Revision(20));

@@ -170,7 +170,7 @@ fn a_server_has_as_many_at_work_as_it_may_and_the_most_urgent_comes_next() {
     assert_eq!(all(&world), [Running, Running, Queued, Queued, Queued, Running]);
     assert_eq!(
         waits_for(&world, 13),
-        "its turn: server vn-1 has as many at work as it may"
+        "the queue: server vn-1 is at its limit of running operations"
     );
 
     for (done, expected) in [
@@ -547,7 +547,7 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
     assert_eq!(queued(&world), (Status::Queued, Status::Queued));
     assert_eq!(
         waits_for(&world, 13),
-        "its turn: region vn has as many at work as it may"
+        "the queue: region vn is at its limit of running operations"
     );
 
     let plan = |world: &TestCluster, agents: &[&str]| {

@@ -111,7 +111,7 @@ impl LivenessView {
     pub(super) fn operation(&self, operation: &Operation) -> v1::Operation {
         let waits_for = match judge(&self.state, operation, &self.sightings, self.now) {
             Some(OperationDecision::Wait(reason)) => reason.to_string(),
-            Some(OperationDecision::AtWork { agent }) => format!("agent {agent}, at work"),
+            Some(OperationDecision::AtWork { agent }) => format!("agent {agent}, running"),
             Some(OperationDecision::Timeout(_)) | None => String::new(),
         };
         convert::operation(operation, waits_for)
@@ -403,6 +403,6 @@ fn unavailable(error: Unavailable) -> Status {
     match error {
         Unavailable::NoLeader => status::no_leader(),
         Unavailable::NotCaughtUp { .. } => status::behind(error.to_string()),
-        Unavailable::Broken(_) => status::internal("asking consensus", &error),
+        Unavailable::Broken(_) => status::internal("querying Raft", &error),
     }
 }

@@ -34,7 +34,7 @@ impl OperationSortKey {
                 OperationId::parse(id).ok()?,
             ))
         });
-        key.ok_or("is not of a listing of operations")
+        key.ok_or("does not belong to a listing of operations")
     }
 }
 

@@ -71,7 +71,8 @@ impl BodyLimits {
         let (setting, most) = self
             .patience
             .map_or(("", 0), |patience| (patience.setting, patience.most));
-        let message = format!("the request did not come whole within {most} ms ({setting}); send it again");
+        let message =
+            format!("the request was not fully received within {most} ms ({setting}); send it again");
         let most = most.to_string();
         let metadata = [("limit", setting), ("most", most.as_str())];
         error::retry_with(Reason::RateLimited, message, CALL_PAUSE, &metadata)

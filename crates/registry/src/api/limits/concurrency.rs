@@ -283,7 +283,7 @@ impl ConcurrencyLimiter {
 pub(crate) fn refuse(full: LimitReached, pause: Duration) -> Status {
     let after = pause.mul_f64(0.5 + rand::random::<f64>());
     let message = format!(
-        "{} is {}, and all are taken; end some, or come back later",
+        "{} is {}, and that limit is reached; close some, or try again later",
         full.setting, full.most
     );
     let most = full.most.to_string();

@@ -135,7 +135,7 @@ impl<K: Hash + Eq + Clone> Buckets<K> {
 }
 
 fn slow_down(after: Duration) -> Status {
-    error::retry(Reason::RateLimited, "too many calls; come back later", after)
+    error::retry(Reason::RateLimited, "too many requests; try again later", after)
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ impl HandlerContext {
         match ask_leader(&self.rooms.consensus, &self.carried(call, asked)?).await {
             Ok(LeaderResponse::Carried(answer)) => {
                 let answer = A::decode(answer.as_slice());
-                answer.map_err(|error| status::internal("reading the leader's answer", &error))
+                answer.map_err(|error| status::internal("decoding the leader's response", &error))
             }
             Ok(LeaderResponse::Failed(failed)) => Err(failed.into()),
             Ok(_) | Err(_) => Err(status::no_leader()),
@@ -86,7 +86,7 @@ impl HandlerContext {
         let patience = call.deadline.saturating_duration_since(Instant::now());
         Ok(LeaderRequest::Carry(ForwardedCall {
             rpc: call.rpc.path().to_owned(),
-            caller: caller.map_err(|error| status::internal("writing down who asks", &error))?,
+            caller: caller.map_err(|error| status::internal("encoding the caller's identity", &error))?,
             message: asked.encode_to_vec(),
             patience_ms: patience.min(PATIENCE_MAX).as_millis() as u64,
             trace_id: call.trace_id.clone(),
@@ -107,7 +107,7 @@ impl HandlerContext {
             return status::no_leader();
         };
         let message = format!(
-            "node {leader} leads, and did not answer this node in time; send it again, or ask it at {}",
+            "the leader, node {leader}, did not respond to this node in time; retry, or connect to it at {}",
             known.api
         );
         let id = leader.to_string();
@@ -134,7 +134,7 @@ impl ForwardedCallExecutor {
 impl ForwardedCallHandler for ForwardedCallExecutor {
     /// The node that hands a call on says who its caller is, as it does of a proposal; everything else is checked here.
     async fn carry(&self, carried: ForwardedCall) -> Result<Vec<u8>, Status> {
-        let unknown = || Status::unimplemented(format!("{} is not carried out for others", carried.rpc));
+        let unknown = || Status::unimplemented(format!("{} cannot be forwarded", carried.rpc));
         let rpc = Rpc::from_path(&carried.rpc).ok_or_else(unknown)?;
         let caller = policy::read_caller(&carried.caller).map_err(|refusal| error::refusal(&refusal))?;
         let patience = Duration::from_millis(carried.patience_ms).min(PATIENCE_MAX);

@@ -115,8 +115,8 @@ const AGE_MAX_MS: u64 = REMEMBER_MS - 3_600_000;
 pub(crate) fn key<R: CanonicalRequest>(rpc: Rpc, request: &R, now: Stamp) -> Result<Key, BadField> {
     let id = RequestId::parse(request.request_id()).map_err(|error| BadField::new("request_id", error))?;
     if made(&id).is_some_and(|made| now.millis_since(made) > AGE_MAX_MS) {
-        let why = "was made over 23 h ago, and an answer is remembered for a day: look whether it was done, then \
-                   take a new id";
+        let why = "is more than 23 h old, and responses are kept for a day; check whether the request took \
+             effect, then use a new id";
         return Err(BadField::new("request_id", why));
     }
     let mut ordered = request.clone();

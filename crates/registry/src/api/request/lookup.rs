@@ -19,7 +19,7 @@ pub(crate) fn check_word(field: &str, text: &str) -> Result<(), BadField> {
         true => Ok(()),
         false => Slug::parse(text)
             .map(drop)
-            .map_err(|error| BadField::new(field, format!("is a tenant's id or slug: {error}"))),
+            .map_err(|error| BadField::new(field, format!("must be a tenant's id or slug: {error}"))),
     }
 }
 

@@ -35,7 +35,10 @@ impl Page {
         let after = match token {
             "" => None,
             token => Some(open(token, &query).ok_or_else(|| {
-                BadField::new("page_token", "belongs to another query; begin again without one")
+                BadField::new(
+                    "page_token",
+                    "belongs to another query; start again without a page token",
+                )
             })?),
         };
         Ok(Page { size, after, query })

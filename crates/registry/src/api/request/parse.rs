@@ -48,7 +48,7 @@ pub(crate) fn network(text: String) -> Result<String, BadField> {
     if !visible(&text, NETWORK_BYTES_MAX) {
         return Err(BadField::new(
             "network",
-            "has up to 63 visible ASCII characters; leave it empty for the default",
+            "must have at most 63 visible ASCII characters; leave it empty for the default",
         ));
     }
     Ok(match text.is_empty() {
@@ -59,7 +59,7 @@ pub(crate) fn network(text: String) -> Result<String, BadField> {
 
 /// A SHA-256 that need not be given.
 pub(crate) fn sha256(field: &str, bytes: &[u8]) -> Result<Option<Hash>, BadField> {
-    let why = "is the 32 bytes of a SHA-256, not written out as text, or empty";
+    let why = "must be empty or the 32 raw bytes of a SHA-256, not hex";
     let given = (!bytes.is_empty()).then(|| Hash::try_from(bytes));
     given.transpose().map_err(|_| BadField::new(field, why))
 }
@@ -72,7 +72,7 @@ pub(crate) fn slot(text: &str) -> Result<Option<Slot>, BadField> {
         "b" => Ok(Some(Slot::B)),
         _ => Err(BadField::new(
             "slot",
-            "is \"a\", \"b\" or empty for the active one",
+            "must be \"a\", \"b\" or empty for the active one",
         )),
     }
 }
@@ -93,7 +93,7 @@ pub(crate) fn length(
     let Some(wire) = wire else {
         return Ok(default);
     };
-    let length = time::length(wire).ok_or_else(|| BadField::new(field, "is not a length of time"))?;
+    let length = time::length(wire).ok_or_else(|| BadField::new(field, "is not a valid duration"))?;
     Ok(length.min(max))
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn csr(field: &str, pem: &str) -> Result<(), BadField> {
     if pem.len() > CSR_BYTES_MAX {
         return Err(BadField::new(
             field,
-            "is a certificate request in PEM of at most 8 KiB",
+            "must be a PEM certificate request of at most 8 KiB",
         ));
     }
     // Here and not where it is signed: by then a token would be spent on it.
@@ -118,7 +118,7 @@ pub(crate) fn address(field: &str, text: String) -> Result<String, BadField> {
     });
     let is_named = parts.is_some_and(|(host, _)| ca::check_host(host.trim_matches(['[', ']'])).is_ok());
     if !good || !is_named || text.len() > ADDRESS_BYTES_MAX {
-        return Err(BadField::new(field, "reads host:port"));
+        return Err(BadField::new(field, "must be host:port"));
     }
     Ok(text)
 }
@@ -139,7 +139,7 @@ pub(crate) fn etag(field: &str, text: String) -> Result<String, BadField> {
         true => Ok(text),
         false => Err(BadField::new(
             field,
-            "is as it was read with the tenant, or empty",
+            "must be empty or the value returned with the tenant",
         )),
     }
 }
@@ -158,7 +158,12 @@ pub(crate) fn confirmed(given: &str, wanted: &str, what: &str) -> Result<(), Sta
 /// A principal's id.
 pub(crate) fn principal(field: &str, text: &str) -> Result<SpiffeId, BadField> {
     let read = SpiffeId::parse(text);
-    read.map_err(|error| BadField::new(field, format!("reads spiffe://<cluster>/<kind>/<name>: {error}")))
+    read.map_err(|error| {
+        BadField::new(
+            field,
+            format!("must be spiffe://<cluster>/<kind>/<name>: {error}"),
+        )
+    })
 }
 
 /// Which of a caller's processes asks; empty counts all of them as one.
@@ -168,7 +173,7 @@ pub(crate) fn instance(text: String) -> Result<String, BadField> {
         true => Ok(text),
         false => Err(BadField::new(
             "instance",
-            format!("is at most {INSTANCE_BYTES_MAX} letters, digits, '-', '_' and '.'"),
+            format!("must be at most {INSTANCE_BYTES_MAX} letters, digits, '-', '_' and '.'"),
         )),
     }
 }
@@ -185,7 +190,7 @@ pub(crate) fn word(field: &str, text: &str) -> Result<(), BadField> {
         true => Ok(()),
         false => Err(BadField::new(
             field,
-            format!("has up to {WORD_BYTES_MAX} visible ASCII characters"),
+            format!("must have at most {WORD_BYTES_MAX} visible ASCII characters"),
         )),
     }
 }

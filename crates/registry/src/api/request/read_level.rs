@@ -36,7 +36,7 @@ pub(crate) fn level(
         Wire::Bounded(bound) => {
             let bound = time::length(bound).filter(|bound| *bound <= BOUND_MAX);
             ReadConsistency::Bounded(
-                bound.ok_or_else(|| BadField::new("read.bounded", "is between 0 and 1 h"))?,
+                bound.ok_or_else(|| BadField::new("read.bounded", "must be between 0 and 1 h"))?,
             )
         }
     })
@@ -51,7 +51,7 @@ pub(crate) fn check_staleness(reading: &StateRead, level: ReadConsistency) -> Re
         return Ok(());
     }
     Err(status::behind(
-        "this node has heard no quorum for too long; ask another node",
+        "this node has had no contact with a quorum for too long; try another node",
     ))
 }
 

@@ -158,7 +158,7 @@ impl AccessService for AccessHandler {
         let reason = parse::reason(wire.reason)?;
         if let Kind::Node(id) = parse::principal("principal_id", &wire.principal_id)?.kind() {
             let why = format!(
-                "is a node, which would keep its vote; `reeve cluster remove-node {id}` takes all from it"
+                "is a node, and revoking it would not remove its vote; use `reeve cluster remove-node {id}`"
             );
             return Err(BadField::new("principal_id", why).into());
         }
@@ -232,7 +232,7 @@ fn order(
         return Err(only("tenants", "services").into());
     }
     Ok(MintToken {
-        id: TokenId::parse(token.id()).map_err(|error| status::internal("minting a token", &error))?,
+        id: TokenId::parse(token.id()).map_err(|error| status::internal("creating a token", &error))?,
         secret_hash: token.secret_hash(),
         role,
         name: name(role, &wire.name)?,
@@ -263,7 +263,7 @@ fn name(role: Role, text: &str) -> Result<Name, BadField> {
         (Role::Node, "") => parse::name("name", "node"),
         (Role::Node, _) => Err(BadField::new(
             "name",
-            "is empty for nodes; the registry numbers them",
+            "must be empty for a node; the registry assigns node ids",
         )),
         (_, text) => parse::name("name", text),
     }

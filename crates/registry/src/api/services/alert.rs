@@ -109,8 +109,8 @@ impl AlertHandler {
 /// Any alert may name tenants: they are for who sees all of them.
 fn check(state: &State, call: &AdmittedCall) -> Result<(), Status> {
     if !policy::standing(state, &call.caller, call.action())?.sees_everything() {
-        let why =
-            "alerts are of the whole fleet, and you may see some tenants of it; ask somebody who sees all";
+        let why = "alerts cover the whole fleet, and your access is limited to some tenants; ask a user with \
+             fleet-wide access";
         return Err(error::status(Reason::PermissionDenied, why, &[]));
     }
     Ok(())

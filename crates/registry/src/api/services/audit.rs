@@ -109,7 +109,7 @@ impl TailCursor {
             _ => {
                 return Err(BadField::new(
                     "shard",
-                    "is \"fleet\", \"*\", or a tenant's id or slug",
+                    "must be \"fleet\", \"*\", or a tenant's id or slug",
                 ));
             }
         };
@@ -235,8 +235,9 @@ impl AuditHandler {
 }
 
 fn incomplete(shard: &str, sequence: u64) -> Status {
-    let message =
-        format!("record {sequence} of shard {shard} is not on this node yet; ask another node or later");
+    let message = format!(
+        "record {sequence} of shard {shard} is not on this node yet; try another node, or retry later"
+    );
     error::retry(Reason::ArchiveIncomplete, message, LOOK_AGAIN)
 }
 

@@ -62,7 +62,7 @@ impl OperationService for OperationHandler {
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let wanted = convert::operation_status_from_wire(wire.state());
         if wanted.is_none() && wire.state != v1::operation::State::Unspecified as i32 {
-            return Err(BadField::new("state", "is not a state of an operation").into());
+            return Err(BadField::new("state", "is not a valid operation state").into());
         }
         if !wire.tenant.is_empty() {
             lookup::check_word("tenant", &wire.tenant)?;

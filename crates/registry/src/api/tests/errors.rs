@@ -106,7 +106,7 @@ async fn where_nothing_can_be_placed_each_group_says_why() {
     assert_eq!(reeve_proto::error::info(&refused).metadata["region"], "vn");
     assert_eq!(
         refused.message(),
-        "no group in region vn takes a shared tenant: vn-1 is not ready yet; mend that, or add an agent there"
+        "no group in region vn can take a shared tenant: vn-1 is not ready yet; fix that, or add an agent there"
     );
     let mut rehearsed = wanted("cho-ray");
     rehearsed.validate_only = true;
@@ -120,7 +120,7 @@ async fn where_nothing_can_be_placed_each_group_says_why() {
     })
     .await;
     let again = tenants.create_tenant(first).await.unwrap_err();
-    assert!(again.message().contains("ask with a new request_id"), "{again}");
+    assert!(again.message().contains("retry with a new request_id"), "{again}");
     assert!(tenants.create_tenant(wanted("cho-ray")).await.is_ok());
 }
 

@@ -33,7 +33,7 @@ impl Store {
             File::sync_all,
             &File::open(inside).map_err(disk("opening the folder"))?,
         )?;
-        watermark::write(&self.dir, last).map_err(disk("setting the durable mark"))
+        watermark::write(&self.dir, last).map_err(disk("setting the durable watermark"))
     }
 
     /// Whatever it fails with, a lack of room too, the kernel has given those pages up.
@@ -88,7 +88,7 @@ impl Store {
 
     /// One write that finds no room, and sled takes nothing more until it is opened again: it gets room first.
     pub(super) fn hold_room(&self) -> Result<(), ArchiveError> {
-        files::hold_ahead(&self.file).map_err(ArchiveError::disk("holding room for the store"))
+        files::hold_ahead(&self.file).map_err(ArchiveError::disk("preallocating space for the store"))
     }
 }
 

@@ -66,7 +66,7 @@ impl Store {
     pub fn open(dir: &Path, cipher: Arc<dyn Cipher>) -> Result<Store, ArchiveError> {
         let disk = ArchiveError::disk;
         let inside = dir.join("sled");
-        fs::create_dir_all(&inside).map_err(disk("making the folder"))?;
+        fs::create_dir_all(&inside).map_err(disk("creating the folder"))?;
         let db = sled::Config::new()
             .path(&inside)
             .cache_capacity(CACHE_BYTES)
@@ -102,7 +102,7 @@ impl Store {
             later => return Err(ArchiveError::later(later)),
         }
         // A mark that cannot be read says nothing; the check that follows each opening reads all there is.
-        let durable = match watermark::read(dir).map_err(disk("reading the durable mark"))? {
+        let durable = match watermark::read(dir).map_err(disk("reading the durable watermark"))? {
             Ok(durable) => durable,
             Err(odd) => {
                 store.oddity = Some(odd);

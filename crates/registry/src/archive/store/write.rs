@@ -110,9 +110,10 @@ impl Store {
         let disk = ArchiveError::disk;
         self.block_file
             .hold_room()
-            .map_err(disk("holding room for blocks"))?;
+            .map_err(disk("preallocating space for blocks"))?;
         if self.block_file.is_empty() {
-            watermark::shut_out_earlier_programs(&self.dir).map_err(disk("moving the durable mark"))?;
+            watermark::shut_out_earlier_programs(&self.dir)
+                .map_err(disk("advancing the durable watermark"))?;
         }
         Ok(())
     }

@@ -53,9 +53,9 @@ impl Cause {
     pub fn fix(self) -> &'static str {
         match self {
             Cause::Store(reason) => fix_for_store(reason),
-            Cause::Deadline => "look at the store and the network to it, or raise backup.deadline_ms",
+            Cause::Deadline => "check the store and the network to it, or raise backup.deadline_ms",
             Cause::Registry => {
-                "it heals by itself once a leader is found and the archive is whole; else see the node's log"
+                "this clears once there is a leader and the archive is complete; otherwise see the node's log"
             }
         }
     }
@@ -64,32 +64,31 @@ impl Cause {
 fn fix_for_store(reason: Reason) -> &'static str {
     match reason {
         Reason::Unreachable => {
-            "is backup.s3.endpoint right, its server up, and the way to it open from this node?"
+            "check backup.s3.endpoint, that its server is up, and that this node can reach it"
         }
-        Reason::Untrusted => {
-            "name the CA of the endpoint's certificate in backup.s3.ca_file; is it the right endpoint?"
-        }
+        Reason::Untrusted => "check the endpoint, and set backup.s3.ca_file to the CA of its certificate",
         Reason::Stalled | Reason::Cut => {
-            "look at the store and the network to it; on a slow line raise backup.s3.patience_ms"
+            "check the store and the network to it; on a slow link raise the timeout, backup.s3.patience_ms"
         }
-        Reason::NoBucket => "make the bucket, or name another one in backup.url",
+        Reason::NoBucket => "create the bucket, or name another one in backup.url",
         Reason::WrongKey => {
             "put the right keys in backup.s3.access_key_file and secret_key_file (or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY)"
         }
-        Reason::WrongRegion => "set backup.s3.region to the bucket's",
-        Reason::Denied => "let this key list, read, write and delete below the prefix",
+        Reason::WrongRegion => "set backup.s3.region to the bucket's region",
+        Reason::Denied => "allow this key to list, read, write and delete under the prefix",
         Reason::ClockSkew => "set this machine's clock (NTP)",
-        Reason::Busy => "look at the store; the next look tries again",
-        Reason::Full => "make room in the store, or raise its quota",
+        Reason::Busy => "check the store; the backup will be retried",
+        Reason::Full => "free space in the store, or raise its quota",
         Reason::Credentials => {
-            "give backup.s3.access_key_file and secret_key_file, mode 0600, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; with backup.s3.instance_role, attach a role to the instance"
+            "set backup.s3.access_key_file and secret_key_file (mode 0600), or AWS_ACCESS_KEY_ID and \
+             AWS_SECRET_ACCESS_KEY; with backup.s3.instance_role, attach a role to the instance"
         }
-        Reason::Settings => "put the [backup] settings right, and start the node again",
-        Reason::Folder => "mount the folder, make room in it, and give it to the node's user",
+        Reason::Settings => "correct the [backup] settings, and restart the node",
+        Reason::Folder => "mount the folder, free space in it, and make it writable for the node's user",
         Reason::Damaged => {
-            "look at the store's disks and at this node's memory and archive; the next look writes another one"
+            "check the store's disks and this node's memory and archive; the backup will be retried"
         }
-        Reason::Missing => "find out who deletes below the prefix; the next backup is whole again",
+        Reason::Missing => "find out what deletes objects under the prefix; the next backup will be complete",
         Reason::Other => "see the node's log",
     }
 }

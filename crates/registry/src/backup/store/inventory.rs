@@ -46,7 +46,9 @@ impl BackupStore {
             };
             found.insert(name, object);
             if found.len() > OBJECTS_MAX {
-                let what = format!("more than {OBJECTS_MAX} objects of this cluster lie there; keep fewer");
+                let what = format!(
+                    "the store has more than {OBJECTS_MAX} objects of this cluster; keep fewer backups"
+                );
                 return Err(StoreError::new(Reason::Settings, what).into());
             }
         }

@@ -49,10 +49,13 @@ impl StoredBackup {
             let mark = None;
             return Ok(StoredBackup { store, path, mark });
         }
-        let missing = || StoreError::new(Reason::Missing, format!("{path} is not there"));
+        let missing = || StoreError::new(Reason::Missing, format!("{path} does not exist"));
         let mark = read_mark(store.objects(), &path).await?.ok_or_else(missing)?;
         if mark.file.contains('/') || !mark.file.ends_with(".snapshot") {
-            let what = format!("{path} names {:?}, which is no snapshot beside it", mark.file);
+            let what = format!(
+                "{path} names {:?}, which is not a snapshot in the same folder",
+                mark.file
+            );
             return Err(StoreError::new(Reason::Damaged, what).into());
         }
         Ok(StoredBackup {
@@ -96,7 +99,7 @@ impl StoredBackup {
 pub fn is_meant(sum: Option<&str>, report: &VerifyReport) -> Result<(), BackupError> {
     match sum {
         Some(sum) if sum != report.sum => Err(BackupError::Odd(format!(
-            "its mark says that its sum is {sum}, and it is {}",
+            "its completion marker has the checksum {sum}, but the file has {}",
             report.sum
         ))),
         _ => Ok(()),
@@ -111,7 +114,7 @@ async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
     while let Some(object) = all.try_next().await? {
         count += 1;
         if count > OBJECTS_MAX {
-            let what = format!("more than {OBJECTS_MAX} objects lie below {url}; name the file itself");
+            let what = format!("there are more than {OBJECTS_MAX} objects under {url}; name the file itself");
             return Err(StoreError::new(Reason::Settings, what).into());
         }
         let Some(name) = store.name_of(&object.location) else {
@@ -136,14 +139,14 @@ async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
     match (newest.pop(), newest.len()) {
         (Some((_, name)), 0) => Ok(name),
         (None, _) => {
-            let what = format!("no backup that counts lies below {url}");
+            let what = format!("there is no complete backup under {url}");
             Err(StoreError::new(Reason::Missing, what).into())
         }
         (Some(last), _) => {
             newest.push(last);
             let names: Vec<_> = newest.into_iter().map(|(_, name)| name).collect();
             let what = format!(
-                "backups of several clusters lie below {url}; name one: {}",
+                "there are backups of several clusters under {url}; name one: {}",
                 names.join(", ")
             );
             Err(StoreError::new(Reason::Settings, what).into())

@@ -82,7 +82,7 @@ pub enum BackupStoreError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Backup(#[from] BackupError),
-    #[error("the work ended unasked: {0}")]
+    #[error("the backup task ended unexpectedly: {0}")]
     Ended(String),
 }
 
@@ -234,7 +234,9 @@ impl BackupStore {
             && report.sum == hex::encode(sum);
         match is_same {
             true => Ok(report),
-            false => Err(BackupError::Odd("another file was read back".to_owned()).into()),
+            false => {
+                Err(BackupError::Odd("the file read back differs from the one written".to_owned()).into())
+            }
         }
     }
 
@@ -271,7 +273,12 @@ async fn read_mark(store: &dyn ObjectStore, at: &Path) -> Result<Option<Completi
         Err(object_store::Error::NotFound { .. }) => return Ok(None),
         found => found?,
     };
-    let odd = |why: String| StoreError::new(Reason::Damaged, format!("{at} is no mark of a backup: {why}"));
+    let odd = |why: String| {
+        StoreError::new(
+            Reason::Damaged,
+            format!("{at} is not a valid completion marker: {why}"),
+        )
+    };
     if found.meta.size > MARK_BYTES_MAX {
         return Err(odd(format!("it is {} bytes long", found.meta.size)).into());
     }

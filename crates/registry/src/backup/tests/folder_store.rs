@@ -140,7 +140,7 @@ async fn the_newest_of_a_folder_is_found_without_a_node() {
     let (shelf, url) = (open(dir.path(), ID), format!("file://{}", dir.path().display()));
     let find = async |url: &str| StoredBackup::find(url, &S3Settings::default()).await;
     let none = find(&url).await.err().unwrap();
-    assert!(none.to_string().contains("no backup that counts"), "{none}");
+    assert!(none.to_string().contains("no complete backup"), "{none}");
     std::fs::write(
         dir.path().join("hospital-01234567-0999999999999-r1.snapshot"),
         "of before",

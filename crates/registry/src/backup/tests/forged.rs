@@ -52,7 +52,7 @@ fn blocks_that_were_changed_moved_doubled_or_left_out_do_not_open() {
     let _ = reader.next().unwrap();
     let header = reader.next().unwrap().unwrap();
     let told = refused(&rewritten(&file, |frames| frames[1] = header));
-    assert!(told.contains("does not open"), "{told}");
+    assert!(told.contains("cannot be decrypted"), "{told}");
 }
 
 #[test]
@@ -61,11 +61,11 @@ fn a_state_that_is_not_the_headers_is_refused() {
     let mut header = world.header();
     header.state_hash[0] ^= 1;
     let told = refused(&world.save_as(&header, &world.changes));
-    assert!(told.contains("another hash"), "{told}");
+    assert!(told.contains("hash does not match"), "{told}");
     let mut header = world.header();
     header.revision += 1;
     let told = refused(&world.save_as(&header, &world.changes));
-    assert!(told.contains("not the one"), "{told}");
+    assert!(told.contains("state does not match"), "{told}");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn an_archive_with_a_hole_or_a_changed_record_is_refused() {
         .cloned()
         .collect();
     let told = refused(&world.save_as(&world.header(), &hole));
-    assert!(told.contains("revision 5 stands where 4 belongs"), "{told}");
+    assert!(told.contains("found revision 5 where 4 was expected"), "{told}");
 
     let mut changed = world.changes.clone();
     let record = changed[3].record.as_mut().unwrap();

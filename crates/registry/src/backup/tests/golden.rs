@@ -62,7 +62,7 @@ async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores
         (before.revision.0, inside.records + 1)
     );
     let again = restore(&order).await.unwrap_err().to_string();
-    assert!(again.contains("there already"), "{again}");
+    assert!(again.contains("already exists"), "{again}");
 
     // The folder is a node's: its State and its archive are what was in the file, and the restore itself.
     let node = order.out.join(format!("n{}", made.node_id));

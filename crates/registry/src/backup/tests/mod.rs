@@ -66,7 +66,7 @@ fn a_file_that_was_cut_or_grew_is_not_whole() {
     }
     let grown = [file.as_slice(), b"?"].concat();
     let grown = check(grown.as_slice(), None, &mut |_| Ok(())).unwrap_err();
-    assert!(grown.to_string().contains("bytes follow the end"), "{grown}");
+    assert!(grown.to_string().contains("data after the end"), "{grown}");
 }
 
 #[test]
@@ -76,5 +76,5 @@ fn another_root_key_is_named_as_such() {
     let refused = check(file.as_slice(), Some(&other), &mut |_| Ok(())).unwrap_err();
     assert!(matches!(refused, BackupError::WrongKey { .. }), "{refused}");
     let told = refused.to_string();
-    assert!(told.contains("give the root.key of the cluster"), "{told}");
+    assert!(told.contains("use the root.key of the cluster"), "{told}");
 }

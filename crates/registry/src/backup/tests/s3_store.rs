@@ -423,7 +423,7 @@ async fn a_bit_that_turned_in_the_store_is_found() {
     std::fs::write(&path, TestRegistry::busy().save()).unwrap();
     let source = StoredBackup::find(URL, &settings(&server)).await.unwrap();
     let error = source.verify(Some(Arc::new(key()))).await.unwrap_err();
-    assert!(error.to_string().contains("its mark says"), "{error}");
+    assert!(error.to_string().contains("its completion marker has"), "{error}");
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use reeve_client::v1::{GetClusterRequest, GetClusterResponse, Role, node};
 use reeve_local::{Builder, Fleet, Node, registry_program, until};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-const DAMAGE: &str = "the disk gave back something else than was written";
+const DAMAGE: &str = "found damaged data on the disk";
 
 fn registry() -> Builder {
     let no_regions: [&str; 0] = [];

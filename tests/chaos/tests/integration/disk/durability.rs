@@ -192,7 +192,7 @@ async fn fail_archive(registry: Builder, file: &str, fault: &str) -> Result<Flus
     let log = until("a node to end, or to try again", PATIENCE, async || {
         let has_ended = !victim.is_running();
         let log = std::fs::read_to_string(victim.log())?;
-        Ok((has_ended || log.matches("no snapshot could be made").count() > 1).then_some(log))
+        Ok((has_ended || log.matches("cannot create a snapshot").count() > 1).then_some(log))
     })
     .await?;
     let calls = trace.end()?;

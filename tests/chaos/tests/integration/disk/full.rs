@@ -109,7 +109,7 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
         };
         let mut leader = fleet.leader().await?.api().cluster();
         let refused = leader.transfer_leader(rehearsal).await.err();
-        Ok(refused.filter(|status| status.message().contains("is full; make room there")))
+        Ok(refused.filter(|status| status.message().contains("is full; free space there")))
     })
     .await?;
 
@@ -446,7 +446,7 @@ async fn a_leader_with_a_slow_disk_hands_over_and_no_change_fails() -> Result<()
     std::fs::remove_file(slow.data_dir().join("ballast"))?;
     write_until_another_leads(&fleet, slow).await?;
     let log = std::fs::read_to_string(slow.log())?;
-    if !log.contains("this disk cannot lead") {
+    if !log.contains("this node's disk is full or slow") {
         bail!("it lost leadership for another reason");
     }
     trace.end()?;

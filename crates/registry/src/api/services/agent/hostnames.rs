@@ -26,7 +26,7 @@ pub(super) fn parse(wire: Vec<String>) -> Result<Vec<String>, BadField> {
     match wire.iter().position(is_odd) {
         Some(i) => Err(BadField::new(
             format!("postgres_hosts[{i}]"),
-            "is a DNS name or an address",
+            "must be a DNS name or an IP address",
         )),
         None => Ok(wire),
     }

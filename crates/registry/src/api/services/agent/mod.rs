@@ -97,7 +97,7 @@ impl AgentService for AgentHandler {
         let Some(agent) = call.caller.agent() else {
             return Err(error::status(
                 Reason::PermissionDenied,
-                "only an agent renews here",
+                "only an agent can make this call",
                 &[],
             ));
         };

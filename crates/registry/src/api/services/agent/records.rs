@@ -42,7 +42,7 @@ impl DeliveredRecords {
     /// Reads what an agent says that it holds. What it says of things that are gone needs no answer.
     pub(in crate::api) fn parse(held: &[HeldRecord]) -> Result<DeliveredRecords, BadField> {
         if held.len() > HELD_MAX {
-            return Err(BadField::new("held_records", "names at most 50000 records"));
+            return Err(BadField::new("held_records", "must name at most 50000 records"));
         }
         let mut told = DeliveredRecords {
             group: Revision(0),
@@ -55,12 +55,12 @@ impl DeliveredRecords {
                 Some(("group", _)) => told.group = revision,
                 Some(("tenant", id)) => {
                     let id = TenantId::parse(id);
-                    let bad = |_| BadField::new(format!("held_records[{at}].subject"), "names a tenant");
+                    let bad = |_| BadField::new(format!("held_records[{at}].subject"), "must name a tenant");
                     told.tenants.insert(id.map_err(bad)?, revision);
                 }
                 _ => {
                     let field = format!("held_records[{at}].subject");
-                    return Err(BadField::new(field, "is tenant/<id> or group/<name>"));
+                    return Err(BadField::new(field, "must be tenant/<id> or group/<name>"));
                 }
             }
         }

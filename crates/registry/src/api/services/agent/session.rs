@@ -67,7 +67,7 @@ impl Session {
         let Some(agent) = call.caller.agent() else {
             return Err(error::status(
                 Reason::PermissionDenied,
-                "only an agent has a session",
+                "only an agent can open a session",
                 &[],
             ));
         };
@@ -97,7 +97,7 @@ impl Session {
     async fn listen(&self, mut inbound: Streaming<SessionRequest>, outbox: &Outbox) -> Result<(), Status> {
         let first = next(&mut inbound, HELLO_PATIENCE).await?;
         let Some(Up::Hello(hello)) = first else {
-            return Err(error::field("message", "begins with hello"));
+            return Err(error::field("message", "must begin with hello"));
         };
         parse::word("hello.boot_id", &hello.boot_id)?;
         parse::word("hello.version", &hello.version)?;
@@ -135,7 +135,7 @@ impl Session {
             freshness: Some(reading.freshness),
             takes_health: true,
         };
-        tracing::info!(agent = %self.agent, boot = %hello.boot_id, version = %hello.version, "session begins");
+        tracing::info!(agent = %self.agent, boot = %hello.boot_id, version = %hello.version, "session started");
         put(outbox, Down::Welcome(welcome)).await?;
         self.transition(hello.facts.as_ref()).await
     }
@@ -220,7 +220,7 @@ impl Session {
         loop {
             match next(&mut inbound, SILENCE_MAX).await? {
                 None => return Ok(()),
-                Some(Up::Hello(_)) => return Err(error::field("message", "hello comes once")),
+                Some(Up::Hello(_)) => return Err(error::field("message", "hello may be sent only once")),
                 Some(Up::Beat(beat)) => self.beat(beat, outbox).await?,
                 Some(Up::Report(report)) => self.report(report, outbox).await?,
                 Some(Up::Findings(round)) => rounds.put(round),
@@ -359,7 +359,7 @@ impl Session {
                 Err(status) if status.code() == Code::Unavailable => return Ok(()),
                 // It would come again just the same.
                 Err(status) if is_final(&status) => {
-                    tracing::warn!(agent = %self.agent, %status, "a round of the audit was turned away");
+                    tracing::warn!(agent = %self.agent, %status, "an isolation check report was rejected");
                     status.message().clone_into(&mut refused);
                 }
                 proposed => drop(proposed?),
@@ -404,7 +404,7 @@ impl Session {
         let intent = Intent::new(Command::ReportReadiness(order));
         match self.desk.propose(&call, permit, intent).await {
             Err(status) if status.code() == Code::Unavailable || is_final(&status) => {
-                tracing::debug!(agent = %self.agent, %status, "readiness is not written down; the next round says it again");
+                tracing::debug!(agent = %self.agent, %status, "a readiness report was not committed; the agent will resend it");
                 Ok(())
             }
             proposed => proposed.map(drop),
@@ -441,13 +441,7 @@ fn is_final(status: &Status) -> bool {
 
 /// The next message; none when the agent closed its side.
 async fn next(inbound: &mut Streaming<SessionRequest>, patience: Duration) -> Result<Option<Up>, Status> {
-    let silent = |_| {
-        error::status(
-            Reason::WrongState,
-            "the session was silent for too long; dial again",
-            &[],
-        )
-    };
+    let silent = |_| error::status(Reason::WrongState, "the session timed out; open a new one", &[]);
     let message = tokio::time::timeout(patience, inbound.message()).await;
     let message = message.map_err(silent)?.map_err(status::unreadable)?;
     match message {
@@ -465,5 +459,5 @@ async fn put(outbox: &Outbox, message: Down) -> Result<(), Status> {
     outbox
         .send(Ok(response))
         .await
-        .map_err(|_| Status::cancelled("the agent left"))
+        .map_err(|_| Status::cancelled("the agent disconnected"))
 }

@@ -173,7 +173,7 @@ impl ClusterService for ClusterHandler {
             id => voter(&consensus.status().nodes, id)?,
         };
         if !consensus.has_room(heir) {
-            let message = format!("the disk of node {heir} is full; make room there, or name another node");
+            let message = format!("the disk of node {heir} is full; free space there, or name another node");
             return Err(error::status(Reason::WrongState, message, &[]));
         }
         let witness = AuditOnly {
@@ -189,7 +189,7 @@ impl ClusterService for ClusterHandler {
             .await?;
         if !wire.validate_only {
             let handed = consensus.transfer_leader(heir).await;
-            handed.map_err(|error| status::internal("handing leadership over", &error))?;
+            handed.map_err(|error| status::internal("transferring leadership", &error))?;
         }
         Ok(Response::new(v1::TransferLeaderResponse { to_node_id: heir }))
     }
@@ -215,7 +215,7 @@ impl ClusterService for ClusterHandler {
         let Some(id) = call.caller.node() else {
             return Err(error::status(
                 Reason::PermissionDenied,
-                "only a node renews here",
+                "only a node can make this call",
                 &[],
             ));
         };
@@ -246,7 +246,7 @@ impl ClusterHandler {
         };
         if let Err(refused) = self.remove_node(forward::request(call, order)).await {
             let why = refused.message();
-            warn!(%former, %is, why, "a node came back, and its former id stays on the roll");
+            warn!(%former, %is, why, "a node rejoined, but its old id could not be removed; use `reeve cluster remove-node`");
         }
     }
 }
@@ -282,7 +282,7 @@ fn voter(nodes: &[NodeStatus], id: u64) -> Result<u64, Status> {
     match node.role {
         NodeRole::Leader | NodeRole::Follower => Ok(id),
         NodeRole::Learner | NodeRole::Joining => {
-            let message = format!("node {id} has no vote yet; wait until it has caught up");
+            let message = format!("node {id} is not a voter yet; wait until it has caught up");
             Err(error::status(Reason::WrongState, message, &[]))
         }
     }
@@ -297,6 +297,6 @@ fn stays(why: RemovalBlocker) -> Status {
 }
 
 fn no_heir() -> Status {
-    let message = "no other node has a vote; add one first";
+    let message = "no other node is a voter; add one first";
     error::status(Reason::WrongState, message, &[])
 }

@@ -53,7 +53,7 @@ pub(crate) async fn stream(desk: &HandlerContext, call: &AdmittedCall) -> Result
 fn write(desk: &HandlerContext, state: &State, to: &Sender) -> Result<(), BackupError> {
     let rooms = &desk.rooms;
     let header = header(state, rooms.node_id.0, SystemTime::now());
-    let gone = || io::Error::new(io::ErrorKind::BrokenPipe, "the caller has left");
+    let gone = || io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected");
     let first = v1::SaveSnapshotResponse {
         about: Some(about(&header)),
         ..Default::default()

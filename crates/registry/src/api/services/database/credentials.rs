@@ -28,7 +28,7 @@ pub(crate) async fn rotate(
     if wire.leaked && wire.grace.is_some() {
         return Err(BadField::new(
             "grace",
-            "is not waited for when the credential is leaked; leave one out",
+            "cannot be combined with leaked, which skips the grace period; omit one of them",
         )
         .into());
     }
@@ -44,7 +44,7 @@ pub(crate) async fn rotate(
         .ok_or_else(|| status::no_tenant(tenant.as_str()))?;
     let next = desk.rooms.authority.next_credential(&tenant, &known.credential);
     let order = Rotate {
-        next: next.map_err(|error| status::internal("sealing a credential", &error))?,
+        next: next.map_err(|error| status::internal("encrypting a credential", &error))?,
         tenant,
         operation: OperationId::from_random(rand::random()),
         etag,

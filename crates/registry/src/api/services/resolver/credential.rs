@@ -131,7 +131,10 @@ fn which(
             return Err(error::status(Reason::TenantNotServing, message, &metadata));
         }
         if tenant.dispute.is_some() {
-            let message = format!("tenant {} is fenced until a person has decided", tenant.slug);
+            let message = format!(
+                "tenant {} is fenced after a restore conflict, until an operator resumes it",
+                tenant.slug
+            );
             let metadata = [("tenant", tenant.id.as_str())];
             return Err(error::status(Reason::TenantNotServing, message, &metadata));
         }
@@ -149,7 +152,8 @@ fn which(
     }
     let current = tenant.credential.version;
     if version != 0 && version != current {
-        let message = format!("credential version {version} is asked for; {current} is in force");
+        let message =
+            format!("credential version {version} was requested, but the current version is {current}");
         return Err(error::status(Reason::Fenced, message, &[]));
     }
     Ok(match slot == active {
@@ -201,8 +205,8 @@ fn open(
 
 /// The node's log has the cause; the caller learns that this node cannot, now.
 fn cannot_open(cause: &(dyn std::error::Error + 'static)) -> Status {
-    tracing::error!(cause, "a credential does not open");
-    let message = "the credential cannot be opened on this node; ask another node, and tell an operator";
+    tracing::error!(cause, "cannot decrypt a credential");
+    let message = "this node cannot decrypt the credential; try another node, and notify an operator";
     error::status(Reason::Sealed, message, &[])
 }
 

@@ -115,7 +115,7 @@ fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[St
         _ if resolution.is_changing_primary() => {
             "without a primary: its group is electing one; try again shortly"
         }
-        tenant::Status::Active => "without a place to write: its group is fenced or not ready",
+        tenant::Status::Active => "without a writable endpoint: its group is fenced or not ready",
         status => status.word(),
     };
     let message = format!("tenant {} is {state}", resolution.slug);
@@ -144,7 +144,7 @@ fn check_ready(resolution: &Resolution, required: bool) -> Result<(), Status> {
         return Ok(());
     };
     let message = format!(
-        "tenant {} is not ready: {}; ask again, or without require_ready",
+        "tenant {} is not ready: {}; retry, or omit require_ready",
         resolution.slug,
         unready.cause.word()
     );

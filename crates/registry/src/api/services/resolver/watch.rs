@@ -217,7 +217,7 @@ impl Watcher {
         let reached = tokio::time::timeout_at(deadline, self.desk.reach(self.after)).await;
         reached.map_err(|_| {
             let message = format!(
-                "this node has not reached revision {}; ask another node",
+                "this node has not reached revision {}; try another node",
                 self.after
             );
             StreamEnd::Refused(status::behind(message))
@@ -228,7 +228,7 @@ impl Watcher {
     async fn list(&self, send: &Sender) -> Result<(Revision, Subscription), StreamEnd> {
         let reading = self.desk.stale();
         if reading.freshness.stale {
-            let message = "this node has heard no quorum for too long; ask another node";
+            let message = "this node has had no contact with a quorum for too long; try another node";
             return Err(StreamEnd::Refused(status::behind(message)));
         }
         let state = reading.state;

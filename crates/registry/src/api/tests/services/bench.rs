@@ -30,5 +30,5 @@ async fn elsewhere_there_is_no_such_call() {
     let refused = admin.empty(v1::EmptyRequest {}).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unimplemented);
     assert_eq!(reason(&refused), "NOT_OFFERED");
-    assert!(refused.message().contains("no such call"), "{refused:?}");
+    assert!(refused.message().contains("no such method"), "{refused:?}");
 }

@@ -282,7 +282,7 @@ async fn a_rejoin_never_takes_an_id_that_the_node_had() {
     // That was cut off as well, in a release that left the request where it was.
     leave_request();
     let refused = format!("{:#}", rejoin::rejoin(&config, Some(&first)).await.unwrap_err());
-    assert!(refused.contains("the id 2 again"), "{refused}");
+    assert!(refused.contains("its old id 2"), "{refused}");
     assert!(!data.join("owner.json").exists() && !data.join("join.key").exists());
 
     let second = mint("second.token").await;

@@ -1,9 +1,9 @@
-# Alerts of the agents, each beside its PostgreSQL (docs/metrics.md shows how to scrape them). The registry raises some of
-# them by itself and sends them by webhook (docs/guides/monitoring.md); these see them also while no registry does.
+# Alerts on the agents and their PostgreSQL servers (docs/metrics.md has the scrape configuration). The registry raises
+# some of them itself (docs/guides/monitoring.md); these rules also work while the registry is down.
 groups:
   - name: reeve-agent
     rules:
-      # --- Whether tenants are served -------------------------------------------------------------------
+      # --- Availability
       - alert: PostgresDown
         expr: |
           reeve_pg_up == 0
@@ -12,21 +12,21 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The PostgreSQL of {{ $labels.instance }} does not answer
-          description: It has not answered its agent for a minute. Its tenants are without a database, unless another member of its group is the primary.
+          summary: PostgreSQL on {{ $labels.instance }} is down
+          description: It has not responded to its agent for a minute. Its tenants are down, unless another member of its group is the primary.
           runbook_url: docs/runbooks/PostgresDown.md
 
-      # One that is up again before anybody looks is never found to be down.
+      # A server that restarts between two scrapes never triggers PostgresDown.
       - alert: PostgresRestarts
         expr: increase(reeve_pg_starts[30m]) >= 3
         labels:
           severity: warning
         annotations:
-          summary: The PostgreSQL of {{ $labels.instance }} keeps ending
+          summary: PostgreSQL on {{ $labels.instance }} keeps restarting
           description: Its agent has started it {{ printf "%.0f" $value }} times within half an hour. Each time, all of its tenants lose their connections.
           runbook_url: docs/runbooks/PostgresRestarts.md
 
-      # Nobody comes in where PostgreSQL is away, and PostgresDown says that once.
+      # Suppressed while PostgreSQL is down, which PostgresDown reports.
       - alert: TenantsNotReady
         expr: |
           count by (job, instance) (reeve_tenant_up == 0)
@@ -35,8 +35,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Services do not come into their databases on {{ $labels.instance }}
-          description: "Tenants as which the agent does not come in: {{ $value }}. The series reeve_tenant_up says which."
+          summary: Logins to tenant databases on {{ $labels.instance }} fail
+          description: "Tenants whose login probe fails: {{ $value }}. The series reeve_tenant_up shows which."
           runbook_url: docs/runbooks/TenantsNotReady.md
 
       - alert: ConnectionsNearLimit
@@ -45,11 +45,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The PostgreSQL of {{ $labels.instance }} is nearly full
-          description: "{{ $value | humanizePercentage }} of its connections are taken. At all of them, whoever comes next is turned away."
+          summary: PostgreSQL on {{ $labels.instance }} is running out of connections
+          description: "{{ $value | humanizePercentage }} of max_connections are in use. At the limit, new connections are refused."
           runbook_url: docs/runbooks/ConnectionsNearLimit.md
 
-      # A member of the group, or a standby that you run yourself. Behind 4 GB its slot keeps no more log for it.
+      # A member of the group, or a standby that you run yourself. Its slot keeps at most 4 GB of WAL.
       - alert: ReplicationLag
         expr: reeve_pg_replication_lag_bytes > 1e9 or reeve_pg_replication_lag_seconds > 300
         for: 5m
@@ -57,7 +57,7 @@ groups:
           severity: warning
         annotations:
           summary: Standby {{ $labels.standby }} of {{ $labels.instance }} is far behind
-          description: It lacks more than 1 GB of the log, or takes longer than five minutes to replay it. Changes of credentials wait for it.
+          description: Its replay lag is over 1 GB of WAL or over five minutes. Credential rotations wait for it.
           runbook_url: docs/runbooks/ReplicationLag.md
 
       - alert: TransactionIdsAging
@@ -66,8 +66,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Rows on {{ $labels.instance }} are not frozen in time
-          description: The oldest is {{ $value | humanize }} transactions old; PostgreSQL freezes at 200M by itself.
+          summary: Vacuum on {{ $labels.instance }} is not freezing old rows
+          description: The transaction ID age is {{ $value | humanize }}. Autovacuum normally freezes rows at 200M.
           runbook_url: docs/runbooks/TransactionIdsAging.md
 
       - alert: TransactionIdsEnding
@@ -76,8 +76,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The PostgreSQL of {{ $labels.instance }} will soon take no more writes
-          description: The oldest row that is not frozen is {{ $value | humanize }} transactions old; at about 2.1G writes end.
+          summary: PostgreSQL on {{ $labels.instance }} is near transaction ID wraparound
+          description: The transaction ID age is {{ $value | humanize }}. At about 2.1G, PostgreSQL refuses writes.
           runbook_url: docs/runbooks/TransactionIdsEnding.md
 
       - alert: MetricsSeriesCapped
@@ -86,19 +86,19 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Not all tenants of {{ $labels.instance }} have series
-          description: "Tenants without any: {{ $value }}. No alert of Prometheus sees how they fare."
+          summary: Some tenants on {{ $labels.instance }} have no metrics
+          description: "Tenants without metrics: {{ $value }}. Prometheus alerts do not cover them."
           runbook_url: docs/runbooks/MetricsSeriesCapped.md
 
-      # --- Whether the agent can do its work ------------------------------------------------------------
+      # --- The agent
       - alert: AgentCutOff
         expr: reeve_agent_registry_connected == 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: Agent {{ $labels.instance }} reaches no registry node
-          description: No session has been open for five minutes. Its tenants are served; nothing that the registry orders is done.
+          summary: Agent {{ $labels.instance }} cannot reach the registry
+          description: It has been disconnected for five minutes. Its tenants are still served, but their operations wait.
           runbook_url: docs/runbooks/AgentCutOff.md
 
       - alert: AgentReportsWaiting
@@ -107,8 +107,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: What agent {{ $labels.instance }} reports is not taken
-          description: "Reports that no node has acknowledged for ten minutes: {{ $value }}. Their operations stand still."
+          summary: The step reports of agent {{ $labels.instance }} are not acknowledged
+          description: "Reports unacknowledged for ten minutes: {{ $value }}. Their operations do not advance."
           runbook_url: docs/runbooks/AgentReportsWaiting.md
 
       - alert: AgentRecordsNotKept
@@ -116,6 +116,6 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Agent {{ $labels.instance }} could not keep records of the registry
-          description: They were not believed, or could not be written. If the registry were lost now, it would come back without them.
+          summary: Agent {{ $labels.instance }} cannot save its recovery records
+          description: They failed verification or could not be written. A restore of the registry could miss recent changes.
           runbook_url: docs/runbooks/AgentRecordsNotKept.md

@@ -1,14 +1,14 @@
-# Alerts of services that use reeve-client and show its metrics, whatever their jobs are called (docs/metrics.md).
+# Alerts on services that export reeve-client's metrics, under any job name (docs/metrics.md).
 groups:
   - name: reeve-client
     rules:
-      # A node that is well says once a second that nothing has changed.
+      # A healthy node confirms the cache once a second.
       - alert: ClientsStale
         expr: max by (job) (reeve_client_cache_staleness_seconds) > 60
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: Services of {{ $labels.job }} hear nothing of the registry
-          description: What one of them remembers was last known to be true {{ $value | humanizeDuration }} ago. Where no node answers it serves nobody once that is 15 minutes.
+          summary: Services of {{ $labels.job }} get no updates from the registry
+          description: The tenant cache of one instance was last confirmed {{ $value | humanizeDuration }} ago. If no node responds, it stops serving all tenants at 15 minutes.
           runbook_url: docs/runbooks/ClientsStale.md

@@ -1,9 +1,9 @@
-# Alerts of the registry. Scrape each cluster as one job whose name begins with `reeve-registry` (docs/metrics.md
-# shows how): nodes of one job are compared with each other. Numbers explain themselves in docs/runbooks.
+# Alerts on the registry. Scrape each cluster as one job whose name begins with `reeve-registry` (see docs/metrics.md),
+# because the nodes of a job are compared with each other. docs/runbooks explains the thresholds.
 groups:
   - name: reeve-registry
     rules:
-      # --- Who leads, and how many are left -------------------------------------------------------------
+      # --- Quorum and leadership
       - alert: RegistryNoLeader
         expr: max by (job) (reeve_raft_has_leader) == 0
         for: 1m
@@ -11,7 +11,7 @@ groups:
           severity: critical
         annotations:
           summary: The registry {{ $labels.job }} has no leader
-          description: No node has heard of a leader with a quorum for a minute. Writes fail; answers go on from what each node has, for 15 minutes.
+          description: No node has had a leader with a quorum for a minute. Writes fail, and tenants resolve from stale data for 15 minutes.
           runbook_url: docs/runbooks/RegistryNoLeader.md
 
       - alert: RegistryInsufficientMembers
@@ -21,7 +21,7 @@ groups:
           severity: critical
         annotations:
           summary: Most nodes of {{ $labels.job }} are down
-          description: "Nodes that still answer: {{ $value }}. That is no quorum."
+          description: "Nodes that still respond: {{ $value }}. That is less than a quorum."
           runbook_url: docs/runbooks/RegistryInsufficientMembers.md
 
       # The leader notices before Prometheus does. A restart takes less than that.
@@ -31,11 +31,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The leader of {{ $labels.job }} does not reach node {{ $labels.peer }}
-          description: It has not answered for {{ $value | humanizeDuration }}. The cluster has one node less to lose.
+          summary: The leader of {{ $labels.job }} cannot reach node {{ $labels.peer }}
+          description: It has not responded for {{ $value | humanizeDuration }}. The cluster tolerates one failure fewer.
           runbook_url: docs/runbooks/RegistryVoterSilent.md
 
-      # A node that ended for good says nothing more, and its cluster goes on: nobody else would notice.
+      # A stopped node exports nothing and its cluster keeps working, so only the failed scrape shows it.
       - alert: RegistryNodeDown
         expr: up{job=~"reeve-registry.*"} == 0
         for: 3m
@@ -43,10 +43,10 @@ groups:
           severity: warning
         annotations:
           summary: Node {{ $labels.instance }} of {{ $labels.job }} is down
-          description: "It has not answered for three minutes. If it ended with status 70 nothing starts it again: its last line says why."
+          description: "It has not responded for three minutes. After exit status 70 it is not restarted automatically; its last log line says why."
           runbook_url: docs/runbooks/RegistryNodeDown.md
 
-      # Voters that answer and hear of a leader. One node alone has nothing to lose, and is not told so.
+      # Counts the voters that are up and have a leader. A single-node cluster is exempt.
       - alert: RegistryOneFailureFromOutage
         expr: |
           sum by (job) (reeve_raft_is_voter * reeve_raft_has_leader)
@@ -56,7 +56,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The registry {{ $labels.job }} bears no further loss
+          summary: The registry {{ $labels.job }} is one failure from an outage
           description: "{{ $value }} voters follow a leader, exactly a quorum: the next node that fails stops all writes."
           runbook_url: docs/runbooks/RegistryOneFailureFromOutage.md
 
@@ -67,7 +67,7 @@ groups:
           severity: warning
         annotations:
           summary: The leader of {{ $labels.job }} keeps changing
-          description: "{{ $value | humanize }} leaders began within 15 minutes. Each change holds writes up for about a second."
+          description: "{{ $value | humanize }} leader changes in 15 minutes. Each delays writes by about a second."
           runbook_url: docs/runbooks/RegistryLeaderFlapping.md
 
       - alert: RegistryPeerLagging
@@ -76,13 +76,13 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Node {{ $labels.peer }} of {{ $labels.job }} falls behind
-          description: It lacks {{ $value }} entries of the leader's log. It does not count for the next entries, and its answers are old.
+          summary: Node {{ $labels.peer }} of {{ $labels.job }} is falling behind
+          description: It is {{ $value }} log entries behind the leader. It does not help to commit writes, and its reads are stale.
           runbook_url: docs/runbooks/RegistryPeerLagging.md
 
-      # --- How fast it is -------------------------------------------------------------------------------
-      # A vote is flushed before it is given, and whoever asks for it waits as long as an election takes: 300 ms. Where all
-      # disks are slower than that nobody is elected any more, so this is said long before.
+      # --- Latency
+      # A vote is flushed before it is sent, and a candidate waits 300 ms for it. If all disks are slower
+      # than that, no leader can be elected, so this alert fires well before.
       - alert: RegistrySlowFsync
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(reeve_raft_log_fsync_duration_seconds_bucket[5m]))) > 0.1
         for: 10m
@@ -90,7 +90,7 @@ groups:
           severity: warning
         annotations:
           summary: The disk of {{ $labels.instance }} is slow
-          description: One flush of the log in a hundred takes {{ $value | humanizeDuration }} or longer.
+          description: The p99 latency of log flushes is {{ $value | humanizeDuration }}.
           runbook_url: docs/runbooks/RegistrySlowFsync.md
 
       - alert: RegistrySlowCommit
@@ -99,8 +99,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Changes at {{ $labels.instance }} are slow
-          description: One change in a hundred takes {{ $value | humanizeDuration }} or longer from proposal to answer.
+          summary: Writes on {{ $labels.instance }} are slow
+          description: The p99 latency of writes is {{ $value | humanizeDuration }}.
           runbook_url: docs/runbooks/RegistrySlowCommit.md
 
       - alert: RegistrySlow
@@ -110,10 +110,10 @@ groups:
           severity: warning
         annotations:
           summary: Resolving at {{ $labels.job }} is slow
-          description: One answer in a hundred takes {{ $value | humanizeDuration }} or longer; from memory it takes less than a millisecond.
+          description: The p99 latency of Resolve is {{ $value | humanizeDuration }}. It is normally under a millisecond.
           runbook_url: docs/runbooks/RegistrySlow.md
 
-      # --- What callers meet ----------------------------------------------------------------------------
+      # --- Client errors
       - alert: RegistryErrors
         expr: |
           sum by (job) (rate(reeve_rpc_server_call_duration_seconds_count{rpc_response_status_code=~"UNKNOWN|DEADLINE_EXCEEDED|INTERNAL|UNAVAILABLE|DATA_LOSS"}[5m]))
@@ -123,7 +123,7 @@ groups:
           severity: warning
         annotations:
           summary: Calls to {{ $labels.job }} fail
-          description: "{{ $value | humanizePercentage }} of all calls fail through no fault of the caller."
+          description: "{{ $value | humanizePercentage }} of all calls fail with a server error."
           runbook_url: docs/runbooks/RegistryErrors.md
 
       - alert: RegistryErrors
@@ -135,7 +135,7 @@ groups:
           severity: critical
         annotations:
           summary: Many calls to {{ $labels.job }} fail
-          description: "{{ $value | humanizePercentage }} of all calls fail through no fault of the caller."
+          description: "{{ $value | humanizePercentage }} of all calls fail with a server error."
           runbook_url: docs/runbooks/RegistryErrors.md
 
       - alert: AuthFailureBurst
@@ -144,18 +144,18 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Many calls to {{ $labels.job }} are not allowed
-          description: "{{ $value | humanize }} calls a second are turned away for who makes them."
+          summary: Many calls to {{ $labels.job }} fail authentication or authorization
+          description: "{{ $value | humanize }} calls per second fail with UNAUTHENTICATED or PERMISSION_DENIED."
           runbook_url: docs/runbooks/AuthFailureBurst.md
 
-      # --- What it stands on ----------------------------------------------------------------------------
+      # --- Disks, data and certificates
       - alert: RegistryDiskLow
         expr: reeve_data_disk_free_bytes / reeve_data_disk_total_bytes < 0.15
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: The data disk of {{ $labels.instance }} fills up
+          summary: The data disk of {{ $labels.instance }} is filling up
           description: "{{ $value | humanizePercentage }} is free."
           runbook_url: docs/runbooks/RegistryDiskLow.md
 
@@ -175,8 +175,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has no room for changes"
-          description: "It answers reads and takes no change. With a majority of such nodes nothing can be changed."
+          summary: "The data disk of {{ $labels.instance }} is full"
+          description: "The node serves reads but accepts no changes. If a majority of the nodes are full, all writes fail."
           runbook_url: docs/runbooks/RegistryDiskFull.md
 
       - alert: RegistryDiskSlow
@@ -186,10 +186,10 @@ groups:
           severity: warning
         annotations:
           summary: The disk of {{ $labels.instance }} is too slow for a leader
-          description: "Flushes of its log take longer than disk.slow_flush_ms; another node leads, if one has a better disk."
+          description: "Log flushes take longer than disk.slow_flush_ms. Leadership moves to a node with a healthy disk, if there is one."
           runbook_url: docs/runbooks/RegistryDiskSlow.md
 
-      # A full disk takes no snapshot either, and RegistryDiskFull says that once.
+      # Suppressed while the disk is full, which RegistryDiskFull reports.
       - alert: RegistrySnapshotOwed
         expr: reeve_raft_snapshot_owed == 1 unless reeve_disk_full == 1
         for: 15m
@@ -197,10 +197,10 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot write a snapshot"
-          description: "It has tried for a quarter of an hour. Its log grows until it can, and fills the disk in the end."
+          description: "Every attempt has failed for 15 minutes. The log keeps growing, and will eventually fill the disk."
           runbook_url: docs/runbooks/RegistrySnapshotOwed.md
 
-      # The timestamp is 0 on a node that found nothing since its start.
+      # Only the leader exports the offsets.
       - alert: RegistryClockOff
         expr: max by (job, peer) (abs(reeve_raft_clock_offset_seconds)) > 5
         for: 5m
@@ -208,7 +208,7 @@ groups:
           severity: warning
         annotations:
           summary: The clock of node {{ $labels.peer }} of {{ $labels.job }} is wrong
-          description: It is {{ $value | humanizeDuration }} from the clock in the middle of its group.
+          description: It differs by {{ $value | humanizeDuration }} from the median of the voters' clocks.
           runbook_url: docs/runbooks/RegistryClockOff.md
 
       - alert: RegistryDataDamaged
@@ -216,12 +216,12 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The disk of {{ $labels.instance }} gave back something else than was written
-          description: "Damage was found in its {{ $labels.part }} within the last day; its log names the file and the place."
+          summary: Damaged data was found on the disk of {{ $labels.instance }}
+          description: "Damage was found in its {{ $labels.part }} within the last day. The node's log names the file and offset."
           runbook_url: docs/runbooks/RegistryDataDamaged.md
 
-      # Nodes at the same revision have the same state, or one of them is wrong. They compare themselves, too, and the odd
-      # one ends: then those that remain say so.
+      # Nodes at the same revision must have the same state. They also compare their states themselves: the node that
+      # differs exits, and the others export when that happened.
       - alert: RegistryStateDiverged
         expr: |
           max by (job) (reeve_state_checksum) != min by (job) (reeve_state_checksum)
@@ -231,8 +231,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Nodes of {{ $labels.job }} differ in what they know
-          description: At least two had another state at one place in the log within the last day. Until the odd one has ended, answers depend on who is asked.
+          summary: The states of the nodes of {{ $labels.job }} have diverged
+          description: Within the last day, nodes had different states at the same log position. Until the diverged node has exited, responses depend on the node.
           runbook_url: docs/runbooks/RegistryStateDiverged.md
 
       - alert: AuditChainBroken
@@ -241,10 +241,10 @@ groups:
           severity: critical
         annotations:
           summary: An audit chain at {{ $labels.instance }} is broken
-          description: A record was changed, is missing or stands out of place in this node's archive.
+          description: An audit record in this node's archive is changed, missing or out of order.
           runbook_url: docs/runbooks/AuditChainBroken.md
 
-      # The first check of a long history takes hours. One that begins anew again and again never ends.
+      # The first check of a long history takes hours, so progress suppresses this, unless the check keeps restarting.
       - alert: AuditVerifyStale
         expr: |
           time() - reeve_audit_last_verify_timestamp_seconds > 25 * 3600
@@ -254,10 +254,10 @@ groups:
           severity: critical
         annotations:
           summary: The audit chains at {{ $labels.instance }} are not checked
-          description: This node has not read its audit chains to their ends for more than 25 hours.
+          description: This node has not finished verifying its audit log for more than 25 hours.
           runbook_url: docs/runbooks/AuditVerifyStale.md
 
-      # Where none is scheduled, none is missed. A node that does not see the shelf shows 0; the newest counts.
+      # Only if backups are scheduled. A node that cannot list the backup store exports 0, so the newest value counts.
       - alert: RegistryBackupStale
         expr: |
           time() - max by (job) (reeve_registry_backup_last_success_timestamp_seconds)
@@ -268,10 +268,10 @@ groups:
           severity: critical
         annotations:
           summary: The registry {{ $labels.job }} is not backed up
-          description: No backup was kept and read back within twice the time that one is due in.
+          description: No backup has been stored and verified for twice the backup interval.
           runbook_url: docs/runbooks/RegistryBackupStale.md
 
-      # A node's certificate lives 7 days and is renewed at half of that; a CA's is replaced by hand.
+      # A node's certificate lasts 7 days and is renewed halfway. A CA's is not renewed automatically.
       - alert: CertExpires
         expr: |
           reeve_certificate_not_after_timestamp_seconds{role="node"} - time() < 3 * 86400
@@ -280,8 +280,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A certificate of {{ $labels.instance }} ends soon
-          description: The {{ $labels.role }} certificate ends in {{ $value | humanizeDuration }}.
+          summary: A certificate of {{ $labels.instance }} expires soon
+          description: The {{ $labels.role }} certificate expires in {{ $value | humanizeDuration }}.
           runbook_url: docs/runbooks/CertExpires.md
 
       - alert: CertExpires
@@ -292,11 +292,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A certificate of {{ $labels.instance }} is about to end
-          description: The {{ $labels.role }} certificate ends in {{ $value | humanizeDuration }}. Behind that, nobody trusts it.
+          summary: A certificate of {{ $labels.instance }} is about to expire
+          description: The {{ $labels.role }} certificate expires in {{ $value | humanizeDuration }}. After that, it is rejected.
           runbook_url: docs/runbooks/CertExpires.md
 
-      # --- Who works for it -----------------------------------------------------------------------------
+      # --- Agents
       - alert: AgentSilent
         expr: |
           time() - max by (job, agent) (reeve_agent_last_heartbeat_timestamp_seconds) > 60
@@ -305,11 +305,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Agent {{ $labels.agent }} of {{ $labels.job }} is silent
-          description: Nothing was heard of it for {{ $value | humanizeDuration }}. Operations on its tenants wait.
+          summary: Agent {{ $labels.agent }} of {{ $labels.job }} sends no heartbeats
+          description: Its last heartbeat was {{ $value | humanizeDuration }} ago. Operations on its tenants wait.
           runbook_url: docs/runbooks/AgentSilent.md
 
-      # --- Groups with standbys -------------------------------------------------------------------------
+      # --- Groups with standbys
       - alert: GroupWithoutPrimary
         expr: max by (job, group) (reeve_group_has_primary) == 0
         for: 30s
@@ -352,14 +352,14 @@ groups:
           description: The primary has removed WAL that it needs, so it must be cloned again.
           runbook_url: docs/runbooks/ReplicationSlotLost.md
 
-      # --- Whether tenants stay behind their own walls ----------------------------------------------------
+      # --- Isolation, credentials and alert delivery
       - alert: IsolationFindingCritical
         expr: max by (job, rule, region) (reeve_isolation_findings{severity="critical"}) > 0
         labels:
           severity: critical
         annotations:
-          summary: A wall between tenants is broken in {{ $labels.region }} of {{ $labels.job }}
-          description: "Open findings of rule {{ $labels.rule }}: {{ $value }}. Somebody may read or write what is not theirs."
+          summary: Tenant isolation is broken in {{ $labels.region }} of {{ $labels.job }}
+          description: "Open findings of rule {{ $labels.rule }}: {{ $value }}. A tenant's data may be exposed."
           runbook_url: docs/runbooks/IsolationFindingCritical.md
 
       - alert: IsolationFindingWarning
@@ -368,7 +368,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: One wall of two is weaker than it should be in {{ $labels.region }} of {{ $labels.job }}
+          summary: Tenant isolation is weakened in {{ $labels.region }} of {{ $labels.job }}
           description: "Open findings of rule {{ $labels.rule }} for five minutes: {{ $value }}."
           runbook_url: docs/runbooks/IsolationFindingWarning.md
 
@@ -380,8 +380,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A credential in {{ $labels.job }} is older than its schedule lets it be
-          description: The oldest is of {{ $value | humanizeDuration }} ago.
+          summary: A credential in {{ $labels.job }} is overdue for rotation
+          description: The oldest was published {{ $value | humanizeDuration }} ago.
           runbook_url: docs/runbooks/CredentialOverdue.md
 
       - alert: AlertsUntold
@@ -390,8 +390,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The webhook of {{ $labels.job }} does not take alerts
-          description: "{{ $value }} turns of alerts wait to be told. Nobody is woken by them."
+          summary: Alerts of {{ $labels.job }} are not reaching the webhook
+          description: "{{ $value }} alert state changes are waiting for delivery, and have paged no one."
           runbook_url: docs/runbooks/AlertsUntold.md
 
       - alert: AlertLeftOut
@@ -399,8 +399,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The webhook of {{ $labels.job }} refuses an alert for what it says
-          description: It was left out so that others arrive. Nobody was woken by it.
+          summary: The webhook of {{ $labels.job }} rejected an alert
+          description: It was skipped so that later alerts can be delivered. It paged no one.
           runbook_url: docs/runbooks/AlertLeftOut.md
 
       - alert: IsolationAuditStale
@@ -409,6 +409,6 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The walls beside agent {{ $labels.agent }} of {{ $labels.job }} are not looked at
-          description: Its audit last came to an end {{ $value | humanizeDuration }} ago. No finding there is no proof.
+          summary: The isolation check of agent {{ $labels.agent }} of {{ $labels.job }} is not completing
+          description: It last completed {{ $value | humanizeDuration }} ago. Isolation problems on that server would go unnoticed.
           runbook_url: docs/runbooks/IsolationAuditStale.md

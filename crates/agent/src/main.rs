@@ -14,17 +14,17 @@ use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// The agent beside one PostgreSQL instance.
+/// Manages one PostgreSQL server for the Reeve registry.
 #[derive(Parser)]
 #[command(
     version,
     after_help = "Examples:\n  reeve-agent --config agent.toml join --token-file token\n  reeve-agent --config agent.toml\n  reeve-agent --config agent.toml records export vn-1.records\n  reeve-agent --config agent.toml config check\n  reeve-agent --config agent.toml config print --provenance"
 )]
 struct Cli {
-    /// Settings in TOML.
+    /// The configuration file (TOML).
     #[arg(long, env = "REEVE_AGENT_CONFIG", value_name = "FILE")]
     config: PathBuf,
-    /// One setting on top of all others, for example --set postgres.port=5433.
+    /// Override one setting, for example --set postgres.port=5433.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
     #[command(subcommand)]
@@ -33,20 +33,20 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum AgentCommand {
-    /// Run until told to stop (the default).
+    /// Run the agent (the default).
     Run,
-    /// Get the first certificates with a join token.
+    /// Join a cluster with a join token, and get the agent's certificates.
     Join {
-        /// The file that holds the token; tokens never belong on a command line.
+        /// The file with the join token.
         #[arg(long, value_name = "FILE")]
         token_file: PathBuf,
     },
-    /// The registry's records of what is hosted here.
+    /// Export the registry's signed records of this server's tenants.
     Records {
         #[command(subcommand)]
         verb: RecordsCommand,
     },
-    /// Look at the settings.
+    /// Check or print the configuration.
     Config {
         #[command(subcommand)]
         verb: ConfigCommand,
@@ -55,9 +55,10 @@ enum AgentCommand {
 
 #[derive(Subcommand)]
 enum RecordsCommand {
-    /// Write all of them to one file, for `reeve cluster snapshot restore --records`; no registry is asked.
+    /// Write all records to one file, for `reeve cluster snapshot restore --records`. Works without the
+    /// registry.
     Export {
-        /// Its name ends in .records
+        /// The file to write. Its name must end in .records
         file: PathBuf,
     },
 }
@@ -68,7 +69,7 @@ enum ConfigCommand {
     Check,
     /// Print all settings.
     Print {
-        /// Say where each value came from.
+        /// Show where each value came from.
         #[arg(long)]
         provenance: bool,
     },

@@ -16,17 +16,17 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// One node of the registry.
+/// Runs a node of the Reeve registry.
 #[derive(Parser)]
 #[command(
     version,
     after_help = "Examples:\n  reeve-registry --config n1/registry.toml\n  reeve-registry --config n2/registry.toml join --token-file n2.token\n  reeve-registry --config n2/registry.toml rejoin\n  reeve-registry --config n1/registry.toml config check\n  reeve-registry --config n1/registry.toml config print --provenance"
 )]
 struct Cli {
-    /// Settings in TOML.
+    /// The configuration file (TOML).
     #[arg(long, env = "REEVE_REGISTRY_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// One setting on top of all others, for example --set raft.profile=wan.
+    /// Override one setting, for example --set raft.profile=wan.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
     #[command(subcommand)]
@@ -35,17 +35,17 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum CliCommand {
-    /// Run until told to stop (the default).
+    /// Run the node (the default).
     Run,
-    /// Get the first certificate with a join token.
+    /// Join a cluster with a join token, and get the node's first certificate.
     Join {
-        /// The file that holds the token; tokens never belong on a command line.
+        /// The file with the join token.
         #[arg(long, value_name = "FILE")]
         token_file: PathBuf,
     },
-    /// Come back as a new node: set all data aside, and join. For a node whose data was lost or damaged.
+    /// Set this node's data aside and join again under a new id. Use it when the data is lost or damaged.
     Rejoin {
-        /// The file that holds a new token for a node. Only needed when the certificate that it had is lost or has ended.
+        /// The file with a new join token. Needed only if the node's certificate is lost or has expired.
         #[arg(long, value_name = "FILE")]
         token_file: Option<PathBuf>,
     },
@@ -60,12 +60,13 @@ enum CliCommand {
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Work on snapshot files while no node runs; prints JSON. People use `reeve cluster snapshot` and `recover`.
+    /// Work on registry backups offline, with JSON output. Used by `reeve cluster snapshot` and `reeve
+    /// cluster recover`.
     Snapshot {
         #[command(subcommand)]
         verb: backup::offline::OfflineCommand,
     },
-    /// Look at the settings.
+    /// Check or print the configuration.
     Config {
         #[command(subcommand)]
         verb: ConfigCommand,
@@ -78,7 +79,7 @@ enum ConfigCommand {
     Check,
     /// Print all settings.
     Print {
-        /// Say where each value came from.
+        /// Show where each value came from.
         #[arg(long)]
         provenance: bool,
     },

@@ -22,8 +22,8 @@ tests:
               job: reeve-registry
               agent: vn-2
             exp_annotations:
-              summary: Agent vn-2 of reeve-registry is silent
-              description: Nothing was heard of it for 10m 0s. Operations on its tenants wait.
+              summary: Agent vn-2 of reeve-registry sends no heartbeats
+              description: Its last heartbeat was 10m 0s ago. Operations on its tenants wait.
               runbook_url: docs/runbooks/AgentSilent.md
 
   # An agent is heard, two minutes late each time.
@@ -43,8 +43,8 @@ tests:
               job: reeve-registry
               agent: vn-1
             exp_annotations:
-              summary: Agent vn-1 of reeve-registry is silent
-              description: Nothing was heard of it for 2m 0s. Operations on its tenants wait.
+              summary: Agent vn-1 of reeve-registry sends no heartbeats
+              description: Its last heartbeat was 2m 0s ago. Operations on its tenants wait.
               runbook_url: docs/runbooks/AgentSilent.md
 
   # An agent that is heard every half minute is not silent.

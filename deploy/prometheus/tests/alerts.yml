@@ -25,8 +25,8 @@ tests:
               severity: critical
               job: stays
             exp_annotations:
-              summary: The webhook of stays does not take alerts
-              description: 3 turns of alerts wait to be told. Nobody is woken by them.
+              summary: Alerts of stays are not reaching the webhook
+              description: 3 alert state changes are waiting for delivery, and have paged no one.
               runbook_url: docs/runbooks/AlertsUntold.md
 
   # One was refused for good; elsewhere some were only said again.
@@ -49,8 +49,8 @@ tests:
               severity: warning
               job: odd
             exp_annotations:
-              summary: The webhook of odd refuses an alert for what it says
-              description: It was left out so that others arrive. Nobody was woken by it.
+              summary: The webhook of odd rejected an alert
+              description: It was skipped so that later alerts can be delivered. It paged no one.
               runbook_url: docs/runbooks/AlertLeftOut.md
       - eval_time: 75m
         alertname: AlertLeftOut

@@ -22,8 +22,8 @@ tests:
               job: reeve-agent
               instance: vn-1:7413
             exp_annotations:
-              summary: The PostgreSQL of vn-1:7413 does not answer
-              description: It has not answered its agent for a minute. Its tenants are without a database, unless another member of its group is the primary.
+              summary: PostgreSQL on vn-1:7413 is down
+              description: It has not responded to its agent for a minute. Its tenants are down, unless another member of its group is the primary.
               runbook_url: docs/runbooks/PostgresDown.md
       - eval_time: 15m
         alertname: TenantsNotReady
@@ -46,7 +46,7 @@ tests:
               job: reeve-agent
               instance: vn-1:7413
             exp_annotations:
-              summary: The PostgreSQL of vn-1:7413 keeps ending
+              summary: PostgreSQL on vn-1:7413 keeps restarting
               description: Its agent has started it 4 times within half an hour. Each time, all of its tenants lose their connections.
               runbook_url: docs/runbooks/PostgresRestarts.md
 
@@ -77,8 +77,8 @@ tests:
               job: reeve-agent
               instance: vn-1:7413
             exp_annotations:
-              summary: Services do not come into their databases on vn-1:7413
-              description: "Tenants as which the agent does not come in: 2. The series reeve_tenant_up says which."
+              summary: Logins to tenant databases on vn-1:7413 fail
+              description: "Tenants whose login probe fails: 2. The series reeve_tenant_up shows which."
               runbook_url: docs/runbooks/TenantsNotReady.md
 
   # One instance fills up; another one is half full.
@@ -104,8 +104,8 @@ tests:
               job: reeve-agent
               instance: vn-1:7413
             exp_annotations:
-              summary: The PostgreSQL of vn-1:7413 is nearly full
-              description: "90% of its connections are taken. At all of them, whoever comes next is turned away."
+              summary: PostgreSQL on vn-1:7413 is running out of connections
+              description: "90% of max_connections are in use. At the limit, new connections are refused."
               runbook_url: docs/runbooks/ConnectionsNearLimit.md
 
   # One standby lacks much of the log, and one takes long; a third was behind for a moment.
@@ -135,7 +135,7 @@ tests:
               standby: ward
             exp_annotations:
               summary: Standby ward of vn-1:7413 is far behind
-              description: It lacks more than 1 GB of the log, or takes longer than five minutes to replay it. Changes of credentials wait for it.
+              description: Its replay lag is over 1 GB of WAL or over five minutes. Credential rotations wait for it.
               runbook_url: docs/runbooks/ReplicationLag.md
           - exp_labels:
               severity: warning
@@ -144,7 +144,7 @@ tests:
               standby: attic
             exp_annotations:
               summary: Standby attic of vn-2:7413 is far behind
-              description: It lacks more than 1 GB of the log, or takes longer than five minutes to replay it. Changes of credentials wait for it.
+              description: Its replay lag is over 1 GB of WAL or over five minutes. Credential rotations wait for it.
               runbook_url: docs/runbooks/ReplicationLag.md
 
   # One agent hosts more tenants than it has series for.
@@ -166,8 +166,8 @@ tests:
               job: reeve-agent
               instance: vn-1:7413
             exp_annotations:
-              summary: Not all tenants of vn-1:7413 have series
-              description: "Tenants without any: 3. No alert of Prometheus sees how they fare."
+              summary: Some tenants on vn-1:7413 have no metrics
+              description: "Tenants without metrics: 3. Prometheus alerts do not cover them."
               runbook_url: docs/runbooks/MetricsSeriesCapped.md
 
   # Rows grow old: one alert or the other, never both.
@@ -187,8 +187,8 @@ tests:
               job: reeve-agent
               instance: vn-1:7413
             exp_annotations:
-              summary: Rows on vn-1:7413 are not frozen in time
-              description: The oldest is 400M transactions old; PostgreSQL freezes at 200M by itself.
+              summary: Vacuum on vn-1:7413 is not freezing old rows
+              description: The transaction ID age is 400M. Autovacuum normally freezes rows at 200M.
               runbook_url: docs/runbooks/TransactionIdsAging.md
       - eval_time: 25m
         alertname: TransactionIdsEnding
@@ -204,8 +204,8 @@ tests:
               job: reeve-agent
               instance: vn-1:7413
             exp_annotations:
-              summary: The PostgreSQL of vn-1:7413 will soon take no more writes
-              description: The oldest row that is not frozen is 1.6G transactions old; at about 2.1G writes end.
+              summary: PostgreSQL on vn-1:7413 is near transaction ID wraparound
+              description: The transaction ID age is 1.6G. At about 2.1G, PostgreSQL refuses writes.
               runbook_url: docs/runbooks/TransactionIdsEnding.md
 
   # An agent is cut off; what it has to report waits, and that is not said a second time.
@@ -227,8 +227,8 @@ tests:
               job: reeve-agent
               instance: vn-1:7413
             exp_annotations:
-              summary: Agent vn-1:7413 reaches no registry node
-              description: No session has been open for five minutes. Its tenants are served; nothing that the registry orders is done.
+              summary: Agent vn-1:7413 cannot reach the registry
+              description: It has been disconnected for five minutes. Its tenants are still served, but their operations wait.
               runbook_url: docs/runbooks/AgentCutOff.md
       - eval_time: 30m
         alertname: AgentReportsWaiting
@@ -253,8 +253,8 @@ tests:
               job: reeve-agent
               instance: vn-1:7413
             exp_annotations:
-              summary: What agent vn-1:7413 reports is not taken
-              description: "Reports that no node has acknowledged for ten minutes: 2. Their operations stand still."
+              summary: The step reports of agent vn-1:7413 are not acknowledged
+              description: "Reports unacknowledged for ten minutes: 2. Their operations do not advance."
               runbook_url: docs/runbooks/AgentReportsWaiting.md
 
   # Records are not believed; a start of the agent counts from nothing again, and that is no news.
@@ -276,8 +276,8 @@ tests:
               job: reeve-agent
               instance: vn-1:7413
             exp_annotations:
-              summary: Agent vn-1:7413 could not keep records of the registry
-              description: They were not believed, or could not be written. If the registry were lost now, it would come back without them.
+              summary: Agent vn-1:7413 cannot save its recovery records
+              description: They failed verification or could not be written. A restore of the registry could miss recent changes.
               runbook_url: docs/runbooks/AgentRecordsNotKept.md
       - eval_time: 45m
         alertname: AgentRecordsNotKept

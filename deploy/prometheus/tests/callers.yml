@@ -26,7 +26,7 @@ tests:
               job: reeve-registry
             exp_annotations:
               summary: Calls to reeve-registry fail
-              description: "2% of all calls fail through no fault of the caller."
+              description: "2% of all calls fail with a server error."
               runbook_url: docs/runbooks/RegistryErrors.md
 
   # Every tenth call fails.
@@ -48,14 +48,14 @@ tests:
               job: reeve-registry
             exp_annotations:
               summary: Many calls to reeve-registry fail
-              description: "10% of all calls fail through no fault of the caller."
+              description: "10% of all calls fail with a server error."
               runbook_url: docs/runbooks/RegistryErrors.md
           - exp_labels:
               severity: warning
               job: reeve-registry
             exp_annotations:
               summary: Calls to reeve-registry fail
-              description: "10% of all calls fail through no fault of the caller."
+              description: "10% of all calls fail with a server error."
               runbook_url: docs/runbooks/RegistryErrors.md
 
   # What the caller got wrong is no failure of the registry.
@@ -94,8 +94,8 @@ tests:
               severity: warning
               job: reeve-registry
             exp_annotations:
-              summary: Many calls to reeve-registry are not allowed
-              description: 20 calls a second are turned away for who makes them.
+              summary: Many calls to reeve-registry fail authentication or authorization
+              description: 20 calls per second fail with UNAUTHENTICATED or PERMISSION_DENIED.
               runbook_url: docs/runbooks/AuthFailureBurst.md
 
   # A program tries what it may not, six times a second.

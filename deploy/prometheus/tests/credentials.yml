@@ -34,6 +34,6 @@ tests:
               severity: warning
               job: late
             exp_annotations:
-              summary: A credential in late is older than its schedule lets it be
-              description: The oldest is of 11d 3h 59m 59s ago.
+              summary: A credential in late is overdue for rotation
+              description: The oldest was published 11d 3h 59m 59s ago.
               runbook_url: docs/runbooks/CredentialOverdue.md

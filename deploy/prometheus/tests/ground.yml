@@ -22,7 +22,7 @@ tests:
               job: reeve-registry
               instance: n1
             exp_annotations:
-              summary: The data disk of n1 fills up
+              summary: The data disk of n1 is filling up
               description: "14% is free."
               runbook_url: docs/runbooks/RegistryDiskLow.md
 
@@ -53,7 +53,7 @@ tests:
               job: reeve-registry
               instance: n1
             exp_annotations:
-              summary: The data disk of n1 fills up
+              summary: The data disk of n1 is filling up
               description: "2% is free."
               runbook_url: docs/runbooks/RegistryDiskLow.md
 
@@ -88,8 +88,8 @@ tests:
               job: reeve-registry
               instance: n1
             exp_annotations:
-              summary: n1 has no room for changes
-              description: "It answers reads and takes no change. With a majority of such nodes nothing can be changed."
+              summary: The data disk of n1 is full
+              description: "The node serves reads but accepts no changes. If a majority of the nodes are full, all writes fail."
               runbook_url: docs/runbooks/RegistryDiskFull.md
       - eval_time: 5m
         alertname: RegistryDiskSlow
@@ -103,7 +103,7 @@ tests:
               instance: n2
             exp_annotations:
               summary: The disk of n2 is too slow for a leader
-              description: "Flushes of its log take longer than disk.slow_flush_ms; another node leads, if one has a better disk."
+              description: "Log flushes take longer than disk.slow_flush_ms. Leadership moves to a node with a healthy disk, if there is one."
               runbook_url: docs/runbooks/RegistryDiskSlow.md
       - eval_time: 15m
         alertname: RegistryDiskFull
@@ -136,7 +136,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: n1 cannot write a snapshot
-              description: "It has tried for a quarter of an hour. Its log grows until it can, and fills the disk in the end."
+              description: "Every attempt has failed for 15 minutes. The log keeps growing, and will eventually fill the disk."
               runbook_url: docs/runbooks/RegistrySnapshotOwed.md
       - eval_time: 40m
         alertname: RegistrySnapshotOwed
@@ -168,8 +168,8 @@ tests:
               severity: critical
               job: reeve-registry
             exp_annotations:
-              summary: Nodes of reeve-registry differ in what they know
-              description: At least two had another state at one place in the log within the last day. Until the odd one has ended, answers depend on who is asked.
+              summary: The states of the nodes of reeve-registry have diverged
+              description: Within the last day, nodes had different states at the same log position. Until the diverged node has exited, responses depend on the node.
               runbook_url: docs/runbooks/RegistryStateDiverged.md
 
   # The odd one has ended, and those that remain are alike. One of them heard of it, and a day later it is over.
@@ -198,8 +198,8 @@ tests:
               severity: critical
               job: reeve-registry
             exp_annotations:
-              summary: Nodes of reeve-registry differ in what they know
-              description: At least two had another state at one place in the log within the last day. Until the odd one has ended, answers depend on who is asked.
+              summary: The states of the nodes of reeve-registry have diverged
+              description: Within the last day, nodes had different states at the same log position. Until the diverged node has exited, responses depend on the node.
               runbook_url: docs/runbooks/RegistryStateDiverged.md
       - eval_time: 26h
         alertname: RegistryStateDiverged
@@ -265,8 +265,8 @@ tests:
               instance: n2
               part: archive
             exp_annotations:
-              summary: The disk of n2 gave back something else than was written
-              description: Damage was found in its archive within the last day; its log names the file and the place.
+              summary: Damaged data was found on the disk of n2
+              description: Damage was found in its archive within the last day. The node's log names the file and offset.
               runbook_url: docs/runbooks/RegistryDataDamaged.md
       - eval_time: 26h
         alertname: RegistryDataDamaged
@@ -292,7 +292,7 @@ tests:
               instance: n2
             exp_annotations:
               summary: An audit chain at n2 is broken
-              description: A record was changed, is missing or stands out of place in this node's archive.
+              description: An audit record in this node's archive is changed, missing or out of order.
               runbook_url: docs/runbooks/AuditChainBroken.md
 
   # Every chain is whole.
@@ -330,7 +330,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: The audit chains at n1 are not checked
-              description: This node has not read its audit chains to their ends for more than 25 hours.
+              description: This node has not finished verifying its audit log for more than 25 hours.
               runbook_url: docs/runbooks/AuditVerifyStale.md
 
   # Two nodes have started with a long history. One reads on; the other has stood still for two hours.
@@ -354,7 +354,7 @@ tests:
               instance: n2
             exp_annotations:
               summary: The audit chains at n2 are not checked
-              description: This node has not read its audit chains to their ends for more than 25 hours.
+              description: This node has not finished verifying its audit log for more than 25 hours.
               runbook_url: docs/runbooks/AuditVerifyStale.md
 
   # A node is started again every two hours, each time before its check has ended. Twice is no alarm.
@@ -376,7 +376,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: The audit chains at n1 are not checked
-              description: This node has not read its audit chains to their ends for more than 25 hours.
+              description: This node has not finished verifying its audit log for more than 25 hours.
               runbook_url: docs/runbooks/AuditVerifyStale.md
 
   # The chains are checked twice a day.
@@ -411,8 +411,8 @@ tests:
               instance: n1
               role: node
             exp_annotations:
-              summary: A certificate of n1 ends soon
-              description: The node certificate ends in 2d 22h 0m 0s.
+              summary: A certificate of n1 expires soon
+              description: The node certificate expires in 2d 22h 0m 0s.
               runbook_url: docs/runbooks/CertExpires.md
 
   # The issuing CA ends in forty days, which leaves time.
@@ -434,8 +434,8 @@ tests:
               instance: n1
               role: issuer
             exp_annotations:
-              summary: A certificate of n1 ends soon
-              description: The issuer certificate ends in 39d 22h 0m 0s.
+              summary: A certificate of n1 expires soon
+              description: The issuer certificate expires in 39d 22h 0m 0s.
               runbook_url: docs/runbooks/CertExpires.md
 
   # A node's certificate ends in half a day.
@@ -456,8 +456,8 @@ tests:
               instance: n1
               role: node
             exp_annotations:
-              summary: A certificate of n1 is about to end
-              description: The node certificate ends in 12h 0m 0s. Behind that, nobody trusts it.
+              summary: A certificate of n1 is about to expire
+              description: The node certificate expires in 12h 0m 0s. After that, it is rejected.
               runbook_url: docs/runbooks/CertExpires.md
           - exp_labels:
               severity: warning
@@ -465,8 +465,8 @@ tests:
               instance: n1
               role: node
             exp_annotations:
-              summary: A certificate of n1 ends soon
-              description: The node certificate ends in 12h 0m 0s.
+              summary: A certificate of n1 expires soon
+              description: The node certificate expires in 12h 0m 0s.
               runbook_url: docs/runbooks/CertExpires.md
 
   # The issuing CA ends in ten days.
@@ -488,8 +488,8 @@ tests:
               instance: n1
               role: issuer
             exp_annotations:
-              summary: A certificate of n1 is about to end
-              description: The issuer certificate ends in 9d 22h 0m 0s. Behind that, nobody trusts it.
+              summary: A certificate of n1 is about to expire
+              description: The issuer certificate expires in 9d 22h 0m 0s. After that, it is rejected.
               runbook_url: docs/runbooks/CertExpires.md
           - exp_labels:
               severity: warning
@@ -497,8 +497,8 @@ tests:
               instance: n1
               role: issuer
             exp_annotations:
-              summary: A certificate of n1 ends soon
-              description: The issuer certificate ends in 9d 22h 0m 0s.
+              summary: A certificate of n1 expires soon
+              description: The issuer certificate expires in 9d 22h 0m 0s.
               runbook_url: docs/runbooks/CertExpires.md
 
   # A node renews at half of its certificate's life.
@@ -536,7 +536,7 @@ tests:
               job: reeve-registry
             exp_annotations:
               summary: The registry reeve-registry is not backed up
-              description: No backup was kept and read back within twice the time that one is due in.
+              description: No backup has been stored and verified for twice the backup interval.
               runbook_url: docs/runbooks/RegistryBackupStale.md
 
   # Nobody asked for backups.
@@ -575,5 +575,5 @@ tests:
               peer: "3"
             exp_annotations:
               summary: The clock of node 3 of reeve-registry is wrong
-              description: It is 1m 30s from the clock in the middle of its group.
+              description: It differs by 1m 30s from the median of the voters' clocks.
               runbook_url: docs/runbooks/RegistryClockOff.md

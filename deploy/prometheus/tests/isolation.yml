@@ -25,8 +25,8 @@ tests:
               rule: F1
               region: vn
             exp_annotations:
-              summary: A wall between tenants is broken in vn of reeve-registry
-              description: "Open findings of rule F1: 2. Somebody may read or write what is not theirs."
+              summary: Tenant isolation is broken in vn of reeve-registry
+              description: "Open findings of rule F1: 2. A tenant's data may be exposed."
               runbook_url: docs/runbooks/IsolationFindingCritical.md
       - eval_time: 20m
         alertname: IsolationFindingCritical
@@ -53,7 +53,7 @@ tests:
               rule: F9
               region: vn
             exp_annotations:
-              summary: One wall of two is weaker than it should be in vn of reeve-registry
+              summary: Tenant isolation is weakened in vn of reeve-registry
               description: "Open findings of rule F9 for five minutes: 1."
               runbook_url: docs/runbooks/IsolationFindingWarning.md
 
@@ -76,6 +76,6 @@ tests:
               job: reeve-registry
               agent: vn-2
             exp_annotations:
-              summary: The walls beside agent vn-2 of reeve-registry are not looked at
-              description: Its audit last came to an end 10m 0s ago. No finding there is no proof.
+              summary: The isolation check of agent vn-2 of reeve-registry is not completing
+              description: It last completed 10m 0s ago. Isolation problems on that server would go unnoticed.
               runbook_url: docs/runbooks/IsolationAuditStale.md

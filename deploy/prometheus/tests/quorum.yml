@@ -42,7 +42,7 @@ tests:
               job: reeve-registry
             exp_annotations:
               summary: The registry reeve-registry has no leader
-              description: No node has heard of a leader with a quorum for a minute. Writes fail; answers go on from what each node has, for 15 minutes.
+              description: No node has had a leader with a quorum for a minute. Writes fail, and tenants resolve from stale data for 15 minutes.
               runbook_url: docs/runbooks/RegistryNoLeader.md
       - eval_time: 5m
         alertname: RegistryInsufficientMembers
@@ -55,7 +55,7 @@ tests:
               job: reeve-registry
             exp_annotations:
               summary: Most nodes of reeve-registry are down
-              description: "Nodes that still answer: 1. That is no quorum."
+              description: "Nodes that still respond: 1. That is less than a quorum."
               runbook_url: docs/runbooks/RegistryInsufficientMembers.md
 
   # One node of five ends for good. The others have a quorum and one to spare, so nothing else is said.
@@ -84,7 +84,7 @@ tests:
               instance: n2
             exp_annotations:
               summary: Node n2 of reeve-registry is down
-              description: "It has not answered for three minutes. If it ended with status 70 nothing starts it again: its last line says why."
+              description: "It has not responded for three minutes. After exit status 70 it is not restarted automatically; its last log line says why."
               runbook_url: docs/runbooks/RegistryNodeDown.md
       - eval_time: 20m
         alertname: RegistryInsufficientMembers
@@ -109,8 +109,8 @@ tests:
               job: reeve-registry
               peer: "2"
             exp_annotations:
-              summary: The leader of reeve-registry does not reach node 2
-              description: It has not answered for 2m 0s. The cluster has one node less to lose.
+              summary: The leader of reeve-registry cannot reach node 2
+              description: It has not responded for 2m 0s. The cluster tolerates one failure fewer.
               runbook_url: docs/runbooks/RegistryVoterSilent.md
 
   # A node is started again within two minutes, as for an upgrade.
@@ -214,7 +214,7 @@ tests:
               severity: warning
               job: reeve-registry
             exp_annotations:
-              summary: The registry reeve-registry bears no further loss
+              summary: The registry reeve-registry is one failure from an outage
               description: "2 voters follow a leader, exactly a quorum: the next node that fails stops all writes."
               runbook_url: docs/runbooks/RegistryOneFailureFromOutage.md
       - eval_time: 20m
@@ -259,7 +259,7 @@ tests:
               severity: warning
               job: reeve-registry
             exp_annotations:
-              summary: The registry reeve-registry bears no further loss
+              summary: The registry reeve-registry is one failure from an outage
               description: "2 voters follow a leader, exactly a quorum: the next node that fails stops all writes."
               runbook_url: docs/runbooks/RegistryOneFailureFromOutage.md
 
@@ -299,7 +299,7 @@ tests:
               job: reeve-registry
             exp_annotations:
               summary: The leader of reeve-registry keeps changing
-              description: 7.5 leaders began within 15 minutes. Each change holds writes up for about a second.
+              description: 7.5 leader changes in 15 minutes. Each delays writes by about a second.
               runbook_url: docs/runbooks/RegistryLeaderFlapping.md
 
   # A leader hands over for an upgrade, twice.
@@ -331,6 +331,6 @@ tests:
               job: reeve-registry
               peer: "3"
             exp_annotations:
-              summary: Node 3 of reeve-registry falls behind
-              description: It lacks 4000 entries of the leader's log. It does not count for the next entries, and its answers are old.
+              summary: Node 3 of reeve-registry is falling behind
+              description: It is 4000 log entries behind the leader. It does not help to commit writes, and its reads are stale.
               runbook_url: docs/runbooks/RegistryPeerLagging.md

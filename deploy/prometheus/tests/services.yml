@@ -23,6 +23,6 @@ tests:
               severity: warning
               job: clinic
             exp_annotations:
-              summary: Services of clinic hear nothing of the registry
-              description: What one of them remembers was last known to be true 7m 0s ago. Where no node answers it serves nobody once that is 15 minutes.
+              summary: Services of clinic get no updates from the registry
+              description: The tenant cache of one instance was last confirmed 7m 0s ago. If no node responds, it stops serving all tenants at 15 minutes.
               runbook_url: docs/runbooks/ClientsStale.md

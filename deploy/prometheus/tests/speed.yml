@@ -27,7 +27,7 @@ tests:
               instance: n1
             exp_annotations:
               summary: The disk of n1 is slow
-              description: One flush of the log in a hundred takes 247ms or longer.
+              description: The p99 latency of log flushes is 247ms.
               runbook_url: docs/runbooks/RegistrySlowFsync.md
 
   # One flush in fifty takes up to a tenth of a second, no more.
@@ -69,8 +69,8 @@ tests:
               job: reeve-registry
               instance: n1
             exp_annotations:
-              summary: Changes at n1 are slow
-              description: One change in a hundred takes 500ms or longer from proposal to answer.
+              summary: Writes on n1 are slow
+              description: The p99 latency of writes is 500ms.
               runbook_url: docs/runbooks/RegistrySlowCommit.md
 
   # One change in fifty takes up to a quarter of a second.
@@ -110,7 +110,7 @@ tests:
               job: reeve-registry
             exp_annotations:
               summary: Resolving at reeve-registry is slow
-              description: One answer in a hundred takes 95ms or longer; from memory it takes less than a millisecond.
+              description: The p99 latency of Resolve is 95ms. It is normally under a millisecond.
               runbook_url: docs/runbooks/RegistrySlow.md
 
   # No answer takes longer than 50 ms.

@@ -17,11 +17,13 @@ const FURTHER_MAX: usize = 8;
 const NETWORK_BYTES_MAX: usize = 63;
 const HOST_BYTES_MAX: usize = 253;
 
-/// Where services of one network reach it: `[postgres.networks.NAME]`.
+/// The address at which services in one network reach PostgreSQL: `[postgres.networks.NAME]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NetworkAddress {
+    /// The DNS name or IP address in that network.
     pub host: String,
+    /// The port in that network.
     pub port: u16,
 }
 

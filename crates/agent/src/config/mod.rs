@@ -18,129 +18,151 @@ use crate::checks::isolation::{AllowedObjects, IsolationPlan};
 use crate::postgres::{LogRetention, STANDBY, StandbyConfig};
 use crate::repair::MENDABLE;
 
-/// All settings, shaped like the program.
+/// The configuration of one agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// The agent's name; its token decides it, and this must be the same.
+    /// The agent's name, which must match its join token. Required.
     pub name: String,
+    /// The absolute path of the agent's own folder, for its certificates, journal and records. Required.
     pub data_dir: PathBuf,
+    /// How to reach the registry.
     pub registry: Registry,
+    /// The PostgreSQL server that the agent manages.
     pub postgres: Postgres,
     /// Migration folders on this machine, by channel. A pushed channel needs no entry.
     pub schemas: BTreeMap<String, PathBuf>,
+    /// The periodic isolation check.
     pub isolation: Isolation,
+    /// Login probes and database statistics.
     pub health: Health,
+    /// The listener for health probes and metrics.
     pub http: Http,
+    /// The agent's own log output.
     pub logs: Logs,
 }
 
-/// Where the registry is.
+/// How to reach the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Registry {
-    /// API doors of the nodes, as host:port.
+    /// The API addresses of the registry nodes, as `host:port`. Required.
     pub nodes: Vec<String>,
 }
 
-/// The instance beside this agent.
+/// The PostgreSQL server that the agent manages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Postgres {
+    /// Who runs the server. Only `managed` is supported: the agent creates, starts and stops it.
     pub mode: Mode,
-    /// Where initdb and postgres are; found in the usual places when unset.
+    /// The folder with `initdb` and `postgres`. Unset: the agent searches the usual locations.
     pub bin_dir: Option<PathBuf>,
+    /// The absolute path of PostgreSQL's data directory. It must be missing, empty, or created by a Reeve
+    /// agent. Required.
     pub data_dir: PathBuf,
+    /// The absolute path of the folder for PostgreSQL's Unix socket, at most 85 bytes. Required.
     pub socket_dir: PathBuf,
+    /// The addresses or host names that PostgreSQL listens on, separated by commas. `*` means all.
     pub listen: String,
+    /// The port that PostgreSQL listens on.
     pub port: u16,
-    /// Sessions at once, of all tenants together; ten of them are the agent's.
+    /// The connection limit for all tenants together, 20 to 10000. Ten are reserved for the agent.
     pub max_connections: u32,
-    /// The memory that PostgreSQL's default settings are sized for. 0: the machine's, or the cgroup's limit.
+    /// The memory that PostgreSQL's default settings are sized for. 0: the machine's memory, or the cgroup's
+    /// limit.
     pub memory_mb: u64,
-    /// The OS user it runs as when the agent runs as root.
+    /// The OS user that PostgreSQL runs as if the agent runs as root. Unset: `postgres`.
     pub run_as: Option<String>,
-    /// The network under which services reach it at the advertised address.
+    /// The name of the network in which services use `advertise_host` and `advertise_port`.
     pub network: String,
+    /// The DNS name or IP address at which services reach PostgreSQL.
     pub advertise_host: String,
-    /// 0: the same as `port`.
+    /// The port at which services reach PostgreSQL. 0: the same as `port`.
     pub advertise_port: u16,
-    /// Where services of further networks reach it, by the network's name.
+    /// Addresses for services in other networks, by network name. At most 8.
     pub networks: BTreeMap<String, NetworkAddress>,
-    /// Who may connect to a tenant that lists nobody; this machine alone unless told otherwise.
+    /// The address ranges that may connect to a tenant without its own allowlist.
     pub default_cidrs: Vec<Cidr>,
-    /// Standbys of the house's own.
+    /// Standbys that you run yourself, outside Reeve.
     pub standbys: StandbyConfig,
+    /// Retention of PostgreSQL's log files.
     pub logs: LogRetention,
 }
 
-/// Who runs the instance.
+/// Who runs the PostgreSQL server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// This agent does.
+    /// The agent creates, starts and stops it.
     #[default]
     Managed,
 }
 
-/// The isolation audit of the instance.
+/// The periodic isolation check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Isolation {
-    /// What breaks is found within so many seconds.
+    /// The interval between rounds of the check, 1 s to 60 s.
     pub every_s: u64,
-    /// Databases that a round looks into, at least; the others come in the next ones.
+    /// The minimum number of tenant databases that one round inspects. The others follow in later rounds.
     pub databases_per_round: usize,
-    /// Seconds between rounds that probe. A tenant with an open finding is probed in every round.
+    /// The interval between rounds that also probe connections, 1 s to 1 day. A tenant with an open finding
+    /// is probed in every round.
     pub probe_every_s: u64,
-    /// Tenants that such a round probes; the others come in the next ones.
+    /// The number of tenants that such a round probes. The others follow in later rounds.
     pub probes_per_round: usize,
-    /// Roles of the house that may be there; they are not looked at.
+    /// Your own roles on this server, which the check ignores.
     pub roles: Vec<String>,
-    /// Databases of the house that may be there.
+    /// Your own databases on this server, which the check does not report as unknown.
     pub databases: Vec<String>,
-    /// Extensions that tenants may have.
+    /// The extensions that tenants may use.
     pub extensions: Vec<String>,
-    /// Rules whose findings are mended at once: F1, F6 to F11.
+    /// The rules whose findings are repaired automatically: any of `F1` and `F6` to `F11`.
     pub repair: Vec<String>,
-    /// Seconds that what an offboarded tenant left is told of as a finding (F5) before it is taken away; 0: it stays.
+    /// How long the leftovers of a deleted tenant are reported as a finding (`F5`) before they are dropped.
+    /// 0: never drop them.
     pub reap_after_s: u64,
 }
 
-/// Looking after each tenant's database.
+/// Login probes and database statistics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Health {
-    /// Seconds from one round to the next.
+    /// The interval between rounds of the health check, 1 s to 60 s.
     pub every_s: u64,
-    /// Seconds between login probes of a tenant whose roles, database and HBA rules have not changed.
+    /// The interval between login probes of a tenant whose roles, database and HBA rules have not changed, 1
+    /// s to 1 day.
     pub login_every_s: u64,
-    /// Seconds between measurements of a database's size and rows.
+    /// The interval between measurements of a database's size and row counts, 1 s to 1 day.
     pub measure_every_s: u64,
-    /// Login probes in one round, of those that are due; the others come in the next ones.
+    /// The maximum number of login probes in one round, 1 to 1000. The others follow in later rounds.
     pub tries_per_round: usize,
-    /// Databases measured in one round, of those that are due.
+    /// The maximum number of databases measured in one round, 1 to 1000.
     pub databases_per_round: usize,
-    /// Whether /metrics has series of each tenant.
+    /// Exports metrics for each tenant.
     pub tenant_metrics: bool,
 }
 
-/// The door for probes and metrics.
+/// The listener for health probes and metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Http {
+    /// The IP address and port for health probes and metrics, over plain HTTP.
     pub listen: SocketAddr,
 }
 
-/// What is logged, and how it looks.
+/// The agent's own log output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Logs {
+    /// The format of log lines: `text` or `json`.
     pub format: LogFormat,
+    /// The log level, optionally by module, such as `info,reeve_agent=debug`.
     pub filter: String,
 }
 
-/// The shape of a log line.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {

@@ -10,13 +10,13 @@ use super::{Error, Instance, LOOK_PATIENCE, Mode};
 /// As whom they stream. It is made without a password: once a person has given it one, it lets in.
 pub const STANDBY: &str = "ctl_standby";
 
-/// Who follows this instance. None of them is Reeve's: nobody is led to one.
+/// Standbys that you run yourself. Reeve routes no client to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StandbyConfig {
-    /// From where they may stream; none: nobody does.
+    /// The address ranges from which they may stream. Empty: none may.
     pub from: Vec<Cidr>,
-    /// Names (`application_name`) of those that are late on purpose: nobody waits for them.
+    /// The `application_name` of each intentionally delayed standby. Reeve does not wait for these.
     pub late: Vec<String>,
 }
 

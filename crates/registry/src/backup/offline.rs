@@ -15,30 +15,34 @@ use super::{BackupError, Header, RestoreOptions, VerifyReport, check, extract, o
 use crate::config;
 use crate::keys::{KeyProvider, RootKey};
 
-/// Work on backups without a node.
+/// Commands that work on backups without a running node.
 #[derive(Clone, Debug, Subcommand)]
 pub enum OfflineCommand {
-    /// Check a snapshot: all of it with the root key, structure and sums without.
+    /// Verify a snapshot. Without the root key, only its structure and checksums are checked.
     Verify {
         #[command(flatten)]
         from: SnapshotSource,
+        /// The cluster's root key.
         #[arg(long, value_name = "FILE")]
         root_key: Option<PathBuf>,
     },
-    /// Make the first node of a new cluster from a snapshot.
+    /// Create the first node of a new cluster from a snapshot.
     Restore {
         #[command(flatten)]
         from: SnapshotSource,
+        /// The cluster's root key.
         #[arg(long, value_name = "FILE")]
         root_key: PathBuf,
-        /// A folder that is not there yet.
+        /// The folder to create. It must not exist.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
+        /// The new node's API address.
         #[arg(long, value_name = "HOST:PORT")]
         api: String,
+        /// The new node's peer address.
         #[arg(long, value_name = "HOST:PORT")]
         peer: String,
-        /// Who is admin afterwards.
+        /// The name of the new cluster's admin.
         #[arg(long, value_name = "NAME")]
         admin: String,
         /// A folder with files that `reeve-agent records export` wrote.
@@ -47,10 +51,13 @@ pub enum OfflineCommand {
     },
     /// Save a snapshot file from the data folder of a stopped node.
     Extract {
+        /// The node's data folder.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
+        /// The cluster's root key.
         #[arg(long, value_name = "FILE")]
         root_key: PathBuf,
+        /// The snapshot file to write.
         #[arg(long, value_name = "FILE")]
         file: PathBuf,
     },
@@ -59,10 +66,10 @@ pub enum OfflineCommand {
 /// Where a snapshot is.
 #[derive(Clone, Debug, Args)]
 pub struct SnapshotSource {
-    /// A file, or `s3://bucket/prefix/name`, or `s3://bucket/prefix` for the newest below it.
+    /// A file, `s3://bucket/prefix/name`, or `s3://bucket/prefix` for the newest backup under that prefix.
     #[arg(long, value_name = "FILE|URL")]
     file: PathBuf,
-    /// A node's settings, or any file with its `[backup.s3]`: how a bucket is reached.
+    /// A node's configuration, or any file with a `[backup.s3]` section, for access to the bucket.
     #[arg(long, value_name = "FILE")]
     settings: Option<PathBuf>,
 }

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 
-/// Lifetimes of the certificates that this node signs while it leads.
+/// The lifetime of people's certificates, which the leader signs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Access {
-    /// How long after their last command a person can still run the next one.
+    /// How long a person's certificate stays valid after their last command, 1 hour to 365 days.
     pub person_idle_ms: u64,
 }
 

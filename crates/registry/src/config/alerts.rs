@@ -8,20 +8,21 @@ use url::Url;
 
 use super::Error;
 
-/// A webhook that the leader tells of each alert that is raised or resolved. All nodes should name the same.
+/// The webhook that the leader notifies when an alert is raised or resolved. Use the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Alerts {
-    /// `https://host/path`; plain http only on this machine. Empty: nobody is told. It may hold a key, and is never shown.
+    /// The webhook's URL. Plain HTTP is allowed only on loopback. It may contain a key, and is never printed.
+    /// Empty: no notifications.
     pub webhook: String,
-    /// PEM; when set, these CAs are trusted and no others.
+    /// A PEM file with the only CAs to trust for the webhook. Empty: the default CAs.
     pub ca_file: PathBuf,
-    /// What is sent as `Authorization: Bearer …`; read anew each time.
+    /// A file with a token to send as `Authorization: Bearer`. It is read for each delivery.
     pub token_file: PathBuf,
-    /// A webhook that sends and takes nothing for so long is given up, and told again later.
+    /// The timeout of a delivery that makes no progress, 100 ms to 60 s. The delivery is retried.
     pub patience_ms: u64,
-    /// Where whoever is woken finds the runbooks: `https://host/folder`, with a page `NAME.md` for each kind of alert.
-    /// Empty: the page is named as it lies in the project, `docs/runbooks/NAME.md`.
+    /// The URL of the folder with the runbooks, which has a page `NAME.md` for each alert. Empty: alerts name
+    /// the path `docs/runbooks/NAME.md`.
     pub runbooks: String,
 }
 

@@ -5,20 +5,22 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 
-/// Copies of the registry that the leader makes by itself.
+/// Scheduled backups of the registry, which the leader takes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Backup {
-    /// 0: none are made.
+    /// The interval between backups, at least 1 s. 0: no backups.
     pub every_ms: u64,
-    /// How many are kept.
+    /// The number of backups to keep, 1 to 4000.
     pub keep: usize,
-    /// None is kept longer than this, but for the newest. 0: as long as `keep` says.
+    /// Backups older than this are deleted, except the newest. 0: no age limit.
     pub keep_ms: u64,
-    /// `s3://bucket/prefix`, or `file:///a/folder`, best on a disk of another machine that all nodes mount.
+    /// Where backups are stored: `s3://bucket/prefix` or `file:///a/folder`. A folder should be on another
+    /// machine and mounted on every node.
     pub url: String,
-    /// One that takes longer is given up.
+    /// The timeout of one backup.
     pub deadline_ms: u64,
+    /// How to reach the bucket of an `s3://` URL.
     pub s3: S3Settings,
 }
 

@@ -9,85 +9,101 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 
-/// All limits of the API door.
+/// Limits on the API's connections, calls and rates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
+    /// Connections to the API port. Lowered to the open file limit minus 1024.
     pub connections: usize,
+    /// Connections from one address. An IPv6 /64 counts as one address.
     pub connections_per_address: usize,
+    /// Connections of one identity.
     pub connections_per_principal: usize,
-    /// Of callers that show no certificate, all together.
+    /// Connections without a client certificate, such as joins and health checks.
     pub connections_nameless: usize,
+    /// Connections without a client certificate from one address.
     pub connections_nameless_per_address: usize,
-    /// That have not begun their handshake; one more, and the oldest is closed.
+    /// Connections that have not started a TLS handshake. Beyond this, the oldest is closed.
     pub connections_silent: usize,
-    /// Handshakes under way; others wait for their turn.
+    /// TLS handshakes being processed, not counting those that wait for the client. Others queue.
     pub handshakes: usize,
+    /// TLS handshakes being processed for one address.
     pub handshakes_per_address: usize,
-    /// The longest handshake, waiting for its turn included.
+    /// The timeout of a TLS handshake, including its time in the queue.
     pub handshake_ms: u64,
-    /// Calls and streams of one connection; its HTTP/2 holds more of them back.
+    /// Calls and streams on one connection. The client queues any more.
     pub streams_per_connection: u32,
-    /// Calls under way, streams not counted. One is, until its answer has left.
+    /// Calls in progress, excluding streams. A call counts until its response has been sent.
     pub calls: usize,
+    /// Calls in progress of one identity.
     pub calls_per_principal: usize,
-    /// Calls with a join token under way.
+    /// Calls with a join token in progress.
     pub joins: usize,
+    /// Calls with a join token in progress from one address.
     pub joins_per_address: usize,
-    /// Questions for health and reflection under way.
+    /// Health and reflection calls in progress.
     pub probes: usize,
-    /// Of one principal, or of one address of callers that show no certificate.
+    /// Health and reflection calls in progress of one identity, or of one address without a certificate.
     pub probes_per_caller: usize,
-    /// Renewals of agents' and nodes' certificates under way.
+    /// Certificate renewals of agents and nodes in progress.
     pub renewals: usize,
+    /// Certificate renewals in progress of one agent or node.
     pub renewals_per_principal: usize,
-    /// One request.
+    /// The maximum size of a request.
     pub request_bytes: usize,
-    /// One request with a join token.
+    /// The maximum size of a request with a join token.
     pub request_bytes_joiner: usize,
-    /// All requests under way.
+    /// The total size of all requests in progress.
     pub request_bytes_total: usize,
+    /// The total size of one identity's requests in progress.
     pub request_bytes_per_principal: usize,
-    /// Agents' sessions and renewals, beside all others.
+    /// The total size of agents' session messages and of renewals, counted apart from other requests.
     pub request_bytes_agents: usize,
-    /// The longest time from a call's head to the end of its request.
+    /// The timeout for receiving a request after its headers.
     pub request_ms: u64,
-    /// All answers over 16 KiB that are not sent to their ends.
+    /// The total size of unsent responses over 16 KiB.
     pub answer_bytes_total: usize,
+    /// The total size of one identity's unsent responses over 16 KiB.
     pub answer_bytes_per_principal: usize,
-    /// The longest time for an answer to be sent to its end.
+    /// The timeout for sending a response. Within twice this time, the connection is closed.
     pub answer_ms: u64,
-    /// Open watches, waits and copies.
+    /// Open watches and `WaitOperation`, `SaveSnapshot` and `TailRecords` calls.
     pub streams: usize,
+    /// Open watches and other such calls of one identity.
     pub streams_per_principal: usize,
     /// Agents' sessions.
     pub sessions: usize,
+    /// Sessions of one agent, including those that are closing.
     pub sessions_per_agent: usize,
-    /// Whole listings that begin a watch and are sent at once; others wait for their turn.
+    /// Watches that are receiving their initial listing. Others queue.
     pub listings: usize,
+    /// Watches of one identity that are receiving their initial listing.
     pub listings_per_principal: usize,
+    /// Rate limits, by class of call.
     pub rates: Rates,
 }
 
-/// Calls a second, and how many may come at once.
+/// A rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rate {
+    /// The sustained number of calls per second.
     pub per_second: NonZeroU32,
+    /// The number of calls allowed in a burst.
     pub burst: NonZeroU32,
 }
 
-/// The rates of each class.
+/// Rate limits, by class of call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Rates {
-    /// Answered from memory.
+    /// Reads, per identity.
     pub read: Rate,
-    /// Proposed to the log.
+    /// Changes, per identity.
     pub write: Rate,
-    /// Secrets, and who may enter.
+    /// Credential and access calls, per identity.
     pub secret: Rate,
-    /// Join calls of one address.
+    /// Calls with a join token, per address.
     pub join: Rate,
 }
 

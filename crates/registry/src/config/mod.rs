@@ -28,70 +28,97 @@ pub use limits::{Limits, Rate, Rates};
 pub use reeve_config::Error;
 pub use rotation::Rotation;
 
-/// All settings of one node.
+/// The configuration of one registry node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// The cluster's name; the trust domain of every identity.
+    /// The cluster's name, which is also the trust domain of its certificates. Required.
     pub cluster: String,
-    /// 0: the one that `join` or the bootstrap file wrote down.
+    /// This node's id. 0: use the id saved by `join` or in the bootstrap file.
     pub node_id: u64,
+    /// The folder for the Raft log, snapshots and archive. Required.
     pub data_dir: PathBuf,
+    /// The addresses that the node listens on.
     pub listen: Listen,
+    /// The addresses at which others reach the node.
     pub advertise: Advertise,
+    /// The node's certificate and key.
     pub identity: Identity,
+    /// The root key, which protects the registry's data and secrets.
     pub keys: Keys,
+    /// Raft timing, snapshots and log retention.
     pub raft: Raft,
+    /// Thresholds for a full or slow data disk.
     pub disk: Disk,
+    /// The periodic check of stored data for corruption.
     pub scrub: Scrub,
+    /// Overrides of other nodes' addresses.
     pub dial: Dial,
+    /// The nodes to contact when joining.
     pub seeds: Seeds,
+    /// The node's own log output.
     pub logs: Logs,
+    /// Threads and shutdown.
     pub runtime: Runtime,
+    /// Limits on connections, calls and rates.
     pub limits: Limits,
+    /// Scheduled backups of the registry.
     pub backup: Backup,
+    /// Scheduled rotation of tenants' passwords.
     pub rotation: Rotation,
+    /// The lifetime of people's certificates.
     pub access: Access,
+    /// Delivery of alerts to a webhook.
     pub alerts: Alerts,
+    /// Benchmark support.
     pub bench: Bench,
 }
 
-/// Where the doors are.
+/// The addresses that the node listens on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Listen {
+    /// The IP address and port of the gRPC API, for clients and agents.
     pub api: SocketAddr,
+    /// The IP address and port for Raft and other calls between nodes.
     pub peer: SocketAddr,
+    /// The IP address and port for health probes and metrics, over plain HTTP.
     pub http: SocketAddr,
 }
 
-/// Where others find the doors, as `host:port`; empty means where they are.
+/// The addresses at which others reach the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Advertise {
+    /// The `host:port` at which clients and agents reach the API. Empty: `listen.api`.
     pub api: String,
+    /// The `host:port` at which other nodes reach this one. Empty: `listen.peer`.
     pub peer: String,
 }
 
-/// Files in PEM: the certificate chain, its key, the root.
+/// The node's certificate and key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Identity {
+    /// The PEM file with the node's certificate chain. The node rewrites it at each renewal. Required.
     pub cert: PathBuf,
+    /// The PEM file with the node's private key. The node needs write access to it for renewals. Required.
     pub key: PathBuf,
+    /// The PEM file with the cluster's root certificate. Required.
     pub ca: PathBuf,
 }
 
-/// Who holds the root of all sealing.
+/// The root key, which protects the registry's data and secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Keys {
+    /// Where the root key comes from. Only `file` is supported.
     pub provider: KeyProvider,
-    /// 32 bytes in hex; the same on each node.
+    /// The file with the root key: 64 hex digits, mode 0600, the same on every node. Required.
     pub path: PathBuf,
 }
 
-/// Which kind of key provider.
+/// Where the root key comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KeyProvider {
@@ -99,38 +126,42 @@ pub enum KeyProvider {
     File,
 }
 
-/// How consensus is timed, and how much log is kept.
+/// Raft timing, snapshots and log retention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
+    /// Heartbeat and election timing: `lan` for nodes at one site, `wan` for distant nodes. Use the same on
+    /// every node.
     pub profile: RaftProfile,
-    /// A snapshot is made after so many entries.
+    /// The number of log entries between snapshots. At least 1.
     pub snapshot_entries: u64,
-    /// Entries kept behind a snapshot for a node that was away briefly.
+    /// The number of log entries kept before a snapshot, so that a node that was briefly down catches up
+    /// without one.
     pub trailing_entries: u64,
-    /// How often the nodes compare their States, in milliseconds.
+    /// The interval at which the nodes compare their states to detect divergence. At least 100 ms.
     pub compare_ms: u64,
 }
 
-/// What is kept free on the disk of the data folder, and how slow it may be.
+/// Thresholds for a full or slow data disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Disk {
-    /// With less free the disk counts as full: the node takes no changes, and reads go on. On a small disk an eighth of it.
+    /// With less free space than this, the node accepts no changes but still serves reads. Capped at an
+    /// eighth of the disk.
     pub reserve_mb: u64,
-    /// A file that is given up when a node could not start otherwise. 0 for none.
+    /// The size of a placeholder file that the node deletes if the disk is too full to start. 0: none.
     pub ballast_mb: u64,
-    /// A flush of the log that takes longer is slow; after three in a row another node leads.
+    /// A log flush that takes longer is slow. After three in a row, a leader transfers leadership.
     pub slow_flush_ms: u64,
 }
 
-/// How everything on the disk is read again, to find what it lost.
+/// The periodic check of stored data for corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Scrub {
-    /// Once after each start, and again after so long.
+    /// The interval between checks. One also runs after each start. At least 1 s.
     pub every_ms: u64,
-    /// Not faster than this.
+    /// The maximum read rate of a check, 1 to 10000 MB/s.
     pub mb_per_s: u64,
 }
 
@@ -164,7 +195,7 @@ impl Default for Raft {
     }
 }
 
-/// How far apart the nodes are.
+/// The Raft timing that suits the distance between the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RaftProfile {
@@ -173,31 +204,33 @@ pub enum RaftProfile {
     Wan,
 }
 
-/// Where to reach a peer instead of its advertised address.
+/// Overrides of other nodes' addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Dial {
-    /// Node id to `host:port`.
+    /// The `host:port` to use for a node instead of its advertised peer address, by node id.
     pub peers: BTreeMap<String, String>,
 }
 
-/// Whom `join` asks.
+/// The nodes to contact when joining.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Seeds {
+    /// The API addresses of existing nodes, as `host:port`, for `join` and `rejoin`.
     pub api: Vec<String>,
 }
 
-/// What is logged, and how it looks.
+/// The node's own log output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Logs {
+    /// The format of log lines: `text` or `json`.
     pub format: LogFormat,
-    /// As in `info,reeve_registry=debug`.
+    /// The log level, optionally by module, such as `info,reeve_registry=debug`.
     pub filter: String,
 }
 
-/// The shape of a log line.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
@@ -206,23 +239,23 @@ pub enum LogFormat {
     Json,
 }
 
-/// Threads and patience.
+/// Threads and shutdown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Runtime {
-    /// 0: one on two cores or fewer, else half of the cores.
+    /// The number of threads that serve calls. 0: half of the cores, and at least one.
     pub worker_threads: usize,
-    /// Whether consensus and the door for peers have a thread besides those, so that heartbeats live through a flood of calls.
+    /// Runs Raft and the peer listener on their own thread, so that a flood of API calls causes no election.
     pub consensus_thread: bool,
-    /// How long a stopping node waits for the work under way, at the most.
+    /// How long a stopping node waits for calls in progress.
     pub drain_ms: u64,
 }
 
-/// What only measuring needs.
+/// Benchmark support.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Bench {
-    /// Whether `BenchService.Empty` is served.
+    /// Serves `BenchService.Empty`, which measures the overhead of a call.
     pub empty: bool,
 }
 

@@ -5,15 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 
-/// When credentials are changed by themselves.
+/// Scheduled rotation of tenants' passwords.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Rotation {
-    /// The age at which a credential is changed. 0: never by itself.
+    /// The age at which a password is rotated, at least 10 s. 0: no scheduled rotation.
     pub every_ms: u64,
-    /// How long clients may take to acknowledge the new one.
+    /// How long clients have to switch to the new password, 1 s to 7 days.
     pub grace_ms: u64,
-    /// Changes at work at once in the whole fleet.
+    /// The number of scheduled rotations that run at once in the whole fleet, 1 to 64.
     pub at_once: usize,
 }
 

@@ -62,7 +62,7 @@ impl ReplicationMetrics {
             failovers: each(
                 to,
                 "failovers",
-                "promotions that this node completed as the leader, by cause",
+                "Promotions that this node completed as the leader, by cause",
                 ("cause", &causes),
             ),
         }

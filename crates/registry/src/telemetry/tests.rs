@@ -16,7 +16,10 @@ use reeve_consensus::{Committed, TimedEvent, Unavailable};
 fn every_metric_is_listed_as_it_is() {
     let page = page();
     let rows: BTreeSet<String> = families(&page).iter().map(|(name, f)| f.row(name)).collect();
-    docs::check("metrics.md", |text| docs::with_rows(text, "All of them", rows)).unwrap();
+    docs::check("metrics.md", |text| {
+        docs::with_rows(text, "A registry node", rows)
+    })
+    .unwrap();
 }
 
 #[test]
@@ -50,7 +53,7 @@ fn every_alert_has_a_runbook_and_every_runbook_an_alert() {
             page.starts_with(&format!("# {alert}\n")),
             "docs/runbooks/{alert}.md"
         );
-        for part in ["## What it means", "## Look", "## Do", "## Over when"] {
+        for part in ["## Meaning", "## Diagnosis", "## Fix", "## Resolved when"] {
             assert!(page.contains(part), "docs/runbooks/{alert}.md lacks {part:?}");
         }
     }

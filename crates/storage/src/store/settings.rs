@@ -11,27 +11,30 @@ use crate::http_client::is_loopback;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct S3Settings {
-    /// `https://host:port`; empty for Amazon S3 in `region`.
+    /// The store's URL, as `https://host:port`. Empty: Amazon S3 in `region`.
     pub endpoint: String,
+    /// The bucket's region. Any value works for a store without regions.
     pub region: String,
     /// Puts the bucket name in the URL's path, not in the host name.
     pub path_style: bool,
-    /// If both are empty, `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` are used.
+    /// A file with the access key id. If neither key file is set, `AWS_ACCESS_KEY_ID` and
+    /// `AWS_SECRET_ACCESS_KEY` are used.
     pub access_key_file: PathBuf,
+    /// A file with the secret access key, mode 0600 or 0640.
     pub secret_key_file: PathBuf,
-    /// Only for temporary keys.
+    /// A file with the session token, for temporary keys.
     pub session_token_file: PathBuf,
-    /// Takes the keys of the EC2 instance's role, instead of files or the environment.
+    /// Uses the keys of the EC2 instance's role, instead of files or the environment.
     pub instance_role: bool,
-    /// Where `instance_role` gets them. Never contacted without it.
+    /// The URL of the instance metadata service. It is contacted only with `instance_role`.
     pub metadata_endpoint: String,
     /// Sends a SHA-256 checksum with each upload, as Object Lock requires. Turn it off for a store that rejects the header.
     pub checksum: bool,
-    /// PEM; when set, these CAs are trusted and no others.
+    /// A PEM file with the only CAs to trust for the store. Empty: the default CAs.
     pub ca_file: PathBuf,
     /// Allows plain HTTP to an endpoint that is not on loopback.
     pub allow_plain_http: bool,
-    /// A request fails after this long without a response. An upload of more than 1 MiB gets eight times as long.
+    /// The timeout of a request without a response. An upload of more than 1 MiB gets eight times as long.
     pub patience_ms: u64,
 }
 

@@ -20,9 +20,9 @@ const TAIL_BYTES: u64 = 32 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogRetention {
-    /// Of all files together. 0: no limit.
+    /// The maximum total size of the log files, at least 20 MB. The oldest are deleted first. 0: no limit.
     pub max_size_mb: u64,
-    /// Since a file was last written. 0: no limit.
+    /// A log file is deleted this long after it was last written. 0: no limit.
     pub max_age_s: u64,
 }
 

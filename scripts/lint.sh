@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints shell with shellcheck and Python with ruff. Exit 3: a tool could not be had here.
+# Lints shell with shellcheck and Python with ruff, and type-checks the Python scripts. Exit 3: a tool could not be had here.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -7,6 +7,10 @@ version=0.17.8
 venv=$HOME/.cache/reeve/ruff-$version
 command -v shellcheck >/dev/null || exit 3
 [ -x "$venv/bin/ruff" ] || { python3 -m venv "$venv" && "$venv/bin/pip" install --quiet "ruff==$version"; } || exit 3
+mypy_version=2.5.0
+mypy_venv=$HOME/.cache/reeve/mypy-$mypy_version
+[ -x "$mypy_venv/bin/mypy" ] || { python3 -m venv "$mypy_venv" && "$mypy_venv/bin/pip" install --quiet "mypy==$mypy_version"; } || exit 3
 
 git ls-files -z '*.sh' .ci/run ':!scripts/bench.sh' | xargs -0 shellcheck
 "$venv/bin/ruff" check --no-cache
+"$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null scripts/*.py

@@ -86,6 +86,9 @@ run_tests() {
 run_doc_tests() {
     instrument cargo test --locked --no-fail-fast "${packages[@]}" --doc || failed+=(doc-tests)
 }
+run_quickstart() {
+    instrument scripts/check_quickstart.py "$REEVE_BIN_DIR" || failed+=(quickstart)
+}
 # The workspace build turns on every feature of the client, so it misses code that only compiles with one of them.
 check_minimal_client() {
     cargo clippy --locked -p reeve-client --no-default-features -- -D warnings || failed+=(client-without-features)
@@ -128,6 +131,7 @@ if is_full_run; then phase "libraries of the Python and Node clients" scripts/in
 take_oldest
 phase tests run_tests
 if is_full_run; then phase "doc tests" run_doc_tests; fi
+if is_full_run; then phase quickstart run_quickstart; fi
 [ "$tier" = one ] || phase "tests on the newest PostgreSQL" run_newest
 if is_full_run || [ -e "$REEVE_LEAK_REPORT" ]; then phase "secrets in what the tests wrote" check_leaks; fi
 phase coverage report_coverage

@@ -22,40 +22,40 @@ enum Verb {
     Test(TestArgs),
 }
 
-/// Show what is wrong now, the worst first
+/// List open alerts, most severe first
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve alert ls\n  reeve alert ls --all\n  reeve alert ls -o json\n\nTOLD says whether the webhook knows. docs/runbooks/KIND.md says what each kind means and what to do."
+    after_help = "Examples:\n  reeve alert ls\n  reeve alert ls --all\n  reeve alert ls -o json\n\nSENT shows whether the webhook was notified. docs/runbooks/KIND.md explains each kind and what to do."
 )]
 struct LsArgs {
-    /// Also what was over lately
+    /// Include recently resolved alerts
     #[arg(long)]
     all: bool,
 }
 
-/// Say that you look after an alert; it stays open until its cause is gone
+/// Acknowledge an alert; it stays open until its cause is gone
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve alert ack a_0123456789abcdef --note 'on my way'\n  reeve alert ack a_0123456789abcdef --undo"
 )]
 struct AckArgs {
-    /// Its id
+    /// The alert's id
     alert: String,
-    /// One line for whoever looks next, up to 200 bytes
+    /// A one-line note for other operators, up to 200 bytes
     #[arg(long, default_value = "")]
     note: String,
-    /// Nobody looks after it any more
+    /// Withdraw the acknowledgement
     #[arg(long, conflicts_with = "note")]
     undo: bool,
     #[command(flatten)]
     trial: DryRunArgs,
 }
 
-/// Try whether alerts arrive: raise one that means nothing, and resolves by itself after a minute
+/// Raise a test alert to check delivery; it resolves after a minute
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  reeve alert test\n  reeve alert test --note 'drill of the night shift'")]
+#[command(after_help = "Examples:\n  reeve alert test\n  reeve alert test --note 'night shift drill'")]
 struct TestArgs {
-    /// One line that comes with it, up to 200 bytes
+    /// A one-line note to send with it, up to 200 bytes
     #[arg(long, default_value = "")]
     note: String,
     #[command(flatten)]
@@ -99,8 +99,8 @@ async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
 
 async fn ack(args: AckArgs, session: &Session) -> Result<(), Failure> {
     let would = match args.undo {
-        true => format!("nobody would look after {} any more", args.alert),
-        false => format!("you would look after {}", args.alert),
+        true => format!("the acknowledgement of {} would be withdrawn", args.alert),
+        false => format!("{} would be acknowledged", args.alert),
     };
     let asked = v1::AcknowledgeAlertRequest {
         request_id: session.request_id(),
@@ -124,7 +124,7 @@ async fn test(args: TestArgs, session: &Session) -> Result<(), Failure> {
         validate_only: args.trial.dry_run,
     };
     let answer = session.api()?.alerts().test_alert(session.ask(asked)).await?;
-    let would = "an alert that means nothing would be raised".to_owned();
+    let would = "a test alert would be raised".to_owned();
     show(answer.into_inner().alert, would, args.trial, session)
 }
 

@@ -15,7 +15,7 @@ use crate::{
 };
 
 const AFTER_HELP: &str = "Examples:
-  reeve dev                                     a whole fleet on this machine
+  reeve dev                                     run a fleet on this machine
   reeve tenant create cho-ray --region vn --domain cho-ray.example --channel ehr
   reeve psql cho-ray
   reeve resolve cho-ray.example --explain
@@ -23,11 +23,11 @@ const AFTER_HELP: &str = "Examples:
 
 Exit codes:
   0 ok                   4 conflict, precondition   8 operation failed, undone
-  1 error                5 not allowed              9 operation needs a person
+  1 error                5 not allowed              9 operation is stuck
   2 usage                6 no quorum, unavailable   10 a check failed
   3 not found            7 waiting timed out        130 interrupted";
 
-/// A fleet of tenants, each with a PostgreSQL database of its own.
+/// Manage a PostgreSQL fleet with one database per tenant.
 #[derive(Debug, Parser)]
 #[command(name = "reeve", version, after_help = AFTER_HELP, max_term_width = 110)]
 struct Cli {
@@ -41,48 +41,48 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum TopCommand {
-    /// Customers, each with a database of its own
+    /// Create, list, change and delete tenants
     Tenant(tenant::Tenant),
-    /// Migrations that new tenants get
+    /// Push and list the migrations that new tenants get
     Schema(schema::Schema),
     Resolve(resolve::Resolve),
     Psql(connect::Psql),
     Url(connect::Url),
     ServiceFile(config_export::ServiceFile),
     PgbouncerIni(config_export::PgbouncerIni),
-    /// Durable jobs, step by step
+    /// Follow, cancel and retry operations (long-running changes)
     Op(op::Op),
-    /// Groups of PostgreSQL instances
+    /// Manage groups: a PostgreSQL primary and its standbys
     Group(group::Group),
-    /// Jurisdictions, in which data lives
+    /// List and create the regions where data may be stored
     Region(region::Region),
-    /// Whether each tenant's walls stand
+    /// Check that tenants are isolated from each other
     Isolation(isolation::Isolation),
-    /// What is wrong, and who looks after it
+    /// List and acknowledge alerts
     Alert(alert::AlertArgs),
-    /// Tenants' credentials: how old they are, and changing them
+    /// Rotate tenants' database passwords and show their age
     Secret(secret::Secret),
-    /// Who has an identity of the cluster
+    /// List and revoke the identities of people, services and agents
     Principal(principal::Principal),
     #[command(name = "whoami")]
     WhoAmI(principal::WhoAmI),
-    /// The registry's own nodes, and who may join
+    /// Set up, check and back up the registry cluster, and issue join tokens
     Cluster(cluster::Cluster),
-    /// The record of every change
+    /// Read, export and verify the audit log
     Audit(audit::Audit),
-    /// What somebody who helps needs to see
+    /// Collect diagnostics for support
     #[command(subcommand)]
     Debug(debug::Verb),
-    /// Measure what the registry bears
+    /// Measure throughput and latency
     Bench(bench::Bench),
-    /// Which fleet is meant when none is named
+    /// Choose which cluster and identity commands use
     Context(context::ContextArgs),
     /// Run a whole fleet on this machine until Ctrl-C
     #[command(
         after_help = "Examples:\n  reeve dev\n  reeve dev --schema shop=prisma/migrations\n  reeve dev --nodes 5 --regions vn,eu --tenants 8\n  reeve dev --persist ~/reeve-dev"
     )]
     Dev(dev::Args),
-    /// Show what the fleet bears: eight hospitals and a bad day
+    /// Run a demo: eight hospitals, with injected failures
     #[command(
         after_help = "Examples:\n  reeve demo\n  reeve demo --schema db/migrations\n  reeve demo --patients 100"
     )]
@@ -91,7 +91,7 @@ enum TopCommand {
     Explain(explain::Explain),
     Completion(completion::Completion),
     Man(completion::Manual),
-    /// Say which version this is
+    /// Print the version
     #[command(after_help = "Examples:\n  reeve version\n  reeve version -o json")]
     Version,
 }
@@ -165,7 +165,7 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             crate::args::flags::name_in(&mut failure, &command(), &matches);
             if let (Exit::Unavailable, Some(id)) = (failure.exit, session.tried()) {
                 failure.fix = format!(
-                    "say it again with --request-id {id}: it then happens once, whatever became of this"
+                    "repeat the command with --request-id {id}; the change is then applied only once"
                 );
             }
             session.complain(&format!("{} {failure}", session.paint(Colour::Red, "error:")));
@@ -478,7 +478,7 @@ mod tests {
             "0 ok",
             "7 waiting timed out",
             "8 operation failed",
-            "9 operation needs",
+            "9 operation is stuck",
             "10 a check failed",
             "130 interrupted",
         ] {

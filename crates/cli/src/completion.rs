@@ -13,7 +13,7 @@ use crate::app;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// Print what a shell completes `reeve` with
+/// Print a shell completion script
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve completion bash > ~/.local/share/bash-completion/completions/reeve\n  reeve completion zsh > ~/.zfunc/_reeve\n  reeve completion fish > ~/.config/fish/completions/reeve.fish\n  source <(reeve completion bash)"
@@ -32,14 +32,14 @@ enum SupportedShell {
     Fish,
 }
 
-/// Write a man page for every verb
+/// Write a man page for every command
 #[derive(Debug, Args)]
 #[command(
     name = "man",
     after_help = "Examples:\n  reeve man ~/.local/share/man/man1 && man reeve-tenant-create\n  sudo reeve man /usr/local/share/man/man1"
 )]
 pub struct Manual {
-    /// Folder for them; made when it is not there
+    /// Folder to write to; created if missing
     dir: PathBuf,
 }
 

@@ -27,16 +27,16 @@ enum Verb {
         after_help = "Examples:\n  reeve context get\n  reeve context get hospital -o json\n  eval \"$(reeve context get -o env)\" && curl --cacert \"$CA\" --cert \"$CERT\" --key \"$KEY\" https://console.example"
     )]
     Get {
-        /// One that `reeve context ls` shows; the one that is meant unless told
+        /// The context's name; by default the current one
         name: Option<String>,
     },
-    /// Choose the context that is meant when none is named
+    /// Set the current context
     #[command(after_help = "Examples:\n  reeve context use dev")]
     Use {
-        /// One that `reeve context ls` shows
+        /// The context's name, as shown by `reeve context ls`
         name: String,
     },
-    /// Ask the cluster for its nodes, and write them into the current context
+    /// Update the current context with the cluster's node addresses
     #[command(after_help = "Examples:\n  reeve context refresh\n  reeve context refresh --context hospital")]
     Refresh,
 }
@@ -72,7 +72,7 @@ pub async fn run(command: ContextArgs, session: &Session) -> Result<(), Failure>
             // Who was struck off the roll is shown for a moment longer, without an address.
             let addresses = cluster.nodes.into_iter().map(|node| node.api_address);
             context.nodes = addresses.filter(|address| !address.is_empty()).collect();
-            session.say(&format!("{name} names {}", context.nodes.join(", ")));
+            session.say(&format!("{name} now uses {}", context.nodes.join(", ")));
             contexts.contexts.insert(name, context);
             Ok(contexts.save(&path)?)
         }
@@ -80,7 +80,7 @@ pub async fn run(command: ContextArgs, session: &Session) -> Result<(), Failure>
 }
 
 fn unknown(name: &str, path: &Path) -> Failure {
-    let why = format!("{} does not name it", path.display());
+    let why = format!("it is not defined in {}", path.display());
     let failure = Failure::new(Exit::NotFound, format!("there is no context {name}"), why);
     failure.fix("`reeve context ls` shows them")
 }

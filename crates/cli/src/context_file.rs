@@ -72,7 +72,7 @@ pub fn path() -> Result<PathBuf> {
     }
     let home = set("HOME");
     let home =
-        home.context("neither REEVE_CONFIG nor HOME is set; name the nodes and the certificate by flags")?;
+        home.context("neither REEVE_CONFIG nor HOME is set; pass --nodes, --ca, --cert and --key instead")?;
     Ok(home.join(".config/reeve/config.toml"))
 }
 

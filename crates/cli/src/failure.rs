@@ -149,10 +149,10 @@ impl From<reeve_client::Error> for Failure {
         let fix = match (reason, exit) {
             (Some(reason), _) => fix_of(reason),
             (None, Exit::Unavailable) => {
-                "look at `reeve cluster status`, and whether --nodes is right and reachable"
+                "check that --nodes is correct and reachable, and run `reeve cluster status`"
             }
-            (None, Exit::Auth) => "enrol with `reeve cluster enroll`, or choose another context",
-            (None, Exit::Usage) => "change it, and say it again; --help has examples",
+            (None, Exit::Auth) => "enroll with `reeve cluster enroll`, or choose another context",
+            (None, Exit::Usage) => "correct it and try again; --help has examples",
             _ => "",
         };
         let pause = match &error {
@@ -228,55 +228,55 @@ fn exit_of_code(code: Code) -> Exit {
 pub fn fix_of(reason: ErrorReason) -> &'static str {
     use ErrorReason as R;
     match reason {
-        R::BadField => "change that field and send it again",
-        R::RequestIdReused => "leave --request-id away, or take a new one",
+        R::BadField => "correct that field and try again",
+        R::RequestIdReused => "omit --request-id, or use a new one",
         R::ConfirmationMissing => "type the name again, or give it with --confirm",
-        R::TenantNotFound => "`reeve tenant ls` shows the ones that you may see",
-        R::TenantNotServing => "`reeve tenant status` says what it is doing; ask again later",
-        R::TenantNotReady => "`reeve tenant status` says why; ask again later",
+        R::TenantNotFound => "`reeve tenant ls` lists the tenants that you may see",
+        R::TenantNotServing => "`reeve tenant status` shows its state; try again later",
+        R::TenantNotReady => "`reeve tenant status` shows why; try again later",
         R::ClaimTaken => "choose another slug or domain",
         R::AlreadyExists => "choose another name",
         R::RegionUnknown => "`reeve group ls` shows the regions that have groups",
         R::NoCapacity => {
-            "`reeve group ls` shows how the groups are; `reeve cluster join-token --role agent` adds one"
+            "`reeve group ls` shows each group's state and capacity; `reeve cluster join-token --role agent` adds one"
         }
         R::GroupNotFound => "`reeve group ls` shows all groups",
         R::NotOffered => {
-            "compare `reeve version` with the nodes' in `reeve cluster status -o wide`; the newest calls need the newest nodes"
+            "the node may be too old: compare `reeve version` with the versions in `reeve cluster status -o wide`"
         }
         R::UnknownField => {
-            "this program is newer than the node: take the one that the nodes run, or upgrade them; `reeve version`"
+            "this program is newer than the node (`reeve version`): use the version that the nodes run, or upgrade them"
         }
-        R::AlertNotFound => "`reeve alert ls --all` shows those that are known",
+        R::AlertNotFound => "`reeve alert ls --all` lists open and recently resolved alerts",
         R::SchemaNotFound => "`reeve schema ls` shows the channels",
         R::OperationNotFound => "`reeve op ls` shows the operations",
         R::OperationInProgress => {
-            "wait for it with `reeve op wait`, queue behind it with --queue, or `reeve op cancel` it"
+            "wait for it with `reeve op wait`, queue after it with --queue, or cancel it with `reeve op cancel`"
         }
-        R::QueueFull => "come back when some have ended; `reeve op ls --state queued` shows them",
-        R::OperationEnded => "it is over; `reeve op get` shows how it ended",
-        R::EtagMismatch => "it changed meanwhile: look at it, and say it again",
-        R::WrongState | R::Fenced => "look at its present state, and decide again",
+        R::QueueFull => "try again when some have finished; `reeve op ls --state queued` lists them",
+        R::OperationEnded => "it has already finished; `reeve op get` shows the result",
+        R::EtagMismatch => "it was changed in the meantime: review it and try again",
+        R::WrongState | R::Fenced => "check its current state before you try again",
         R::NotIsolated => {
-            "`reeve isolation report` shows what was found; mend it, and ask again once it is closed"
+            "`reeve isolation report` shows the finding; fix it, and try again once it is closed"
         }
         R::TokenInvalid | R::TokenExpired | R::TokenUsed => "ask an admin for a new join token",
-        R::Unauthenticated => "enrol with `reeve cluster enroll`, or choose another context",
+        R::Unauthenticated => "enroll with `reeve cluster enroll`, or choose another context",
         R::PermissionDenied => "ask an admin for a role that may do this",
         R::PrincipalRevoked => {
-            "`reeve doctor` says whether you are still let in: then ask again; else talk to an admin"
+            "`reeve doctor` shows whether you still have access; if so try again, otherwise contact an admin"
         }
         R::PrincipalNotFound => "`reeve principal ls` shows the principals",
         R::NodeNotFound => "`reeve cluster members` shows the nodes",
-        R::LastAdmin => "enrol another admin first",
-        R::QuorumAtRisk => "look at `reeve cluster check`; bring the others back, or add a node first",
-        R::RateLimited | R::TooManyRequestsRemembered => "come back a little later",
+        R::LastAdmin => "enroll another admin first",
+        R::QuorumAtRisk => "run `reeve cluster check`; restore the other nodes, or add a node first",
+        R::RateLimited | R::TooManyRequestsRemembered => "try again shortly",
         R::ClusterVersionTooLow => "upgrade all nodes; `reeve cluster status` shows what they run",
-        R::ProgramVersionUnfit => "install the program that the other nodes run",
+        R::ProgramVersionUnfit => "install the version that the other nodes run",
         R::DiskFull => "free space on those nodes; `reeve cluster status` shows them",
-        R::NoLeader => "look at `reeve cluster status`, then say it again with the same --request-id",
+        R::NoLeader => "check `reeve cluster status`, then try again with the same --request-id",
         R::NotCaughtUp | R::NodeStopping | R::Sealed | R::ArchiveIncomplete => {
-            "ask another node with --nodes, or come back later"
+            "use another node with --nodes, or try again later"
         }
         R::Internal => "the node's log has the cause; report it",
         R::Unspecified => "",

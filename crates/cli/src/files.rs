@@ -35,7 +35,7 @@ pub fn place(path: &Path) -> io::Result<PathBuf> {
     match fs::metadata(path) {
         Ok(there) if there.is_file() => fs::canonicalize(path),
         Ok(_) => Err(io::Error::other(
-            "it is there and is no plain file; name another one",
+            "it exists and is not a regular file; name another one",
         )),
         // Whoever writes there is told the same.
         Err(_) => Ok(path.to_owned()),

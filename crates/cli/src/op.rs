@@ -22,7 +22,7 @@ enum Verb {
     /// List operations, newest first
     #[command(after_help = "Examples:\n  reeve op ls\n  reeve op ls --tenant cho-ray --state undone")]
     Ls(ListArgs),
-    /// Show one operation, its steps, and what each has checked, done and proved
+    /// Show one operation, its steps, and what each step checked and changed
     #[command(
         after_help = "Examples:\n  reeve op get op_0123456789abcdef\n  reeve op get op_0123456789abcdef -o json"
     )]
@@ -32,22 +32,22 @@ enum Verb {
         after_help = "Examples:\n  reeve op watch op_0123456789abcdef\n  reeve op watch op_0123456789abcdef -q -o jsonl"
     )]
     Watch(OperationArg),
-    /// Wait until an operation ends; the exit code says how
+    /// Wait until an operation finishes; the exit code gives the result
     #[command(
-        after_help = "Examples:\n  reeve op wait op_0123456789abcdef --timeout 2m\n\nExit codes: 0 done, 7 still at work, 8 failed and undone, 9 stuck."
+        after_help = "Examples:\n  reeve op wait op_0123456789abcdef --timeout 2m\n\nExit codes: 0 done, 7 still running, 8 failed and undone, 9 stuck."
     )]
     Wait(OperationArg),
     /// Undo what an operation has done so far
     #[command(after_help = "Examples:\n  reeve op cancel op_0123456789abcdef --reason 'wrong region'")]
     Cancel(ChangeArgs),
-    /// Try a stuck operation again, from the step that it stands at
+    /// Retry a stuck operation from its current step
     #[command(
-        after_help = "Examples:\n  reeve op retry op_0123456789abcdef --reason 'the disk has room again'"
+        after_help = "Examples:\n  reeve op retry op_0123456789abcdef --reason 'disk space freed'"
     )]
     Retry(ChangeArgs),
-    /// Show or set how many operations are at work at once; the others wait for their turn
+    /// Show or set how many operations may run at once; the others are queued
     #[command(
-        after_help = "Examples:\n  reeve op limits\n  reeve op limits --per-server 4\n  reeve op limits --per-server 16 --per-region 128\n\nWhat is at work goes on. An operation that waits for a person or for clients is not counted."
+        after_help = "Examples:\n  reeve op limits\n  reeve op limits --per-server 4\n  reeve op limits --per-server 16 --per-region 128\n\nRunning operations continue. An operation that is waiting for an operator or for clients is not counted."
     )]
     Limits(LimitsArgs),
 }
@@ -78,7 +78,7 @@ struct ListArgs {
     /// Only those in this state
     #[arg(long, value_enum)]
     state: Option<State>,
-    /// At most so many
+    /// Maximum number to list
     #[arg(long, default_value_t = 50, value_name = "N")]
     limit: usize,
 }
@@ -87,7 +87,7 @@ struct ListArgs {
 struct ChangeArgs {
     /// The operation's id
     operation: String,
-    /// Why; stands in the audit log
+    /// The reason, for the audit log
     #[arg(long, default_value = "", value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
@@ -201,7 +201,7 @@ pub async fn get(session: &Session, id: &str) -> Result<v1::Operation, Failure> 
 }
 
 async fn cancel(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
-    let would = format!("what {} has done would be undone", args.operation);
+    let would = format!("the changes made by {} would be undone", args.operation);
     let asked = v1::CancelOperationRequest {
         request_id: session.request_id(),
         operation: args.operation,
@@ -226,7 +226,7 @@ async fn cancel(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
 }
 
 async fn retry(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
-    let would = format!("{} would be tried again", args.operation);
+    let would = format!("{} would be retried", args.operation);
     let asked = v1::RetryOperationRequest {
         request_id: session.request_id(),
         operation: args.operation,

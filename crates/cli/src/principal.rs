@@ -18,31 +18,31 @@ pub struct Principal {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// List who has an identity of this cluster
+    /// List the cluster's identities
     #[command(after_help = "Examples:\n  reeve principal ls\n  reeve principal ls -o jsonl")]
     Ls,
     Revoke(Revoke),
 }
 
-/// Turn an identity away, at once
+/// Revoke an identity's access immediately
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve principal revoke vera --reason 'her laptop was stolen'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nIts calls are refused and its streams ended at once, whatever certificate it shows.\nAn admin can enrol it anew."
+    after_help = "Examples:\n  reeve principal revoke vera --reason 'her laptop was stolen'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nIts calls are refused and its streams closed immediately, for all of its certificates.\nAn admin can enroll it again."
 )]
 struct Revoke {
     /// Its name (vera), kind and name (person/vera), or id as `reeve principal ls` shows it
     principal: String,
-    /// One line for the audit log
+    /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// The same again; asked for on a terminal
+    /// The same name, to confirm; prompted for on a terminal
     #[arg(long, value_name = "PRINCIPAL")]
     confirm: Option<String>,
     #[command(flatten)]
     trial: DryRunArgs,
 }
 
-/// Say who you are to the registry, and what you may do
+/// Show your identity, role and permissions
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve whoami\n  reeve whoami -o json")]
 pub struct WhoAmI {}
@@ -58,7 +58,7 @@ pub async fn whoami(session: &Session) -> Result<(), Failure> {
     let asked = session.ask(v1::WhoAmIRequest {});
     let answer = session.api()?.access().who_am_i(asked).await?.into_inner();
     if answer.freshness.is_some_and(|freshness| freshness.stale) {
-        session.complain("the node that answered has heard no quorum; your rights may have changed since");
+        session.complain("the node that answered has no quorum, so your permissions may be out of date");
     }
     session.print(&CurrentPrincipal {
         principal: Shown::from(answer.principal.unwrap_or_default()),
@@ -118,7 +118,7 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
     let stake = Confirmation {
         word: &name,
         stays: format!("{id} was not revoked"),
-        warning: format!("{id} would be turned away at once"),
+        warning: format!("{id} would lose access immediately"),
     };
     let confirm = confirmed(args.confirm, &stake, args.trial)?;
     let asked = v1::RevokePrincipalRequest {
@@ -132,7 +132,7 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
     match answer.into_inner().principal {
         Some(principal) => {
-            let would = format!("{id} would be turned away at once");
+            let would = format!("{id} would lose access immediately");
             args.trial.print(session, would, Shown::from(principal))
         }
         None => Ok(()),

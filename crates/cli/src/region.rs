@@ -20,7 +20,7 @@ enum Verb {
     /// List the regions
     #[command(after_help = "Examples:\n  reeve region ls\n  reeve region ls -o name")]
     Ls,
-    /// Add a region; it can never be taken away
+    /// Add a region; regions cannot be deleted
     #[command(after_help = "Examples:\n  reeve region create vn --display-name Vietnam")]
     Create(Create),
 }
@@ -29,7 +29,7 @@ enum Verb {
 struct Create {
     /// a-z, 0-9 and '-'
     name: String,
-    /// Its name for people
+    /// Display name
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
     #[command(flatten)]

@@ -20,7 +20,7 @@ pub struct Resolve {
     /// A header of the request
     #[arg(long, value_name = "NAME: VALUE")]
     header: Option<String>,
-    /// Say which rules were tried
+    /// Show which routing rules were tried
     #[arg(long)]
     explain: bool,
     /// The network that the addresses must be reachable from

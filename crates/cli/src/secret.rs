@@ -26,18 +26,18 @@ enum Verb {
     Age(AgeArgs),
 }
 
-/// Change a tenant's credential, and retire the former one when its clients have the new one
+/// Rotate a tenant's password; the old one is disabled once its clients have switched
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve secret rotate cho-ray\n  reeve secret rotate cho-ray --grace 1h --no-wait\n  reeve secret rotate cho-ray --leaked\n\nClients follow by themselves. With --leaked the former credential ends at once, and every session with it."
+    after_help = "Examples:\n  reeve secret rotate cho-ray\n  reeve secret rotate cho-ray --grace 1h --no-wait\n  reeve secret rotate cho-ray --leaked\n\nClients switch automatically. With --leaked, the old password is disabled at once and its sessions are terminated."
 )]
 struct RotateArgs {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
-    /// Somebody has it who must not: wait for no client, and end every session of the former one
+    /// The password is compromised: do not wait for clients, and terminate all sessions that use it
     #[arg(long, conflicts_with = "grace")]
     leaked: bool,
-    /// How long clients may take to follow, 1s to 168h [default: 10m]
+    /// How long clients may take to switch, 1s to 168h [default: 10m]
     #[arg(long, value_parser = session::duration, value_name = "TIME")]
     grace: Option<Duration>,
     #[command(flatten)]
@@ -48,15 +48,15 @@ struct RotateArgs {
     wait: WaitArgs,
 }
 
-/// Show how old credentials are, and who holds them
+/// Show the age of tenants' passwords, and which clients hold them
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve secret age\n  reeve secret age cho-ray --clients\n  reeve secret age --clients -o json\n\nThe oldest come first. BEHIND counts the processes that hold an earlier version still."
+    after_help = "Examples:\n  reeve secret age\n  reeve secret age cho-ray --clients\n  reeve secret age --clients -o json\n\nThe oldest come first. BEHIND counts the processes that still hold an older version."
 )]
 struct AgeArgs {
-    /// An id or slug; all tenants that you may see without one
+    /// A tenant's id or slug; by default all tenants that you may see
     tenant: Option<String>,
-    /// Also the processes that hold each of them
+    /// Also list the processes that hold each password
     #[arg(long)]
     clients: bool,
 }

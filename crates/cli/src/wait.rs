@@ -31,7 +31,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Whether a changing verb waits.
 #[derive(Clone, Debug, Args)]
 pub struct WaitArgs {
-    /// Wait for the operation's end, and show each step: as it is unless told
+    /// Wait for the operation to finish, and show each step (the default)
     #[arg(long, overrides_with = "no_wait")]
     wait: bool,
     /// Do not wait for the operation; print its id
@@ -55,8 +55,8 @@ pub async fn answer(
     goal: ExpectedOutcome,
 ) -> Result<(), Failure> {
     let operation = operation.ok_or_else(|| {
-        Failure::error("the registry named no operation", "its answer is incomplete")
-            .fix("look with `reeve op ls`")
+        Failure::error("the registry returned no operation", "its answer is incomplete")
+            .fix("check `reeve op ls`")
     })?;
     if wait.no_wait {
         return match session.form() {
@@ -105,15 +105,15 @@ async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v
             tokio::time::sleep(REOPEN_PAUSE).await;
         }
     };
-    let back = format!("come back with `reeve op watch {id}`");
+    let back = format!("follow it with `reeve op watch {id}`");
     tokio::select! {
         ended = following => ended,
         () = tokio::time::sleep(session.patience()) => {
-            let why = format!("it did not end within {:?} and goes on without you", session.patience());
+            let why = format!("it did not finish within {:?} and continues in the background", session.patience());
             Err(Failure::new(Exit::TimedOut, format!("stopped waiting for {id}"), why).fix(back))
         }
         _ = tokio::signal::ctrl_c() => {
-            let why = "you left; the operation goes on without you";
+            let why = "interrupted; the operation continues in the background";
             Err(Failure::new(Exit::Interrupted, format!("stopped waiting for {id}"), why).fix(back))
         }
     }
@@ -176,12 +176,12 @@ pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), F
         }
         (State::Stuck, _) => Err(Failure::new(
             Exit::NeedsPerson,
-            format!("{id} is stuck and needs a person"),
+            format!("{id} is stuck and needs an operator"),
             why,
         )
         .fix(fix)),
         (State::Queued | State::Running | State::Undoing | State::Unspecified, _) => {
-            Err(Failure::error(format!("{id} has not ended"), why).fix(fix))
+            Err(Failure::error(format!("{id} has not finished"), why).fix(fix))
         }
     }
 }

@@ -29,12 +29,12 @@ pub fn confirmed(given: Option<String>, stake: &Confirmation, trial: DryRunArgs)
 fn typed(stake: &Confirmation) -> Result<String, Failure> {
     let Confirmation { word, stays, warning } = stake;
     if !io::stdin().is_terminal() {
-        let failure = Failure::usage(stays, format!("{warning}, and nobody is there to confirm it"));
+        let failure = Failure::usage(stays, format!("{warning}, and there is no terminal to confirm it on"));
         return Err(failure.fix(format!("add --confirm {word}")));
     }
     let unheard = |error: io::Error| Failure::error(stays, error.to_string());
     let mut err = io::stderr().lock();
-    write!(err, "{warning}. Type {word} to go on: ").map_err(unheard)?;
+    write!(err, "{warning}. Type {word} to continue: ").map_err(unheard)?;
     err.flush().map_err(unheard)?;
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line).map_err(unheard)?;

@@ -13,7 +13,7 @@ use crate::wait::{self, ExpectedOutcome, WaitArgs};
 /// Whether a verb that changes something only tries to.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct DryRunArgs {
-    /// Check everything and show what would come of it; change nothing
+    /// Validate the command and show what it would do, without changing anything
     #[arg(long)]
     pub dry_run: bool,
 }

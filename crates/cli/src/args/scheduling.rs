@@ -15,7 +15,7 @@ pub enum Priority {
 /// Before or behind others; for what nobody else can hold.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct PriorityArgs {
-    /// Which goes first when its server or region has as many operations at work as it may
+    /// Its priority in the queue when the server or region is at its limit of concurrent operations
     #[arg(long, value_enum, default_value_t, value_name = "PRIORITY")]
     priority: Priority,
 }
@@ -23,7 +23,7 @@ pub struct PriorityArgs {
 /// The same, and what happens when another operation holds the tenant.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct SchedulingArgs {
-    /// Wait when another operation holds the tenant, and begin when that has ended
+    /// If another operation is running on the tenant, wait for it instead of failing
     #[arg(long)]
     queue: bool,
     #[command(flatten)]

@@ -118,7 +118,7 @@ async fn write_shard(
             Ok(()) if attempt < ATTEMPTS_MAX => {}
             Ok(()) => {
                 let why = format!(
-                    "no node gives the records after {}; its head is {}",
+                    "no node returned the records after {}; the shard ends at record {}",
                     last.sequence, head.sequence
                 );
                 return Err(odd(shard, why));
@@ -129,7 +129,7 @@ async fn write_shard(
         }
     }
     if last != *head {
-        return Err(odd(shard, "its last record does not have the hash of its head"));
+        return Err(odd(shard, "the hash of its last record does not match its head"));
     }
     Ok(())
 }
@@ -186,7 +186,7 @@ pub fn record_of(record: v1::AuditRecord) -> Result<Record, ExportError> {
 fn hash(shard: &str, bytes: Vec<u8>) -> Result<[u8; 32], ExportError> {
     bytes
         .try_into()
-        .map_err(|_| odd(shard, "a hash does not have 32 bytes"))
+        .map_err(|_| odd(shard, "a hash is not 32 bytes long"))
 }
 
 fn odd(shard: &str, why: impl Into<String>) -> ExportError {

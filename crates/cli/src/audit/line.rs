@@ -71,7 +71,7 @@ impl Line {
             },
         };
         if line.write() != text {
-            return Err("it says the right thing in another spelling; an export never does".to_owned());
+            return Err("its formatting differs from what `reeve audit export` writes, so it was edited".to_owned());
         }
         Ok(line)
     }

@@ -39,20 +39,20 @@ enum Verb {
     Verify(VerifyArgs),
 }
 
-/// Write all records of all shards to a file
+/// Export the complete audit log to a file
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve audit export audit.jsonl\n  reeve audit export audit.jsonl -o json"
 )]
 struct ExportArgs {
-    /// Where to; appears when it is whole
+    /// The file to write; it appears only when complete
     file: PathBuf,
 }
 
-/// Check an export offline: every byte, every hash, every shard's end
+/// Verify the records and hash chains of an export, offline
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve audit verify audit.jsonl\n  reeve audit verify audit.jsonl -o json\n\nIt asks no registry. Compare the heads with heads that you kept elsewhere."
+    after_help = "Examples:\n  reeve audit verify audit.jsonl\n  reeve audit verify audit.jsonl -o json\n\nNeeds no registry. Compare each shard's head (its last hash) with a copy that you keep elsewhere."
 )]
 struct VerifyArgs {
     /// A file that `reeve audit export` wrote
@@ -69,10 +69,10 @@ pub async fn run(audit: Audit, session: &Session) -> Result<(), Failure> {
         }
         Verb::Verify(args) => {
             let summary = verify::file(&args.file).map_err(|e| {
-                Failure::error(format!("{} is not whole", args.file.display()), e.to_string())
+                Failure::error(format!("{} failed verification", args.file.display()), e.to_string())
                     .fix("keep the file as evidence, export again from another node, and compare")
             })?;
-            session.say(&format!("{} is whole", args.file.display()));
+            session.say(&format!("{} is intact", args.file.display()));
             session.print(&SummaryOutput::from(&summary))
         }
     }

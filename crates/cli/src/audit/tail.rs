@@ -27,10 +27,10 @@ pub struct Args {
     /// Only this shard: "fleet", or the id or slug of a tenant, even a deleted one
     #[arg(long, visible_alias = "tenant", value_name = "SHARD")]
     shard: Option<String>,
-    /// So many records from the end
+    /// Number of records to show
     #[arg(long, default_value_t = 20, value_name = "N")]
     limit: u64,
-    /// Go on with records to come, until Ctrl-C
+    /// Keep printing new records until Ctrl-C
     #[arg(short, long)]
     follow: bool,
 }

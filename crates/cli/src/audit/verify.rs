@@ -76,7 +76,7 @@ struct ExportVerifier {
 impl ExportVerifier {
     fn take(&mut self, bytes: &[u8]) -> Result<(), VerifyError> {
         let Some((b'\n', text)) = bytes.split_last() else {
-            return Err(self.odd("it is cut off before its end"));
+            return Err(self.odd("the line is truncated"));
         };
         let text = std::str::from_utf8(text).map_err(|_| self.odd("it is not text"))?;
         match Line::parse(text).map_err(|why| self.odd(why))? {
@@ -92,7 +92,7 @@ impl ExportVerifier {
                 self.records += 1;
                 Ok(())
             }
-            Line::Record(_) => Err(self.odd("a record stands among the heads")),
+            Line::Record(_) => Err(self.odd("a record follows the shard heads")),
             Line::Head { shard, head } => self.compare(shard, head),
         }
     }
@@ -102,7 +102,7 @@ impl ExportVerifier {
         match &self.current {
             Some((current, _)) if current == shard => return Ok(()),
             Some((current, _)) if current.as_str() > shard => {
-                return Err(self.odd(format!("shard {shard} stands out of order")));
+                return Err(self.odd(format!("shard {shard} is out of order")));
             }
             _ => {}
         }
@@ -117,7 +117,7 @@ impl ExportVerifier {
         };
         if expected != shard {
             return Err(self.odd(format!(
-                "the head of shard {shard} stands where that of {expected} belongs"
+                "found the head of shard {shard} where that of {expected} was expected"
             )));
         }
         let line = self.line;

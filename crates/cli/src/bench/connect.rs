@@ -16,10 +16,10 @@ use crate::session::Session;
 /// Whose databases, and how often.
 #[derive(Debug, Args)]
 pub struct ConnectArgs {
-    /// Domains or slugs of tenants whose passwords your certificate may read: a service's
+    /// Domains or slugs of the tenants; needs a service identity that may read their passwords
     #[arg(required = true)]
     tenants: Vec<String>,
-    /// How often it goes around all of them once it is in
+    /// Number of passes over all tenants after connecting
     #[arg(long, default_value_t = 200, value_parser = at_least_one, value_name = "N")]
     rounds: usize,
 }

@@ -35,9 +35,23 @@ impl Row {
 pub(super) fn shown(what: &'static str, rows: &[Row]) -> Page {
     let row = |row: &Row| {
         let times = [row.p50_ms, row.p95_ms, row.p99_ms, row.max_ms].map(written);
-        [vec![row.part.clone(), row.count.to_string()], times.to_vec()].concat()
+        let part = label(&row.part).to_owned();
+        [vec![part, row.count.to_string()], times.to_vec()].concat()
     };
     table([what, "COUNT", "P50", "P95", "P99", "MAX"], rows.iter().map(row))
+}
+
+/// The table's name for a part. Scripts select rows of the JSON output by `part`, so its values cannot change.
+fn label(part: &str) -> &str {
+    match part {
+        "whole" => "total",
+        "beside the schema" => "total without the schema",
+        "waited for its turn" => "queued",
+        "found, asked of a node" => "resolve, uncached",
+        "its password, asked of a node" => "fetch the password",
+        "in, over TLS" => "connect with TLS",
+        other => other,
+    }
 }
 
 /// With as many digits as say something.

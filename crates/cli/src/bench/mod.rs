@@ -22,7 +22,7 @@ const PER_CONNECTION: usize = 100;
 /// Changes of one run unless told otherwise: each is in the audit log for ever, and its id is remembered for a day.
 const CHANGES_MAX: u64 = 20_000;
 
-/// Measure what the registry bears
+/// Measure throughput and latency
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve bench resolve --in-flight 256 --seconds 20\n  reeve bench resolve --level linearizable --rate 5000\n  reeve bench write --in-flight 64 -o json\n  reeve bench watch --watchers 1000"
@@ -35,7 +35,7 @@ pub struct Bench {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Look tenants up, one domain after the other
+    /// Resolve the tenants' domains in a loop
     #[command(
         after_help = "Examples:\n  reeve bench resolve --in-flight 256 --seconds 20\n  reeve bench resolve --level linearizable --rate 5000 -o json"
     )]
@@ -46,42 +46,42 @@ enum Verb {
         #[command(flatten)]
         options: Options,
     },
-    /// Change tenants: each gets the display name that it has, as a whole audited command
+    /// Make audited writes that set each tenant's display name to its current value
     #[command(
-        after_help = "Examples:\n  reeve bench write --in-flight 64 --seconds 10\n  reeve bench write --rate 500 --changes-max 5000 -o json\n\nEach change stays in the audit log, and its id is remembered for a day: 100 000 fit for one person."
+        after_help = "Examples:\n  reeve bench write --in-flight 64 --seconds 10\n  reeve bench write --rate 500 --changes-max 5000 -o json\n\nEach change stays in the audit log, and its request id is kept for a day, up to 100,000 per caller."
     )]
     Write {
-        /// Changes at most, those of the warm-up too
+        /// Maximum number of changes, including the warm-up
         #[arg(long, default_value_t = CHANGES_MAX, value_name = "N")]
         changes_max: u64,
         #[command(flatten)]
         options: Options,
     },
-    /// Change tenants, and see how long it takes until every watcher has heard
+    /// Change tenants, and measure how long it takes to notify every watcher
     #[command(
         after_help = "Examples:\n  reeve bench watch --watchers 1000 --seconds 20\n  reeve bench watch --rate 20 -o json"
     )]
     Watch {
-        /// Streams that are open
+        /// Number of watch streams
         #[arg(long, default_value_t = 100, value_parser = at_least_one, value_name = "N")]
         watchers: usize,
-        /// Changes a second
+        /// Changes per second
         #[arg(long, default_value = "5", value_name = "N")]
         rate: NonZeroU32,
         #[command(flatten)]
         span: Span,
     },
-    /// Bring tenants of its own in and out again, with everything that it takes
+    /// Create and delete test tenants, and time each step
     #[command(
-        after_help = "Examples:\n  reeve bench onboard --region vn\n  reeve bench onboard --region vn --tenants 200 --at-once 1 -o json\n\nReal databases on the region's servers. The tenants are named bench-…; what an interrupted run leaves is deleted with `reeve tenant delete`."
+        after_help = "Examples:\n  reeve bench onboard --region vn\n  reeve bench onboard --region vn --tenants 200 --at-once 1 -o json\n\nThis creates real databases on the region's servers. The tenants are named bench-…; after an interrupted run, remove them with `reeve tenant delete`."
     )]
     Onboard(onboard::OnboardArgs),
-    /// Come into tenants' databases through the client, and go from one to the next
+    /// Measure connecting to tenants' databases through the client, and switching between them
     #[command(
-        after_help = "Examples:\n  reeve bench connect cho-ray.example bach-mai.example --cert svc.crt --key svc.key --ca root.crt\n  reeve bench connect cho-ray --rounds 1000 -o json\n\nPasswords are for services: enrol one with `reeve cluster join-token --role service` and `reeve cluster enroll`. Each password that is asked for is in its tenant's audit log."
+        after_help = "Examples:\n  reeve bench connect cho-ray.example bach-mai.example --cert svc.crt --key svc.key --ca root.crt\n  reeve bench connect cho-ray --rounds 1000 -o json\n\nOnly services may read passwords: enroll one with `reeve cluster join-token --role service` and `reeve cluster enroll`. Each password read is recorded in the tenant's audit log."
     )]
     Connect(connect::ConnectArgs),
-    /// Call what does nothing; a node serves it when its configuration says `bench.empty = true`
+    /// Measure an empty call; nodes serve it only with `bench.empty = true`
     #[command(after_help = "Examples:\n  reeve bench empty --in-flight 256 --seconds 20")]
     Empty {
         #[command(flatten)]
@@ -92,10 +92,10 @@ enum Verb {
 /// How much is asked.
 #[derive(Debug, Args)]
 struct Options {
-    /// Calls under way at any time; with --rate at most
+    /// Concurrent calls; with --rate, the maximum
     #[arg(long, default_value_t = 64, value_parser = at_least_one, value_name = "N")]
     in_flight: usize,
-    /// Calls a second by the clock; each is timed from when it should have begun
+    /// Calls per second; latency is measured from each call's scheduled start
     #[arg(long, value_name = "N")]
     rate: Option<NonZeroU32>,
     #[command(flatten)]
@@ -105,13 +105,13 @@ struct Options {
 /// How long, and over how many connections.
 #[derive(Debug, Args)]
 struct Span {
-    /// Connections, dealt out over the nodes; unless told one to each, and more when there is much to carry
+    /// Connections, spread over the nodes; by default one per node, and more under high load
     #[arg(long, value_parser = at_least_one, value_name = "N")]
     connections: Option<usize>,
-    /// Seconds that are measured
+    /// Seconds to measure
     #[arg(long, default_value_t = 10, value_name = "N")]
     seconds: u64,
-    /// Time before that which does not count
+    /// Warm-up time, which is not measured
     #[arg(long, default_value = "2s", value_parser = duration, value_name = "TIME")]
     warm_up: Duration,
 }
@@ -179,7 +179,7 @@ pub async fn run(bench: Bench, session: &Session) -> Result<(), Failure> {
 fn told_onboarding(report: &onboard::Report, session: &Session) -> Result<(), Failure> {
     session.print(report)?;
     match report.worst_error() {
-        Some(reason) => Err(Failure::error("not every tenant came and went", reason)),
+        Some(reason) => Err(Failure::error("some tenants could not be created or deleted", reason)),
         None => Ok(()),
     }
 }
@@ -238,16 +238,16 @@ async fn empty(target: &Target, options: &Options) -> Result<Report, Failure> {
 /// Without a tenant there is nothing to ask for.
 fn some<T>(tenants: Vec<T>) -> Result<Vec<T>, Failure> {
     if tenants.is_empty() {
-        let why = "no active tenant is on the roll, or none that you may see";
-        return Err(Failure::new(Exit::NotFound, "there is nobody to ask for", why)
-            .fix("onboard one with `reeve tenant create`"));
+        let why = "no active tenant exists, or none is visible to you";
+        return Err(Failure::new(Exit::NotFound, "there are no tenants to benchmark", why)
+            .fix("create one with `reeve tenant create`"));
     }
     Ok(tenants)
 }
 
 fn at_least_one(text: &str) -> Result<usize, String> {
     match text.parse() {
-        Ok(0) | Err(_) => Err(format!("{text:?} is not a number from 1 on")),
+        Ok(0) | Err(_) => Err(format!("{text:?} is not a number of at least 1")),
         Ok(number) => Ok(number),
     }
 }

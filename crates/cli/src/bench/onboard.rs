@@ -39,13 +39,13 @@ pub struct OnboardArgs {
     /// Their schema channel
     #[arg(long, default_value = "ehr", value_name = "NAME")]
     channel: String,
-    /// Tenants
+    /// Number of tenants
     #[arg(long, default_value_t = 200, value_parser = at_least_one, value_name = "N")]
     tenants: usize,
-    /// Of them so many at once
+    /// Number to create or delete concurrently
     #[arg(long, default_value_t = 8, value_parser = at_least_one, value_name = "N")]
     at_once: usize,
-    /// Leave them there
+    /// Do not delete them afterwards
     #[arg(long)]
     keep: bool,
 }
@@ -91,7 +91,7 @@ impl Show for Report {
         for kind in &self.kinds {
             let times = shown(kind.kind, &kind.times);
             let errors: Vec<String> = kind.errors.iter().map(|(why, n)| format!("{why} {n}")).collect();
-            let rate = format!("{:.1} a second over {:.1} s", kind.per_second, kind.seconds);
+            let rate = format!("{:.1} per second over {:.1} s", kind.per_second, kind.seconds);
             let foot = format!("{rate} {}", errors.join(", "));
             page = page.and(times.over(foot.trim_end()));
         }

@@ -72,7 +72,7 @@ impl Show for Report {
             .collect();
         let settings = &self.settings;
         let what = [settings.what, settings.level.unwrap_or_default()].join(" ");
-        let asked = settings.rate.map(|rate| format!("{rate} a second"));
+        let asked = settings.rate.map(|rate| format!("{rate} per second"));
         pairs([
             ("what", what.trim_end().to_owned()),
             ("watchers", number(settings.watchers)),

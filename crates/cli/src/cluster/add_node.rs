@@ -17,35 +17,35 @@ use crate::files;
 use crate::output::{Page, Show, time};
 use crate::session::{Session, duration};
 
-/// Prepare one more node: its configuration and a join token, as a folder to carry to its machine
+/// Write a folder with the configuration and join token for a new registry node
 #[derive(Debug, Args)]
 #[command(
     override_usage = "reeve cluster add-node [OPTIONS] --dir <DIR>\n       --api <HOST:PORT> --peer <HOST:PORT>",
     after_help = "Examples:\n  reeve cluster add-node --dir n2 --api n2.example:7400 --peer n2.example:7401\n  reeve cluster add-node --dir n2 --api n2.example:7400 --peer n2.example:7401 --wait\n  reeve cluster add-node --dir n2 --api n2.example:7400 --peer n2.example:7401 --dry-run"
 )]
 pub struct AddNode {
-    /// Folder to write; must not be there yet
+    /// Folder to write; must not exist yet
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Where clients will find it
+    /// Address at which clients reach the node
     #[arg(long, value_name = "HOST:PORT")]
     api: String,
-    /// Where other nodes will find it
+    /// Address at which other nodes reach it
     #[arg(long, value_name = "HOST:PORT")]
     peer: String,
-    /// Where it will answer /livez, /readyz and /metrics
+    /// Address for /livez, /readyz and /metrics
     #[arg(long, default_value = "127.0.0.1:7403", value_name = "HOST:PORT")]
     http: String,
-    /// Address to listen at for clients and nodes; the advertised host unless told
+    /// Address to listen on for clients and nodes; by default the advertised host
     #[arg(long, value_name = "HOST")]
     bind: Option<String>,
-    /// The key provider's file on its machine; `root.key` beside the folder unless told
+    /// Path of the root key on the node's machine; by default `root.key` next to the folder
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
-    /// How long the token can be used; at most 24h
+    /// How long the token is valid; at most 24h
     #[arg(long, value_parser = duration, default_value = "10m", value_name = "TIME")]
     ttl: Duration,
-    /// Wait until it has a vote
+    /// Wait until the node is a voter
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -81,7 +81,7 @@ impl AddNodeResult {
 impl Show for AddNodeResult {
     fn page(&self) -> Page {
         match self.node_id {
-            Some(id) => format!("node {id} has a vote").into(),
+            Some(id) => format!("node {id} is a voter").into(),
             None => self.commands.join("\n").into(),
         }
     }
@@ -91,8 +91,8 @@ pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
     let dir = std::path::absolute(&args.dir).map_err(anyhow::Error::from)?;
     if dir.exists() {
         let failure = Failure::usage(
-            format!("{} is there already", dir.display()),
-            "a node may live in it",
+            format!("{} already exists", dir.display()),
+            "it may hold another node's data",
         );
         return Err(failure.fix("name another folder with --dir"));
     }
@@ -112,14 +112,14 @@ pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
         )
     })?;
     session.say(&format!(
-        "carry {} and root.key to its machine; the token can be used once, until {}; say there:",
+        "copy {} and root.key to the node's machine; the token can be used once, until {}; then run there:",
         dir.display(),
         prepared.token_expire_time
     ));
     if args.wait {
         session.say(&prepared.table());
         let known: Vec<u64> = picture.best.nodes.iter().map(|node| node.id).collect();
-        let voting = membership::until(session, "the node's vote", |now| {
+        let voting = membership::until(session, "the node to become a voter", |now| {
             let mut new = now.nodes.iter().filter(|node| !known.contains(&node.id));
             new.find(|node| votes(node) && node.api_address == args.api)
                 .map(|node| node.id)

@@ -86,21 +86,21 @@ impl AlarmList {
         let (voters, well) = (picture.voters().count(), healthy(picture));
         let quorum = voters / 2 + 1;
         if picture.leader().is_none() {
-            let what = "nobody leads: nothing can be written".to_owned();
-            let fix = "start the nodes that are down; when they are lost for good, see docs/guides/disaster-recovery.md";
+            let what = "there is no leader, so writes are unavailable".to_owned();
+            let fix = "start the nodes that are down; if they are permanently lost, see docs/guides/disaster-recovery.md";
             self.add(Level::Failure, "no_leader", 0, what, fix);
         }
         if well < quorum {
-            let what = format!("{well} of {voters} voters are well, and {quorum} are needed");
+            let what = format!("{well} of {voters} voters are healthy, and {quorum} are needed");
             self.add(
                 Level::Failure,
                 "quorum_lost",
                 0,
                 what,
-                "bring the others back, or give their disks room",
+                "start the others, or free space on their disks",
             );
         } else if well == quorum && voters > 2 {
-            let what = format!("{well} of {voters} voters are well: one more, and nothing can be written");
+            let what = format!("{well} of {voters} voters are healthy: one more failure stops all writes");
             self.add(
                 Level::Warning,
                 "quorum_at_edge",
@@ -109,7 +109,7 @@ impl AlarmList {
                 "bring the others back, or replace them",
             );
         } else if voters < 3 {
-            let what = format!("{voters} voters bear no loss");
+            let what = format!("{voters} voters cannot tolerate a node failure");
             self.add(
                 Level::Note,
                 "quorum_at_edge",
@@ -119,7 +119,7 @@ impl AlarmList {
             );
         }
         if voters > 2 && voters.is_multiple_of(2) {
-            let what = format!("{voters} voters bear no more than {} do", voters - 1);
+            let what = format!("{voters} voters tolerate no more failures than {} do", voters - 1);
             self.add(Level::Note, "even_voters", 0, what, "add one, or remove one");
         }
         self.backup(picture);
@@ -134,8 +134,8 @@ impl AlarmList {
             .map(|time| age(time, picture.now))
             .min();
         if let Some(ago) = last.filter(|ago| *ago < DAY) {
-            let what = format!("nodes differed in what they know {} ago", length(ago));
-            let fix = "one that ended for it says so in its log; docs/runbooks/RegistryStateDiverged.md";
+            let what = format!("the nodes' state diverged {} ago", length(ago));
+            let fix = "a node that stopped because of it logged the reason; docs/runbooks/RegistryStateDiverged.md";
             self.add(Level::Warning, "differed", 0, what, fix);
         }
     }
@@ -170,7 +170,7 @@ impl AlarmList {
         let age = newest.map(|seconds| age(Timestamp { seconds, nanos: 0 }, picture.now));
         if age.is_none_or(|age| age > Duration::from_millis(2 * every)) {
             let what = match age {
-                None => "no backup was kept yet".to_owned(),
+                None => "no backup has completed yet".to_owned(),
                 Some(age) => format!("the newest backup is {} old", length(age)),
             };
             let fix = "the leader's log says why; docs/runbooks/RegistryBackupStale.md";
@@ -180,7 +180,7 @@ impl AlarmList {
 
     fn backup_trouble(&mut self, id: u64, vitals: &v1::Vitals) {
         if let Some(trouble) = &vitals.backup_trouble {
-            let what = format!("cannot keep backups ({}): {}", trouble.reason, trouble.what);
+            let what = format!("cannot store backups ({}): {}", trouble.reason, trouble.what);
             self.add(Level::Warning, "backup_failing", id, what, &trouble.fix);
         }
     }
@@ -200,20 +200,20 @@ impl AlarmList {
         }
         if versions.len() > 1 {
             let all = versions.into_iter().collect::<Vec<_>>().join(", ");
-            let what = format!("programs of several versions run: {all}");
+            let what = format!("nodes run different versions: {all}");
             self.add(
                 Level::Warning,
                 "mixed_versions",
                 0,
                 what,
-                "finish the upgrade, one node after the other",
+                "finish the upgrade, one node at a time",
             );
         }
         for (revision, same) in hashes.iter().filter(|(_, same)| same.len() > 1) {
             let groups = same.values().map(|ids| format!("{ids:?}")).collect::<Vec<_>>();
             let what = format!("nodes differ at revision {revision}: {}", groups.join(" and "));
             let fix =
-                "keep the odd one's folder, remove it and join anew; docs/runbooks/RegistryStateDiverged.md";
+                "keep a copy of the differing node's folder, remove the node and join it again; docs/runbooks/RegistryStateDiverged.md";
             self.add(Level::Failure, "diverged", 0, what, fix);
         }
     }
@@ -221,13 +221,13 @@ impl AlarmList {
     fn node(&mut self, picture: &ClusterView, node: &v1::Node) {
         let id = node.id;
         if node.role() == v1::node::Role::Joining {
-            let what = "is on the roll and not in the group yet".to_owned();
+            let what = "is registered but has not finished joining".to_owned();
             self.add(
                 Level::Note,
                 "joining",
                 id,
                 what,
-                "start it; when it never comes, `reeve cluster remove-node` it",
+                "start it, or remove it with `reeve cluster remove-node`",
             );
         }
         if let Some(Err(why)) = picture.answers.get(&id) {
@@ -237,7 +237,7 @@ impl AlarmList {
                 "unreachable",
                 id,
                 what,
-                "start it, or look at the network between",
+                "start it, or check the network",
             );
         }
         let silent = node.last_heard.map(ago_ms).filter(|ms| *ms > SILENT_MAX_MS);
@@ -252,7 +252,7 @@ impl AlarmList {
                 "silent",
                 id,
                 what,
-                "start it, or look at the network between the nodes",
+                "start it, or check the network between the nodes",
             );
         }
         self.lag(picture, node);
@@ -270,13 +270,13 @@ impl AlarmList {
             return;
         };
         let (kind, what) = match votes(node) {
-            true => ("lagging", format!("lacks {lag} entries")),
+            true => ("lagging", format!("is {lag} log entries behind")),
             false => (
                 "learner_behind",
-                format!("has no vote yet: it lacks {lag} entries"),
+                format!("is not a voter yet: it is {lag} log entries behind"),
             ),
         };
-        let fix = "it catches up by itself; when the number grows, look at its disk and network";
+        let fix = "it catches up automatically; if the number grows, check its disk and network";
         self.add(Level::Warning, kind, node.id, what, fix);
     }
 
@@ -292,13 +292,13 @@ impl AlarmList {
             );
         }
         if vitals.disk_slow {
-            let what = "has a slow disk, and does not lead while it has".to_owned();
+            let what = "has a slow disk, and avoids leadership until that improves".to_owned();
             self.add(
                 Level::Warning,
                 "disk_slow",
                 id,
                 what,
-                "look who else uses it; docs/runbooks/RegistryDiskSlow.md",
+                "check what else uses the disk; docs/runbooks/RegistryDiskSlow.md",
             );
         }
         // A full disk takes no snapshot either.
@@ -309,7 +309,7 @@ impl AlarmList {
         }
         let p99 = vitals.fsync_p99.map(ago_ms).unwrap_or_default();
         if p99 >= FSYNC_MAX_MS {
-            let what = format!("takes {p99} ms for a flush of its log (p99), and {FSYNC_MAX_MS} is much");
+            let what = format!("takes {p99} ms to flush its log (p99); the limit is {FSYNC_MAX_MS} ms");
             let fix = "give its data folder a disk of its own; docs/runbooks/RegistrySlowFsync.md";
             self.add(Level::Warning, "fsync_slow", id, what, fix);
         }
@@ -322,32 +322,32 @@ impl AlarmList {
                 continue;
             };
             let (level, then) = match damage.part.as_str() {
-                "log" => (Level::Failure, "does not start again"),
-                _ => (Level::Warning, "mends it by itself"),
+                "log" => (Level::Failure, "cannot restart"),
+                _ => (Level::Warning, "repairs it automatically"),
             };
             let what = format!(
                 "found its {} damaged {} ago, and {then}",
                 damage.part,
                 length(ago)
             );
-            let fix = "look at its disk; docs/runbooks/RegistryDataDamaged.md";
+            let fix = "check its disk; docs/runbooks/RegistryDataDamaged.md";
             self.add(level, "disk_damaged", id, what, fix);
         }
     }
 
     fn history(&mut self, id: u64, vitals: &v1::Vitals, now: SystemTime) {
         if !vitals.archive_whole {
-            let what = "has a hole in its archive and is filling it, or is still opening it".to_owned();
+            let what = "has a gap in its archive and is filling it, or is still opening the archive".to_owned();
             self.add(
                 Level::Warning,
                 "archive_hole",
                 id,
                 what,
-                "it asks the others by itself; its log names what is missing, and says when the archive is open",
+                "it fetches missing records automatically; its log shows what is missing and when the archive is open",
             );
         }
         if !vitals.audit_chains_whole {
-            let what = "found an audit chain broken".to_owned();
+            let what = "found a broken hash chain in the audit log".to_owned();
             self.add(
                 Level::Failure,
                 "audit_broken",
@@ -358,17 +358,17 @@ impl AlarmList {
         }
         match vitals.audit_read_time.map(|time| age(time, now)) {
             None => {
-                let what = "has not read its audit chains since it started".to_owned();
+                let what = "has not verified its audit log since it started".to_owned();
                 self.add(
                     Level::Note,
                     "audit_unread",
                     id,
                     what,
-                    "it does so a minute after the start",
+                    "it does so one minute after starting",
                 );
             }
             Some(old) if old > AUDIT_AGE_MAX => {
-                let what = format!("read its audit chains {} ago", length(old));
+                let what = format!("last verified its audit log {} ago", length(old));
                 self.add(
                     Level::Warning,
                     "audit_unread",
@@ -396,7 +396,7 @@ impl AlarmList {
                 } else {
                     Level::Warning
                 };
-                let what = format!("says that {whose} ends in {}", length(left));
+                let what = format!("reports that {whose} expires in {}", length(left));
                 self.add(
                     level,
                     "certificate_ends",
@@ -411,8 +411,8 @@ impl AlarmList {
             .duration_since(now)
             .unwrap_or_else(|earlier| earlier.duration());
         if skew > CLOCK_SKEW_MAX {
-            let what = format!("has a clock that is {} from this machine's", length(skew));
-            self.add(Level::Warning, "clock_skew", id, what, "let NTP set both clocks");
+            let what = format!("has a clock that is {} off from this machine's", length(skew));
+            self.add(Level::Warning, "clock_skew", id, what, "synchronize both clocks with NTP");
         }
     }
 }

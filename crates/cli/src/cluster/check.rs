@@ -14,31 +14,31 @@ use crate::session::Session;
 
 /// Each question, and the alarms that answer it with no.
 const QUESTIONS: [(&str, &[&str]); 18] = [
-    ("a node answers, and knows you", &[]),
+    ("a node answers and accepts your identity", &[]),
     ("every node answers", &["unreachable", "silent"]),
     ("a quorum follows a leader", &["no_leader", "quorum_lost"]),
-    ("the loss of one node would be borne", &["quorum_at_edge"]),
+    ("the cluster can tolerate a node failure", &["quorum_at_edge"]),
     ("the number of voters is odd", &["even_voters"]),
     (
         "every node has caught up",
         &["lagging", "learner_behind", "joining"],
     ),
-    ("State is the same on all nodes", &["diverged", "differed"]),
+    ("state is the same on all nodes", &["diverged", "differed"]),
     ("all nodes run one version", &["mixed_versions"]),
     (
-        "every disk has room and keeps up",
+        "every disk has free space and is fast enough",
         &["disk_full", "disk_slow", "snapshot_owed"],
     ),
-    ("every disk gave back what was written", &["disk_damaged"]),
-    ("flushes of the log take less than 10 ms (p99)", &["fsync_slow"]),
-    ("every archive is whole", &["archive_hole"]),
-    ("the audit chains are whole", &["audit_broken"]),
-    ("the audit chains were read lately", &["audit_unread"]),
+    ("no node has found corrupt data on its disk", &["disk_damaged"]),
+    ("log flushes take less than 10 ms (p99)", &["fsync_slow"]),
+    ("every archive is complete", &["archive_hole"]),
+    ("the audit log is intact", &["audit_broken"]),
+    ("the audit log was verified recently", &["audit_unread"]),
     (
-        "a backup was kept lately",
+        "there is a recent backup",
         &["backup_overdue", "backup_failing", "no_backup"],
     ),
-    ("no certificate ends soon", &["certificate_ends"]),
+    ("no certificate expires soon", &["certificate_ends"]),
     ("all clocks agree", &["clock_skew"]),
     (
         "every group has a primary, and a safe standby if it has standbys",
@@ -49,9 +49,9 @@ const QUESTIONS: [(&str, &[&str]); 18] = [
 const LOOKS_MAX: usize = 5;
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
-/// Check everything that a cluster needs to be well; each thing that is not comes with what to do
+/// Run the cluster's health checks, and suggest a fix for each problem
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  reeve cluster check\n  reeve cluster check -o json || page-somebody")]
+#[command(after_help = "Examples:\n  reeve cluster check\n  reeve cluster check -o json || page-on-call")]
 pub struct Check {}
 
 #[derive(Debug, Serialize)]
@@ -118,8 +118,8 @@ pub async fn run(_: Check, session: &Session) -> Result<(), Failure> {
     match checked.passed {
         true => Ok(()),
         false => {
-            let failure = Failure::new(Exit::Found, "the cluster is not well", "");
-            Err(failure.fix("each failed check says what to do"))
+            let failure = Failure::new(Exit::Found, "the cluster is unhealthy", "");
+            Err(failure.fix("apply the fix shown under each failed check"))
         }
     }
 }

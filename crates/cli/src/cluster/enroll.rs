@@ -15,19 +15,19 @@ use crate::files;
 use crate::output::{Page, Show, pairs};
 use crate::session::Session;
 
-/// Get your first certificate with a join token, and a context to use it
+/// Exchange a join token for a certificate, and save it as a context
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve cluster enroll --token-file vera.token --nodes n1.example:7400 --name hospital\n  reeve cluster enroll --token-file kiosk.token --name kiosk --dir /etc/kiosk\n\nWithout --nodes, the nodes of the context NAME or of the current context are used.\nA person's context becomes the current one; a service's only if there is none."
 )]
 pub struct Enroll {
-    /// The file that holds the token; tokens never belong on a command line
+    /// The file that holds the token, which keeps it off the command line
     #[arg(long, value_name = "FILE")]
     token_file: PathBuf,
     /// The context to write
     #[arg(long, value_name = "CONTEXT")]
     name: String,
-    /// Folder for certificate and key; one beside the context file unless told
+    /// Folder for the certificate and key; by default next to the context file
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -98,7 +98,7 @@ fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
     }
     let known = replaced.or_else(|| session.context().ok().map(|(_, current)| current));
     known.map(|context| context.nodes).ok_or_else(|| {
-        let why = "a token does not say where its cluster is, and there is no context that does";
+        let why = "the token holds no node address, and no context has one";
         Failure::usage("no registry node is known", why).fix("name a node with --nodes host:port")
     })
 }
@@ -126,7 +126,7 @@ fn save_context(mut name: String, context: Context, kind: &Kind) -> Result<(Stri
 }
 
 fn read_token(file: &Path) -> Result<JoinToken, Failure> {
-    let what = || format!("{} holds no token that can be used", file.display());
+    let what = || format!("{} does not hold a valid join token", file.display());
     let text = fs::read_to_string(file).map_err(|error| Failure::error(what(), error.to_string()))?;
     let bad = |error: &dyn std::fmt::Display| {
         Failure::usage(what(), error.to_string()).fix("ask an admin for a new join token")
@@ -179,12 +179,12 @@ fn request(dir: &Path) -> Result<KeyRequest, Failure> {
     if key.exists() {
         let failure = Failure::usage(
             format!("{} is there already", key.display()),
-            "an identity would be lost",
+            "the identity in it would be overwritten",
         );
         return Err(failure.fix("name another folder with --dir"));
     }
     let own =
-        KeyRequest::generate().map_err(|error| Failure::error("no key could be made", error.to_string()))?;
+        KeyRequest::generate().map_err(|error| Failure::error("could not generate a key", error.to_string()))?;
     keep(&csr, &own.csr_pem)?;
     keep(&key, &own.key_pem)?;
     Ok(own)

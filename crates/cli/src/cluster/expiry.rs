@@ -135,16 +135,16 @@ fn advice(kind: Kind, has_expired: bool, has_admin: bool) -> (Level, &'static st
     match (role, has_expired) {
         (Agent, false) => (
             Level::Warning,
-            "PostgreSQL's expires with it: start the agent, or read its log",
+            "PostgreSQL's certificate expires with it: start the agent, or read its log",
         ),
         (Agent, true) => (
             Level::Failure,
-            "PostgreSQL's expired with it: join the agent again with a new token",
+            "PostgreSQL's certificate expired with it: join the agent again with a new token",
         ),
         (Service, false) => (Level::Warning, "start the service, or read its log"),
         (Admin, false) if !has_admin => (
             Level::Warning,
-            "no admin has longer: an admin must run any command",
+            "no admin's certificate lasts longer: run any command as an admin to renew it",
         ),
         (Admin, true) if !has_admin => (
             Level::Warning,

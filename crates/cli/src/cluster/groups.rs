@@ -51,7 +51,7 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
             Ok(found) if found.lacks_primary() => (
                 Level::Warning,
                 "no_primary",
-                format!("has no primary that reports: {}", found.problem),
+                format!("has no responding primary: {}", found.problem),
             ),
             Ok(found) => (
                 Level::Warning,
@@ -65,6 +65,6 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
         kind,
         node_id: 0,
         what: format!("group {name} {what}"),
-        fix: format!("look at `reeve group get {name}`"),
+        fix: format!("see `reeve group get {name}`"),
     })
 }

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::{Page, Show, pairs};
 use crate::session::Session;
 
-/// Make a cluster: certificate authorities, first node, first admin; nothing is started
+/// Create the files of a new cluster: CA, first node and first admin; starts nothing
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve cluster init --dir reeve-hospital --name hospital --regions vn,eu --admin ann \\\n    --api n1.example:7400 --peer n1.example:7401 --http 127.0.0.1:7403"
@@ -20,28 +20,28 @@ pub struct Init {
     /// Folder to write; must not hold a cluster yet
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// The cluster's name: the trust domain of every identity in it
+    /// The cluster's name, which is the trust domain of its identities
     #[arg(long)]
     name: String,
-    /// Jurisdictions to begin with
+    /// Initial regions
     #[arg(long, value_delimiter = ',', required = true, value_name = "NAMES")]
     regions: Vec<String>,
     /// The first admin's name
     #[arg(long, default_value = "admin", value_name = "NAME")]
     admin: String,
-    /// Where clients find the first node
+    /// Address at which clients reach the first node
     #[arg(long, default_value = "127.0.0.1:7400", value_name = "HOST:PORT")]
     api: String,
-    /// Where other nodes find it
+    /// Address at which other nodes reach it
     #[arg(long, default_value = "127.0.0.1:7401", value_name = "HOST:PORT")]
     peer: String,
     /// Where it answers /livez, /readyz and /metrics
     #[arg(long, default_value = "127.0.0.1:7403", value_name = "HOST:PORT")]
     http: String,
-    /// Address to listen at for clients and nodes; the advertised host unless told
+    /// Address to listen on for clients and nodes; by default the advertised host
     #[arg(long, value_name = "HOST")]
     bind: Option<String>,
-    /// Leave the context file alone
+    /// Do not change the context file
     #[arg(long)]
     no_context: bool,
 }
@@ -69,7 +69,7 @@ impl Show for InitResult {
             ),
             (
                 "provider key",
-                format!("{}  carry it to each node", shown(&self.provider_key)),
+                format!("{}  copy it to each node", shown(&self.provider_key)),
             ),
         ])
     }

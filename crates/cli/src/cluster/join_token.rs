@@ -13,31 +13,31 @@ use crate::files;
 use crate::output::{Page, Show, time};
 use crate::session::{Session, duration};
 
-/// Make a single-use token for a node, an agent, a service or a person
+/// Create a single-use join token for a node, an agent, a service or a person
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve cluster join-token --role node --out n2.token\n  reeve cluster join-token --role agent --name vn-1 --region vn --out vn-1.token\n  reeve cluster join-token --role agent --name vn-2 --region vn --group vn-1 --out vn-2.token\n  reeve cluster join-token --role service --name kiosk --tenant cho-ray --out kiosk.token\n  reeve cluster join-token --role auditor --name vera --ttl 1h --out vera.token"
 )]
 pub struct JoinToken {
-    /// What it will be
+    /// The role of the new identity
     #[arg(long, value_enum)]
     role: Role,
-    /// What it will be called; the registry numbers nodes itself
+    /// Its name; nodes are numbered automatically
     #[arg(long, required_if_eq_any([("role", "agent"), ("role", "service"), ("role", "operator"), ("role", "auditor"), ("role", "admin")]))]
     name: Option<String>,
-    /// Agents: where its PostgreSQL stands
+    /// For agents: the region of its PostgreSQL server
     #[arg(long, required_if_eq("role", "agent"), value_name = "REGION")]
     region: Option<String>,
-    /// Agents: its group, by default a new one named like the agent. Naming an existing group adds a standby to it
+    /// For agents: its group, by default a new one named like the agent. Naming an existing group adds a standby to it
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// Services: the tenants it is limited to; all unless told
+    /// For services: the tenants it may access; all by default
     #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
     tenant: Vec<String>,
-    /// How long it can be used; at most 24h
+    /// How long the token is valid; at most 24h
     #[arg(long, value_parser = duration, default_value = "10m", value_name = "TIME")]
     ttl: Duration,
-    /// File to write it to, for its owner alone; standard output unless told
+    /// File to write, readable only by its owner; standard output by default
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -126,7 +126,7 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
         ));
     }
     if args.trial.dry_run {
-        let would = format!("a token would be made, usable once until {expire_time}");
+        let would = format!("a token would be created, usable once until {expire_time}");
         let minted = JoinTokenResult {
             token: None,
             file: None,

@@ -16,8 +16,8 @@ pub async fn before(session: &Session) -> Result<ClusterView, Failure> {
     if picture.leader().is_some() {
         return Ok(picture);
     }
-    let failure = Failure::new(Exit::Unavailable, "nobody leads, and nothing was changed", "");
-    Err(failure.fix("look at `reeve cluster check`"))
+    let failure = Failure::new(Exit::Unavailable, "there is no leader, so nothing was changed", "");
+    Err(failure.fix("run `reeve cluster check`"))
 }
 
 /// Looks until it is so.
@@ -37,15 +37,15 @@ pub async fn until<T>(
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     };
-    let back = "look with `reeve cluster status`";
+    let back = "check `reeve cluster status`";
     tokio::select! {
         found = looking => Ok(found),
         () = tokio::time::sleep(session.patience()) => {
-            let why = format!("it was not so within {:?}", session.patience());
+            let why = format!("timed out after {:?}", session.patience());
             Err(Failure::new(Exit::TimedOut, format!("stopped waiting for {what}"), why).fix(back))
         }
         _ = tokio::signal::ctrl_c() => {
-            let why = "you left; the change goes on without you";
+            let why = "interrupted; the change continues in the background";
             Err(Failure::new(Exit::Interrupted, format!("stopped waiting for {what}"), why).fix(back))
         }
     }

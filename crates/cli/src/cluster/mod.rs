@@ -34,7 +34,7 @@ pub struct Cluster {
 enum Verb {
     Init(init::Init),
     Status(status::Status),
-    /// List the nodes, as the one that is asked knows them
+    /// List the registry nodes, as known to the node that answers
     #[command(after_help = "Examples:\n  reeve cluster members\n  reeve cluster members -o name")]
     Members,
     Check(check::Check),
@@ -43,7 +43,7 @@ enum Verb {
     TransferLeader(transfer_leader::TransferLeader),
     JoinToken(join_token::JoinToken),
     Enroll(enroll::Enroll),
-    /// Copies of the registry itself: save, check, begin anew from one
+    /// Save, verify and restore snapshots of the registry
     #[command(subcommand)]
     Snapshot(snapshot::Verb),
     Recover(snapshot::recover::Recover),

@@ -12,18 +12,18 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show};
 use crate::session::Session;
 
-/// Take a node out for ever, and wait until it is gone; its id is never used again
+/// Remove a registry node permanently; its id is never reused
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve cluster remove-node 3\n  reeve cluster remove-node 3 --confirm hospital/3"
 )]
 pub struct RemoveNode {
-    /// Its id, as `reeve cluster members` shows it
+    /// The node's id, as shown by `reeve cluster members`
     id: u64,
-    /// Cluster and id, typed again; asked for on a terminal
+    /// CLUSTER/ID, to confirm; prompted for on a terminal
     #[arg(long, value_name = "CLUSTER/ID")]
     confirm: Option<String>,
-    /// Although fewer healthy voters than a quorum would be left: writes may end for good
+    /// Remove it even if too few healthy voters remain for a quorum; writes may stop permanently
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -44,7 +44,7 @@ impl Show for RemoveNodeResult {
             voters_before,
             voters,
         } = self;
-        format!("node {id} is gone for ever; {voters_before} → {voters} voters").into()
+        format!("node {id} was removed; {voters_before} → {voters} voters").into()
     }
 }
 
@@ -57,7 +57,7 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
     let stake = Confirmation {
         word: &whole,
         stays: format!("{whole} was not removed"),
-        warning: format!("node {id} would be gone for ever"),
+        warning: format!("node {id} would be removed permanently"),
     };
     let confirm = confirmed(args.confirm, &stake, args.trial)?;
     let asked = v1::RemoveNodeRequest {
@@ -71,7 +71,7 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
     answer.map_err(|status| Failure::from(status).doing(format!("node {id} was not removed")))?;
     if args.trial.dry_run {
         let stays = picture.voters().filter(|node| node.id != id).count();
-        let would = format!("node {id} would be gone for ever: {voters_before} → {stays} voters");
+        let would = format!("node {id} would be removed permanently: {voters_before} → {stays} voters");
         let removed = RemoveNodeResult {
             id,
             voters_before,
@@ -79,12 +79,12 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
         };
         return dry_run::tell(session, would, removed);
     }
-    let gone = membership::until(session, "the node to be gone", |now| {
+    let gone = membership::until(session, "the node to be removed", |now| {
         let is_gone = now.leader_id != id && now.nodes.iter().all(|node| node.id != id);
         is_gone.then(|| now.nodes.iter().filter(|node| votes(node)).count())
     });
     let voters = gone.await?;
-    session.say("stop its program if it runs, and wipe its data folder");
+    session.say("stop its process if it is running, and wipe its data folder");
     session.print(&RemoveNodeResult {
         id,
         voters_before,
@@ -102,9 +102,9 @@ fn meaning(picture: &ClusterView, id: u64) -> Result<String, Failure> {
     let bears = |voters: usize| voters.saturating_sub(1) / 2;
     let address = &node.api_address;
     Ok(match votes(node) {
-        false => format!("node {id} at {address} has no vote: {now} voters stay"),
+        false => format!("node {id} at {address} is not a voter: {now} voters remain"),
         true => format!(
-            "node {id} at {address}: {now} → {} voters, which bear the loss of {} instead of {}",
+            "node {id} at {address}: {now} → {} voters, which tolerate the loss of {} instead of {}",
             now - 1,
             bears(now - 1),
             bears(now)

@@ -22,16 +22,16 @@ const REST_OF_LINE: &str = "\u{1b}[K";
 /// Clear what is left of the screen.
 const REST_OF_SCREEN: &str = "\u{1b}[J";
 
-/// Show the nodes, how each one is, and what is wrong; any node may be asked, also without a leader
+/// Show the health of the registry nodes and any alarms; works without a leader
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve cluster status\n  reeve cluster status --nodes n2.example:7400 -o json\n  reeve cluster status --watch --every 5s"
 )]
 pub struct Status {
-    /// Look again and again until Ctrl-C: redrawn in place on a terminal, one block after the other elsewhere
+    /// Refresh until Ctrl-C: in place on a terminal, appended otherwise
     #[arg(long)]
     watch: bool,
-    /// How often
+    /// Refresh interval
     #[arg(long, value_parser = duration, default_value = "2s", value_name = "TIME", requires = "watch")]
     every: Duration,
 }

@@ -12,11 +12,11 @@ use crate::failure::Failure;
 use crate::output::{Page, Show};
 use crate::session::Session;
 
-/// Hand leadership over, and wait until the next leader is there
+/// Transfer leadership to another node, and wait until it has taken over
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve cluster transfer-leader\n  reeve cluster transfer-leader --to 3")]
 pub struct TransferLeader {
-    /// The next leader; whoever has most of the log unless told
+    /// The new leader; by default the node with the most complete log
     #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
     to: u64,
     #[command(flatten)]
@@ -47,7 +47,7 @@ impl Show for TransferResult {
             took_ms,
         } = self;
         format!(
-            "node {to} leads in term {term}, after node {from}; known {took_ms} ms after it was asked for"
+            "node {to} is the leader in term {term}, replacing node {from}; confirmed after {took_ms} ms"
         )
         .into()
     }
@@ -57,7 +57,7 @@ pub async fn run(args: TransferLeader, session: &Session) -> Result<(), Failure>
     let picture = membership::before(session).await?;
     let (from, term) = (picture.best.leader_id, picture.best.term);
     if args.to == from {
-        session.say(&format!("node {from} leads already"));
+        session.say(&format!("node {from} is already the leader"));
         return session.print(&TransferResult {
             from,
             to: from,
@@ -71,10 +71,10 @@ pub async fn run(args: TransferLeader, session: &Session) -> Result<(), Failure>
         validate_only: args.trial.dry_run,
     };
     let answer = session.api()?.cluster().transfer_leader(session.ask(asked)).await;
-    let answer = answer.map_err(|status| Failure::from(status).doing(format!("node {from} leads on")))?;
+    let answer = answer.map_err(|status| Failure::from(status).doing(format!("node {from} is still the leader")))?;
     if args.trial.dry_run {
         let to = answer.into_inner().to_node_id;
-        let would = format!("node {to} would lead after node {from}");
+        let would = format!("node {to} would replace node {from} as the leader");
         return dry_run::tell(session, would, TransferPlan { from, to });
     }
     let next = membership::until(session, "the next leader", |now| {

@@ -30,9 +30,9 @@ const SERVICE_HELP: &str = "Examples:
   reeve service-file ~/.reeve_service.conf --watch
   reeve service-file pg_service.conf --tenant cho-ray --tenant bach-mai --watch
 
-One service for each tenant, by its slug: psql service=cho-ray, with PGSERVICEFILE naming the file.
+Writes one service per tenant, named by its slug: set PGSERVICEFILE and run psql service=cho-ray.
 A file with entries that Reeve did not write is refused and left as it is.
-It holds passwords, and nobody but its owner may read it. Needs the identity of a service:
+It holds passwords and is readable only by its owner. Needs a service identity:
 `reeve cluster enroll` with a token of --role service.";
 
 const PGBOUNCER_HELP: &str = "Examples:
@@ -40,7 +40,7 @@ const PGBOUNCER_HELP: &str = "Examples:
   reeve pgbouncer-ini reeve.ini --user ehr=cho-ray,bach-mai --user lab=cho-ray
   reeve pgbouncer-ini reeve.ini --watch --then \"psql -h /run/postgresql -p 6432 -U pgbouncer pgbouncer -c RELOAD\"
 
-One database for each tenant, by its slug. Put this in pgbouncer.ini, with %include as its last line:
+Writes one database per tenant, named by its slug. Put this in pgbouncer.ini, with %include as its last line:
   [pgbouncer]
   auth_type = hba
   auth_hba_file = /etc/pgbouncer/reeve.ini.hba
@@ -50,11 +50,11 @@ One database for each tenant, by its slug. Put this in pgbouncer.ini, with %incl
   %include /etc/pgbouncer/reeve.ini
 FILE.hba limits each user to its tenants; with another auth_type, every user can open every tenant. You keep
 the users' passwords in auth_file, as plain text or SCRAM secrets. Run this as pgbouncer's user: the file holds
-passwords, and nobody but its owner may read it; one that is there keeps its owner. Let --then ask pgbouncer
-itself, which says when it could not read the file; a signal says nothing. Where it pools sessions, --drain
-must outlast them. Needs the identity of a service.";
+passwords and is readable only by its owner; an existing file keeps its owner. Use RELOAD in --then: unlike a
+signal, it reports when pgbouncer cannot read the file. With session pooling, --drain must be longer than the
+longest session. Needs a service identity.";
 
-/// Write a libpq service file: for psql, psycopg, and whatever else stands on libpq
+/// Write a service file for psql, psycopg and other libpq clients
 #[derive(Debug, Args)]
 #[command(after_help = SERVICE_HELP)]
 #[group(skip)]
@@ -63,7 +63,7 @@ pub struct ServiceFile {
     plan: ConfigFileArgs,
 }
 
-/// Write pgbouncer's databases
+/// Write the tenants' database entries for pgbouncer
 #[derive(Debug, Args)]
 #[command(after_help = PGBOUNCER_HELP)]
 #[group(skip)]
@@ -78,22 +78,22 @@ pub struct PgbouncerIni {
 
 #[derive(Debug, Args)]
 struct ConfigFileArgs {
-    /// The file to write; the CA goes beside it, as FILE.crt
+    /// The file to write; the CA certificate is written to FILE.crt
     file: PathBuf,
-    /// Only these, by id or slug; all that the identity may see without it
+    /// Only these tenants, by id or slug; by default all that the identity may see
     #[arg(long = "tenant", value_name = "TENANT")]
     tenants: Vec<String>,
     /// The network that the addresses must be reachable from
     #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME")]
     network: String,
-    /// Keep the file true until Ctrl-C
+    /// Keep the file up to date until Ctrl-C
     #[arg(long)]
     watch: bool,
-    /// Run by the shell after each change of the file
+    /// Shell command to run after each change to the file
     #[arg(long, requires = "watch", value_name = "COMMAND")]
     then: Option<String>,
-    /// How long connections of a former password may go on, once --then has succeeded, before the registry hears that
-    /// none is left
+    /// How long connections may keep using an old password after --then has succeeded, before this command reports
+    /// to the registry that it is no longer in use
     #[arg(long, requires = "watch", default_value = "60s", value_parser = session::duration, value_name = "TIME")]
     drain: Duration,
 }
@@ -116,7 +116,7 @@ struct FileFormat {
 
 /// A value that the file's form cannot say.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("such a file cannot say its {0}")]
+#[error("its {0} cannot be represented in this file format")]
 struct UnsupportedValue(&'static str);
 
 pub async fn service_file(file: ServiceFile, session: &Session) -> Result<(), Failure> {

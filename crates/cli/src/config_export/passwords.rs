@@ -172,7 +172,7 @@ async fn ask(
             ];
             match failure.reason.is_some_and(|reason| passed_by.contains(&reason)) {
                 true => Ok(None),
-                false => Err(failure.doing(format!("the password of {} was not given", of.slug))),
+                false => Err(failure.doing(format!("could not get the password of {}", of.slug))),
             }
         }
     }

@@ -83,7 +83,7 @@ pub(super) async fn run(
         return keeper.once().await;
     }
     let mut end = signal(SignalKind::terminate())
-        .map_err(|error| Failure::error("signals cannot be listened to", error.to_string()))?;
+        .map_err(|error| Failure::error("could not install a signal handler", error.to_string()))?;
     let fresh = tokio::spawn(fresh);
     let ended = tokio::select! {
         ended = keeper.watch() => ended,
@@ -116,7 +116,7 @@ impl ConfigWriter<'_> {
                     name => name,
                 };
                 let why = format!("each must be active, and have an address in network {network}");
-                return Err(Failure::new(Exit::Conflict, "not all of them serve", why));
+                return Err(Failure::new(Exit::Conflict, "some tenants are unavailable", why));
             }
             self.write().await?;
             match self.retry {
@@ -149,7 +149,7 @@ impl ConfigWriter<'_> {
                 if !matches!(failure.exit, Exit::Unavailable | Exit::NotFound | Exit::Conflict) {
                     return Err(failure);
                 }
-                let told = format!("{failure}\n  the file stays as it is; it is tried again");
+                let told = format!("{failure}\n  the file is unchanged; retrying");
                 self.session.complain(&told);
             }
             sleep(PAUSE).await;
@@ -174,12 +174,12 @@ impl ConfigWriter<'_> {
                 Ok(Ok(None)) => return Ok(()),
                 Ok(Err(status)) => {
                     if status.code() == Code::Unavailable {
-                        self.leave(node, "it cannot serve now");
+                        self.leave(node, "it is unavailable");
                     }
                     return Ok(());
                 }
                 Err(_) if heard.elapsed() > SILENCE_MAX => {
-                    self.leave(node, "it fell silent");
+                    self.leave(node, "it stopped responding");
                     return Ok(());
                 }
                 Err(_) => continue,
@@ -190,7 +190,7 @@ impl ConfigWriter<'_> {
                 if bookmark.freshness.as_ref().is_some_and(has_heard) {
                     vouched = heard;
                 } else if vouched.elapsed() > STALE_MAX && self.roll.revision() > 0 {
-                    self.leave(node, "it has not heard the others for too long");
+                    self.leave(node, "it has been out of contact with a quorum for too long");
                     return Ok(());
                 }
             }
@@ -219,7 +219,7 @@ impl ConfigWriter<'_> {
         if let Some(node) = node {
             let addr = self.api.channel().addr(node);
             self.session
-                .say(&format!("node {addr} is left for another one: {why}"));
+                .say(&format!("switching away from node {addr}: {why}"));
             self.api.channel().blame(node);
         }
     }
@@ -232,7 +232,7 @@ impl ConfigWriter<'_> {
         if let Err(failure) = self.passwords.fetch(&self.api, self.session, &serving).await {
             if failure.exit == Exit::Auth {
                 let fix =
-                    "use the identity of a service: `reeve cluster enroll`, with a token of --role service";
+                    "use a service identity: run `reeve cluster enroll` with a token of --role service";
                 return Err(failure.fix(fix));
             }
             self.retry = Some(Instant::now() + failure.pause.unwrap_or(RETRY));
@@ -301,7 +301,7 @@ impl ConfigWriter<'_> {
     /// What follows a written file: the command, and when that has succeeded and the time is over, the acknowledgements.
     async fn look_after(&mut self) -> Result<(), Failure> {
         if let Some(why) = self.then.look(Instant::now()).await {
-            let told = format!("--then failed: {why}\n  it is tried again; nothing is acknowledged before");
+            let told = format!("--then failed: {why}\n  retrying; new passwords are not acknowledged until it succeeds");
             self.session.complain(&told);
         }
         if self.then.is_settled() {
@@ -319,7 +319,7 @@ fn refuse_foreign(shape: FileFormat, file: &Path, has_rules: bool) -> Result<(),
     let rules = has_rules.then_some((rules.as_path(), hba::is_ours as fn(&str) -> bool));
     for (path, is_ours) in [(file, shape.is_ours)].into_iter().chain(rules) {
         let is_ours = |content: &[u8]| is_ours(&String::from_utf8_lossy(content));
-        files::ensure_replaceable(path, "as this command wrote it", is_ours).map_err(|error| Failure {
+        files::ensure_replaceable(path, "an unedited file from this command", is_ours).map_err(|error| Failure {
             // A watch waits for a conflict to be resolved.
             exit: match error.kind() {
                 std::io::ErrorKind::AlreadyExists => Exit::Conflict,
@@ -357,11 +357,11 @@ fn lock(file: &Path) -> Result<File, Failure> {
     match held.try_lock() {
         Ok(()) => Ok(held),
         Err(TryLockError::WouldBlock) => {
-            let what = format!("{} is kept already", file.display());
+            let what = format!("{} is in use", file.display());
             Err(Failure::new(
                 Exit::Conflict,
                 what,
-                "another process watches for it",
+                "another process is keeping it up to date",
             ))
         }
         Err(TryLockError::Error(error)) => Err(cannot_write(&path, &error)),
@@ -405,8 +405,8 @@ fn cannot_write(file: &Path, error: &std::io::Error) -> Failure {
 fn silent() -> Failure {
     Failure::new(
         Exit::Unavailable,
-        "the registry fell silent",
-        "no node told all tenants",
+        "the registry stopped responding",
+        "no node sent the complete list of tenants",
     )
 }
 

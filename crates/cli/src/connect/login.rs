@@ -141,7 +141,7 @@ async fn resolve_id(session: &Session, target: &Target) -> Result<v1::Resolution
 
 fn not_found(target: &Target) -> Failure {
     Failure::new(Exit::NotFound, format!("no tenant {}", target.tenant), "")
-        .fix("`reeve tenant ls` shows the ones that you may see")
+        .fix("`reeve tenant ls` lists the tenants that you may see")
 }
 
 /// Reads the password and releases it at once. The registry makes a rotation wait for each reader, and neither psql nor a

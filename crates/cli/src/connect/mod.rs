@@ -22,7 +22,7 @@ const PSQL_HELP: &str = "Examples:
   reeve psql cho-ray -- -v ON_ERROR_STOP=1 -f report.sql
 
 psql verifies the server's certificate, and its exit code is this command's.
-Outside `reeve dev` this needs a service identity; the refusal says how to get one.
+Outside `reeve dev` this needs a service identity; the error explains how to get one.
 Reading the password is audited.";
 
 const URL_HELP: &str = "Examples:
@@ -31,7 +31,7 @@ const URL_HELP: &str = "Examples:
   export DATABASE_URL=\"$(reeve url cho-ray --format prisma)\"
 
 The URL holds the password and works until the next `reeve secret rotate`. It names a CA file
-beside the context file. Outside `reeve dev` this needs a service identity; the refusal says
+next to the context file. Outside `reeve dev` this needs a service identity; the error explains
 how to get one. Reading the password is audited.";
 
 /// Open psql in a tenant's database
@@ -60,7 +60,7 @@ pub struct Url {
 
 #[derive(Debug, Args)]
 struct Target {
-    /// Its slug, its id, or one of its domains
+    /// The tenant's slug, id or domain
     tenant: String,
     /// The network that the addresses must be reachable from
     #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME")]

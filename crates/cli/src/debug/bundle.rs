@@ -20,20 +20,20 @@ use crate::{files, group};
 /// What is said in the file itself of what is not in it.
 const LEFT_OUT: &str = "\
 Left out on purpose:
-  keys, certificates, tokens, passwords, sealed secrets
+  keys, certificates, tokens, passwords, encrypted secrets
   tenants: their names, domains, databases and credentials (their number is in status.json)
   operations, and the audit log (`reeve audit export` gives it to an auditor)
-  the nodes' logs, which lie on their machines
+  the nodes' logs, which are on their machines
 Addresses of nodes and of PostgreSQL instances are in it.
 ";
 
-/// Save how the registry is as one file to be given away: no keys, no secrets, nothing about tenants
+/// Save the registry's status to one file for support, without keys, secrets or tenant details
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve debug bundle reeve.tar.gz\n  reeve debug bundle reeve.tar.gz && tar -tzf reeve.tar.gz"
 )]
 pub struct Bundle {
-    /// The file to write, a tar of files in JSON, compressed
+    /// The file to write: a compressed tar archive of JSON files
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -82,7 +82,7 @@ pub async fn run(args: Bundle, session: &Session) -> Result<(), Failure> {
         })
         .collect();
     let packed = pack(&said, &parts)
-        .map_err(|error| Failure::error("the bundle cannot be made", error.to_string()))?;
+        .map_err(|error| Failure::error("the bundle could not be created", error.to_string()))?;
     files::write_secret(&args.file, packed).map_err(failed)?;
     session.print(&BundleResult {
         file: args.file,
@@ -113,10 +113,10 @@ async fn parts(session: &Session) -> Vec<Part> {
     vec![
         (
             "status.json",
-            "every node, as it says it is, and what is not well",
+            "each node's status, and the alarms",
             status,
         ),
-        ("check.json", "the questions of `reeve cluster check`", checked),
+        ("check.json", "the results of `reeve cluster check`", checked),
         (
             "groups.json",
             "groups of PostgreSQL instances, and their members",
@@ -124,7 +124,7 @@ async fn parts(session: &Session) -> Vec<Part> {
         ),
         (
             "client.json",
-            "this program, and whom it asks",
+            "this program's version and the nodes it uses",
             Ok(client(session)),
         ),
     ]

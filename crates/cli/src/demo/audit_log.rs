@@ -11,11 +11,11 @@ use crate::audit::{export, verify};
 impl Demo {
     pub(super) async fn chain(&mut self) -> Result<()> {
         self.show
-            .stage("The audit log: exported, verified offline, and caught when one byte changes");
+            .stage("The audit log: export it, verify it offline, and detect a changed byte");
         let file = self.fleet.dir().join("audit.jsonl");
         export::file(self.fleet.api(), &file).await.context("exporting")?;
         let summary = verify::file(&file).context("verifying the export")?;
-        let told = format!("{} in {} chains, whole", summary.records, summary.shards);
+        let told = format!("{} in {} chains, intact", summary.records, summary.shards);
         self.show.row("audit records verified offline", told);
 
         flip_one_byte(&file)?;

@@ -18,7 +18,7 @@ impl Demo {
             return Ok(());
         };
         self.show.stage(
-            "A web service of all hospitals: who is asked for by which host is served from which database",
+            "One web service for all hospitals: each request's host name selects the database",
         );
         let clinic = Clinic::start(&self.fleet, program, &[]).await?;
         try_join_all(self.hospitals.iter().map(async |hospital| {
@@ -29,7 +29,7 @@ impl Demo {
         }))
         .await?;
         let told = format!(
-            "{} by {} hosts, each its own",
+            "{} via {} hosts, none mixed up",
             VISITS * self.hospitals.len(),
             self.hospitals.len()
         );
@@ -37,9 +37,9 @@ impl Demo {
         let (status, answer) = clinic.ask("GET /visits", "nobody.example", None, "").await?;
         ensure!(
             status == 404,
-            "a host of nobody is answered with {status} {answer}"
+            "an unknown host got the response {status} {answer}"
         );
-        self.show.row("a host of nobody", "404");
+        self.show.row("an unknown host", "404");
         self.clinic = Some(clinic);
         Ok(())
     }

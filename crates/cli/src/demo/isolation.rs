@@ -35,7 +35,7 @@ impl Demo {
         let other = self.hospitals.iter().skip(1).find(|h| h.region == home.region);
         let other = other.context("no neighbour in the region")?.clone();
         self.show.stage(&format!(
-            "{} tries to enter {}, its neighbour in the same PostgreSQL",
+            "{} tries to access {}, another tenant on the same PostgreSQL server",
             home.slug, other.slug
         ));
         let scoped = self.fleet.service_client("one-hospital", &[&home.slug]).await?;
@@ -48,11 +48,11 @@ impl Demo {
 
         let tries = by_sql(&TenantLogin::new(&own, &credential)?, &other).await?;
         self.show
-            .row("entering by SQL", format!("{tries} tries, {tries} refused"));
+            .row("access through SQL", format!("{tries} tries, {tries} refused"));
         let mut tries = by_api(&scoped.api(), &home, &other).await?;
         tries += self.as_nobody(&other).await?;
         self.show
-            .row("entering by the API", format!("{tries} tries, {tries} refused"));
+            .row("access through the API", format!("{tries} tries, {tries} refused"));
         scoped.close().await;
         Ok(())
     }
@@ -105,11 +105,11 @@ impl TenantLogin {
 
 async fn by_sql(key: &TenantLogin, other: &Hospital) -> Result<usize> {
     let own = key.options.clone().database(&key.database);
-    let mut inside = open(&own).await.context("its own door must open")?;
+    let mut inside = open(&own).await.context("it must be able to connect to its own database")?;
     let whoami: String = sqlx::query_scalar("SELECT current_user::text")
         .fetch_one(&mut inside)
         .await?;
-    say(format!("its own database opens for {whoami}"));
+    say(format!("it connects to its own database as {whoami}"));
 
     let mut tries = 0;
     for database in [other.tenant.as_str(), "postgres", "template1"] {
@@ -170,14 +170,14 @@ fn named<'a>(database: &'a str, other: &'a Hospital) -> &'a str {
 /// One try that must have been refused by PostgreSQL itself; anything else is a hole or a broken test.
 fn shut<T>(what: &str, tried: Result<T, sqlx::Error>) -> Result<usize> {
     match tried {
-        Ok(_) => bail!("{what}: it worked, and must not"),
+        Ok(_) => bail!("{what}: succeeded, but must be refused"),
         Err(sqlx::Error::Database(refusal)) => {
             let code = refusal.code().unwrap_or_default();
             ensure!(REFUSALS.contains(&code.as_ref()), "{what}: {code} {refusal}");
             say(format!("{what:<28} {code}  {}", first_line(refusal.message())));
             Ok(1)
         }
-        Err(error) => Err(error).with_context(|| format!("{what}: neither let in nor refused")),
+        Err(error) => Err(error).with_context(|| format!("{what}: neither accepted nor refused")),
     }
 }
 
@@ -231,13 +231,13 @@ async fn by_api(api: &Api, home: &Hospital, other: &Hospital) -> Result<usize> {
     )?;
     let order = tenants::order("trojan", "trojan.example", &other.region, "ehr");
     tries += refused(
-        "onboard a tenant",
+        "create a tenant",
         api.tenants().create_tenant(order).await,
         &[PermissionDenied],
     )?;
     let seen = watched(api).await?;
     ensure!(seen == [home.tenant.as_str()], "a watch shows {seen:?}");
-    say(format!("{:<28} shows {} alone", "watch everything", home.slug));
+    say(format!("{:<28} shows only {}", "watch everything", home.slug));
     Ok(tries + 1)
 }
 
@@ -254,7 +254,7 @@ fn ask(hospital: &Hospital) -> ResolveRequest {
 
 fn refused<T>(what: &str, answer: Result<T, Status>, allowed: &[ErrorReason]) -> Result<usize> {
     let Err(status) = answer else {
-        bail!("{what}: it was answered, and must not be")
+        bail!("{what}: succeeded, but must be refused")
     };
     let Some(found) = reason(&status).filter(|found| allowed.contains(found)) else {
         bail!("{what}: refused for another reason: {status}");
@@ -276,7 +276,7 @@ async fn watched(api: &Api) -> Result<Vec<String>> {
                 _ => {}
             }
         }
-        bail!("the listing broke off")
+        bail!("the listing was interrupted")
     };
     tokio::time::timeout(PATIENCE, listing)
         .await

@@ -45,7 +45,7 @@ impl Demo {
             "queries run"
         };
         self.show.stage(&format!(
-            "kill -9 of the registry's leader, while hospitals come in and {load}"
+            "kill -9 of the registry's leader, while hospitals are created and {load}"
         ));
         let mut newcomers = hospitals::draw(self.hospitals.len() + NEWCOMERS, &self.regions());
         newcomers.drain(..self.hospitals.len());
@@ -67,9 +67,9 @@ impl Demo {
         let requests = seen.requests.load(Ordering::Relaxed);
         let slowest = Duration::from_millis(seen.slowest_ms.load(Ordering::Relaxed));
         self.show
-            .row_of("leader killed: another one writes", format!("node {dead}"), gap);
+            .row_of("leader killed: writes resume", format!("node {dead}"), gap);
         self.show
-            .row("requests of services meanwhile", format!("{requests}, 0 failed"));
+            .row("service requests meanwhile", format!("{requests}, 0 failed"));
         self.show
             .row_of("the slowest of them", format!("of {requests}"), slowest);
         self.show
@@ -89,7 +89,7 @@ impl Demo {
             let leader = self.fleet.leader().await?;
             let killed = Instant::now();
             leader.kill9()?;
-            say(format!("node {} led and is dead", leader.id()));
+            say(format!("node {} was the leader and was killed", leader.id()));
             // Ordered into the gap: they wait for the next leader, they do not fail.
             let gap = async {
                 probe_writes(api).await?;
@@ -97,7 +97,7 @@ impl Demo {
             };
             let (gap, ()) = tokio::try_join!(gap, hospitals::onboard_all(api, late, self.channel(), &live))?;
             let heir = self.fleet.leader().await?;
-            say(format!("node {} leads", heir.id()));
+            say(format!("node {} is the new leader", heir.id()));
             Ok::<_, anyhow::Error>((leader.id(), gap))
         };
         let ((), died) = tokio::try_join!(arriving, dying)?;
@@ -211,7 +211,7 @@ async fn probe_writes(api: &Api) -> Result<()> {
     api.access()
         .create_join_token(request)
         .await
-        .context("the first change after the leader's death")?;
+        .context("the first write after the leader was killed")?;
     Ok(())
 }
 

@@ -45,7 +45,7 @@ pub struct Args {
     /// Patients that each hospital gets
     #[arg(long, default_value_t = 500, value_name = "N")]
     pub patients: usize,
-    /// Program of the example `clinic`, a web service of the hospitals, which is then played, too
+    /// Path of the example program `clinic`, a web service for the hospitals, to include in the demo
     #[arg(long, value_name = "PATH")]
     pub clinic: Option<PathBuf>,
 }
@@ -135,9 +135,9 @@ impl Demo {
             self.patients().await.context("patients of all hospitals")?;
             self.clinic().await.context("the web service")?;
         }
-        self.storm().await.context("the leader's death")?;
-        self.trouble().await.context("what goes wrong")?;
-        self.walls().await.context("the walls between hospitals")?;
+        self.storm().await.context("killing the leader")?;
+        self.trouble().await.context("injecting failures")?;
+        self.walls().await.context("testing tenant isolation")?;
         self.failover().await.context("the loss of a primary's host")?;
         self.chain().await.context("the audit chain")
     }

@@ -44,7 +44,7 @@ impl Demo {
         let left = left_in(self.fleet.postgres("vn-1")?, &hospital.tenant).await?;
         ensure!(left.is_empty(), "the undone onboarding left {left}");
         self.is_forgotten(api, &hospital).await?;
-        say("no database, role, door or claim of it is left");
+        say("none of its databases, roles, HBA rules or names remain");
         self.show
             .row_of("broken migration: undone, nothing left", "1", begun.elapsed());
         Ok(())
@@ -96,10 +96,10 @@ impl Demo {
         })
         .await?;
         killed?;
-        let died_at = died_at.context("the onboarding was over before its agent could die")?;
+        let died_at = died_at.context("the onboarding finished before its agent could be killed")?;
         hospitals::ensure_done(&ended)?;
         say(format!(
-            "agent eu-1 was killed during {died_at}, started again, and went on"
+            "agent eu-1 was killed during {died_at}, restarted, and resumed the operation"
         ));
         self.show
             .row_of("agent killed half-way: done", "1", begun.elapsed());
@@ -112,7 +112,7 @@ async fn left_in(postgres: &Postgres, tenant: &str) -> Result<String> {
     let sql = format!(
         "SELECT 'database ' || datname FROM pg_database WHERE datname = '{tenant}'
          UNION ALL SELECT 'role ' || rolname FROM pg_roles WHERE rolname LIKE '{tenant}%'
-         UNION ALL SELECT 'door, line ' || line_number FROM pg_hba_file_rules
+         UNION ALL SELECT 'HBA rule, line ' || line_number FROM pg_hba_file_rules
                    WHERE '{tenant}' = ANY (database) OR array_to_string(user_name, ' ') LIKE '%{tenant}%'"
     );
     postgres.ask("postgres", &sql).await

@@ -15,7 +15,7 @@ const VISITS_PER_PATIENT: usize = 2;
 impl Demo {
     pub(super) async fn patients(&mut self) -> Result<()> {
         self.show
-            .stage("Patients and encounters for all of them at once, by domain name");
+            .stage("Writing patients and encounters to all hospitals at once, routed by domain name");
         let (service, count) = (&self.service, self.patients);
         try_join_all(
             self.hospitals
@@ -34,7 +34,7 @@ impl Demo {
                 .map(|hospital| check(service, hospital, count)),
         )
         .await?;
-        let told = format!("{} hospitals, each exactly its own", self.hospitals.len());
+        let told = format!("{} hospitals, only their own rows", self.hospitals.len());
         self.show.row_of("read back and counted", told, begun.elapsed());
         Ok(())
     }
@@ -109,7 +109,7 @@ async fn check(service: &Fleet, hospital: &Hospital, count: usize) -> Result<()>
     .await?;
     ensure!(
         database == hospital.tenant,
-        "{} was led to database {database}",
+        "{} was routed to database {database}",
         hospital.slug
     );
     let wanted = (i64::try_from(count)?, i64::try_from(count * VISITS_PER_PATIENT)?);

@@ -57,7 +57,7 @@ impl DemoReport {
         table
             .load_style(presets::UTF8_FULL_CONDENSED)
             .set_content_arrangement(ContentArrangement::Disabled);
-        table.set_header(["what happened", "how many", "seconds"]);
+        table.set_header(["step", "result", "seconds"]);
         for row in &self.rows {
             table.add_row([
                 row.what.clone(),
@@ -66,7 +66,7 @@ impl DemoReport {
             ]);
         }
         table.add_row([
-            "all of it".to_owned(),
+            "total".to_owned(),
             String::new(),
             format!("{:.2}", self.begun.elapsed().as_secs_f64()),
         ]);

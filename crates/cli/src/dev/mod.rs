@@ -24,7 +24,7 @@ const CONTEXT: &str = "dev";
 /// Options of the fleet.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Registry nodes
+    /// Number of registry nodes
     #[arg(long, default_value_t = 3, value_name = "N")]
     pub nodes: u64,
     /// Regions; each gets an agent with a PostgreSQL
@@ -33,10 +33,10 @@ pub struct Args {
     /// Members of each region's group: a primary and its standbys
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=5))]
     pub members: u8,
-    /// Hospitals to onboard at the start
+    /// Number of sample tenants to create
     #[arg(long, default_value_t = 2, value_name = "N")]
     pub tenants: usize,
-    /// Keep everything there; another start with the same folder goes on where this one ended
+    /// Keep the fleet's data in this folder, and continue from it on the next start
     #[arg(long, value_name = "DIR")]
     pub persist: Option<PathBuf>,
     /// Your migration folder, pushed as channel NAME (`app` without one); the sample tenants use the first
@@ -74,7 +74,7 @@ async fn run_fleet(args: &Args, schemas: &[UserSchema]) -> Result<()> {
     context_file::forget(CONTEXT, before)?;
     match &args.persist {
         Some(dir) => say!("kept in {}", dir.display()),
-        None => say!("gone"),
+        None => say!("the fleet has stopped, and its data is deleted"),
     }
     served
 }
@@ -195,5 +195,5 @@ fn banner(fleet: &Fleet, channel: &str, sample: Option<&str>) {
     say!("    reeve audit tail");
     say!("    reeve url {tenant}");
     say!("    reeve psql {tenant}");
-    say!("\n  Ctrl-C ends it.");
+    say!("\n  Press Ctrl-C to stop.");
 }

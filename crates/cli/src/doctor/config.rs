@@ -9,10 +9,10 @@ use crate::context_file::{self, Context, Contexts};
 use crate::session::Session;
 
 const ABOUT: &str = "configuration";
-const FILE: &str = "the context file is there";
-const MODE: &str = "nobody else can change it";
+const FILE: &str = "the context file exists";
+const MODE: &str = "only you can change it";
 const PARSES: &str = "it can be read";
-const NAMED: &str = "it says which fleet is meant";
+const NAMED: &str = "it selects a cluster";
 
 /// What is meant, and whatever is wrong with the way it is said. None when it is not said.
 pub fn look(session: &Session) -> (Vec<Check>, Option<Context>) {
@@ -21,7 +21,7 @@ pub fn look(session: &Session) -> (Vec<Check>, Option<Context>) {
     if !session.nodes().is_empty() && all.iter().all(|flag| flag.is_some()) {
         let check = Check::ok(
             "context",
-            "flags say which fleet is meant",
+            "flags select the cluster",
             session.nodes().join(", "),
         );
         return (vec![check.about(ABOUT)], session.meant().ok());
@@ -45,7 +45,7 @@ pub fn look(session: &Session) -> (Vec<Check>, Option<Context>) {
 /// Whether the file says which fleet is meant.
 pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
     let shown = path.display();
-    let enroll = "start a fleet with `reeve dev`, or enrol with `reeve cluster enroll`";
+    let enroll = "start a fleet with `reeve dev`, or enroll with `reeve cluster enroll`";
     let rest = [
         ("context_mode", MODE),
         ("context_parses", PARSES),
@@ -70,7 +70,7 @@ pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
     let contexts = match Contexts::load(path) {
         Ok(contexts) => contexts,
         Err(error) => {
-            let fix = "mend that line; docs/cli.md shows how the file looks";
+            let fix = "correct that line; docs/cli.md shows the format";
             checks.push(Check::failed("context_parses", PARSES, format!("{error:#}"), fix));
             checks.extend(rest(2));
             return (checks, false);
@@ -94,11 +94,11 @@ pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
         }
         Some((name, None)) => {
             let told = format!("it has no context {name}");
-            Check::failed("context", NAMED, told, "`reeve context ls` shows those there are")
+            Check::failed("context", NAMED, told, "`reeve context ls` lists the contexts")
         }
         Some((name, Some(context))) if context.nodes.is_empty() => {
             let told = format!("context {name} names no node");
-            Check::failed("context", NAMED, told, "name the nodes there, host:port")
+            Check::failed("context", NAMED, told, "add the nodes to it, as host:port")
         }
         Some((name, Some(context))) => {
             Check::ok("context", NAMED, format!("{name}: {}", context.nodes.join(", ")))

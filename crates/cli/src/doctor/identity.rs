@@ -18,11 +18,11 @@ use crate::context_file::Context;
 const ABOUT: &str = "identity";
 const ROOT: &str = "the root certificate can be read";
 const CERT: &str = "the certificate can be read";
-const LIVES: &str = "the certificate is good for a while";
-const ROOT_LIVES: &str = "the root certificate is good for a while";
+const LIVES: &str = "the certificate is valid and not about to expire";
+const ROOT_LIVES: &str = "the root certificate is valid and not about to expire";
 const KEY: &str = "the key can be read";
-const KEY_MODE: &str = "nobody else can read the key";
-const MATCH: &str = "certificate, key and root go together";
+const KEY_MODE: &str = "only you can read the key";
+const MATCH: &str = "the certificate, key and root certificate match";
 const DAY: Duration = Duration::from_secs(86_400);
 /// A certificate that ends sooner is told, unless it was never good for twice as long.
 const SOON: Duration = Duration::from_secs(7 * 86_400);
@@ -72,7 +72,7 @@ fn pem(path: &Path, kind: &'static str, question: &'static str, checks: &mut Vec
 }
 
 fn unread(path: &Path, kind: &'static str, question: &'static str, error: &std::io::Error) -> Check {
-    let fix = "look whether it is there and yours, or enrol again with `reeve cluster enroll`";
+    let fix = "check that it exists and that you own it, or enroll again with `reeve cluster enroll`";
     Check::failed(kind, question, format!("{}: {error}", path.display()), fix)
 }
 
@@ -91,27 +91,27 @@ fn readable(
         Ok(leaf) => (Check::ok(kind, question, path.display().to_string()), Some(leaf)),
         Err(why) => {
             let told = format!("{}: {why}", path.display());
-            let fix = "name the right file in the context, or enrol again with `reeve cluster enroll`";
+            let fix = "correct the path in the context, or enroll again with `reeve cluster enroll`";
             (Check::failed(kind, question, told, fix), None)
         }
     }
 }
 
 fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str, soon: Duration) -> Check {
-    let again = "enrol again with `reeve cluster enroll`";
+    let again = "enroll again with `reeve cluster enroll`";
     let renew = match leaf.spiffe().map(|who| who.kind().clone()) {
         Ok(Kind::Service(_)) => {
-            "the service renews it by itself at half of its life: see whether it runs and may write it"
+            "the service renews it halfway through its lifetime: check that it is running and can write the file"
         }
         _ => "any command that reaches the registry renews it, such as `reeve whoami`",
     };
     let Ok(left) = leaf.not_after.duration_since(now) else {
         let over = now.duration_since(leaf.not_after).unwrap_or_default();
-        return Check::failed(kind, question, format!("it ended {} ago", length(over)), again);
+        return Check::failed(kind, question, format!("it expired {} ago", length(over)), again);
     };
     if let Ok(early) = leaf.not_before.duration_since(now) {
-        let told = format!("it begins in {} only", length(early));
-        return Check::failed(kind, question, told, "set this machine's clock, or wait");
+        let told = format!("it is not valid for another {}", length(early));
+        return Check::failed(kind, question, told, "correct this machine's clock, or wait");
     }
     // It was made to begin that much before it was given out.
     let life = leaf.not_after.duration_since(leaf.not_before).unwrap_or_default();
@@ -137,7 +137,7 @@ fn key(path: &Path, checks: &mut Vec<Check>) -> Option<zeroize::Zeroizing<String
         true => Check::ok("key", KEY, path.display().to_string()),
         false => {
             let told = format!("{} holds no private key (PEM)", path.display());
-            let fix = "name the right file in the context, or enrol again with `reeve cluster enroll`";
+            let fix = "correct the path in the context, or enroll again with `reeve cluster enroll`";
             Check::failed("key", KEY, told, fix)
         }
     });
@@ -146,7 +146,7 @@ fn key(path: &Path, checks: &mut Vec<Check>) -> Option<zeroize::Zeroizing<String
         Ok(mode) if mode & 0o077 == 0 => Check::ok("key_mode", KEY_MODE, format!("its mode is {mode:04o}")),
         Ok(mode) => {
             let fix = format!(
-                "chmod 600 {}; when others use this machine, have the identity revoked and enrol again",
+                "chmod 600 {}; if others use this machine, have the identity revoked and enroll again",
                 path.display()
             );
             Check::failed("key_mode", KEY_MODE, format!("its mode is {mode:04o}"), fix)
@@ -169,11 +169,11 @@ fn together(chain: &str, key: &str, root: &str) -> (Check, Option<Credentials>) 
         Err(error) => error,
     };
     let fix = match &error {
-        credentials::Error::Tls(_) => "the key is another certificate's: name the one that came with it",
+        credentials::Error::Tls(_) => "the key belongs to another certificate: use the key that was issued with this one",
         credentials::Error::Chain(_) => {
-            "the root is another cluster's: name the one that came with the certificate"
+            "the root certificate belongs to another cluster: use the one that came with your certificate"
         }
-        _ => "enrol again with `reeve cluster enroll`",
+        _ => "enroll again with `reeve cluster enroll`",
     };
     let mut told = error.to_string();
     let mut cause = error.source();

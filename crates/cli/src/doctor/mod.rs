@@ -22,10 +22,10 @@ use crate::output::checklist::{ChecklistItem, ticks, verdict};
 use crate::output::{Page, Show};
 use crate::session::Session;
 
-/// Check this machine's side: context file, certificate and key, and the way to each node
+/// Check this machine's context file, certificate and key, and its connection to each node
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve doctor\n  reeve doctor --context hospital\n  reeve doctor -o json\n\nNothing is changed, and no secret is shown. `reeve cluster check` asks how the nodes are among themselves."
+    after_help = "Examples:\n  reeve doctor\n  reeve doctor --context hospital\n  reeve doctor -o json\n\nNothing is changed, and no secret is shown. `reeve cluster check` checks the cluster itself."
 )]
 pub struct Doctor {}
 
@@ -160,8 +160,8 @@ pub async fn run(_: Doctor, session: &Session) -> Result<(), Failure> {
     match examined.passed {
         true => Ok(()),
         false => {
-            let failure = Failure::new(Exit::Found, "something on this side is not well", "");
-            Err(failure.fix("each failed check says what to do"))
+            let failure = Failure::new(Exit::Found, "this machine's setup or its connection to the cluster has a problem", "");
+            Err(failure.fix("apply the fix shown under each failed check"))
         }
     }
 }

@@ -17,12 +17,12 @@ use crate::cluster::node_status::stale;
 use crate::failure::Failure;
 use crate::output::plain;
 
-const NAME: &str = "its name is known";
+const NAME: &str = "its host name resolves";
 const DOOR: &str = "its port is open";
-const PROOF: &str = "it proves that it is a node of this cluster";
-const KNOWS: &str = "it knows you";
+const PROOF: &str = "its certificate belongs to a node of this cluster";
+const KNOWS: &str = "it accepts your identity";
 const CLOCK: &str = "its clock and this machine's agree";
-const VERSION: &str = "it runs the version that this program is";
+const VERSION: &str = "it runs the same version as this program";
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Who is turned away hears it at once; who is let in may hear nothing yet.
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ async fn walk(address: &str, credentials: Option<&Credentials>) -> Vec<Check> {
         return vec![Check::failed(
             "node_name",
             NAME,
-            format!("{address:?} is no address"),
+            format!("{address:?} is not a valid address"),
             fix,
         )];
     };
@@ -81,11 +81,11 @@ fn parts(address: &str) -> Option<(&str, u16)> {
 
 async fn name(host: &str, port: u16) -> Result<Check, Check> {
     let failed = |told: String| {
-        let fix = "look at its spelling, and at this machine's name service";
+        let fix = "check the spelling and this machine's DNS settings";
         Check::failed("node_name", NAME, told, fix)
     };
     let found = timeout(PATIENCE, lookup_host((host, port))).await;
-    let found = found.map_err(|_| failed(format!("{host}: the name service does not answer")))?;
+    let found = found.map_err(|_| failed(format!("{host}: the DNS lookup timed out")))?;
     let mut found = found.map_err(|error| failed(format!("{host}: {error}")))?;
     let first = found
         .next()
@@ -98,13 +98,13 @@ async fn door(host: &str, port: u16) -> Result<Check, Check> {
     match timeout(PATIENCE, TcpStream::connect((host, port))).await {
         Ok(Ok(_)) => Ok(Check::ok("node_port", DOOR, "")),
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(failed(
-            "refused: nothing listens there",
-            "see whether the node runs, and whether this is its API's port",
+            "connection refused",
+            "check that the node is running and that this is its API port",
         )),
-        Ok(Err(error)) => Err(failed(&error.to_string(), "look at the network between")),
+        Ok(Err(error)) => Err(failed(&error.to_string(), "check the network")),
         Err(_) => Err(failed(
             "no answer within 3 s",
-            "a firewall may swallow it, or the machine is off",
+            "check that the machine is running and that no firewall drops the traffic",
         )),
     }
 }
@@ -134,36 +134,36 @@ fn of_tls(error: &Error) -> Option<&rustls::Error> {
 /// What went wrong with a handshake, and what to do.
 fn story(error: &Error) -> (String, &'static str) {
     let is_late = error.kind() == ErrorKind::TimedOut;
-    let no_tls = "see whether this is the port of a node's API, and what stands between";
-    let clock = "see whether both clocks are right; else have the node's certificate renewed (docs/runbooks/CertExpires.md)";
+    let no_tls = "check that this is a node's API port, and that no proxy interferes with TLS";
+    let clock = "check both clocks; if they are right, renew the node's certificate (docs/runbooks/CertExpires.md)";
     let other =
-        "see whether it is another cluster's node; then name the files that came with its certificate";
+        "the node may belong to another cluster; if so, use that cluster's certificate files";
     match of_tls(error) {
         Some(rustls::Error::InvalidCertificate(bad)) => match bad {
             Bad::UnknownIssuer | Bad::BadSignature => (
-                "its certificate is not from your root: it is unknown to you".to_owned(),
+                "its certificate was not issued by your root CA".to_owned(),
                 other,
             ),
             Bad::Expired | Bad::ExpiredContext { .. } => {
                 (format!("its certificate has expired: {bad}"), clock)
             }
             Bad::NotValidYet | Bad::NotValidYetContext { .. } => {
-                (format!("its certificate is not good yet: {bad}"), clock)
+                (format!("its certificate is not valid yet: {bad}"), clock)
             }
-            Bad::Other(why) => (format!("it is somebody else: {}", why.0), other),
+            Bad::Other(why) => (format!("it has another identity: {}", why.0), other),
             Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. } => (
-                "it is somebody else: its certificate is no node's".to_owned(),
+                "it has another identity: its certificate is not a node certificate".to_owned(),
                 other,
             ),
             bad => (format!("its certificate is refused: {bad}"), other),
         },
         Some(rustls::Error::AlertReceived(alert)) => (
-            format!("it turns your certificate away: {alert:?}"),
-            "enrol again with `reeve cluster enroll`, or choose another context",
+            format!("it rejects your certificate: {alert:?}"),
+            "enroll again with `reeve cluster enroll`, or choose another context",
         ),
-        _ if is_late => ("it does not shake hands within 5 s".to_owned(), no_tls),
+        _ if is_late => ("the TLS handshake timed out after 5 s".to_owned(), no_tls),
         Some(error) => (format!("it does not speak TLS: {error}"), no_tls),
-        None => (format!("it broke off: {error}"), no_tls),
+        None => (format!("the connection was closed: {error}"), no_tls),
     }
 }
 
@@ -204,7 +204,7 @@ async fn said(address: &str, credentials: &Credentials) -> Result<Vec<Check>, Ch
             checks.push(version(&vitals.program_version));
         }
         Err(status) => {
-            let told = format!("not told to a {role}: {}", status.message());
+            let told = format!("not available to the role {role}: {}", status.message());
             for (kind, question) in [("node_clock", CLOCK), ("node_version", VERSION)] {
                 checks.push(Check::new(kind, question, Level::Note).told(&told));
             }
@@ -217,7 +217,7 @@ async fn said(address: &str, credentials: &Credentials) -> Result<Vec<Check>, Ch
 pub(super) fn clock(theirs: Option<prost_types::Timestamp>, before: SystemTime, after: SystemTime) -> Check {
     let theirs = theirs.and_then(|time| SystemTime::try_from(time).ok());
     let Some(theirs) = theirs else {
-        return Check::new("node_clock", CLOCK, Level::Note).told("it does not tell the time");
+        return Check::new("node_clock", CLOCK, Level::Note).told("it does not report its time");
     };
     let behind = before.duration_since(theirs).unwrap_or_default();
     let ahead = theirs.duration_since(after).unwrap_or_default();
@@ -226,7 +226,7 @@ pub(super) fn clock(theirs: Option<prost_types::Timestamp>, before: SystemTime, 
     match skew > CLOCK_SKEW_MAX {
         true => Check::new("node_clock", CLOCK, Level::Warning)
             .told(told)
-            .fix("let NTP set both clocks"),
+            .fix("synchronize both clocks with NTP"),
         false => Check::ok("node_clock", CLOCK, ""),
     }
 }
@@ -237,6 +237,6 @@ pub(super) fn version(theirs: &str) -> Check {
         true => Check::ok("node_version", VERSION, ours),
         false => Check::new("node_version", VERSION, Level::Warning)
             .told(format!("it runs {theirs}, and this program is {ours}"))
-            .fix("take the program of the nodes' version; docs/guides/upgrades.md"),
+            .fix("install the version that the nodes run; docs/guides/upgrades.md"),
     }
 }

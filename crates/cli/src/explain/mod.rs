@@ -19,13 +19,13 @@ use crate::output::format::OutputFormat;
 use crate::output::{Page, Show, col, cut, table, wide, wrap};
 use crate::session::Session;
 
-/// Explain an error's reason: what it means, what to do, and whether asking again helps
+/// Explain an error reason: what it means, what to do, and whether to retry
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve explain QUORUM_AT_RISK\n  reeve explain tenant-not-found -o json\n  reeve explain SCHEMA_DRIFT\n  reeve explain 42P01\n  reeve explain list\n\nNo registry is asked."
+    after_help = "Examples:\n  reeve explain QUORUM_AT_RISK\n  reeve explain tenant-not-found -o json\n  reeve explain SCHEMA_DRIFT\n  reeve explain 42P01\n  reeve explain list\n\nWorks offline."
 )]
 pub struct Explain {
-    /// One that an error or a failed operation named, or a SQLSTATE; or `list`, for all of them
+    /// The reason from an error or a failed operation, a SQLSTATE, or `list` to show all
     reason: String,
 }
 
@@ -62,9 +62,9 @@ impl Retry {
 
     fn words(self) -> &'static str {
         match self {
-            Retry::Yes => "yes, as it is; a change with the same --request-id",
-            Retry::Later => "yes, as it is, after the pause that the error tells",
-            Retry::No => "not as it is",
+            Retry::Yes => "yes, unchanged; for a write, use the same --request-id",
+            Retry::Later => "yes, unchanged, after the delay given in the error",
+            Retry::No => "not until the cause is fixed",
         }
     }
 }
@@ -82,7 +82,7 @@ impl fmt::Display for Retry {
 pub fn run(args: &Explain, session: &Session) -> Result<(), Failure> {
     if args.reason.eq_ignore_ascii_case("list") {
         if session.form() == OutputFormat::Env {
-            let failure = Failure::usage("a list has no -o env", "variables are for one reason");
+            let failure = Failure::usage("a list has no -o env", "-o env prints a single reason");
             return Err(failure.fix("name one reason, or use -o json"));
         }
         return session.print(&Reasons {
@@ -179,7 +179,7 @@ impl Show for Explanation {
         let meaning = table([wrap("")], [vec![self.meaning.clone()]]);
         let rows = [
             ["what to do", self.fix],
-            ["ask again", self.retry.words()],
+            ["retry", self.retry.words()],
             ["exit code", &self.exit.to_string()],
             ["gRPC code", &self.code],
         ];
@@ -209,7 +209,7 @@ impl Show for Reasons {
                 one.code.clone(),
             ]
         };
-        let head = ["REASON", "EXIT", "AGAIN"].map(Into::into);
+        let head = ["REASON", "EXIT", "RETRY"].map(Into::into);
         let head = head.into_iter().chain([cut("WHAT TO DO"), wide("CODE")]);
         let operations = self.operation_reasons.iter().map(|one| {
             let cells = [one.reason.as_str(), "8, 9", "", one.fix.as_str(), ""];

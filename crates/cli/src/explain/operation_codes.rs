@@ -258,4 +258,50 @@ pub(super) const CODES: &[Row] = &[
         "PostgreSQL did not stop in time.",
         "Read its log; a long checkpoint is a common cause.",
     ),
+    (
+        "CONTROL_FILE",
+        "`pg_controldata` could not read the data directory's control file.",
+        "Check the directory's permissions. If a standby's file is damaged, run `reeve group reinit`.",
+    ),
+    (
+        "UPSTREAM",
+        "A standby cannot query its primary, or does not know the primary's address yet.",
+        "Check that the members can reach each other's PostgreSQL port, and read `reeve group get`.",
+    ),
+    (
+        "REBUILD",
+        "`pg_basebackup` or `pg_rewind` failed on a standby. The agent retries, with a new clone.",
+        "Fix what the tool's output in the message says; a full disk is a common cause.",
+    ),
+    (
+        "REWIND",
+        "`pg_rewind` did not find where a standby's WAL diverged from the primary's.",
+        "Nothing: the agent clones the primary instead.",
+    ),
+    (
+        "SETTINGS",
+        "A setting such as `max_connections` is lower on a standby than on its primary, which PostgreSQL \
+         does not allow. The standby uses the primary's value.",
+        "Raise the setting again with `reeve group config set`.",
+    ),
+    (
+        "PROMOTE",
+        "The chosen standby could not be promoted. Another election follows.",
+        "Read that member's PostgreSQL log, and watch `reeve group get`.",
+    ),
+    (
+        "QUORUM",
+        "The primary did not apply the list of standbys that its commits must wait for.",
+        "Remove any `synchronous_standby_names` that was set by hand, and read PostgreSQL's log.",
+    ),
+    (
+        "LEASE",
+        "The primary's lease expired before it could admit clients.",
+        "Check its connection to the registry and to its standbys.",
+    ),
+    (
+        "GUARD",
+        "The agent could not start the guard process, which stops a primary whose lease has expired.",
+        "Check the permissions of the agent's `data_dir`, and the host's limit on processes.",
+    ),
 ];

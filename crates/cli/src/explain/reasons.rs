@@ -5,7 +5,7 @@ use reeve_client::v1::ErrorReason as R;
 /// The reasons under each heading of the page, with their meaning in Markdown.
 pub(super) const SECTIONS: &[(&str, &[(R, &str)])] = &[
     ("The request", REQUEST),
-    ("Who asks", CALLER),
+    ("Authentication and access", CALLER),
     ("Tenants", TENANTS),
     ("Operations", OPERATIONS),
     ("The registry itself", REGISTRY),
@@ -14,62 +14,63 @@ pub(super) const SECTIONS: &[(&str, &[(R, &str)])] = &[
 const REQUEST: &[(R, &str)] = &[
     (
         R::BadField,
-        "A field cannot be read. Metadata `field` is its path (`claims[2].key`); the same stands in \
-         `BadRequest`. `request` is all of it: the message is too long, or none. Change the field.",
+        "A field of the request is invalid. Metadata `field` gives its path (`claims[2].key`), as does \
+         `BadRequest`. The path `request` means that the message itself is too long or cannot be decoded. \
+         Correct the field.",
     ),
     (
         R::UnknownField,
-        "A change has a field that this node does not know, and was not carried out without it. Metadata \
-         `field` is its path and ends in its number (`turn.77`); the same stands in `BadRequest`. The \
-         caller is newer than the node, or the number is wrong. Ask a node that is as new as the caller, \
-         upgrade the nodes, or leave the field out.",
+        "A write request has a field that this node does not know, so it was not executed. Metadata \
+         `field` gives its path, ending in the field number (`turn.77`), as does `BadRequest`. The client \
+         is newer than the node, or the number is wrong. Use a node that is as new as the client, upgrade \
+         the nodes, or omit the field.",
     ),
     (
         R::NotOffered,
-        "This node has no call of that name: another spelling, one that a later release brings, or one \
-         that is switched off (`bench.empty`). Or the body is compressed, which no node reads: send it as \
-         it is. Asking again does not help.",
+        "This node does not implement the method: it is misspelled, belongs to a later release, or is \
+         disabled (`bench.empty`). A compressed request also gets this error; send it uncompressed. \
+         Retrying does not help.",
     ),
     (
         R::RequestIdReused,
-        "The same `request_id` came within 24 h with another request, or for another call. Take a new id.",
+        "The same `request_id` was used within the last 24 h for a different request or method. Use a new id.",
     ),
     (
         R::ConfirmationMissing,
-        "`confirm` does not repeat what the call is about: the tenant's slug, the group's name, the \
-         principal's id, or `<cluster>/<node id>` where a node is removed. Type it again, and look \
-         whether it is the right one.",
+        "`confirm` does not match the target of the request: the tenant's slug, the group's name, the \
+         principal's id, or `<cluster>/<node id>` when removing a node. Check that you have the right \
+         target, and enter it again.",
     ),
     (
         R::TooManyRequestsRemembered,
-        "The table of remembered requests is full for this caller, or in all; nothing is forgotten before \
-         its day is over. Come back after `RetryInfo`.",
+        "The registry keeps each request id for a day to detect retries, and has reached its limit for \
+         this caller or for all callers. Retry after the delay in `RetryInfo`.",
     ),
     (
         R::RateLimited,
-        "Too fast, or too many at once: calls, bytes, streams, sessions, connections; or a request that \
-         did not come whole in its time (`limits.request_ms`). Metadata `limit` names the setting and \
-         `most` its value, when it is about how many. Come back after `RetryInfo`; [limits.md](limits.md) \
-         says what else to do.",
+        "A rate or concurrency limit on calls, bytes, streams, sessions or connections was exceeded, or \
+         the request did not arrive completely within `limits.request_ms`. Metadata `limit` names the \
+         setting and, for a count, `most` gives its value. Retry after the delay in `RetryInfo`; \
+         [limits.md](limits.md) lists other remedies.",
     ),
 ];
 
 const CALLER: &[(R, &str)] = &[
     (
         R::Unauthenticated,
-        "No certificate, or one whose name is nobody here. Enrol with a join token.",
+        "The caller sent no certificate, or one whose identity this cluster does not know. Enroll with a join token.",
     ),
     (
         R::PermissionDenied,
-        "The caller's role may not do this; `AccessService.WhoAmI` lists what it may. Ask an admin for \
-         another role.",
+        "The caller's role does not permit this; `AccessService.WhoAmI` lists its permissions. Ask an \
+         admin for another role.",
     ),
     (
         R::PrincipalRevoked,
-        "The caller is revoked, or its rights were changed between asking and deciding; nothing was done. \
-         Open streams end with it. Look at `AccessService.WhoAmI`: who is revoked is refused there too, \
-         and asking again does not help: talk to an admin. Who is answered still has the rights that it \
-         names, and may ask again.",
+        "The caller was revoked, or its permissions changed while the request was being processed. Nothing \
+         was changed. Open streams also end with this error. Call `AccessService.WhoAmI` (`reeve whoami`). \
+         If that is refused too, you are revoked: contact an admin. If it succeeds, it lists your current \
+         permissions; retry the request.",
     ),
     (
         R::PrincipalNotFound,
@@ -77,62 +78,63 @@ const CALLER: &[(R, &str)] = &[
     ),
     (
         R::LastAdmin,
-        "It is the last admin that is not revoked. Enrol another one first.",
+        "The last admin cannot be revoked. Enroll another admin first.",
     ),
     (
         R::TokenInvalid,
-        "No such join token, a wrong secret, or a token for another door. Ask for a new one.",
+        "The join token does not exist, has the wrong secret, or was issued for another kind of identity. Ask an admin for a new one.",
     ),
-    (R::TokenExpired, "The join token is too old. Ask for a new one."),
+    (R::TokenExpired, "The join token has expired. Ask an admin for a new one."),
     (
         R::TokenUsed,
-        "The join token was spent on another certificate request. Ask for a new one, and find out who \
-         used it.",
+        "The join token was already used for another certificate request. Ask an admin for a new one, and \
+         find out who used it.",
     ),
 ];
 
 const TENANTS: &[(R, &str)] = &[
     (
         R::TenantNotFound,
-        "No such tenant, or none that the caller may see: both are answered alike. From Resolve, metadata \
-         `revision` says as of when, and `stale` is `true` when that may be long ago; remember it no \
-         longer than until something newer is known.",
+        "The tenant does not exist, or the caller may not see it; the response is the same for both. From \
+         `Resolve`, metadata `revision` gives the revision of the answer, and `stale` is `true` if it may \
+         be out of date. Cache it only until you see a newer revision.",
     ),
     (
         R::TenantNotServing,
-        "It exists and is provisioning, suspended, deleting or failed, or its group is fenced. Metadata \
-         `tenant`, `state` and `revision`; `stale` is `true` when that may be long ago; with `explain`, \
-         `explanation`. Fail closed, and ask again later.",
+        "The tenant exists but is provisioning, suspended, deleting or failed, or its group is fenced. \
+         Metadata has `tenant`, `state` and `revision`, `stale` (`true` if the answer may be out of date), \
+         and `explanation` if `explain` was set. Reject the tenant's requests, and retry later.",
     ),
     (
         R::ClaimTaken,
-        "A tenant holds the claim in metadata `claim`. If that is the slug, the tenant exists already. \
-         Otherwise choose another one, or remove it from that tenant first.",
+        "A tenant already has the slug, domain, header or token subject in metadata `claim`. If it is the \
+         slug, the tenant already exists. Otherwise choose another value, or remove it from that tenant \
+         first.",
     ),
     (
         R::EtagMismatch,
-        "It changed since it was read; metadata `etag` is the present one. Read, look, and send the \
-         change again with a new `request_id`.",
+        "The resource changed since it was read; metadata `etag` is its current etag. Read it again, \
+         review the change, and resend it with a new `request_id`.",
     ),
     (
         R::WrongState,
-        "The present state does not allow it; the message says which one would.",
+        "The resource's current state does not allow this request; the message names the state that would.",
     ),
     (
         R::NotIsolated,
-        "Something that an audit found (metadata `finding`) stands between the tenant and its services; \
-         the message names it. Mend it ([isolation.md](isolation.md)), and ask again when the next round \
-         of the audit, within a minute, has closed it.",
+        "An open finding of the isolation check (metadata `finding`) blocks the tenant; the message names \
+         it. Fix it ([isolation.md](isolation.md)), and retry when the next check, within a minute, has \
+         closed it.",
     ),
     (
         R::AlreadyExists,
-        "There is one by this name already. Look at it, or choose another name.",
+        "A resource with this name already exists. Use it, or choose another name.",
     ),
     (
         R::NoCapacity,
-        "No group in the home region has room for this class, is ready and is not fenced; the message \
-         says of each what keeps a tenant out of it (metadata `region`). Mend that, or add an agent \
-         there.",
+        "No group in the home region (metadata `region`) is ready, unfenced and has capacity for this \
+         class of tenant. The message gives the reason for each group. Fix that, or add an agent in the \
+         region.",
     ),
     (
         R::RegionUnknown,
@@ -140,19 +142,19 @@ const TENANTS: &[(R, &str)] = &[
     ),
     (
         R::GroupNotFound,
-        "No group has this name, or the agent serves none. `GroupService.ListGroups` shows them.",
+        "No group has this name, or the agent belongs to no group. `GroupService.ListGroups` shows them.",
     ),
     (
         R::TenantNotReady,
-        "Only when `require_ready` was asked for: the tenant is active, and its services would not come \
-         in (metadata `cause`). `reeve tenant status` says why \
-         ([docs/guides/monitoring.md](guides/monitoring.md#tenant-readiness)). Ask again later, or \
-         without it.",
+        "The tenant is active, but its services would fail to connect (metadata `cause`). Returned only if \
+         `require_ready` is set. `reeve tenant status` shows why \
+         ([docs/guides/monitoring.md](guides/monitoring.md#tenant-readiness)). Retry later, or without \
+         `require_ready`.",
     ),
     (
         R::AlertNotFound,
-        "No alert has this id, neither open nor among the last 500 that were resolved. `reeve alert ls \
-         --all` shows those that are known.",
+        "No open alert has this id, nor any of the last 500 resolved ones. `reeve alert ls --all` lists \
+         them.",
     ),
     (
         R::SchemaNotFound,
@@ -165,51 +167,51 @@ const TENANTS: &[(R, &str)] = &[
 const OPERATIONS: &[(R, &str)] = &[
     (
         R::OperationNotFound,
-        "No operation has this id, neither running nor in the archive. `OperationService.ListOperations` \
-         shows those that are known.",
+        "No running or archived operation has this id. `OperationService.ListOperations` lists them.",
     ),
     (
         R::OperationInProgress,
-        "The operation in metadata `operation` holds the tenant in metadata `tenant`. Wait for it, cancel \
-         it, or ask again with `turn.on_conflict` QUEUE (`--queue`): then it waits behind it.",
+        "Another operation (metadata `operation`) has locked the tenant (metadata `tenant`). Wait for it, \
+         cancel it, or queue after it by setting `turn.on_conflict` to QUEUE (`--queue`).",
     ),
     (
         R::QueueFull,
-        "8 operations of this tenant, or 10000 of the fleet, wait for their turn. Come back when some \
-         have ended; `reeve op ls --state queued` shows them, and `waits_for` says what for.",
+        "The queue is full: it holds at most 8 operations per tenant and 10,000 per fleet. Retry when some \
+         have finished. `reeve op ls --state queued` lists them, and `waits_for` shows what each is waiting \
+         for.",
     ),
     (
         R::OperationEnded,
-        "It is over (metadata `operation`), and nothing can be taken back any more.",
+        "The operation (metadata `operation`) has already finished, so it can no longer be cancelled.",
     ),
     (
         R::Fenced,
-        "An older epoch, attempt or credential version than the one in force. What was old stays undone; \
-         read what is true now.",
+        "The request carries an outdated epoch, attempt number or credential version, and was not applied. \
+         Read the current state.",
     ),
 ];
 
 const REGISTRY: &[(R, &str)] = &[
     (
         R::NoLeader,
-        "No leader decided within the deadline. Nothing is known to have changed: send it again with the \
-         same `request_id`. When somebody leads and did not answer the node that was asked (for \
-         `TransferLeader` and `RemoveNode`), metadata `leader_id` and `leader_address` say whom to ask.",
+        "No leader answered before the deadline. The write may or may not have been applied: retry it with \
+         the same `request_id`. For `TransferLeader` and `RemoveNode`, if there is a leader that this node \
+         could not reach, metadata `leader_id` and `leader_address` identify it.",
     ),
     (
         R::NodeStopping,
-        "The node is about to stop: it ends watches, sessions and waits, and lets calls go on to their \
-         ends. Ask another node, at once.",
+        "The node is shutting down. It closes watches, sessions and waits, and lets running calls finish. \
+         Retry on another node immediately.",
     ),
     (
         R::NotCaughtUp,
-        "This node has not reached the revision asked for, or has heard no quorum for longer than it may \
-         answer. Ask another node.",
+        "This node has not reached the requested revision, or has been out of contact with a quorum for \
+         too long to answer. Retry on another node.",
     ),
     (
         R::Sealed,
-        "The secret cannot be opened on this node: its root key is missing or another one. Ask another \
-         node, and tell an operator.",
+        "This node cannot decrypt the secret, because its root key is missing or wrong. Retry on another \
+         node, and notify an operator.",
     ),
     (
         R::NodeNotFound,
@@ -217,38 +219,37 @@ const REGISTRY: &[(R, &str)] = &[
     ),
     (
         R::QuorumAtRisk,
-        "Without that node fewer healthy voters than a quorum would be left, and nothing could be written \
-         any more; the message counts them. Or another node is off the roll and has its vote still: wait \
-         until `reeve cluster members` shows it no more. A voter is healthy when it answered the leader \
-         within ten seconds and its disk has room. Bring the others back or add a node first. `force` \
-         strikes it off the roll all the same, and it loses its vote once the others can decide without \
-         it; the last voter stays even then.",
+        "Removing the node would leave too few healthy voters for a quorum, which would stop all writes; \
+         the message gives the numbers. A voter is healthy if it answered the leader within ten seconds and \
+         its disk is not full. Restore the other nodes or add one first. This error also occurs while an \
+         earlier removal is unfinished: wait until `reeve cluster members` no longer lists that node. \
+         `force` removes the node anyway, and it stops being a voter once the others can form a quorum \
+         without it. The last voter cannot be removed.",
     ),
     (
         R::ArchiveIncomplete,
-        "This node's archive has a hole there and is filling it, or the node has just started and has not \
-         read all of it yet. Ask another node, or come back after `RetryInfo`. `SaveSnapshot` may end \
-         with it half-way: begin again; `reeve cluster snapshot save` does.",
+        "This node is filling a gap in its archive, or has just started and is still opening it. Retry on \
+         another node, or after the delay in `RetryInfo`. If `SaveSnapshot` fails midway with this error, \
+         start it again, as `reeve cluster snapshot save` does.",
     ),
     (
         R::DiskFull,
-        "The disks of a majority of the nodes are full; the message names them. Nothing is changed until \
-         there is room again, and then it goes on by itself; reads go on meanwhile. Free space there \
+        "The disks of a majority of the nodes are full; the message names them. Reads continue, and writes \
+         resume automatically once there is space. Free space on those nodes \
          ([runbook](runbooks/RegistryDiskFull.md)).",
     ),
     (
         R::ClusterVersionTooLow,
-        "The call needs something that came with a later [cluster version](guides/upgrades.md), and not \
-         every node runs a program that knows it; the message names those. Nothing was changed; upgrade \
-         all nodes, then send it again.",
+        "The request needs a later [cluster version](guides/upgrades.md) than some nodes support; the \
+         message names them. Nothing was changed. Upgrade all nodes, then retry.",
     ),
     (
         R::ProgramVersionUnfit,
-        "A node that wants to join runs a program that cannot read this cluster's log: too old, or too \
-         new. Install the program that the other nodes run.",
+        "The joining node runs a release that is too old or too new to read this cluster's log. Install \
+         the release that the other nodes run.",
     ),
     (
         R::Internal,
-        "A defect of ours, or a broken disk. The node's log has the cause; report it.",
+        "A bug in Reeve, or a failing disk. The node's log has the cause; please report it.",
     ),
 ];

@@ -59,7 +59,7 @@ enum Verb {
 /// The options of the commands that agents carry out.
 #[derive(Debug, Args)]
 pub(super) struct Options {
-    /// One line for the audit log
+    /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     pub reason: String,
     /// Do not wait for the agents

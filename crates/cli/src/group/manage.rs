@@ -38,7 +38,7 @@ pub struct Pause {
 pub struct Resume {
     /// The group's name
     group: String,
-    /// One line for the audit log
+    /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
@@ -97,7 +97,7 @@ struct Standby {
     group: String,
     /// The standby's name
     member: String,
-    /// The standby's name, typed again; asked for on a terminal
+    /// The standby's name, to confirm; prompted for on a terminal
     #[arg(long, value_name = "MEMBER")]
     confirm: Option<String>,
     #[command(flatten)]

@@ -35,7 +35,7 @@ enum Verb {
     /// Show one group, and each member's role, state, timeline and lag
     #[command(after_help = "Examples:\n  reeve group get vn-1\n  reeve group get vn-1 -o json")]
     Get {
-        /// Its name
+        /// The group's name
         group: String,
     },
     Fence(Fence),
@@ -60,15 +60,15 @@ enum Verb {
 /// Disconnect and refuse all clients of a group, regardless of its state
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group fence vn-1 --reason 'its disk lies'\n  reeve group fence vn-1 --confirm vn-1\n\nIts tenants no longer resolve, PostgreSQL refuses their logins, and its epoch grows. `reeve group unfence` undoes it."
+    after_help = "Examples:\n  reeve group fence vn-1 --reason 'failing disk'\n  reeve group fence vn-1 --confirm vn-1\n\nIts tenants no longer resolve, PostgreSQL refuses their logins, and its epoch is incremented. `reeve group unfence` undoes it."
 )]
 struct Fence {
-    /// Its name
+    /// The group's name
     group: String,
-    /// One line for the audit log
+    /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// Its name, typed again; asked for on a terminal
+    /// The group's name, to confirm; prompted for on a terminal
     #[arg(long, value_name = "GROUP")]
     confirm: Option<String>,
     #[command(flatten)]
@@ -79,9 +79,9 @@ struct Fence {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve group unfence vn-1 --reason 'new disk, checked'")]
 struct Unfence {
-    /// Its name
+    /// The group's name
     group: String,
-    /// One line for the audit log
+    /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
@@ -123,7 +123,7 @@ async fn fence(args: Fence, session: &Session) -> Result<(), Failure> {
     let stake = Confirmation {
         word: &group,
         stays: format!("{group} was not fenced"),
-        warning: format!("nobody would be led to {group} any more (databases: {held})"),
+        warning: format!("all clients of {group} would be disconnected and refused (databases: {held})"),
     };
     let asked = v1::FenceGroupRequest {
         request_id: session.request_id(),
@@ -134,13 +134,13 @@ async fn fence(args: Fence, session: &Session) -> Result<(), Failure> {
     };
     let answer = session.api()?.groups().fence_group(session.ask(asked)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
-    let would = format!("nobody would be led to {group} any more (databases: {held})");
+    let would = format!("all clients of {group} would be disconnected and refused (databases: {held})");
     print(answer.into_inner().group, would, args.trial, session)
 }
 
 async fn unfence(args: Unfence, session: &Session) -> Result<(), Failure> {
-    let stays = format!("{} stays as it was", args.group);
-    let would = format!("people would be led to {} again", args.group);
+    let stays = format!("{} was not unfenced", args.group);
+    let would = format!("clients would be routed to {} again", args.group);
     let asked = v1::UnfenceGroupRequest {
         request_id: session.request_id(),
         group: args.group,

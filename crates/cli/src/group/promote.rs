@@ -29,7 +29,7 @@ Use `reeve group switchover` while the primary works. Without --accept-data-loss
 that has every acknowledged commit is promoted, which may not be the one asked for. The exit code
 is 8 if the old primary returns, and 4 if another member than the one asked for takes over.";
 
-/// Hand the primary's role to a standby, without losing a commit
+/// Make a standby the primary, without losing a commit
 #[derive(Debug, Args)]
 #[command(after_help = SWITCHOVER_HELP)]
 pub struct Switchover {
@@ -55,7 +55,7 @@ struct Promotion {
     /// The standby to promote; by default the most current one in the primary's region
     #[arg(long, value_name = "MEMBER")]
     to: Option<String>,
-    /// The group's name, typed again, to lose data or change the region; asked for on a terminal
+    /// The group's name, to confirm data loss or a change of region; prompted for on a terminal
     #[arg(long, value_name = "GROUP")]
     confirm: Option<String>,
     #[command(flatten)]

@@ -27,39 +27,39 @@ pub struct Isolation {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Show what audits found, and when each instance was last looked at
+    /// Show the findings of the isolation checks, and when each instance was last checked
     #[command(
-        after_help = "Examples:\n  reeve isolation report\n  reeve isolation report --tenant cho-ray --closed\n  reeve isolation report --group vn-1 -o json\n\nExit codes: 0 nothing is open and every instance was looked at lately, 10 otherwise."
+        after_help = "Examples:\n  reeve isolation report\n  reeve isolation report --tenant cho-ray --closed\n  reeve isolation report --group vn-1 -o json\n\nExit codes: 0 if no finding is open and every instance was checked recently, 10 otherwise."
     )]
     Report(ReportArgs),
-    /// Look at the walls of tenants now: the audit of the instance, and a probe from outside
+    /// Check tenants' isolation now: inspect the instance, then test it with each tenant's login
     #[command(
-        after_help = "Examples:\n  reeve isolation scan cho-ray\n  reeve isolation scan cho-ray bach-mai -o json\n  reeve isolation scan --all\n\nExit codes: 0 all walls stand, 10 one does not, or could not be looked at."
+        after_help = "Examples:\n  reeve isolation scan cho-ray\n  reeve isolation scan cho-ray bach-mai -o json\n  reeve isolation scan --all\n\nExit codes: 0 if every tenant passed, 10 if one failed or could not be checked."
     )]
     Scan(ScanArgs),
-    /// Test the walls of a fleet from its owner's own CI: instances, findings, and a scan of each tenant
+    /// Run the isolation checks as a test suite for CI: instances, findings, and a scan of each tenant
     #[command(
-        after_help = "Examples:\n  reeve isolation test --all\n  reeve isolation test --all --junit walls.xml\n  reeve isolation test cho-ray bach-mai -o json\n\nWhat could not be looked at is no pass. A tenant that an operation holds is scanned when that has ended.\n\nExit codes: 0 every case passed, 10 one did not."
+        after_help = "Examples:\n  reeve isolation test --all\n  reeve isolation test --all --junit isolation.xml\n  reeve isolation test cho-ray bach-mai -o json\n\nA case that could not be checked does not pass. A tenant with a running operation is scanned after it finishes.\n\nExit codes: 0 every case passed, 10 one did not."
     )]
     Test(suite::Args),
 }
 
 #[derive(Debug, Default, Args)]
 struct ReportArgs {
-    /// Only what concerns this tenant (id or slug)
+    /// Only findings for this tenant (id or slug)
     #[arg(long, value_name = "TENANT")]
     tenant: Option<String>,
-    /// Only what is on this group's instances
+    /// Only findings on this group's instances
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// Also what was closed lately
+    /// Include recently closed findings
     #[arg(long)]
     closed: bool,
 }
 
 #[derive(Debug, Args)]
 struct ScanArgs {
-    /// Ids or slugs
+    /// Tenant ids or slugs
     #[arg(required_unless_present = "all", conflicts_with = "all")]
     tenants: Vec<String>,
     /// Every active and suspended tenant that you may see
@@ -128,18 +128,18 @@ fn verdict(report: &Report) -> Result<(), Failure> {
     let unseen: Vec<&str> = unseen.map(|one| one.agent.as_str()).collect();
     if open > 0 {
         let what = format!("{open} findings are open");
-        let fix = "docs/isolation.md says what each rule means and how to mend it";
+        let fix = "docs/isolation.md explains each rule and how to fix it";
         return Err(Failure::new(
             Exit::Found,
             what,
-            "a wall between tenants is weaker than it must be",
+            "tenant isolation is weakened",
         )
         .fix(fix));
     }
     if !unseen.is_empty() {
-        let what = format!("not looked at lately: {}", unseen.join(", "));
-        let fix = "see whether the agent runs and its PostgreSQL answers: `reeve group ls`";
-        return Err(Failure::new(Exit::Found, what, "what was not looked at proves nothing").fix(fix));
+        let what = format!("not checked recently: {}", unseen.join(", "));
+        let fix = "check with `reeve group ls` that the agent and its PostgreSQL are running";
+        return Err(Failure::new(Exit::Found, what, "isolation is unverified until the check has run").fix(fix));
     }
     Ok(())
 }
@@ -183,14 +183,14 @@ fn all_stand(scans: &Scans, unseen: usize) -> Result<(), Failure> {
     let all = scans.scans.len() + unseen;
     let what = match (scans.broken(), unseen) {
         (0, 0) => return Ok(()),
-        (0, _) => format!("{unseen} of {all} could not be looked at"),
-        (broken, 0) => format!("{broken} of {all} are not behind their own walls"),
+        (0, _) => format!("{unseen} of {all} tenants could not be checked"),
+        (broken, 0) => format!("{broken} of {all} tenants failed the isolation check"),
         (broken, _) => {
-            format!("{broken} of {all} are not behind their own walls, and {unseen} could not be looked at")
+            format!("{broken} of {all} tenants failed the isolation check; {unseen} could not be checked")
         }
     };
-    let fix = "docs/isolation.md says what each rule means and how to mend it";
-    Err(Failure::new(Exit::Found, what, "what was found stands above").fix(fix))
+    let fix = "docs/isolation.md explains each rule and how to fix it";
+    Err(Failure::new(Exit::Found, what, "the details are listed above").fix(fix))
 }
 
 /// What would be looked at.
@@ -212,7 +212,7 @@ async fn plan(wanted: &[String], turn: SchedulingArgs, session: &Session) -> Res
         operations.push(dry_run::unborn(begin(asked, session).await?));
     }
     let slugs: Vec<&str> = operations.iter().map(|one| one.tenant_slug.as_str()).collect();
-    let would = format!("the walls of {} would be looked at", slugs.join(", "));
+    let would = format!("the isolation of {} would be checked", slugs.join(", "));
     dry_run::tell(session, would, Plan { operations })
 }
 
@@ -246,7 +246,7 @@ async fn begin(asked: v1::ScanIsolationRequest, session: &Session) -> Result<v1:
         .await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stays))?;
     let operation = answer.into_inner().operation;
-    operation.ok_or_else(|| Failure::error("the registry named no operation", "its answer is incomplete"))
+    operation.ok_or_else(|| Failure::error("the registry returned no operation", "its answer is incomplete"))
 }
 
 async fn everybody(session: &Session) -> Result<Vec<String>, Failure> {

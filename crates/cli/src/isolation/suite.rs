@@ -16,7 +16,7 @@ use crate::session::Session;
 
 #[derive(Debug, ClapArgs)]
 pub struct Args {
-    /// Ids or slugs
+    /// Tenant ids or slugs
     #[arg(required_unless_present = "all", conflicts_with = "all")]
     tenants: Vec<String>,
     /// Every active and suspended tenant that you may see
@@ -77,9 +77,9 @@ fn forget(path: &Path) -> std::io::Result<()> {
         |content: &[u8]| String::from_utf8_lossy(content).contains(r#"<testsuites name="reeve isolation""#);
     crate::files::ensure_replaceable(path, "a report of `reeve isolation test`", is_report)?;
     let run = Case {
-        name: "the run has come to its end".to_owned(),
+        name: "the run completed".to_owned(),
         seconds: 0.0,
-        verdict: Verdict::Unproved("it was cut off, or failed before its first case".to_owned()),
+        verdict: Verdict::Unproved("it was interrupted, or failed before its first case".to_owned()),
         seen: Vec::new(),
     };
     let begun = [Suite {
@@ -98,16 +98,16 @@ fn verdict(suites: &[Suite]) -> Result<(), Failure> {
         .map(|s| s.name)
         .collect();
     if bad > 0 {
-        let what = format!("{bad} of {all} cases are no pass");
-        let fix = "docs/isolation.md says what each rule means and how to mend it";
-        return Err(Failure::new(Exit::Found, what, "what was found stands above").fix(fix));
+        let what = format!("{bad} of {all} cases did not pass");
+        let fix = "docs/isolation.md explains each rule and how to fix it";
+        return Err(Failure::new(Exit::Found, what, "the details are listed above").fix(fix));
     }
     if !empty.is_empty() {
-        let what = format!("nothing was looked at: {}", empty.join(", "));
+        let what = format!("nothing was checked: {}", empty.join(", "));
         return Err(Failure::new(
             Exit::Found,
             what,
-            "what was not looked at proves nothing",
+            "isolation is unverified until the check has run",
         ));
     }
     Ok(())
@@ -115,11 +115,11 @@ fn verdict(suites: &[Suite]) -> Result<(), Failure> {
 
 fn instances(report: &Report) -> Vec<Case> {
     let case = |one: &crate::output::views::isolation::InstanceCheck| Case {
-        name: format!("{} was looked at lately", one.agent),
+        name: format!("{} was checked recently", one.agent),
         seconds: 0.0,
         verdict: match was_looked_at(one) {
             true => Verdict::Passed,
-            false => Verdict::Unproved("no round of its audit has ended within 3 min".to_owned()),
+            false => Verdict::Unproved("no isolation check has completed in the last 3 min".to_owned()),
         },
         seen: Vec::new(),
     };

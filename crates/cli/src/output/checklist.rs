@@ -49,7 +49,7 @@ pub fn ticks<'a>(ticks: impl IntoIterator<Item = ChecklistItem<'a>>) -> Page {
 pub fn verdict<'a>(results: impl Iterator<Item = &'a str> + Clone) -> String {
     let count = |wanted| results.clone().filter(|result| *result == wanted).count();
     match (count("failure"), count("warning")) {
-        (0, 0) => "well".to_owned(),
+        (0, 0) => "healthy".to_owned(),
         (failures, 1) => format!("{failures} failed, 1 warning"),
         (failures, warnings) => format!("{failures} failed, {warnings} warnings"),
     }

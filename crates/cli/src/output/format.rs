@@ -11,10 +11,10 @@ pub enum OutputFormat {
     /// A table with all columns, and nothing shortened
     Wide,
     Json,
-    /// One object a line
+    /// One JSON object per line
     Jsonl,
     Yaml,
-    /// Only names, one a line
+    /// Only names, one per line
     Name,
     /// Variables for a shell
     Env,
@@ -153,7 +153,7 @@ pub fn refuse(verb: &str, form: OutputFormat, columns: &[String]) -> Option<Stri
         let mut why = format!("`reeve {verb}` has no -o {}", word(form));
         if form == OutputFormat::Name {
             why.push_str(&format!(
-                "; it is for what lists things with names: {}",
+                "; it is supported by: {}",
                 NAMING.join(", ")
             ));
         }
@@ -164,15 +164,15 @@ pub fn refuse(verb: &str, form: OutputFormat, columns: &[String]) -> Option<Stri
         return None;
     }
     if !NAMING.contains(&verb) && !TABULAR.contains(&verb) {
-        let why = format!("`reeve {verb}` has no table whose columns could be chosen");
+        let why = format!("`reeve {verb}` prints no table, so --columns does not apply");
         return Some(format!(
-            "{why}\n  fix: use -o json and take the fields that you need"
+            "{why}\n  fix: use -o json and select the fields that you need"
         ));
     }
     match form {
         OutputFormat::Table | OutputFormat::Wide => None,
         other => Some(format!(
-            "--columns is for tables, and -o {} is none\n  fix: leave one of them away",
+            "--columns applies only to tables, not to -o {}\n  fix: omit one of them",
             word(other)
         )),
     }

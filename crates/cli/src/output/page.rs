@@ -16,6 +16,19 @@ const GAP: usize = 2;
 const CUT_MIN: usize = 8;
 /// Words in a narrower column are no longer read.
 const WRAP_MIN: usize = 20;
+/// Headings of earlier releases and their current names. `--columns` accepts both.
+const RENAMED_HEADINGS: &[(&str, &str)] = &[
+    ("AGAIN", "RETRY"),
+    ("DOOR", "ACCESS"),
+    ("FATE", "OUTCOME"),
+    ("HEARD", "SEEN"),
+    ("LOOKED AFTER BY", "ACKED BY"),
+    ("LOOKED AT", "CHECKED"),
+    ("OF", "TOTAL"),
+    ("TOLD", "SENT"),
+    ("WALLS", "ISOLATION"),
+    ("WHY NO ANSWER", "ERROR"),
+];
 
 /// How a page is looked at.
 #[derive(Clone, Debug, Default)]
@@ -237,7 +250,7 @@ impl Page {
         let is_known = |name: &&String| self.tables().any(|table| table.column(name).is_some());
         let what = match wanted.iter().find(|name| !is_known(name)) {
             Some(unknown) => format!("there is no column {unknown}"),
-            None => "these columns are of different tables".to_owned(),
+            None => "these columns belong to different tables".to_owned(),
         };
         let named = |table: &Table| {
             let names = table.head.iter().map(|column| column.name);
@@ -246,10 +259,10 @@ impl Page {
         };
         let there: Vec<String> = self.tables().map(named).collect();
         let why = match there.is_empty() {
-            true => "there is no table in this answer".to_owned(),
-            false => format!("there are: {}", there.join("; or: ")),
+            true => "this output has no table".to_owned(),
+            false => format!("available columns: {}", there.join("; or: ")),
         };
-        Failure::usage(what, why).fix("letter case does not matter, and `-` stands for a space")
+        Failure::usage(what, why).fix("names are case-insensitive; write `-` for a space")
     }
 
     fn laid_out(&self, look: &PageOptions) -> String {
@@ -289,7 +302,11 @@ impl Table {
         let plain = |name: &str| name.replace(['-', '_'], " ").to_uppercase();
         let name = plain(name.trim());
         let mut columns = self.head.iter();
-        columns.position(|column| !name.is_empty() && plain(column.name) == name)
+        let renamed = RENAMED_HEADINGS.iter().find(|(former, _)| *former == name);
+        let renamed = renamed.map(|(_, current)| *current);
+        columns.position(|column| {
+            (!name.is_empty() && plain(column.name) == name) || renamed == Some(column.name)
+        })
     }
 
     /// Only these columns, in this order.
@@ -579,6 +596,16 @@ t_1             -";
         assert_eq!(failure.exit, crate::failure::Exit::Usage);
         assert_eq!(failure.what, "there is no column nope");
         assert_eq!(failure.why, "there are: ID, DOMAINS, LOOKED AT");
+    }
+
+    #[test]
+    fn a_renamed_column_can_be_chosen_by_its_former_heading() {
+        let page = table(["GROUP", "ACCESS"], [vec!["vn-1".to_owned(), "open".to_owned()]]);
+        let options = PageOptions {
+            columns: vec!["door".to_owned()],
+            ..PageOptions::default()
+        };
+        assert_eq!(page.shown(&options).unwrap(), "ACCESS\nopen");
     }
 
     #[test]

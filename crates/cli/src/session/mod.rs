@@ -21,7 +21,7 @@ use crate::output::{PageOptions, Show, env, time};
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalArgs {
-    /// The fleet and identity of this name in the context file
+    /// The context (cluster and identity) to use
     #[arg(long, global = true, env = "REEVE_CONTEXT", value_name = "NAME")]
     pub context: Option<String>,
     /// Root certificate of the cluster (PEM)
@@ -30,10 +30,10 @@ pub struct GlobalArgs {
     /// Your certificate (PEM)
     #[arg(long, global = true, value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// Its key (PEM)
+    /// Your private key (PEM)
     #[arg(long, global = true, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// How results are written: table, wide, json, jsonl, yaml, name, env
+    /// Output format: table, wide, json, jsonl, yaml, name, env
     #[arg(
         short,
         long,
@@ -47,19 +47,19 @@ pub struct GlobalArgs {
     /// Only these columns of a table, in this order
     #[arg(long, global = true, value_delimiter = ',', value_name = "NAMES")]
     pub columns: Vec<String>,
-    /// Tables without the line that names their columns
+    /// Omit table headings
     #[arg(long, global = true)]
     pub no_headers: bool,
-    /// Patience for an answer (30s unless told) or an operation (15m unless told)
+    /// Time limit for a response (default 30s) or an operation (default 15m)
     #[arg(long, global = true, value_parser = duration, value_name = "TIME")]
     pub timeout: Option<Duration>,
-    /// Only results and errors
+    /// Print only results and errors
     #[arg(short, long, global = true)]
     pub quiet: bool,
-    /// No colours; NO_COLOR says the same
+    /// Disable colours, as NO_COLOR does
     #[arg(long, global = true)]
     pub no_color: bool,
-    /// Names a change, so that it happens once however often it is said
+    /// Idempotency key: a change that is repeated with the same id is applied only once
     #[arg(long, global = true, value_name = "ID")]
     pub request_id: Option<String>,
 }
@@ -68,7 +68,7 @@ pub struct GlobalArgs {
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct NodesArgs {
-    /// Registry nodes to ask, host:port
+    /// Registry nodes to connect to, as host:port
     #[arg(long, global = true, value_delimiter = ',', value_name = "ADDRESSES")]
     pub nodes: Vec<String>,
 }
@@ -294,10 +294,10 @@ impl Session {
     pub fn context(&self) -> Result<(String, context_file::Context), Failure> {
         let path = context_file::path()?;
         let mut contexts = Contexts::load(&path)?;
-        let fix = "start one with `reeve dev`, enrol with `reeve cluster enroll`, or name --nodes, --ca, --cert and --key";
+        let fix = "start one with `reeve dev`, enroll with `reeve cluster enroll`, or pass --nodes, --ca, --cert and --key";
         let Some(name) = self.globals.context.clone().or(contexts.current) else {
             let why = format!("{} names no current context", path.display());
-            return Err(Failure::usage("it is not said which fleet is meant", why).fix(fix));
+            return Err(Failure::usage("no cluster is selected", why).fix(fix));
         };
         let Some(context) = contexts.contexts.remove(&name) else {
             let why = format!("{} does not name it", path.display());
@@ -310,7 +310,7 @@ impl Session {
 
 fn load(files: &IdentityFiles) -> Result<Credentials, Failure> {
     let unusable = |why: String| {
-        let fix = "enrol with `reeve cluster enroll`, or name others with --cert, --key and --ca";
+        let fix = "enroll with `reeve cluster enroll`, or pass other files with --cert, --key and --ca";
         Failure::new(Exit::Auth, "your certificate cannot be used", why).fix(fix)
     };
     let credentials = files.credentials().map_err(|error| unusable(error.to_string()))?;
@@ -328,11 +328,11 @@ fn load(files: &IdentityFiles) -> Result<Credentials, Failure> {
         }
         now if now < from => {
             let why = format!(
-                "it begins at {}, and this machine's clock says {}",
+                "it is not valid before {}, and this machine's clock shows {}",
                 time(Some(from.into())),
                 time(Some(now.into()))
             );
-            Err(unusable(why).fix("set this machine's clock, or wait"))
+            Err(unusable(why).fix("correct this machine's clock, or wait"))
         }
         _ => Ok(credentials),
     }
@@ -355,6 +355,6 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     match Duration::try_from(parsed) {
         Ok(time) if time <= TIME_MAX => Ok(time),
         Ok(_) => Err(format!("{text:?} is more than a year")),
-        Err(_) => Err(format!("{text:?} is before now")),
+        Err(_) => Err(format!("{text:?} is negative")),
     }
 }

@@ -31,7 +31,7 @@ pub async fn explain(failure: Failure, session: &Session) -> Failure {
         .collect();
     let (why, fix) = match down.len() {
         0 => (
-            "all nodes answer, but none has heard from a majority".to_owned(),
+            "all nodes answer, but none is in contact with a majority".to_owned(),
             "check the network between the nodes; `reeve cluster status` shows what each one sees",
         ),
         count => (

@@ -11,21 +11,21 @@ use crate::output::views::tenant::Tenant as Shown;
 use crate::session::Session;
 use crate::wait::{ExpectedOutcome, WaitArgs};
 
-/// Show or set from where a tenant's services may come
+/// Show or set the IP ranges that may connect to a tenant's database
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant allowlist cho-ray\n  reeve tenant allowlist cho-ray 10.1.0.0/16 2001:db8::/32\n  reeve tenant allowlist cho-ray --default\n\nThe list is set whole. Sessions that do not fit any more are ended. Where that would be all that the tenant's services have, nothing is changed unless you say --ends-all."
+    after_help = "Examples:\n  reeve tenant allowlist cho-ray\n  reeve tenant allowlist cho-ray 10.1.0.0/16 2001:db8::/32\n  reeve tenant allowlist cho-ray --default\n\nThe new list replaces the old one, and sessions from other addresses are terminated. A list that would disconnect all of the tenant's sessions is refused unless you pass --ends-all."
 )]
 pub struct Allowlist {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
-    /// All ranges, IPv4 and IPv6; none: only show it
+    /// The complete list of IPv4 and IPv6 ranges; omit it to show the current list
     #[arg(value_delimiter = ',', value_name = "CIDR")]
     cidrs: Vec<String>,
-    /// From where the fleet's default says, and no list of its own
+    /// Remove the tenant's own list and use the fleet's default
     #[arg(long, conflicts_with = "cidrs")]
     default: bool,
-    /// Also when it ends all sessions that its services have
+    /// Apply the list even if it disconnects all of the tenant's sessions
     #[arg(long)]
     ends_all: bool,
     #[command(flatten)]

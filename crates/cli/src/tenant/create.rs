@@ -16,7 +16,7 @@ use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
 pub(super) const DEFAULT_CHANNEL: &str = "ehr";
 
-/// Onboard a tenant
+/// Create a tenant and its database
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve tenant create cho-ray --region vn --domain cho-ray.example --channel ehr\n  reeve tenant create charite --region eu --domain charite.example --header 'X-Tenant: charite' --no-wait\n  reeve tenant create bach-mai --region vn --channel ehr --dry-run"
@@ -24,22 +24,22 @@ pub(super) const DEFAULT_CHANNEL: &str = "ehr";
 pub struct Create {
     /// a-z, 0-9 and '-', 1 to 40 characters
     slug: String,
-    /// Home region: where its data lives
+    /// Home region, where its data is stored
     #[arg(long, value_name = "REGION")]
     region: String,
-    /// Further regions that may ever hold its data
+    /// Other regions that may hold its data
     #[arg(long, value_delimiter = ',', value_name = "REGIONS")]
     allow_region: Vec<String>,
-    /// Domains that lead to it
+    /// Domains that route to this tenant
     #[arg(long, value_delimiter = ',', value_name = "DOMAINS")]
     domain: Vec<String>,
-    /// Headers that lead to it
+    /// Request headers that route to this tenant
     #[arg(long, value_name = "NAME: VALUE")]
     header: Vec<String>,
-    /// Subjects of tokens that lead to it
+    /// Token (JWT) subjects that route to this tenant
     #[arg(long, value_name = "ISSUER|SUBJECT")]
     subject: Vec<String>,
-    /// Schema channel
+    /// Schema channel: the set of migrations to apply
     #[arg(long, visible_alias = "schema", default_value = DEFAULT_CHANNEL, value_name = "NAME")]
     channel: String,
     /// Schema version, by number or by its name in a pushed channel; the newest by default
@@ -48,16 +48,16 @@ pub struct Create {
     /// ICU locale by which its database sorts text, such as vi-VN; by code point by default. Cannot be changed later
     #[arg(long, value_name = "LOCALE")]
     locale: Option<String>,
-    /// Its name for people
+    /// Display name
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
-    /// Beside others on an instance, or alone
+    /// Share a PostgreSQL instance with other tenants, or use a dedicated one
     #[arg(long, value_enum, default_value_t = Class::Shared)]
     class: Class,
-    /// Networks that may connect; the fleet's default unless told
+    /// IP ranges that may connect; by default the fleet's allowlist
     #[arg(long, value_delimiter = ',', value_name = "CIDRS")]
     allow: Vec<String>,
-    /// Connections its roles may open in all
+    /// Connection limit, in total for the tenant's roles
     #[arg(long, value_name = "N")]
     connections: Option<u32>,
     /// Labels

@@ -11,15 +11,15 @@ use crate::failure::Failure;
 use crate::session::Session;
 use crate::wait::{ExpectedOutcome, WaitArgs};
 
-/// Offboard a tenant and destroy its data
+/// Delete a tenant and destroy its data
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run"
 )]
 pub struct Delete {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
-    /// Its slug, typed again; asked for on a terminal
+    /// The tenant's slug, to confirm; prompted for on a terminal
     #[arg(long, value_name = "SLUG")]
     confirm: Option<String>,
     #[command(flatten)]

@@ -41,7 +41,7 @@ enum Verb {
         after_help = "Examples:\n  reeve tenant get cho-ray\n  reeve tenant get t_0123456789ab -o json"
     )]
     Get(TenantArg),
-    /// Show how a tenant fares: its state, its hosts, its last operation
+    /// Show a tenant's health, hosts and last operation
     #[command(after_help = "Examples:\n  reeve tenant status cho-ray")]
     Status(TenantArg),
     Set(set::Set),
@@ -53,13 +53,13 @@ enum Verb {
 
 #[derive(Debug, Args)]
 struct TenantArg {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
 }
 
 #[derive(Debug, Args)]
 struct ListArgs {
-    /// Only those at home in this region
+    /// Only tenants with this home region
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
     /// Only those in this state

@@ -16,15 +16,15 @@ const HELP: &str = "Examples:
   reeve tenant set cho-ray --setting beds=900 --setting teaching=true --unset-setting trial
   reeve tenant set cho-ray --display-name 'Chợ Rẫy' --label tier=gold,city=hcmc --unlabel trial
 
-What is not named stays. Services see the change at once. If the tenant changes meanwhile, nothing is changed.";
+Other fields are kept. Services see the change at once. A concurrent change to the tenant makes this one fail.";
 
-/// Change a tenant's domains and other claims, settings, labels or name
+/// Change a tenant's domains, headers, token subjects, settings, labels or name
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct Set {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
-    /// Its name for people
+    /// Display name
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
     /// Domains to add
@@ -33,10 +33,10 @@ pub struct Set {
     /// Domains to remove
     #[arg(long, value_delimiter = ',', value_name = "DOMAINS")]
     remove_domain: Vec<String>,
-    /// A header claim to add
+    /// A request header to add
     #[arg(long, value_name = "NAME: VALUE")]
     add_header: Vec<String>,
-    /// A header claim to remove
+    /// A request header to remove
     #[arg(long, value_name = "NAME: VALUE")]
     remove_header: Vec<String>,
     /// A token subject to add
@@ -85,7 +85,7 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     let unchanged = |why: String| Failure::usage(format!("{} was not changed", args.tenant), why);
     if fields.iter().all(|(_, is_named)| !is_named) {
         return Err(
-            unchanged("no change was named".to_owned()).fix("`reeve tenant set --help` lists the options")
+            unchanged("no change was specified".to_owned()).fix("`reeve tenant set --help` lists the options")
         );
     }
     if let Some(claim) = added.iter().find(|claim| removed.contains(claim)) {

@@ -14,9 +14,9 @@ use crate::session::Session;
     after_help = "Examples:\n  reeve tenant suspend cho-ray --reason 'unpaid since May'\n\nIt no longer resolves, PostgreSQL refuses its logins, and its sessions are ended. `reeve tenant resume` undoes it."
 )]
 pub struct Suspend {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
-    /// One line for the audit log
+    /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub struct Suspend {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve tenant resume cho-ray")]
 pub struct Resume {
-    /// Its id or slug
+    /// The tenant's id or slug
     tenant: String,
     #[command(flatten)]
     trial: DryRunArgs,

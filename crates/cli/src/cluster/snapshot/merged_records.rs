@@ -10,12 +10,12 @@ pub(super) fn page_of(heard: &JsonOutput) -> Page {
     let count = |key: &str| rows(heard, key).len().to_string();
     let mut page = pairs([
         ("files", heard.text("files")),
-        ("believed", heard.text("records")),
+        ("accepted", heard.text("records")),
         ("refused", count("refused")),
         ("decisions", count("verdicts")),
-        ("tenants without word", heard.text("unsaid")),
+        ("tenants without records", heard.text("unsaid")),
     ])
-    .under("records of agents");
+    .under("agents' records");
     let verdicts = rows(heard, "verdicts").into_iter().map(|row| {
         let sources = words(row, "sources").join(", ");
         let why = words(row, "why").join("\n");
@@ -29,7 +29,7 @@ pub(super) fn page_of(heard: &JsonOutput) -> Page {
     });
     let verdicts: Vec<_> = verdicts.collect();
     if !verdicts.is_empty() {
-        let head = [col("NAME"), col("SUBJECT"), col("FATE"), cut("BY"), wrap("WHY")];
+        let head = [col("NAME"), col("SUBJECT"), col("OUTCOME"), cut("BY"), wrap("WHY")];
         page = page.and(table(head, verdicts));
     }
     let refused = rows(heard, "refused").into_iter().map(|row| {

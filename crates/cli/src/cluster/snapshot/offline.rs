@@ -28,7 +28,7 @@ pub(super) fn ask<A: AsRef<OsStr>>(args: &[A], what: impl Into<String>) -> Resul
     let garbled = |error| {
         Failure::error(
             what,
-            format!("{} said something else: {error}", program.display()),
+            format!("{} printed unexpected output: {error}", program.display()),
         )
     };
     object.map(JsonOutput).map_err(garbled)

@@ -16,19 +16,19 @@ use crate::session::Session;
 
 /// What may still hold what one folder lacks.
 const OTHERS: &str =
-    "if another node's folder is left, recover from that, too, and keep the one of the higher revision";
+    "if another node's folder survived, recover from that too, and keep the result with the higher revision";
 
-/// Make a new cluster from the data folder of the one node that is left; nothing is started
+/// Create a new cluster from a surviving node's data folder; starts nothing
 #[derive(Debug, Args)]
 #[command(
     override_usage = "reeve cluster recover [OPTIONS] --data-dir <DIR>\n       --root-key <FILE> --dir <DIR>",
-    after_help = "Examples:\n  reeve cluster recover --data-dir n2/data --root-key root.key --dir reeve-hospital-2 --admin ann \\\n    --api n2.example:7400 --peer n2.example:7401 --http 127.0.0.1:7403\n\nFirst make sure that no node of the old cluster runs, or ever runs again. Everything in the survivor's log counts,\nalso what it does not know to be committed: it may have been acknowledged. The folder is only read."
+    after_help = "Examples:\n  reeve cluster recover --data-dir n2/data --root-key root.key --dir reeve-hospital-2 --admin ann \\\n    --api n2.example:7400 --peer n2.example:7401 --http 127.0.0.1:7403\n\nFirst make sure that every node of the old cluster is stopped and stays stopped. The survivor's entire log is applied,\nincluding entries not known to be committed, because they may have been acknowledged. Its folder is not changed."
 )]
 pub struct Recover {
-    /// The survivor's data folder; its node is stopped
+    /// The surviving node's data folder; that node must be stopped
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Cluster and id of the survivor, when its log may lack its end; asked for on a terminal
+    /// CLUSTER/ID of the survivor, to confirm that its log may be truncated; prompted for on a terminal
     #[arg(long, value_name = "CLUSTER/ID")]
     confirm: Option<String>,
     #[command(flatten)]
@@ -87,7 +87,7 @@ fn agree(args: &Recover, told: &JsonOutput, missing: &JsonOutput, session: &Sess
     };
     let given = confirmed(args.confirm.clone(), &stake, DryRunArgs::default())?;
     if given != word {
-        let failure = Failure::usage(stake.stays, format!("--confirm says {given}"));
+        let failure = Failure::usage(stake.stays, format!("--confirm is {given}"));
         return Err(failure.fix(format!("add --confirm {word}")));
     }
     Ok(())
@@ -98,23 +98,23 @@ fn lost(revision: u64, missing: &JsonOutput) -> (String, String) {
     let from = missing.number("from");
     if missing.text("to").is_empty() {
         let what = format!(
-            "may have lost the end of its log: durable.json in it is damaged, and nothing else says how far the log was \
-             on its disk for good. It ends before entry {from}, with revision {revision}"
+            "may have lost the end of its log: its durable.json is damaged, and nothing else records how \
+             much of the log was flushed. It ends before entry {from}, with revision {revision}"
         );
         return (
             what,
-            format!("whatever came behind revision {revision} would be lost"),
+            format!("any changes after revision {revision} would be lost"),
         );
     }
     let to = missing.number("to");
     // An entry makes one revision or none.
     let (first, last) = (revision + 1, revision + to + 1 - from);
     let what = format!(
-        "has lost the end of its log: entries {from} to {to} were on its disk for good, and are gone. With them went \
-         revisions {first} to {last} at most"
+        "has lost the end of its log: entries {from} to {to} were flushed to disk but are missing. They \
+         held revisions {first} to {last} at most"
     );
     (
         what,
-        format!("what log entries {from} to {to} changed would be lost"),
+        format!("the changes in log entries {from} to {to} would be lost"),
     )
 }

@@ -17,11 +17,11 @@ use crate::failure::Failure;
 use crate::output::{Page, Show, pairs};
 use crate::session::Session;
 
-/// Make the first node of a new cluster from a snapshot, in a file or in a bucket; nothing is started
+/// Create the first node of a new cluster from a snapshot in a file or bucket; starts nothing
 #[derive(Debug, Args)]
 #[command(
     override_usage = "reeve cluster snapshot restore [OPTIONS] --root-key <FILE>\n       --dir <DIR> <SOURCE>",
-    after_help = "Examples:\n  reeve cluster snapshot restore hospital.snapshot --root-key root.key --dir reeve-hospital-2 --admin ann \\\n    --api n1.example:7400 --peer n1.example:7401 --http 127.0.0.1:7403\n  reeve cluster snapshot restore s3://backups/reeve --settings n1/registry.toml --root-key root.key --dir reeve-hospital-2\n\nFirst make sure that no node of the old cluster runs, or ever runs again."
+    after_help = "Examples:\n  reeve cluster snapshot restore hospital.snapshot --root-key root.key --dir reeve-hospital-2 --admin ann \\\n    --api n1.example:7400 --peer n1.example:7401 --http 127.0.0.1:7403\n  reeve cluster snapshot restore s3://backups/reeve --settings n1/registry.toml --root-key root.key --dir reeve-hospital-2\n\nFirst make sure that every node of the old cluster is stopped and stays stopped."
 )]
 pub struct Restore {
     #[command(flatten)]
@@ -36,28 +36,28 @@ pub struct NewClusterArgs {
     /// The old cluster's root.key
     #[arg(long, value_name = "FILE")]
     pub root_key: PathBuf,
-    /// Folder to write; must not be there yet
+    /// Folder to write; must not exist yet
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// Who is admin afterwards, with a new certificate; everybody else keeps their role
+    /// The admin who gets a new certificate; all other identities keep their roles
     #[arg(long, default_value = "admin", value_name = "NAME")]
     admin: String,
-    /// Folder with files that `reeve-agent records export` wrote: what happened behind the copy comes back from them
+    /// Folder of files from `reeve-agent records export`; changes made after the snapshot are recovered from them
     #[arg(long, value_name = "DIR")]
     records: Option<PathBuf>,
-    /// Where clients find the first node: agents and services come back by themselves to an address that they know
+    /// Address at which clients reach the first node; agents and services reconnect automatically to an address they know
     #[arg(long, default_value = "127.0.0.1:7400", value_name = "HOST:PORT")]
     api: String,
-    /// Where other nodes find it
+    /// Address at which other nodes reach it
     #[arg(long, default_value = "127.0.0.1:7401", value_name = "HOST:PORT")]
     peer: String,
     /// Where it answers /livez, /readyz and /metrics
     #[arg(long, default_value = "127.0.0.1:7403", value_name = "HOST:PORT")]
     http: String,
-    /// Address to listen at for clients and nodes; the advertised host unless told
+    /// Address to listen on for clients and nodes; by default the advertised host
     #[arg(long, value_name = "HOST")]
     bind: Option<String>,
-    /// Leave the context file alone
+    /// Do not change the context file
     #[arg(long)]
     no_context: bool,
 }
@@ -149,7 +149,7 @@ pub(super) fn must_be_new(path: &Path) -> Result<(), Failure> {
     if !path.exists() {
         return Ok(());
     }
-    let failure = Failure::usage(format!("{} is there already", path.display()), "it would be lost");
+    let failure = Failure::usage(format!("{} is there already", path.display()), "it would be overwritten");
     Err(failure.fix("name another one, or move it away"))
 }
 

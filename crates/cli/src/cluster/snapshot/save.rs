@@ -23,13 +23,13 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// The last block, which holds the sum over all before it: kind, length, checksum, sum.
 const SUM_BLOCK_BYTES: u64 = 9 + 32;
 
-/// Save the whole registry, with its audit log, to one sealed file
+/// Save the registry and its audit log to one encrypted file
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve cluster snapshot save hospital.snapshot\n  reeve cluster snapshot save hospital.snapshot --nodes n2.example:7400 -o json\n\nThe file says nothing without root.key: keep both, and not in the same place."
+    after_help = "Examples:\n  reeve cluster snapshot save hospital.snapshot\n  reeve cluster snapshot save hospital.snapshot --nodes n2.example:7400 -o json\n\nThe file cannot be decrypted without root.key. Keep both, in separate places."
 )]
 pub struct Save {
-    /// Where to; appears when it is whole, and must not be there yet
+    /// The file to write; it must not exist, and appears only when complete
     file: PathBuf,
 }
 
@@ -87,11 +87,11 @@ pub async fn run(args: Save, session: &Session) -> Result<(), Failure> {
 async fn receive(part: &Path, file: &Path, session: &Session) -> Result<SaveResult, Failure> {
     let wrote =
         |error: io::Error| Failure::error(format!("{} was not written", file.display()), error.to_string());
-    let cut = |why: &str| Failure::new(Exit::Unavailable, "the snapshot came in part", why);
+    let cut = |why: &str| Failure::new(Exit::Unavailable, "the snapshot is incomplete", why);
     let asked = session.ask(v1::SaveSnapshotRequest {});
     let mut stream = session.api()?.cluster().save_snapshot(asked).await?.into_inner();
     let first = stream.message().await?.and_then(|first| first.about);
-    let about = first.ok_or_else(|| cut("the node did not say what it sends"))?;
+    let about = first.ok_or_else(|| cut("the node sent no snapshot header"))?;
 
     let bar = bar(about.changes, session);
     let mut to = OpenOptions::new();
@@ -115,7 +115,7 @@ async fn receive(part: &Path, file: &Path, session: &Session) -> Result<SaveResu
     to.sync_all().map_err(wrote)?;
     let length = to.metadata().map_err(wrote)?.len();
     if read_back(part, length).map_err(wrote)? != sum {
-        let why = "its bytes have another sum than the node says; the disk or the link changed them";
+        let why = "its checksum differs from the node's; it was corrupted on disk or in transit";
         return Err(Failure::error(format!("{} was not written", file.display()), why));
     }
     reeve_storage::files::rename(part, file).map_err(wrote)?;

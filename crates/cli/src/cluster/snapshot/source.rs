@@ -7,12 +7,12 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub struct SourceArgs {
-    /// A file that `reeve cluster snapshot save` wrote; or s3://bucket/prefix/NAME, or s3://bucket/prefix for the newest
-    /// backup below it
+    /// A file from `reeve cluster snapshot save`, or s3://bucket/prefix/NAME, or s3://bucket/prefix for the newest
+    /// backup under that prefix
     #[arg(value_name = "SOURCE")]
     source: PathBuf,
-    /// How a bucket is reached: a node's registry.toml, or any file with its [backup.s3]; REEVE_REGISTRY_BACKUP__S3__…
-    /// are on top
+    /// S3 settings: a node's registry.toml, or any file with a `[backup.s3]` section; REEVE_REGISTRY_BACKUP__S3__…
+    /// variables override it
     #[arg(long, value_name = "FILE")]
     settings: Option<PathBuf>,
 }

@@ -10,10 +10,10 @@ use super::source::SourceArgs;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// Check a snapshot, in a file or in a bucket: every block, State, every audit chain; no registry is asked
+/// Verify a snapshot in a file or bucket: checksums, state and audit log; needs no running registry
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve cluster snapshot verify hospital.snapshot --root-key reeve-hospital/root.key\n  reeve cluster snapshot verify hospital.snapshot\n  reeve cluster snapshot verify s3://backups/reeve --settings n1/registry.toml --root-key root.key\n\nWithout the root key only structure and sums are checked, and nothing is said of what is in it."
+    after_help = "Examples:\n  reeve cluster snapshot verify hospital.snapshot --root-key reeve-hospital/root.key\n  reeve cluster snapshot verify hospital.snapshot\n  reeve cluster snapshot verify s3://backups/reeve --settings n1/registry.toml --root-key root.key\n\nWithout the root key, only the structure and checksums are verified, not the contents."
 )]
 pub struct Verify {
     #[command(flatten)]
@@ -30,15 +30,15 @@ pub fn run(args: Verify, session: &Session) -> Result<(), Failure> {
     if let Some(key) = &args.root_key {
         asked.extend(["--root-key".into(), key.clone().into()]);
     }
-    let told = offline::ask(&asked, format!("{shown} is not whole, or not to be read"))?;
+    let told = offline::ask(&asked, format!("{shown} is damaged or unreadable"))?;
     let shown = match told.text("name") {
         name if name.is_empty() => shown,
         name => format!("{name} of {shown}"),
     };
     match args.root_key {
-        Some(_) => session.say(&format!("{shown} is whole, and so is what is in it")),
+        Some(_) => session.say(&format!("{shown} is intact, and its contents are valid")),
         None => session.say(&format!(
-            "{shown} is as it was written; name --root-key to check what is in it"
+            "{shown} has valid checksums; add --root-key to verify its contents"
         )),
     }
     session.print(&told)

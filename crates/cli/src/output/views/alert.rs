@@ -89,7 +89,7 @@ impl Show for Alerts {
         let row = |alert: &Alert| {
             let by = alert.acknowledged_by.rsplit('/').next().unwrap_or_default();
             let after = match (by.is_empty(), alert.note.is_empty()) {
-                (true, _) => "nobody".to_owned(),
+                (true, _) => "none".to_owned(),
                 (false, true) => by.to_owned(),
                 (false, false) => format!("{by}: {}", alert.note),
             };
@@ -114,14 +114,14 @@ impl Show for Alerts {
             cut("KIND"),
             col("ABOUT"),
             cut("SINCE"),
-            cut("LOOKED AFTER BY"),
-            col("TOLD"),
+            cut("ACKED BY"),
+            col("SENT"),
             wrap("WHAT"),
             wide("SUMMARY"),
             wide("TIMES"),
             wide("RESOLVED"),
             wide("ACKNOWLEDGED"),
         ];
-        table(head, self.alerts.iter().map(row)).or("nothing is wrong that anybody has seen")
+        table(head, self.alerts.iter().map(row)).or("no alerts")
     }
 }

@@ -156,7 +156,7 @@ impl NodeStatus {
                 .map(|us| format!("{:.1} ms", us as f64 / 1_000.0))
                 .unwrap_or_default(),
             bytes(self.log_bytes),
-            if self.archive_whole { "whole" } else { "not whole" }.to_owned(),
+            if self.archive_whole { "complete" } else { "incomplete" }.to_owned(),
             self.program_version.clone(),
             bytes(self.disk_total_bytes),
             bytes(self.snapshots_bytes),
@@ -175,7 +175,7 @@ impl Show for Cluster {
 impl Cluster {
     fn about(&self) -> Page {
         let leader = match self.leader_id {
-            0 => format!("nobody, last term {}", self.term),
+            0 => format!("none, last term {}", self.term),
             id => format!("node {id}, term {}", self.term),
         };
         let at = format!(
@@ -189,7 +189,7 @@ impl Cluster {
             ("quorum", self.quorum.words()),
             ("applied", at),
             ("tenants", self.tenants.to_string()),
-            ("told by", format!("node {}", self.freshness.node_id)),
+            ("reported by", format!("node {}", self.freshness.node_id)),
         ])
     }
 
@@ -222,12 +222,12 @@ impl Cluster {
                 col("ROLE"),
                 col("API"),
                 col("LAG"),
-                spare("HEARD"),
+                spare("SEEN"),
                 col("APPLIED"),
                 col("STALE"),
                 wide("PEER"),
                 wide("REVISION"),
-                wide("WHY NO ANSWER"),
+                wide("ERROR"),
             ],
             self.nodes.iter().map(row),
         )
@@ -247,7 +247,7 @@ impl Cluster {
                 spare("LOG"),
                 col("ARCHIVE"),
                 col("VERSION"),
-                wide("OF"),
+                wide("TOTAL"),
                 wide("SNAPSHOTS"),
                 wide("ARCHIVED"),
             ],
@@ -266,7 +266,7 @@ impl Quorum {
         } = self;
         match healthy < needed {
             true => format!("lost: {healthy} of {voters} voters, {needed} are needed"),
-            false => format!("{healthy} of {voters} voters, bears the loss of {spare}"),
+            false => format!("{healthy} of {voters} voters, tolerates the loss of {spare}"),
         }
     }
 }

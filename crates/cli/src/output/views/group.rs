@@ -96,7 +96,7 @@ impl Group {
             ("group", self.name.clone()),
             ("region", self.region.clone()),
             ("class", self.class.clone()),
-            ("door", self.door().to_owned()),
+            ("access", self.door().to_owned()),
             ("epoch", self.epoch.to_string()),
             ("databases", format!("{} of {}", self.databases, self.capacity)),
         ]
@@ -189,7 +189,7 @@ impl Show for Groups {
                 col("GROUP"),
                 col("REGION"),
                 spare("CLASS"),
-                col("DOOR"),
+                col("ACCESS"),
                 col("PRIMARY"),
                 col("READY"),
                 col("DATABASES"),

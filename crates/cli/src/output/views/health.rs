@@ -72,9 +72,9 @@ impl Health {
         };
         let told = match self.grade.as_str() {
             "good" => "yes".to_owned(),
-            "unknown" => format!("not proved: {}", of("unknown").join(", ")),
+            "unknown" => format!("not verified: {}", of("unknown").join(", ")),
             "warning" => format!(
-                "it serves, and somebody should look: {}",
+                "serving, but needs attention: {}",
                 of("warning").join(", ")
             ),
             _ => format!("NO: {}", of("bad").join(", ")),

@@ -132,7 +132,7 @@ impl Report {
             ]
         };
         table(
-            ["AGENT", "GROUP", "LOOKED AT", "OPEN"],
+            ["AGENT", "GROUP", "CHECKED", "OPEN"],
             self.audited.iter().map(row),
         )
     }
@@ -207,9 +207,9 @@ impl Show for Scans {
 
     fn page(&self) -> Page {
         let row = |scan: &Scan| {
-            let walls = if scan.stands { "stand" } else { "BROKEN" };
+            let walls = if scan.stands { "ok" } else { "FAILED" };
             let what = match scan.stands {
-                true => format!("{} looks", scan.proof.len()),
+                true => format!("{} checks", scan.proof.len()),
                 false => scan.detail.clone(),
             };
             vec![
@@ -224,7 +224,7 @@ impl Show for Scans {
         table(
             [
                 col("TENANT"),
-                col("WALLS"),
+                col("ISOLATION"),
                 col("TOOK"),
                 col("OPERATION"),
                 wrap("WHAT"),

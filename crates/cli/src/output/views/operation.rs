@@ -174,9 +174,9 @@ pub struct Limits {
 impl Show for Limits {
     fn page(&self) -> Page {
         pairs([
-            ("at work on one server", format!("at most {}", self.per_server)),
-            ("at work in one region", format!("at most {}", self.per_region)),
-            ("waiting for their turn", self.queued.to_string()),
+            ("running per server", format!("at most {}", self.per_server)),
+            ("running per region", format!("at most {}", self.per_region)),
+            ("queued", self.queued.to_string()),
         ])
     }
 }

@@ -104,7 +104,7 @@ pub struct CurrentPrincipal {
 
 impl Show for CurrentPrincipal {
     fn page(&self) -> Page {
-        let may = ("may", self.actions.join("\n"));
+        let may = ("permissions", self.actions.join("\n"));
         pairs(self.principal.pairs().into_iter().chain([may]))
     }
 }

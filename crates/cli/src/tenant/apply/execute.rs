@@ -71,7 +71,7 @@ pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure
     let ended: Result<(), Failure> = tokio::select! {
         ended = work => ended,
         _ = tokio::signal::ctrl_c() => {
-            Err(Failure::new(Exit::Interrupted, "interrupted", "operations that have started go on"))
+            Err(Failure::new(Exit::Interrupted, "interrupted", "operations that have started continue"))
         }
     };
     bar.finish_and_clear();
@@ -157,7 +157,7 @@ async fn finish(session: &Session, id: &str) -> Result<(), Failure> {
     tokio::time::timeout(session.patience(), ended)
         .await
         .unwrap_or_else(|_| {
-            let why = format!("it did not end within {:?} and goes on", session.patience());
+            let why = format!("it did not finish within {:?} and is still running", session.patience());
             Err(Failure::new(
                 Exit::TimedOut,
                 format!("stopped waiting for {id}"),

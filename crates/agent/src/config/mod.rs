@@ -439,6 +439,13 @@ mod tests {
         ehr = "/etc/reeve/ehr"
     "#;
 
+    #[test]
+    fn the_configuration_reference_lists_every_key() {
+        let sources = ["agent/src/config", "agent/src/postgres"];
+        let defaults = serde_json::to_value(Config::default()).unwrap();
+        reeve_local::docs::check_config_keys("Agent keys", &defaults, &sources).unwrap();
+    }
+
     fn layered(text: &str, flags: &[&str]) -> Result<Layered<Config>, Error> {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("agent.toml");

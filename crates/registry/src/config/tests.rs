@@ -204,3 +204,10 @@ fn the_store_alone_can_be_read_from_a_nodes_file_and_the_environment() {
     let none = super::load_backup(Some(&folder.path().join("no")), []).unwrap_err();
     assert!(none.to_string().contains("--settings"), "{none}");
 }
+
+#[test]
+fn the_configuration_reference_lists_every_key() {
+    let sources = ["registry/src/config", "storage/src/store"];
+    let defaults = serde_json::to_value(super::Config::default()).unwrap();
+    reeve_local::docs::check_config_keys("Registry keys", &defaults, &sources).unwrap();
+}

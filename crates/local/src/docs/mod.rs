@@ -2,10 +2,14 @@
 //!
 //! Pages are read when a test runs, so that editing one recompiles nothing.
 
+mod config_keys;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+
+pub use self::config_keys::check_config_keys;
 
 /// Reads a page, given by its path below `docs/`.
 pub fn read(page: &str) -> Result<String> {

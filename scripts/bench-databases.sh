@@ -62,7 +62,7 @@ connect() {
     reeve bench connect "${tenants[@]}"
 }
 
-until grep -q 'Ctrl-C ends it' "$dir/dev.log"; do pause; done
+until grep -q 'Press Ctrl-C to stop' "$dir/dev.log"; do pause; done
 echo "Commit $(git describe --always --dirty), $(nproc) cores, PostgreSQL $(cat "$dir"/fleet/vn-1/*/PG_VERSION) with fsync, TLS everywhere"
 connect
 audit 10

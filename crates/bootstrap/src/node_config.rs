@@ -92,7 +92,7 @@ impl NodeConfig {
         }
         merge(&mut top, &self.settings);
         std::fs::create_dir_all(&self.data_dir)
-            .with_context(|| format!("making {}", self.data_dir.display()))?;
+            .with_context(|| format!("creating {}", self.data_dir.display()))?;
         files::write(path, &toml::to_string_pretty(&top)?)?;
         Ok(path.to_owned())
     }

@@ -247,7 +247,7 @@ mod tests {
     fn every_noun_says_what_it_is() {
         let help = command().render_help().to_string();
         assert!(!help.contains("Which nodes to ask"), "{help}");
-        assert!(help.contains("The record of every change"), "{help}");
+        assert!(help.contains("Read, export and verify the audit log"), "{help}");
     }
 
     #[test]
@@ -582,7 +582,7 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(
-            refused.contains("it is for what lists things with names") && refused.contains("cluster members"),
+            refused.contains("it is supported by") && refused.contains("cluster members"),
             "{refused}"
         );
         assert!(

@@ -335,7 +335,7 @@ mod tests {
         let told = Failure::from(status).doing("nothing was deleted").to_string();
         assert_eq!(
             told,
-            "nothing was deleted\n  why: no tenant cho-ray\n  fix: `reeve tenant ls` shows the ones that you may see\n  reason: TENANT_NOT_FOUND\n  more: reeve explain TENANT_NOT_FOUND"
+            "nothing was deleted\n  why: no tenant cho-ray\n  fix: `reeve tenant ls` lists the tenants that you may see\n  reason: TENANT_NOT_FOUND\n  more: reeve explain TENANT_NOT_FOUND"
         );
     }
 }

@@ -66,7 +66,7 @@ mod tests {
         let [device, kept, link] = ["device", "kept", "link"].map(|name| folder.path().join(name));
         let _open = UnixListener::bind(&device).unwrap();
         let refused = write_secret(&device, "now").unwrap_err().to_string();
-        assert!(refused.contains("no plain file"), "{refused}");
+        assert!(refused.contains("not a regular file"), "{refused}");
         assert!(fs::symlink_metadata(&device).unwrap().file_type().is_socket());
         fs::write(&kept, "before").unwrap();
         symlink(&kept, &link).unwrap();

@@ -41,9 +41,7 @@ enum Verb {
     #[command(after_help = "Examples:\n  reeve op cancel op_0123456789abcdef --reason 'wrong region'")]
     Cancel(ChangeArgs),
     /// Retry a stuck operation from its current step
-    #[command(
-        after_help = "Examples:\n  reeve op retry op_0123456789abcdef --reason 'disk space freed'"
-    )]
+    #[command(after_help = "Examples:\n  reeve op retry op_0123456789abcdef --reason 'disk space freed'")]
     Retry(ChangeArgs),
     /// Show or set how many operations may run at once; the others are queued
     #[command(

@@ -86,9 +86,9 @@ async fn rotate(args: RotateArgs, session: &Session) -> Result<(), Failure> {
         .rotate_credential(session.ask(asked))
         .await;
     let answer = answer.map_err(|status| {
-        Failure::from(status).doing(format!("the credential of {} was not changed", tenant.slug))
+        Failure::from(status).doing(format!("the password of {} was not rotated", tenant.slug))
     })?;
-    let would = format!("the credential of {} would be changed", tenant.slug);
+    let would = format!("the password of {} would be rotated", tenant.slug);
     let operation = answer.into_inner().operation;
     args.trial
         .answer(session, would, operation, &args.wait, ExpectedOutcome::Done)

@@ -177,7 +177,7 @@ impl IntoResponse for Failed {
                 let code = error.as_database_error().and_then(|error| error.code());
                 eprintln!(
                     "a query failed: {}",
-                    code.as_deref().unwrap_or("no answer of PostgreSQL's")
+                    code.as_deref().unwrap_or("PostgreSQL did not answer")
                 );
                 StatusCode::INTERNAL_SERVER_ERROR.into_response()
             }

@@ -1,7 +1,7 @@
-//! All that this crate shows of tonic: calls to the registry, and what a service's own tonic server takes of it.
+//! Everything that depends on tonic: clients for the registry, and tenant selection for a service's own tonic server.
 //!
-//! Outside of this module no signature, field, variant or trait of this crate names a type of tonic's, or one that was
-//! generated for it. tonic is in maintenance: who names nothing from here will not notice what comes after it.
+//! Nothing outside this module exposes a tonic type or one generated for tonic. Code that avoids this module is
+//! unaffected if tonic, which is in maintenance mode, is replaced.
 //!
 //! # A tonic server's tenants
 //! A [`TenantLayer`](crate::TenantLayer) around a service answers before its methods are called. Where only an interceptor
@@ -55,7 +55,7 @@ pub use crate::{
     layer::interceptor::{KeepHost, TenantInterceptor, keep_host, tenant},
     rpc::{AnsweredBy, Api, Failover},
 };
-/// How nodes are dialled.
+/// Connection settings for registry nodes.
 pub use reeve_pki::{Connector, Tuning};
 /// The registry's messages, and the clients and servers that were generated for them.
 pub use reeve_proto::v1;

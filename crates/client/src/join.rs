@@ -1,6 +1,6 @@
 //! Obtains the first certificate with a join token, and verifies it against the pinned root.
 //!
-//! A lost answer is fetched by asking again with the same request; the registry gives the same certificate.
+//! If the response is lost, repeat the same request; the registry returns the same certificate.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{Error, rpc::Api};
 
 const JOIN_PATIENCE: Duration = Duration::from_secs(30);
 
-/// A certificate that leads to the pinned root and belongs to the key that asked for it.
+/// A certificate that chains to the pinned root and matches the requesting key.
 #[non_exhaustive]
 pub struct Joined {
     /// Ready for use; the same chain, key and root as below.
@@ -41,11 +41,11 @@ pub struct JoinedAgent {
 pub struct Enrolled {
     pub identity: Joined,
     pub principal_id: String,
-    /// API doors of all nodes, to write beside the certificate.
+    /// The API addresses of all nodes, to save with the certificate.
     pub nodes: Vec<String>,
 }
 
-/// Joins an agent: one certificate to call with, one for the PostgreSQL beside it.
+/// Joins an agent, which gets a client certificate and a server certificate for its PostgreSQL.
 pub async fn join_agent(
     nodes: &[String],
     token: &JoinToken,
@@ -76,7 +76,7 @@ pub async fn join_agent(
     })
 }
 
-/// Enrols a service or a person.
+/// Enrolls a service or a person.
 pub async fn enroll(nodes: &[String], token: &JoinToken, own: &KeyRequest) -> Result<Enrolled, Error> {
     let order = EnrollRequest {
         token_id: token.id().to_owned(),
@@ -147,13 +147,14 @@ fn accept(token: &JoinToken, own: &KeyRequest, chain_pem: String, cluster: Strin
     let chain = read(&chain_pem)?;
     let root = pinned_root(&chain, &token.pin()).map_err(|e| Error::Answer(e.to_string()))?;
     let at = chain.iter().position(|cert| cert == root).unwrap_or_default();
-    let root_pem = nth_pem(&chain_pem, at).ok_or_else(|| Error::Answer("a chain without its root".into()))?;
+    let root_pem =
+        nth_pem(&chain_pem, at).ok_or_else(|| Error::Answer("the certificate chain has no root".into()))?;
     let credentials = Credentials::from_pem(&chain_pem, &own.key_pem, &root_pem)
         .map_err(|e| Error::Answer(format!("the certificate is refused: {e}")))?;
     let found = credentials.spiffe().cluster().to_owned();
     if found != cluster {
         return Err(Error::Answer(format!(
-            "a certificate of cluster {found} from cluster {cluster}"
+            "cluster {cluster} returned a certificate of cluster {found}"
         )));
     }
     Ok(Joined {
@@ -166,7 +167,7 @@ fn accept(token: &JoinToken, own: &KeyRequest, chain_pem: String, cluster: Strin
 
 fn read(pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    found.map_err(|_| Error::Answer("a certificate chain that is no PEM".into()))
+    found.map_err(|_| Error::Answer("the certificate chain is not valid PEM".into()))
 }
 
 fn proves(postgres_pem: &str) -> Result<(), Error> {
@@ -175,7 +176,7 @@ fn proves(postgres_pem: &str) -> Result<(), Error> {
     match Certificate::read(&leaf) {
         Ok(cert) if cert.server_auth => Ok(()),
         _ => Err(Error::Answer(
-            "PostgreSQL's certificate is not for servers".into(),
+            "PostgreSQL's certificate is not a server certificate".into(),
         )),
     }
 }

@@ -15,12 +15,13 @@
 //! # Ok(())
 //! # }
 //! ```
-//! Ask for the pool each time instead of keeping it: after a move, a failover or a rotation it is another one.
+//! Request the pool for each unit of work instead of keeping it: it is replaced after a failover or a password
+//! rotation.
 //!
 //! # In a service
-//! A [`TenantLayer`] finds the tenant of each request before a handler sees it, by whatever [`Select`](select::Select)
-//! describes: the host, a header, a verified token. Handlers take a [`TenantDb`] and know nothing else of tenants.
-//! With axum (feature `axum`), and with a `FleetMock` (feature `mock`) where a service's own tests have no registry:
+//! A [`TenantLayer`] finds the tenant of each request before the handler runs, as [`Select`](select::Select) specifies:
+//! by host, header or verified token. Handlers only need to take a [`TenantDb`]. This example uses axum (feature
+//! `axum`), and a `FleetMock` (feature `mock`) in place of a registry:
 //!
 //! ```
 //! use axum::{Router, body::Body, routing::get};
@@ -52,24 +53,24 @@
 //! # Ok(())
 //! # }
 //! ```
-//! `examples/clinic.rs` is a whole service. A tonic server puts the same layer around those of its services that are of
-//! tenants: `Server::builder().add_service(layer.layer(VisitsServer::new(visits)))`; their methods ask [`grpc::tenant`],
-//! and who is refused gets a gRPC status. There is an interceptor for the same, too.
+//! `examples/clinic.rs` is a complete service. A tonic server wraps its per-tenant services in the same layer:
+//! `Server::builder().add_service(layer.layer(VisitsServer::new(visits)))`. Their methods call [`grpc::tenant`], and
+//! rejected calls get a gRPC status. An interceptor is also available.
 //!
-//! # What stays
-//! tonic is seen in [`grpc`] and nowhere else. What else this crate shows is listed in `tests/surface/api.txt`, and a test
-//! fails when that changes; what breaks a caller needs another minor version before 1.0, and another major one after it.
-//! So it is with the fields of [`v1`], in `proto/tests/wire.txt`.
+//! # Stability
+//! tonic's types appear only in [`grpc`]. The rest of the public API is listed in `tests/surface/api.txt`, and the
+//! fields of [`v1`] in `proto/tests/wire.txt`; tests fail when either changes. A breaking change needs a new minor
+//! version before 1.0, and a new major version after it.
 //!
 //! # Features
-//! - `tracing`, on by default, because a watch that breaks or a certificate that is not renewed would else go unnoticed:
+//! - `tracing`, on by default, so that a broken watch or a failed certificate renewal does not go unnoticed:
 //!   logs and spans. Each names tenants by their ids. `commit`, which reports a commit whose outcome is unknown, needs it too.
-//! - `axum`: [`TenantDb`] is an extractor, [`Refused`] an answer.
+//! - `axum`: [`TenantDb`] is an extractor, and [`Refused`] a response.
 //! - `token`: `token::Tokens` verifies signed tokens.
 //! - `metrics`: `Fleet::register_metrics`.
 //! - `mock`: `FleetMock`.
 //!
-//! # Inside
+//! # Architecture
 //! ```text
 //! Fleet ─► cache (by claim) ◄─ watch ─┐
 //!   │        └ miss ─► grpc::Api ─────┴─► grpc::Failover ─► node 1..n
@@ -125,7 +126,7 @@ pub use pools::{Access, Limits};
 /// The value of a tenant's setting.
 pub use reeve_domain::tenant::Setting;
 pub use reeve_domain::values::Claim;
-/// What signatures of this crate name of the fleet's own words.
+/// Identifier and counter types that appear in this crate's signatures.
 pub use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId};
 pub use reeve_pki::{Credentials, JoinToken, KeyRequest};
 pub use request_id::request_id;

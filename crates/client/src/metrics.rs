@@ -32,28 +32,29 @@ const OUTCOMES: [(Outcome, &str); 4] = [
 ];
 
 impl Fleet {
-    /// Shows this fleet's metrics in a registry of the service's, for as long as the fleet lives. No label names a tenant.
+    /// Registers this fleet's metrics in the service's Prometheus registry, for as long as the fleet lives. No label
+    /// names a tenant.
     ///
-    /// | Metric | Labels | What it says |
+    /// | Metric | Labels | Meaning |
     /// |---|---|---|
-    /// | `reeve_client_resolves_total` | `source` `outcome` | tenants looked for, by who answered (`memory`, `registry`, `fallback`) and what became of it (`served`, `unknown`, `not_serving`, `failed`) |
-    /// | `reeve_client_tenant_mismatches_total` | | requests refused because their names led to two tenants |
+    /// | `reeve_client_resolves_total` | `source` `outcome` | tenant lookups, by source (`memory`, `registry`, `fallback`) and outcome (`served`, `unknown`, `not_serving`, `failed`) |
+    /// | `reeve_client_tenant_mismatches_total` | | requests rejected because they named two different tenants |
     /// | `reeve_client_watch_connected` | | 1 while changes are streamed from a node |
-    /// | `reeve_client_cache_entries` | | names remembered, those of nobody among them |
-    /// | `reeve_client_cache_staleness_seconds` | | how long ago what is remembered was last known to be true; absent before the first time |
+    /// | `reeve_client_cache_entries` | | cached selectors, including those that match no tenant |
+    /// | `reeve_client_cache_staleness_seconds` | | time since the cache was last confirmed to be current; absent until then |
     /// | `reeve_client_pools` | | pools kept open |
     /// | `reeve_client_pool_connections` | `state` | their connections, `idle` and `in_use` |
-    /// | `reeve_client_resolve_duration_seconds` | | how long resolves took that went to a node |
-    /// | `reeve_client_hedges_asked_total` | | calls for which a second node was asked as well |
-    /// | `reeve_client_hedges_won_total` | | those of them that the second node answered |
-    /// | `reeve_client_pool_open_duration_seconds` | | how long opening a pool took: its credential, and room in the budget |
-    /// | `reeve_client_pool_waits_total` | `wanted` | pools that waited for `room` in the budget, and pools lent while each `session` of theirs was in use |
-    /// | `reeve_client_pool_evictions_total` | `reason` | pools closed to make `room` for another tenant's, and those `superseded` by another place or credential of their own |
-    /// | `reeve_client_sessions_opened_total` | | sessions opened at PostgreSQL |
-    /// | `reeve_client_session_reset_duration_seconds` | | how long a session took to be made as new, after its caller was done |
+    /// | `reeve_client_resolve_duration_seconds` | | duration of lookups that went to a registry node |
+    /// | `reeve_client_hedges_asked_total` | | calls that were also sent to a second node |
+    /// | `reeve_client_hedges_won_total` | | hedged calls that the second node answered |
+    /// | `reeve_client_pool_open_duration_seconds` | | time to open a pool, including fetching its password and waiting for the connection budget |
+    /// | `reeve_client_pool_waits_total` | `wanted` | pool requests that waited for the connection budget (`room`) or found every connection in use (`session`) |
+    /// | `reeve_client_pool_evictions_total` | `reason` | pools closed to free connections for another tenant (`room`) or after a change of server or password (`superseded`) |
+    /// | `reeve_client_sessions_opened_total` | | PostgreSQL connections opened |
+    /// | `reeve_client_session_reset_duration_seconds` | | time to reset a connection's session state after use |
     ///
-    /// docs/metrics.md has their types. How long PostgreSQL took to open a session is deliberately absent: sqlx does not
-    /// say when it dials.
+    /// docs/metrics.md lists their types. The time to open a PostgreSQL connection is not measured, because sqlx does
+    /// not report when it starts to connect.
     pub fn register_metrics(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(FleetCollector(Arc::downgrade(self.rooms()))));
     }
@@ -74,7 +75,7 @@ impl Collector for FleetCollector {
             return Ok(());
         };
         let counts = rooms.counts();
-        let help = "tenants looked for, by who answered and what became of it";
+        let help = "tenant lookups, by source and outcome";
         let mut family = to.encode_descriptor("reeve_client_resolves", help, None, MetricType::Counter)?;
         for (source, source_name) in SOURCES {
             for (outcome, outcome_name) in OUTCOMES {
@@ -83,7 +84,7 @@ impl Collector for FleetCollector {
                 count.encode(family.encode_family(&labels)?)?;
             }
         }
-        let help = "requests refused because their names led to two tenants";
+        let help = "requests rejected because they named two different tenants";
         counter(&mut to, "tenant_mismatches", help, counts.mismatches())?;
 
         let is_watching = i64::from(counts.is_watching());
@@ -97,12 +98,12 @@ impl Collector for FleetCollector {
         gauge(
             &mut to,
             "cache_entries",
-            "names remembered, those of nobody among them",
+            "cached selectors, including those that match no tenant",
             entries,
         )?;
         if let Some(heard) = rooms.cache().heard_at() {
             let age = Instant::now().saturating_duration_since(heard).as_secs_f64();
-            let help = "how long ago what is remembered was last known to be true";
+            let help = "time since the cache was last confirmed to be current";
             let name = "reeve_client_cache_staleness_seconds";
             let family = to.encode_descriptor(name, help, None, MetricType::Gauge)?;
             ConstGauge::new(age).encode(family)?;
@@ -123,33 +124,31 @@ impl Collector for FleetCollector {
 
 /// Calls that went to nodes.
 fn calls(to: &mut DescriptorEncoder, rooms: &FleetInner) -> Result<(), fmt::Error> {
-    let help = "how long resolves took that went to a node";
+    let help = "duration of lookups that went to a registry node";
     histogram(to, "resolve_duration_seconds", help, &rooms.counts().asked)?;
     let [asked, won] = rooms.hedges();
-    let help = "calls for which a second node was asked as well";
+    let help = "calls that were also sent to a second node";
     counter(to, "hedges_asked", help, asked)?;
     counter(
         to,
         "hedges_won",
-        "those of them that the second node answered",
+        "hedged calls that the second node answered",
         won,
     )
 }
 
 /// What pools do.
 fn sessions(to: &mut DescriptorEncoder, tally: &PoolCounters) -> Result<(), fmt::Error> {
-    let help = "how long opening a pool took: its credential, and room in the budget";
+    let help = "time to open a pool, including fetching its password and waiting for the connection budget";
     histogram(to, "pool_open_duration_seconds", help, &tally.openings)?;
-    let help =
-        "pools that waited for room in the budget, and pools lent while each session of theirs was in use";
+    let help = "pool requests that waited for the connection budget or found every connection in use";
     let name = "reeve_client_pool_waits";
     let mut family = to.encode_descriptor(name, help, None, MetricType::Counter)?;
     for (wanted, count) in [("room", tally.room_waits()), ("session", tally.session_waits())] {
         let labels = [("wanted", wanted)];
         ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
     }
-    let help =
-        "pools closed to make room for another tenant's, and those superseded by another place or credential";
+    let help = "pools closed to free connections for another tenant, or after a change of server or password";
     let name = "reeve_client_pool_evictions";
     let mut family = to.encode_descriptor(name, help, None, MetricType::Counter)?;
     for (reason, count) in [("room", tally.evicted()), ("superseded", tally.superseded())] {
@@ -157,8 +156,8 @@ fn sessions(to: &mut DescriptorEncoder, tally: &PoolCounters) -> Result<(), fmt:
         ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
     }
     let opened = tally.sessions();
-    counter(to, "sessions_opened", "sessions opened at PostgreSQL", opened)?;
-    let help = "how long a session took to be made as new, after its caller was done";
+    counter(to, "sessions_opened", "PostgreSQL connections opened", opened)?;
+    let help = "time to reset a connection's session state after use";
     histogram(to, "session_reset_duration_seconds", help, &tally.resets)
 }
 

@@ -11,7 +11,7 @@ const SLUG: &str = "S";
 const HEADER: &str = "H";
 const SUBJECT: &str = "T";
 
-/// A parsed claim with the key it is cached under.
+/// Identifies a tenant by domain, header, slug or token subject.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Selector {
     claim: Claim,
@@ -19,8 +19,8 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// The Host a browser asked for; port, upper case and trailing dot are taken off. An http(s) URL means its host,
-    /// and a name with non-ASCII letters its `xn--` form.
+    /// A request's host. The port and trailing dot are removed, and it is converted to lower case. An http(s) URL means
+    /// its host, and a name with non-ASCII letters its `xn--` form.
     pub fn domain(host: &str) -> Result<Selector, Error> {
         convert::domain(host)
             .map(|d| Selector::of(Claim::Domain(d)))

@@ -6,7 +6,7 @@ use sqlx::PgPool;
 
 use crate::{Access, Error, Fleet, Resolution};
 
-/// What a handler holds of its request's tenant.
+/// The tenant of a request, and access to its database.
 ///
 /// A [`TenantLayer`](crate::TenantLayer) puts it into the request's extensions; with the feature `axum` it is an
 /// extractor.
@@ -21,12 +21,13 @@ impl TenantDb {
         TenantDb { fleet, tenant }
     }
 
-    /// Who the tenant is and where it lives.
+    /// The tenant's identity and the location of its database.
     pub fn tenant(&self) -> &Arc<Resolution> {
         &self.tenant
     }
 
-    /// The primary. Ask for each piece of work anew: after a move or a rotation it is another pool.
+    /// A pool for the primary. Call this for each unit of work: the pool is replaced after a failover or a password
+    /// rotation.
     pub async fn write(&self) -> Result<PgPool, Error> {
         self.fleet.pool(&self.tenant, Access::Write).await
     }

@@ -1,6 +1,5 @@
-//! The registry's messages, as they stand in this crate's own signatures. Build them with `..Default::default()`: fields
-//! are added in minor versions. The clients and servers that were generated with them are tonic's, and in
-//! [`grpc::v1`](crate::grpc::v1) alone:
+//! The registry's message types, as used in this crate's signatures. Build them with `..Default::default()`, because
+//! minor versions add fields. The generated tonic clients and servers are only in [`grpc::v1`](crate::grpc::v1):
 //!
 //! ```compile_fail
 //! use reeve_client::v1::resolver_service_client::ResolverServiceClient;

@@ -67,7 +67,7 @@ impl Watch {
             let ended = self.follow().await;
             self.counts.watches(false);
             if let StreamEnd::Pause(error) = &ended {
-                debug!(%error, "the watch broke off and will resume");
+                debug!(%error, "the watch was interrupted and will resume");
             }
             // A stream that lived for a while is forgiven; the pause keeps even a LAGGED loop civil.
             pause = if begun.elapsed() > PAUSE_MAX {
@@ -111,7 +111,7 @@ impl Watch {
                     }
                     return StreamEnd::Pause(status.into());
                 }
-                Err(_) => return self.leave(node, "it fell silent"),
+                Err(_) => return self.leave(node, "it stopped responding"),
             };
             let now = Instant::now();
             abreast = abreast.max(abreast_at(&message, now).unwrap_or(abreast));
@@ -120,7 +120,7 @@ impl Watch {
             }
             // Who waits for its turn to list would only stand at the end of another line.
             if now - abreast > STALENESS_MAX && self.cache.watched() > 0 {
-                return self.leave(node, "it has not heard the others for too long");
+                return self.leave(node, "it has been out of contact with a quorum for too long");
             }
         }
     }
@@ -128,7 +128,10 @@ impl Watch {
     /// Goes on at another node, if there is one.
     fn leave(&self, node: Option<AnsweredBy>, why: &str) -> StreamEnd {
         if let Some(node) = node {
-            warn!(node = self.channel.addr(node), why, "the watch leaves a node");
+            warn!(
+                node = self.channel.addr(node),
+                why, "the watch is switching to another node"
+            );
             self.channel.pass_over(node);
             self.channel.blame(node);
         }

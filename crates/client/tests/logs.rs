@@ -97,7 +97,7 @@ async fn logs_name_tenants_by_their_ids_and_repeat_nothing_that_was_sent() {
     let lines = |part: &str| said.lines().filter(|line| line.contains(part)).count();
     let both = format!("first=domain tenant={cho_ray} second=token elsewhere={charite}");
     assert_eq!(lines(&both), 1, "{said}");
-    assert_eq!(lines("names two tenants"), 2, "{said}");
+    assert_eq!(lines("names two different tenants"), 2, "{said}");
     assert!(
         lines(&format!("resolve{{source=Registry tenant={cho_ray}}}")) > 0,
         "{said}"

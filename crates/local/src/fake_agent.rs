@@ -36,7 +36,7 @@ type RecordRevisions = BTreeMap<String, u64>;
 pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet<()>> {
     ensure!(
         count <= HANDS_MAX as usize,
-        "{count} hands; {HANDS_MAX} are the most"
+        "{count} fake agents; at most {HANDS_MAX} are supported"
     );
     let order = CreateRegionRequest {
         request_id: reeve_client::request_id(),

@@ -14,13 +14,13 @@ pub async fn until<T>(
     mut look: impl AsyncFnMut() -> Result<Option<T>>,
 ) -> Result<T> {
     let end = Instant::now() + patience;
-    let mut last = anyhow!("it never came");
+    let mut last = anyhow!("the condition was never met");
     loop {
         match tokio::time::timeout_at(end.into(), look()).await {
             Ok(Ok(Some(found))) => return Ok(found),
             Ok(Ok(None)) => {}
             Ok(Err(error)) => last = error,
-            Err(_) => last = anyhow!("the look itself took too long").context(last),
+            Err(_) => last = anyhow!("the check itself timed out").context(last),
         }
         if Instant::now() >= end {
             return Err(last.context(format!("waited {} s for {what}", patience.as_secs())));

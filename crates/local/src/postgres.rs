@@ -105,7 +105,7 @@ impl Postgres {
         if let Some(postmaster) = postmaster(&self.data_dir) {
             postmaster.signal(Signal::INT);
             if !postmaster.wait_gone(PATIENCE) {
-                tracing::warn!(instance = self.name, "did not shut down and is ended at once");
+                tracing::warn!(instance = self.name, "did not shut down in time; killing it");
                 postmaster.signal(Signal::QUIT);
                 postmaster.wait_gone(PATIENCE);
             }

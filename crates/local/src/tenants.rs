@@ -56,7 +56,7 @@ pub async fn create(api: &Api, order: CreateTenantRequest) -> Result<Operation> 
     answer
         .into_inner()
         .operation
-        .with_context(|| format!("creating {slug} brought no operation"))
+        .with_context(|| format!("creating {slug} returned no operation"))
 }
 
 /// Whether it will not change any more by itself.
@@ -83,7 +83,12 @@ pub async fn follow(
         }
     };
     let ended = tokio::time::timeout(patience, watching).await.ok();
-    ended.with_context(|| format!("operation {id} did not end in {} s ({last})", patience.as_secs()))
+    ended.with_context(|| {
+        format!(
+            "operation {id} did not finish in {} s ({last})",
+            patience.as_secs()
+        )
+    })
 }
 
 /// One stream of changes; none when it broke off or fell silent before the end.

@@ -71,7 +71,9 @@ impl Line {
             },
         };
         if line.write() != text {
-            return Err("its formatting differs from what `reeve audit export` writes, so it was edited".to_owned());
+            return Err(
+                "its formatting differs from what `reeve audit export` writes, so it was edited".to_owned(),
+            );
         }
         Ok(line)
     }

@@ -69,8 +69,11 @@ pub async fn run(audit: Audit, session: &Session) -> Result<(), Failure> {
         }
         Verb::Verify(args) => {
             let summary = verify::file(&args.file).map_err(|e| {
-                Failure::error(format!("{} failed verification", args.file.display()), e.to_string())
-                    .fix("keep the file as evidence, export again from another node, and compare")
+                Failure::error(
+                    format!("{} failed verification", args.file.display()),
+                    e.to_string(),
+                )
+                .fix("keep the file as evidence, export again from another node, and compare")
             })?;
             session.say(&format!("{} is intact", args.file.display()));
             session.print(&SummaryOutput::from(&summary))

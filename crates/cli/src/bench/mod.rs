@@ -179,7 +179,10 @@ pub async fn run(bench: Bench, session: &Session) -> Result<(), Failure> {
 fn told_onboarding(report: &onboard::Report, session: &Session) -> Result<(), Failure> {
     session.print(report)?;
     match report.worst_error() {
-        Some(reason) => Err(Failure::error("some tenants could not be created or deleted", reason)),
+        Some(reason) => Err(Failure::error(
+            "some tenants could not be created or deleted",
+            reason,
+        )),
         None => Ok(()),
     }
 }
@@ -239,8 +242,10 @@ async fn empty(target: &Target, options: &Options) -> Result<Report, Failure> {
 fn some<T>(tenants: Vec<T>) -> Result<Vec<T>, Failure> {
     if tenants.is_empty() {
         let why = "no active tenant exists, or none is visible to you";
-        return Err(Failure::new(Exit::NotFound, "there are no tenants to benchmark", why)
-            .fix("create one with `reeve tenant create`"));
+        return Err(
+            Failure::new(Exit::NotFound, "there are no tenants to benchmark", why)
+                .fix("create one with `reeve tenant create`"),
+        );
     }
     Ok(tenants)
 }

@@ -106,7 +106,7 @@ impl AlarmList {
                 "quorum_at_edge",
                 0,
                 what,
-                "bring the others back, or replace them",
+                "restore the other nodes, or replace them",
             );
         } else if voters < 3 {
             let what = format!("{voters} voters cannot tolerate a node failure");
@@ -135,7 +135,8 @@ impl AlarmList {
             .min();
         if let Some(ago) = last.filter(|ago| *ago < DAY) {
             let what = format!("the nodes' state diverged {} ago", length(ago));
-            let fix = "a node that stopped because of it logged the reason; docs/runbooks/RegistryStateDiverged.md";
+            let fix =
+                "a node that stopped because of it logged the reason; docs/runbooks/RegistryStateDiverged.md";
             self.add(Level::Warning, "differed", 0, what, fix);
         }
     }
@@ -212,8 +213,7 @@ impl AlarmList {
         for (revision, same) in hashes.iter().filter(|(_, same)| same.len() > 1) {
             let groups = same.values().map(|ids| format!("{ids:?}")).collect::<Vec<_>>();
             let what = format!("nodes differ at revision {revision}: {}", groups.join(" and "));
-            let fix =
-                "keep a copy of the differing node's folder, remove the node and join it again; docs/runbooks/RegistryStateDiverged.md";
+            let fix = "keep a copy of the differing node's folder, remove the node and join it again; docs/runbooks/RegistryStateDiverged.md";
             self.add(Level::Failure, "diverged", 0, what, fix);
         }
     }
@@ -337,7 +337,8 @@ impl AlarmList {
 
     fn history(&mut self, id: u64, vitals: &v1::Vitals, now: SystemTime) {
         if !vitals.archive_whole {
-            let what = "has a gap in its archive and is filling it, or is still opening the archive".to_owned();
+            let what =
+                "has a gap in its archive and is filling it, or is still opening the archive".to_owned();
             self.add(
                 Level::Warning,
                 "archive_hole",
@@ -412,7 +413,13 @@ impl AlarmList {
             .unwrap_or_else(|earlier| earlier.duration());
         if skew > CLOCK_SKEW_MAX {
             let what = format!("has a clock that is {} off from this machine's", length(skew));
-            self.add(Level::Warning, "clock_skew", id, what, "synchronize both clocks with NTP");
+            self.add(
+                Level::Warning,
+                "clock_skew",
+                id,
+                what,
+                "synchronize both clocks with NTP",
+            );
         }
     }
 }

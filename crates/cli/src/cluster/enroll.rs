@@ -178,13 +178,13 @@ fn request(dir: &Path) -> Result<KeyRequest, Failure> {
     }
     if key.exists() {
         let failure = Failure::usage(
-            format!("{} is there already", key.display()),
+            format!("{} already exists", key.display()),
             "the identity in it would be overwritten",
         );
         return Err(failure.fix("name another folder with --dir"));
     }
-    let own =
-        KeyRequest::generate().map_err(|error| Failure::error("could not generate a key", error.to_string()))?;
+    let own = KeyRequest::generate()
+        .map_err(|error| Failure::error("could not generate a key", error.to_string()))?;
     keep(&csr, &own.csr_pem)?;
     keep(&key, &own.key_pem)?;
     Ok(own)
@@ -254,6 +254,9 @@ mod tests {
         assert!(read_token(&file).is_err());
         fs::write(&file, "jt_short").unwrap();
         let refused = read_token(&file).unwrap_err().to_string();
-        assert!(refused.contains("vera.token holds no token"), "{refused}");
+        assert!(
+            refused.contains("vera.token does not hold a valid join token"),
+            "{refused}"
+        );
     }
 }

@@ -35,7 +35,7 @@ pub struct Init {
     /// Address at which other nodes reach it
     #[arg(long, default_value = "127.0.0.1:7401", value_name = "HOST:PORT")]
     peer: String,
-    /// Where it answers /livez, /readyz and /metrics
+    /// Address for /livez, /readyz and /metrics
     #[arg(long, default_value = "127.0.0.1:7403", value_name = "HOST:PORT")]
     http: String,
     /// Address to listen on for clients and nodes; by default the advertised host

@@ -120,23 +120,23 @@ fn found(change: impl Fn(&mut v1::Vitals)) -> Vec<(&'static str, u64)> {
 #[test]
 fn a_cluster_that_is_well_fits_a_narrow_terminal() {
     let expected = "\
-cluster  hospital
-id       c1
-leader   node 2, term 3
-quorum   3 of 3 voters, bears the loss of 1
-applied  index 42, revision 40
-tenants  2
-told by  node 2
+cluster      hospital
+id           c1
+leader       node 2, term 3
+quorum       3 of 3 voters, tolerates the loss of 1
+applied      index 42, revision 40
+tenants      2
+reported by  node 2
 
-NODE  ROLE      API              LAG  HEARD  APPLIED  STALE
-1     follower  n1.example:7400  0    0 ms   42       0 ms
-2     leader    n2.example:7400  0    -      42       0 ms
-3     follower  n3.example:7400  0    0 ms   42       0 ms
+NODE  ROLE      API              LAG  SEEN  APPLIED  STALE
+1     follower  n1.example:7400  0    0 ms  42       0 ms
+2     leader    n2.example:7400  0    -     42       0 ms
+3     follower  n3.example:7400  0    0 ms  42       0 ms
 
-NODE  DISK  FREE     FSYNC P99  LOG      ARCHIVE  VERSION
-1     ok    9.0 GiB  1.9 ms     3.0 MiB  whole    0.1.0
-2     ok    9.0 GiB  1.9 ms     3.0 MiB  whole    0.1.0
-3     ok    9.0 GiB  1.9 ms     3.0 MiB  whole    0.1.0
+NODE  DISK  FREE     FSYNC P99  LOG      ARCHIVE   VERSION
+1     ok    9.0 GiB  1.9 ms     3.0 MiB  complete  0.1.0
+2     ok    9.0 GiB  1.9 ms     3.0 MiB  complete  0.1.0
+3     ok    9.0 GiB  1.9 ms     3.0 MiB  complete  0.1.0
 
 no alarms";
     let text = Cluster::from(&picture(|_, _| {}, &[])).table();
@@ -149,18 +149,19 @@ fn a_node_that_does_not_answer_is_a_row_that_says_so() {
     let shown = Cluster::from(&picture(|_, _| {}, &[3]));
     let text = shown.table();
     assert!(
-        text.contains("quorum   2 of 3 voters, bears the loss of 0"),
+        text.contains("quorum       2 of 3 voters, tolerates the loss of 0"),
         "{text}"
     );
     assert!(
-        text.contains("\n3     follower  n3.example:7400  0    0 ms   -        no answer\n"),
+        text.contains("\n3     follower  n3.example:7400  0    0 ms  -        no answer\n"),
         "{text}"
     );
     assert!(
-        text.contains("\n3     -     -        -          -        -        -\n"),
+        text.contains("\n3     -     -        -          -        -         -\n"),
         "{text}"
     );
-    let alarm = "\n! node 3 does not answer at n3.example:7400: connection refused\n  start it, or look at the network between";
+    let alarm =
+        "\n! node 3 does not answer at n3.example:7400: connection refused\n  start it, or check the network";
     assert!(text.contains(alarm), "{text}");
     let json: serde_json::Value = serde_json::from_str(&shown.json()).unwrap();
     assert_eq!(json["nodes"][2]["unreachable"], "connection refused");
@@ -177,9 +178,9 @@ fn without_a_quorum_nobody_leads_whoever_is_still_named() {
     let picture = picture(lone, &[2, 3]);
     assert_eq!(picture.leader(), None);
     let text = Cluster::from(&picture).table();
-    assert!(text.contains("leader   nobody, last term 3"), "{text}");
+    assert!(text.contains("leader       none, last term 3"), "{text}");
     assert!(
-        text.contains("quorum   lost: 1 of 3 voters, 2 are needed"),
+        text.contains("quorum       lost: 1 of 3 voters, 2 are needed"),
         "{text}"
     );
     assert!(!text.contains("2     leader"), "{text}");
@@ -263,7 +264,7 @@ fn a_check_ticks_what_is_well_and_says_what_to_do_about_the_rest() {
     assert!(well.passed);
     let text = well.table();
     assert_eq!(text.matches("✓ ").count(), 18, "{text}");
-    assert!(text.ends_with("\nwell"), "{text}");
+    assert!(text.ends_with("\nhealthy"), "{text}");
 
     let full = |id, said: &mut v1::GetClusterResponse| {
         said.vitals.as_mut().unwrap().disk_full = id == 3;
@@ -271,7 +272,7 @@ fn a_check_ticks_what_is_well_and_says_what_to_do_about_the_rest() {
     let ill = CheckReport::of(&picture(full, &[]));
     assert!(!ill.passed);
     let text = ill.table();
-    let expected = "✗ every disk has room and keeps up\n    node 3 has a full disk: 9.0 GiB are free\n      fix: free space there;";
+    let expected = "✗ every disk has free space and is fast enough\n    node 3 has a full disk: 9.0 GiB are free\n      fix: free space there;";
     assert!(
         text.contains(expected) && text.ends_with("\n1 failed, 1 warning"),
         "{text}"
@@ -303,14 +304,14 @@ fn damage_is_told_for_a_day_and_fails_a_check_when_the_node_cannot_mend_it() {
     assert_eq!(
         damaged("log", 3),
         (
-            what("node 3 found its log damaged 3 h ago, and does not start again"),
+            what("node 3 found its log damaged 3 h ago, and cannot restart"),
             false
         )
     );
     assert_eq!(
         damaged("archive", 3),
         (
-            what("node 3 found its archive damaged 3 h ago, and mends it by itself"),
+            what("node 3 found its archive damaged 3 h ago, and repairs it automatically"),
             true
         )
     );
@@ -338,7 +339,7 @@ fn a_node_that_cannot_keep_backups_says_why_and_what_helps() {
         .unwrap();
     assert_eq!(
         alarm.what,
-        "node 3 cannot keep backups (no_bucket): there is no such bucket (NoSuchBucket)"
+        "node 3 cannot store backups (no_bucket): there is no such bucket (NoSuchBucket)"
     );
     assert_eq!(alarm.fix, "make the bucket");
 }

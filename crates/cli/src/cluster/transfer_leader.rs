@@ -46,10 +46,8 @@ impl Show for TransferResult {
             term,
             took_ms,
         } = self;
-        format!(
-            "node {to} is the leader in term {term}, replacing node {from}; confirmed after {took_ms} ms"
-        )
-        .into()
+        format!("node {to} is the leader in term {term}, replacing node {from}; confirmed after {took_ms} ms")
+            .into()
     }
 }
 
@@ -71,7 +69,8 @@ pub async fn run(args: TransferLeader, session: &Session) -> Result<(), Failure>
         validate_only: args.trial.dry_run,
     };
     let answer = session.api()?.cluster().transfer_leader(session.ask(asked)).await;
-    let answer = answer.map_err(|status| Failure::from(status).doing(format!("node {from} is still the leader")))?;
+    let answer =
+        answer.map_err(|status| Failure::from(status).doing(format!("node {from} is still the leader")))?;
     if args.trial.dry_run {
         let to = answer.into_inner().to_node_id;
         let would = format!("node {to} would replace node {from} as the leader");

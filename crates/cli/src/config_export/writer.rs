@@ -231,8 +231,7 @@ impl ConfigWriter<'_> {
         let serving = self.roll.serving(&self.plan.tenants);
         if let Err(failure) = self.passwords.fetch(&self.api, self.session, &serving).await {
             if failure.exit == Exit::Auth {
-                let fix =
-                    "use a service identity: run `reeve cluster enroll` with a token of --role service";
+                let fix = "use a service identity: run `reeve cluster enroll` with a token of --role service";
                 return Err(failure.fix(fix));
             }
             self.retry = Some(Instant::now() + failure.pause.unwrap_or(RETRY));
@@ -301,7 +300,9 @@ impl ConfigWriter<'_> {
     /// What follows a written file: the command, and when that has succeeded and the time is over, the acknowledgements.
     async fn look_after(&mut self) -> Result<(), Failure> {
         if let Some(why) = self.then.look(Instant::now()).await {
-            let told = format!("--then failed: {why}\n  retrying; new passwords are not acknowledged until it succeeds");
+            let told = format!(
+                "--then failed: {why}\n  retrying; new passwords are not acknowledged until it succeeds"
+            );
             self.session.complain(&told);
         }
         if self.then.is_settled() {
@@ -319,13 +320,15 @@ fn refuse_foreign(shape: FileFormat, file: &Path, has_rules: bool) -> Result<(),
     let rules = has_rules.then_some((rules.as_path(), hba::is_ours as fn(&str) -> bool));
     for (path, is_ours) in [(file, shape.is_ours)].into_iter().chain(rules) {
         let is_ours = |content: &[u8]| is_ours(&String::from_utf8_lossy(content));
-        files::ensure_replaceable(path, "an unedited file from this command", is_ours).map_err(|error| Failure {
-            // A watch waits for a conflict to be resolved.
-            exit: match error.kind() {
-                std::io::ErrorKind::AlreadyExists => Exit::Conflict,
-                _ => Exit::Error,
-            },
-            ..cannot_write(path, &error)
+        files::ensure_replaceable(path, "an unedited file from this command", is_ours).map_err(|error| {
+            Failure {
+                // A watch waits for a conflict to be resolved.
+                exit: match error.kind() {
+                    std::io::ErrorKind::AlreadyExists => Exit::Conflict,
+                    _ => Exit::Error,
+                },
+                ..cannot_write(path, &error)
+            }
         })?;
     }
     Ok(())

@@ -111,11 +111,7 @@ async fn parts(session: &Session) -> Vec<Part> {
     };
     let groups = group::all(session, "").await.map(|groups| groups.json());
     vec![
-        (
-            "status.json",
-            "each node's status, and the alarms",
-            status,
-        ),
+        ("status.json", "each node's status, and the alarms", status),
         ("check.json", "the results of `reeve cluster check`", checked),
         (
             "groups.json",

@@ -17,9 +17,8 @@ impl Demo {
         let Some(program) = &self.program else {
             return Ok(());
         };
-        self.show.stage(
-            "One web service for all hospitals: each request's host name selects the database",
-        );
+        self.show
+            .stage("One web service for all hospitals: each request's host name selects the database");
         let clinic = Clinic::start(&self.fleet, program, &[]).await?;
         try_join_all(self.hospitals.iter().map(async |hospital| {
             for n in 0..VISITS {

@@ -51,8 +51,10 @@ impl Demo {
             .row("access through SQL", format!("{tries} tries, {tries} refused"));
         let mut tries = by_api(&scoped.api(), &home, &other).await?;
         tries += self.as_nobody(&other).await?;
-        self.show
-            .row("access through the API", format!("{tries} tries, {tries} refused"));
+        self.show.row(
+            "access through the API",
+            format!("{tries} tries, {tries} refused"),
+        );
         scoped.close().await;
         Ok(())
     }
@@ -105,7 +107,9 @@ impl TenantLogin {
 
 async fn by_sql(key: &TenantLogin, other: &Hospital) -> Result<usize> {
     let own = key.options.clone().database(&key.database);
-    let mut inside = open(&own).await.context("it must be able to connect to its own database")?;
+    let mut inside = open(&own)
+        .await
+        .context("it must be able to connect to its own database")?;
     let whoami: String = sqlx::query_scalar("SELECT current_user::text")
         .fetch_one(&mut inside)
         .await?;

@@ -19,11 +19,7 @@ pub fn look(session: &Session) -> (Vec<Check>, Option<Context>) {
     let flags = session.flags();
     let all = [&flags.ca, &flags.cert, &flags.key];
     if !session.nodes().is_empty() && all.iter().all(|flag| flag.is_some()) {
-        let check = Check::ok(
-            "context",
-            "flags select the cluster",
-            session.nodes().join(", "),
-        );
+        let check = Check::ok("context", "flags select the cluster", session.nodes().join(", "));
         return (vec![check.about(ABOUT)], session.meant().ok());
     }
     let (checks, found) = match context_file::path() {

@@ -169,7 +169,9 @@ fn together(chain: &str, key: &str, root: &str) -> (Check, Option<Credentials>) 
         Err(error) => error,
     };
     let fix = match &error {
-        credentials::Error::Tls(_) => "the key belongs to another certificate: use the key that was issued with this one",
+        credentials::Error::Tls(_) => {
+            "the key belongs to another certificate: use the key that was issued with this one"
+        }
         credentials::Error::Chain(_) => {
             "the root certificate belongs to another cluster: use the one that came with your certificate"
         }

@@ -160,7 +160,11 @@ pub async fn run(_: Doctor, session: &Session) -> Result<(), Failure> {
     match examined.passed {
         true => Ok(()),
         false => {
-            let failure = Failure::new(Exit::Found, "this machine's setup or its connection to the cluster has a problem", "");
+            let failure = Failure::new(
+                Exit::Found,
+                "this machine's setup or its connection to the cluster has a problem",
+                "",
+            );
             Err(failure.fix("apply the fix shown under each failed check"))
         }
     }

@@ -135,15 +135,14 @@ fn of_tls(error: &Error) -> Option<&rustls::Error> {
 fn story(error: &Error) -> (String, &'static str) {
     let is_late = error.kind() == ErrorKind::TimedOut;
     let no_tls = "check that this is a node's API port, and that no proxy interferes with TLS";
-    let clock = "check both clocks; if they are right, renew the node's certificate (docs/runbooks/CertExpires.md)";
-    let other =
-        "the node may belong to another cluster; if so, use that cluster's certificate files";
+    let clock =
+        "check both clocks; if they are right, renew the node's certificate (docs/runbooks/CertExpires.md)";
+    let other = "the node may belong to another cluster; if so, use that cluster's certificate files";
     match of_tls(error) {
         Some(rustls::Error::InvalidCertificate(bad)) => match bad {
-            Bad::UnknownIssuer | Bad::BadSignature => (
-                "its certificate was not issued by your root CA".to_owned(),
-                other,
-            ),
+            Bad::UnknownIssuer | Bad::BadSignature => {
+                ("its certificate was not issued by your root CA".to_owned(), other)
+            }
             Bad::Expired | Bad::ExpiredContext { .. } => {
                 (format!("its certificate has expired: {bad}"), clock)
             }

@@ -160,7 +160,7 @@ fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
         &aged(DAY, now - 2 * DAY),
         "certificate_lives",
         Level::Failure,
-        "it ended 24 h ago",
+        "it expired 24 h ago",
     );
     let context = hospital.context();
     assert!(
@@ -243,7 +243,7 @@ fn files_that_do_not_go_together_are_told_with_the_odd_one() {
     assert!(
         of(&checks, "identity_matches")
             .fix
-            .starts_with("the key is another")
+            .starts_with("the key belongs to another")
     );
     fs::write(&context.key, key).unwrap();
     fs::copy(other.context().ca, &context.ca).unwrap();
@@ -257,7 +257,7 @@ fn files_that_do_not_go_together_are_told_with_the_odd_one() {
     assert!(
         of(&checks, "identity_matches")
             .fix
-            .starts_with("the root is another")
+            .starts_with("the root certificate belongs to another")
     );
 }
 
@@ -376,7 +376,7 @@ async fn a_node_of_another_root_or_of_another_name_or_too_old_is_told() {
         &look(stranger).await,
         "node_certificate",
         Level::Failure,
-        "not from your root",
+        "not issued by your root CA",
     );
     let old = hospital.node("node/1", &node_usage(), DAY, now - 2 * DAY).await;
     only(
@@ -390,14 +390,14 @@ async fn a_node_of_another_root_or_of_another_name_or_too_old_is_told() {
         &look(early).await,
         "node_certificate",
         Level::Failure,
-        "not good yet",
+        "not valid yet",
     );
     let agent = hospital.node("agent/vn-1", &Usage::Client, DAY, now).await;
     only(
         &look(agent).await,
         "node_certificate",
         Level::Failure,
-        "it is somebody else",
+        "it has another identity",
     );
     let usage = node_usage();
     let clinic = hospital.node("spiffe://clinic/node/1", &usage, HOUR, now).await;
@@ -443,7 +443,7 @@ async fn a_node_that_turns_this_certificate_away_is_told() {
         &checks,
         "node_certificate",
         Level::Failure,
-        "turns your certificate away",
+        "rejects your certificate",
     );
 }
 

@@ -84,7 +84,10 @@ const CALLER: &[(R, &str)] = &[
         R::TokenInvalid,
         "The join token does not exist, has the wrong secret, or was issued for another kind of identity. Ask an admin for a new one.",
     ),
-    (R::TokenExpired, "The join token has expired. Ask an admin for a new one."),
+    (
+        R::TokenExpired,
+        "The join token has expired. Ask an admin for a new one.",
+    ),
     (
         R::TokenUsed,
         "The join token was already used for another certificate request. Ask an admin for a new one, and \

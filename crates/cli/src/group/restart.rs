@@ -12,7 +12,7 @@ use crate::session::Session;
 /// Restart a group's PostgreSQL, which applies the settings that wait for a restart
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary hands over to one of them and restarts. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
+    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary switches over to one of them and restarts. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
 )]
 pub struct Restart {
     /// The group's name

@@ -129,17 +129,17 @@ fn verdict(report: &Report) -> Result<(), Failure> {
     if open > 0 {
         let what = format!("{open} findings are open");
         let fix = "docs/isolation.md explains each rule and how to fix it";
-        return Err(Failure::new(
-            Exit::Found,
-            what,
-            "tenant isolation is weakened",
-        )
-        .fix(fix));
+        return Err(Failure::new(Exit::Found, what, "tenant isolation is weakened").fix(fix));
     }
     if !unseen.is_empty() {
         let what = format!("not checked recently: {}", unseen.join(", "));
         let fix = "check with `reeve group ls` that the agent and its PostgreSQL are running";
-        return Err(Failure::new(Exit::Found, what, "isolation is unverified until the check has run").fix(fix));
+        return Err(Failure::new(
+            Exit::Found,
+            what,
+            "isolation is unverified until the check has run",
+        )
+        .fix(fix));
     }
     Ok(())
 }

@@ -152,10 +152,7 @@ pub fn refuse(verb: &str, form: OutputFormat, columns: &[String]) -> Option<Stri
     if !forms.contains(&form) {
         let mut why = format!("`reeve {verb}` has no -o {}", word(form));
         if form == OutputFormat::Name {
-            why.push_str(&format!(
-                "; it is supported by: {}",
-                NAMING.join(", ")
-            ));
+            why.push_str(&format!("; it is supported by: {}", NAMING.join(", ")));
         }
         let these: Vec<&str> = forms.into_iter().map(word).collect();
         return Some(format!("{why}\n  fix: use -o {}", these.join(" or -o ")));
@@ -214,7 +211,7 @@ mod tests {
         assert!(
             refuse("tenant ls", OutputFormat::Json, &columns)
                 .unwrap()
-                .contains("-o json is none")
+                .contains("not to -o json")
         );
         assert!(
             refuse("tenant delete", OutputFormat::Table, &columns)

@@ -41,7 +41,8 @@ pub trait Show: Serialize + Sized {
     /// The document that `json` is.
     fn yaml(&self) -> Result<String, Failure> {
         let text = serde_saphyr::to_string(self);
-        let text = text.map_err(|error| Failure::error("the result cannot be written as YAML", error.to_string()))?;
+        let text =
+            text.map_err(|error| Failure::error("the result cannot be written as YAML", error.to_string()))?;
         Ok(text.trim_end().to_owned())
     }
 

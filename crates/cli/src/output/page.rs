@@ -595,7 +595,7 @@ t_1             -";
         let failure = of(&["ID", "nope"], false).unwrap_err();
         assert_eq!(failure.exit, crate::failure::Exit::Usage);
         assert_eq!(failure.what, "there is no column nope");
-        assert_eq!(failure.why, "there are: ID, DOMAINS, LOOKED AT");
+        assert_eq!(failure.why, "available columns: ID, DOMAINS, LOOKED AT");
     }
 
     #[test]

@@ -224,8 +224,8 @@ fn groups_say_who_writes_and_how_full_they_are() {
         freshness: Freshness::of(freshness()),
     };
     let expected = "\
-GROUP  REGION  CLASS   DOOR  PRIMARY  READY  DATABASES  EPOCH
-vn-1   vn      shared  open  vn-1     1/1    4/200      1";
+GROUP  REGION  CLASS   ACCESS  PRIMARY  READY  DATABASES  EPOCH
+vn-1   vn      shared  open    vn-1     1/1    4/200      1";
     assert_eq!(listed.table(), expected);
     let expected = "\
 MEMBER  ROLE     STATE  ADDRESS     POSTGRES  SEEN     LAG

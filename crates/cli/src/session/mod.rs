@@ -300,7 +300,7 @@ impl Session {
             return Err(Failure::usage("no cluster is selected", why).fix(fix));
         };
         let Some(context) = contexts.contexts.remove(&name) else {
-            let why = format!("{} does not name it", path.display());
+            let why = format!("it is not defined in {}", path.display());
             let failure = Failure::usage(format!("there is no context {name}"), why);
             return Err(failure.fix("`reeve context ls` shows them"));
         };

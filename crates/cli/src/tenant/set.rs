@@ -84,9 +84,8 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     ];
     let unchanged = |why: String| Failure::usage(format!("{} was not changed", args.tenant), why);
     if fields.iter().all(|(_, is_named)| !is_named) {
-        return Err(
-            unchanged("no change was specified".to_owned()).fix("`reeve tenant set --help` lists the options")
-        );
+        return Err(unchanged("no change was specified".to_owned())
+            .fix("`reeve tenant set --help` lists the options"));
     }
     if let Some(claim) = added.iter().find(|claim| removed.contains(claim)) {
         return Err(unchanged(format!("{claim} is both added and removed")).fix("leave one of them out"));

@@ -63,7 +63,7 @@ pub async fn resume(args: Resume, session: &Session) -> Result<(), Failure> {
     };
     let answer = session.api()?.tenants().resume_tenant(session.ask(asked)).await;
     let stays = |status| Failure::from(status).doing(format!("{} was not resumed", tenant.slug));
-    let would = format!("{} would be served again", tenant.slug);
+    let would = format!("{} would be resumed", tenant.slug);
     super::print(
         answer.map_err(stays)?.into_inner().tenant,
         would,

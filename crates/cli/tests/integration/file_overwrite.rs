@@ -82,7 +82,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
             for attempt in ["first", "second"] {
                 let (code, output) = run(&words)?;
                 // A fleet without tenants does not pass the isolation test, which writes its report all the same.
-                let is_done = code == Some(0) || output.contains("nothing was looked at");
+                let is_done = code == Some(0) || output.contains("nothing was checked");
                 ensure!(
                     is_done && fs::metadata(&path)?.len() > 0,
                     "{command}, {attempt}: {output}"

@@ -70,7 +70,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     ensure!(code == Some(7), "{code:?} {said}");
     let id = Regex::new("op_[0-9a-f]{16}")?;
     let id = id.find(&said).context("no operation")?.as_str().to_owned();
-    let back = format!("come back with `reeve op watch {id}`");
+    let back = format!("follow it with `reeve op watch {id}`");
     ensure!(said.contains(&back), "{said}");
 
     let watching = Terminal::run(80, &mut admin.command(&format!("op watch {id}")))?;
@@ -142,7 +142,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     let mut said = String::new();
     for (typed, expected) in [("hu", Some(2)), ("hue", Some(9))] {
         let mut deleting = Terminal::run(80, &mut admin.command("tenant delete hue"))?;
-        deleting.wait_for("Type hue to go on: ")?;
+        deleting.wait_for("Type hue to continue: ")?;
         ensure!(
             deleting.text().contains("this destroys all data of hue"),
             "{}",
@@ -156,7 +156,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
         said = text;
     }
     ensure!(
-        said.contains("needs a person") && said.contains("database kept"),
+        said.contains("needs an operator") && said.contains("database kept"),
         "{said}"
     );
     let id = Regex::new("op_[0-9a-f]{16}")?;

@@ -83,10 +83,7 @@ fn sentences_are_wrapped_inside_their_column() -> Result<()> {
         );
         // No word is broken, and none is lost.
         let text = lines.join(" ");
-        ensure!(
-            text.contains("`force` strikes it off the roll all the same"),
-            "{text}"
-        );
+        ensure!(text.contains("`force` removes the node anyway"), "{text}");
     }
     Ok(())
 }

@@ -7,9 +7,9 @@ use std::{
 
 use crate::Resolution;
 
-/// An answer holds this long without word from the registry.
+/// How long a cached resolution stays valid without confirmation from the registry.
 pub const LEASE: Duration = Duration::from_secs(10);
-/// A tenant that was serving may be served from memory this long while no node answers.
+/// How long an active tenant may be served from the cache while no registry node answers.
 pub const GRACE: Duration = Duration::from_secs(15 * 60);
 /// A "nobody" that no watch guards is asked again soon: the tenant may be on its way.
 pub const UNKNOWN_LEASE: Duration = Duration::from_secs(2);

@@ -12,28 +12,28 @@ use self::status::RpcError;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Ask again after a pause; a mutating call with the same request_id.
+    /// No node answered in time. Retry after a pause; for a write, use the same `request_id`.
     #[error("no registry node answered in time")]
     Retry(#[source] RpcError),
-    /// Slow down; come back after the pause.
-    #[error("the registry asks to slow down")]
+    /// A rate or concurrency limit was reached. Retry after `pause`.
+    #[error("the registry is rate limiting this client")]
     Busy { pause: Duration, source: RpcError },
-    /// Nobody of that name that the caller may see.
-    #[error("{0} is not known here")]
+    /// The tenant does not exist, or the caller may not see it.
+    #[error("no tenant matches {0}")]
     Unknown(String),
     /// The tenant exists and must not be used now.
-    #[error("tenant {tenant} does not serve now: {state}")]
+    #[error("tenant {tenant} is unavailable: {state}")]
     NotServing { tenant: String, state: String },
-    /// This resolution was overtaken; resolve again.
+    /// This resolution is out of date; resolve the tenant again.
     #[error("the placement of {tenant} has changed since it was resolved")]
     Superseded { tenant: String },
-    /// Read again and decide again: it changed, or another operation holds it.
+    /// The resource has changed, or another operation has locked it. Read it again before you retry.
     #[error("{}", .0.message())]
     Conflict(#[source] RpcError),
-    /// Ask for a certificate or a role; asking again will not help.
+    /// The caller's certificate or role does not permit this. Retrying will not help.
     #[error("the registry does not permit this: {}", .0.message())]
     Denied(#[source] RpcError),
-    /// Change the request; asking again will not help.
+    /// The registry rejected the request. Retrying it unchanged will not help.
     #[error("{}", .0.message())]
     Refused(#[source] RpcError),
     /// All connections that this process may open are in use.
@@ -48,7 +48,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The stable reason behind an answer of the registry.
+    /// The stable error reason that the registry returned, if any.
     pub fn reason(&self) -> Option<ErrorReason> {
         match self {
             Error::Retry(said) | Error::Conflict(said) | Error::Denied(said) | Error::Refused(said) => {

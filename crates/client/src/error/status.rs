@@ -12,12 +12,12 @@ use crate::Error;
 pub struct RpcError(Status);
 
 impl RpcError {
-    /// In words.
+    /// The error message.
     pub fn message(&self) -> &str {
         self.0.message()
     }
 
-    /// All of it, as tonic has it.
+    /// The underlying tonic status.
     pub fn status(&self) -> &Status {
         &self.0
     }
@@ -55,7 +55,7 @@ impl From<Status> for Error {
 
 /// The error of a caller that timed out in this process's own queue for the registry.
 pub(crate) fn unanswered() -> Error {
-    Status::unavailable("others are waiting for the registry already").into()
+    Status::unavailable("too many requests are already waiting for the registry").into()
 }
 
 /// The stable reason that a status carries.

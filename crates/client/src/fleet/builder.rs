@@ -21,7 +21,7 @@ enum IdentitySource {
     OnDisk(IdentityFiles),
 }
 
-/// What a fleet is made of; see [`Fleet::builder`].
+/// Configures a [`Fleet`]; see [`Fleet::builder`].
 pub struct Builder {
     nodes: Vec<String>,
     identity: Option<IdentitySource>,
@@ -31,20 +31,21 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Registry nodes, `host:port` of their API doors; any subset will do.
+    /// The API addresses of the registry nodes, as `host:port`. Any subset will do.
     pub fn nodes<S: Into<String>>(mut self, nodes: impl IntoIterator<Item = S>) -> Builder {
         self.nodes = nodes.into_iter().map(Into::into).collect();
         self
     }
 
-    /// This service's certificate, key and the cluster's root, as files. At half of its life the certificate is renewed,
-    /// in use and on disk; processes may share the files.
+    /// Reads this service's certificate, key and root certificate from files. The certificate is renewed halfway
+    /// through its lifetime, in memory and on disk. Several processes may share the files.
     pub fn identity(mut self, files: IdentityFiles) -> Builder {
         self.identity = Some(IdentitySource::OnDisk(files));
         self
     }
 
-    /// The same from memory, where it is renewed; who starts again needs one that has not ended.
+    /// Uses an identity held in memory. Renewals are not saved, so a restarted process needs a certificate that has not
+    /// expired.
     pub fn credentials(mut self, credentials: Credentials) -> Builder {
         self.identity = Some(IdentitySource::InMemory(credentials));
         self
@@ -62,13 +63,13 @@ impl Builder {
         self
     }
 
-    /// Whether to keep the cache fresh by watching. On by default; short-lived programs switch it off.
+    /// Whether to keep the cache up to date with a watch stream. On by default; turn it off in short-lived programs.
     pub fn watch(mut self, watch: bool) -> Builder {
         self.watch = watch;
         self
     }
 
-    /// Starts the fleet. Needs a tokio runtime, and no registry: the first call dials.
+    /// Builds the fleet. Needs a tokio runtime, but no reachable registry: connections are opened on first use.
     pub fn build(self) -> Result<Fleet, Error> {
         let (credentials, files) = match self.identity {
             Some(IdentitySource::OnDisk(files)) => (files.credentials()?, Some(files)),
@@ -128,7 +129,7 @@ impl Builder {
 }
 
 impl Fleet {
-    /// Begins a fleet.
+    /// Returns a builder for a fleet.
     pub fn builder() -> Builder {
         Builder {
             nodes: Vec::new(),

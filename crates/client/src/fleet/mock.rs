@@ -17,8 +17,7 @@ use crate::{Error, Fleet, Host, Resolution, Selector, Setting};
 /// How long a pool that leads nowhere lets its callers wait.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// A fleet whose tenants a test makes up. What stands on a [`Fleet`] cannot tell it from a real one: layer, extractor and
-/// handlers are tested as they are.
+/// A [`Fleet`] with made-up tenants, for testing layers, extractors and handlers without a registry.
 ///
 /// ```
 /// use reeve_client::{Failure, FleetMock, Selector};
@@ -37,7 +36,7 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// # Ok(())
 /// # }
 /// ```
-/// A tenant's pools lead nowhere until [`database`](FleetMock::database) names a PostgreSQL: a query fails then, soon.
+/// Queries on a tenant's pools fail quickly until [`database`](FleetMock::database) sets a PostgreSQL server for it.
 #[derive(Clone)]
 pub struct FleetMock {
     script: Arc<MockRegistry>,
@@ -50,11 +49,11 @@ pub struct FleetMock {
 pub enum Failure {
     /// No registry node answers.
     Unavailable,
-    /// The registry asks to come back later.
+    /// The registry asks the client to retry later.
     Busy,
-    /// The tenant is there and must not be used.
+    /// The tenant is suspended.
     Suspended,
-    /// This service may not ask.
+    /// This service lacks permission.
     Denied,
 }
 
@@ -85,7 +84,7 @@ impl FleetMock {
         self.fleet.clone()
     }
 
-    /// A tenant that is active, under these names; one of the same slug is replaced.
+    /// Adds an active tenant with these selectors, replacing any tenant with the same slug.
     pub fn tenant(&self, slug: &str, names: impl IntoIterator<Item = Selector>) -> TenantId {
         let names: Vec<Selector> = names.into_iter().collect();
         let mut told = self.script.told.lock();
@@ -101,7 +100,7 @@ impl FleetMock {
         tenant
     }
 
-    /// From now on the tenant's pools, for reading and for writing, lead to this PostgreSQL.
+    /// Points the tenant's read and write pools at this PostgreSQL server.
     pub fn database(&self, tenant: &TenantId, options: PgConnectOptions) {
         let mut told = self.script.told.lock();
         told.pools.remove(tenant);
@@ -118,12 +117,12 @@ impl FleetMock {
         }
     }
 
-    /// From now on this name fails to resolve.
+    /// Makes this selector fail to resolve.
     pub fn fail(&self, name: &Selector, failure: Failure) {
         self.script.told.lock().failures.insert(name.clone(), failure);
     }
 
-    /// From now on it resolves again.
+    /// Clears the failure that [`fail`](FleetMock::fail) injected.
     pub fn mend(&self, name: &Selector) {
         self.script.told.lock().failures.remove(name);
     }
@@ -171,8 +170,8 @@ impl Failure {
     fn error(self, name: &Selector) -> Error {
         match self {
             Failure::Unavailable => Status::unavailable("no node answers").into(),
-            Failure::Busy => Status::resource_exhausted("come back later").into(),
-            Failure::Denied => Status::permission_denied("not for this service").into(),
+            Failure::Busy => Status::resource_exhausted("try again later").into(),
+            Failure::Denied => Status::permission_denied("this service lacks permission").into(),
             Failure::Suspended => Error::NotServing {
                 tenant: name.to_string(),
                 state: "suspended".to_owned(),

@@ -50,7 +50,8 @@ const FAREWELL_PATIENCE: Duration = Duration::from_secs(2);
 const RENEWALS_MAX: u32 = 5;
 const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
 
-/// A cloneable handle. The watch ends with the last clone.
+/// Resolves tenants and opens pools to their databases. Clones share their state; dropping the last one stops the
+/// watch.
 #[derive(Clone)]
 pub struct Fleet {
     rooms: Arc<FleetInner>,
@@ -176,7 +177,7 @@ impl Fleet {
         let waited = self.rooms.ready.clone().wait_for(|ready| *ready).await.map(drop);
         waited.map_err(|_| Error::Invalid {
             what: "watch",
-            why: "it is switched off".to_owned(),
+            why: "it is disabled".to_owned(),
         })
     }
 
@@ -269,12 +270,13 @@ impl Fleet {
         }
     }
 
-    /// The pool for a tenant just resolved. What has changed since is asked for anew; `Superseded` means that it changes
-    /// faster than that.
+    /// Returns the pool for a resolved tenant. An outdated resolution is refreshed first; `Superseded` means that the
+    /// tenant changed again in the meantime.
     ///
-    /// When there is no room for a new pool, one that nobody needs is closed: it is idle, and was not lent just now. When
-    /// there is none for a tenth of [`Limits::patience`], the one that was lent longest ago goes: sessions in use come to
-    /// their end, and who waits for one hears `PoolClosed` from sqlx, before anything was sent, and asks for the pool again.
+    /// If the connection budget is used up, an idle pool that was not requested recently is closed. If there is none
+    /// within a tenth of [`Limits::patience`], the least recently used pool is closed. Its connections in use may
+    /// finish. Callers waiting on it get `PoolClosed` from sqlx before anything is sent, and should request the pool
+    /// again.
     pub async fn pool(&self, tenant: &Resolution, access: Access) -> Result<PgPool, Error> {
         let span = Span::pool(&tenant.tenant, access);
         span.around(self.newest(tenant, access)).await
@@ -322,7 +324,7 @@ impl Fleet {
         self.rooms.counts.mismatched();
     }
 
-    /// All services of the registry, over the same nodes.
+    /// Clients for all of the registry's services, using the same nodes.
     pub fn api(&self) -> Api {
         self.rooms.api.clone()
     }
@@ -372,7 +374,7 @@ impl Fleet {
         let response = response.into_inner();
         let mut wire = response
             .resolution
-            .ok_or_else(|| Error::Answer("a resolve without a resolution".into()))?;
+            .ok_or_else(|| Error::Answer("the response has no resolution".into()))?;
         self.rooms.server_ca.complete(&mut wire, &ca);
         let freshness = response.freshness.unwrap_or_default();
         if let (true, Some(node)) = (freshness.stale, node) {

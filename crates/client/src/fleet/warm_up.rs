@@ -32,28 +32,28 @@ const PATIENCE: Duration = Duration::from_secs(6);
 /// How often a batch comes back to a node that asks to slow down.
 const TRIES_MAX: u32 = 4;
 
-/// What became of a [`Fleet::warm_up`]. Each name is counted once, however often it was given.
+/// The result of [`Fleet::warm_up`]. Duplicate selectors are counted once.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct WarmUp {
-    /// How many are in memory now, and serve.
+    /// How many selectors are now cached with an active tenant.
     pub known: usize,
-    /// Who is nobody, as far as this service may see.
+    /// Selectors that match no tenant visible to this service.
     pub nobody: Vec<Selector>,
-    /// Who could not be had, and why: it does not serve now, or its batch has failed.
+    /// Selectors that could not be resolved, and why: the tenant is unavailable, or the batch failed.
     pub refused: Vec<(Selector, Error)>,
 }
 
 type SelectorResult = (Selector, Source, Result<Arc<Resolution>, Error>);
 
 impl Fleet {
-    /// Finds many tenants in few calls, so that their first requests wait for no node. Any number may be given; who is in
-    /// memory already is not asked for. It never fails as a whole: what is missing is in the report, and is resolved when
-    /// it is asked for, as ever.
+    /// Resolves any number of tenants in batches, so that their first requests are served from the cache. Cached
+    /// tenants are skipped. The call itself never fails: failures are listed in the result, and those tenants are
+    /// resolved on first use.
     ///
-    /// With a watch [`ready`](Fleet::ready) brings all that the service may see; this is for services that have switched it
-    /// off, or start before its listing is whole. An answer holds here as long as any other: without a watch
-    /// [`LEASE`](crate::LEASE), and [`GRACE`](crate::GRACE) while no node answers.
+    /// With a watch, [`ready`](Fleet::ready) already loads every visible tenant. Use this if the watch is off, or to
+    /// serve before its first listing is complete. The entries expire like any others: after [`LEASE`](crate::LEASE)
+    /// without a watch, or [`GRACE`](crate::GRACE) while no node answers.
     ///
     /// ```
     /// use reeve_client::{FleetMock, Selector};
@@ -154,7 +154,7 @@ impl Fleet {
         };
         // Nothing is believed of an answer to something else.
         if response.items.len() != batch.len() || !batch.iter().zip(&response.items).all(is_of) {
-            let why = "a batch with other claims than were asked for";
+            let why = "the batch response does not match the requested selectors";
             return Err(Error::Answer(why.to_owned()));
         }
         for resolution in response.items.iter_mut().flat_map(|item| &mut item.resolution) {
@@ -183,10 +183,10 @@ impl Fleet {
             Some(ErrorReason::TenantNotFound) => unknown(asked),
             Some(ErrorReason::TenantNotServing) => Error::NotServing {
                 tenant: asked.to_string(),
-                state: "not active, when its node last heard a quorum".to_owned(),
+                state: "not active when the node last had a quorum".to_owned(),
             },
             Some(reason) => error::status(reason, asked.to_string(), &[]).into(),
-            None => Error::Answer(format!("neither a tenant nor a reason for {asked}")),
+            None => Error::Answer(format!("neither a tenant nor an error for {asked}")),
         };
         let revision = Some(freshness.revision);
         responses::refused(self.rooms().cache(), asked, reason, revision, asked_at, told).and_then(serving)

@@ -13,7 +13,7 @@ use reeve_storage::files::AtomicWrite;
 
 use crate::{Error, rpc::Api, trace::warn};
 
-/// Where a service's certificate is kept, and the next one put.
+/// The files that hold a service's certificate, key and root certificate. Renewals are written to them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityFiles {
     chain: PathBuf,
@@ -52,8 +52,8 @@ impl IdentityFiles {
         IdentityFiles::new(file("client.crt"), file("client.key"), file("root.crt"))
     }
 
-    /// Renews the certificate at half of its life, for ever: what is in use, and these files. Done at once when it is no
-    /// service's.
+    /// Renews the certificate halfway through each lifetime, in `credentials` and in these files. Runs forever, but
+    /// returns at once if the identity is not a service.
     pub async fn keep_fresh(self, api: Api, credentials: Credentials) {
         super::keep_fresh(api, credentials, Some(self)).await;
     }
@@ -80,7 +80,7 @@ impl IdentityFiles {
         self.write(&chain, &key.key_pem)
     }
 
-    /// Reads them; a renewal that was cut off in between is completed first.
+    /// Reads the files, after completing any interrupted renewal.
     pub fn credentials(&self) -> Result<Credentials, Error> {
         let read = || Credentials::from_files(&self.chain, &self.key, &self.root);
         // Once more, because both may have been replaced between reading one and the other.
@@ -123,7 +123,7 @@ impl IdentityFiles {
             Ok(file) => RenewalLock::Ours { _lock: file },
             Err(TryLockError::WouldBlock) => RenewalLock::Anothers,
             Err(TryLockError::Error(error)) => {
-                warn!(%error, chain = %self.chain.display(), "a renewed certificate cannot be kept on disk");
+                warn!(%error, chain = %self.chain.display(), "a renewed certificate cannot be saved to disk");
                 RenewalLock::Nobodys
             }
         }

@@ -54,11 +54,11 @@ pub(crate) async fn keep_fresh(api: Api, credentials: Credentials, files: Option
         let pause = match renew(&api, &credentials, files.as_ref()).await {
             Ok(RenewalOutcome::Later) => ANOTHERS_PAUSE,
             Ok(done) => {
-                info!(?done, "this service's certificate is another one");
+                info!(?done, "this service's certificate has changed");
                 PAUSE
             }
             Err(error) => {
-                warn!(%error, "this service's certificate was not renewed; it is tried again");
+                warn!(%error, "this service's certificate was not renewed; retrying");
                 PAUSE
             }
         };
@@ -88,7 +88,7 @@ async fn renew(
     if let (Some(files), RenewalLock::Ours { .. }) = (files, &turn)
         && let Err(error) = files.write(&chain, &own.key_pem)
     {
-        warn!(%error, "the renewed certificate is in use, and not on disk");
+        warn!(%error, "the renewed certificate is in use but could not be saved to disk");
     }
     Ok(RenewalOutcome::Renewed)
 }

@@ -113,17 +113,20 @@ impl Admission {
                 warn!(
                     %first, %tenant, %second,
                     elsewhere = elsewhere.as_ref().map(tracing::field::display),
-                    "a request names two tenants and is refused"
+                    "rejected a request that names two different tenants"
                 );
             }
             // What these say repeats what was sent.
             Refused::Failed(Error::Unknown(_) | Error::NotServing { .. }) => {
-                debug!(reason = refused.reason(), "a request's tenant is not served");
+                debug!(
+                    reason = refused.reason(),
+                    "rejected a request whose tenant is unavailable"
+                );
             }
             Refused::Failed(error) => {
-                warn!(%error, reason = refused.reason(), "a request's tenant cannot be found out");
+                warn!(%error, reason = refused.reason(), "could not resolve a request's tenant");
             }
-            _ => debug!(%refused, reason = refused.reason(), "a request is refused"),
+            _ => debug!(%refused, reason = refused.reason(), "rejected a request"),
         }
     }
 }

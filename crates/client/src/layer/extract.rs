@@ -16,7 +16,7 @@ impl<S: Sync> FromRequestParts<S> for TenantDb {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<TenantDb, StatusCode> {
         let found = parts.extensions.get::<TenantDb>().cloned();
         found.ok_or_else(|| {
-            error!("a handler wants a TenantDb, and its route has no TenantLayer");
+            error!("a handler takes a TenantDb, but its route has no TenantLayer");
             StatusCode::INTERNAL_SERVER_ERROR
         })
     }

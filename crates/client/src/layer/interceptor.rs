@@ -24,8 +24,8 @@ use crate::{
     trace::error,
 };
 
-/// Lets calls in by the tenant that they name; [`tenant`] says which. What a verified token said is put beside it as a
-/// [`Verified`](crate::select::Verified).
+/// A tonic interceptor that selects each call's tenant, which [`tenant`] returns. A verified token is added to the
+/// request's extensions as a [`Verified`](crate::select::Verified).
 #[derive(Clone)]
 pub struct TenantInterceptor {
     door: Arc<Admission>,
@@ -42,8 +42,8 @@ struct RequestUri(Uri);
 #[derive(Clone)]
 struct PendingTenant(Shared<BoxFuture<'static, Result<TenantDb, Refused>>>);
 
-/// For `Server::builder().layer(…)`: keeps the host that a call asks for, which tonic shows no interceptor. Without it a
-/// [`TenantInterceptor`] that goes by hosts lets nobody in.
+/// A layer for `Server::builder().layer(…)` that preserves the request's host, which tonic hides from interceptors.
+/// Without it, a [`TenantInterceptor`] that selects by host rejects every call.
 pub fn keep_host() -> KeepHost {
     let keep: fn(http::Request<Body>) -> http::Request<Body> = |mut request| {
         let asked = RequestUri(request.uri().clone());
@@ -58,11 +58,11 @@ pub fn keep_host() -> KeepHost {
 pub async fn tenant(extensions: &Extensions) -> Result<TenantDb, Refused> {
     let Some(tenant) = found(extensions).await? else {
         error!(
-            "a method wants its tenant, and its service has neither a TenantInterceptor nor a TenantLayer"
+            "a method asked for its tenant, but its service has neither a TenantInterceptor nor a TenantLayer"
         );
         return Err(set_up_wrongly(
             "the service",
-            "nothing in front of it finds tenants",
+            "it has no TenantInterceptor or TenantLayer",
         ));
     };
     Ok(tenant)
@@ -83,7 +83,7 @@ pub(super) fn found(
 }
 
 impl TenantInterceptor {
-    /// Tenants of this fleet, named as described.
+    /// Selects tenants of `fleet` according to `select`.
     pub fn new(fleet: Fleet, select: Select) -> TenantInterceptor {
         TenantInterceptor {
             door: Arc::new(Admission::new(fleet, select)),

@@ -4,8 +4,8 @@
 //! request ─► Select::read ─► resolve ─► agree ─┬─► inner service, with TenantDb in the request's extensions
 //!                                              └─► 400 · 401 · 403 · 404 · 421 · 503, as problem+json or as a gRPC status
 //! ```
-//! It is a `tower::Layer`, for axum, hyper and tonic servers alike. Behind the same door stands a
-//! [`TenantInterceptor`](crate::grpc::TenantInterceptor), for where tonic takes nothing else.
+//! It is a `tower::Layer` for axum, hyper and tonic servers. [`TenantInterceptor`](crate::grpc::TenantInterceptor)
+//! applies the same checks where only an interceptor fits.
 
 mod admission;
 #[cfg(feature = "axum")]
@@ -29,14 +29,14 @@ use tower::{Layer, Service};
 use self::admission::Admission;
 use crate::{Fleet, select::Select, trace::Span};
 
-/// The answer's body: the inner service's, or ours.
+/// The response body: the inner service's, or that of a rejection.
 pub type Body<B> = Either<B, Full<Bytes>>;
 
-/// Puts a [`TenantDb`] into each request, or answers in the service's stead.
+/// Adds a [`TenantDb`] to each request, or rejects the request.
 ///
-/// What a verified token said is put beside it as a [`Verified`](crate::select::Verified): with axum, take
-/// `Extension<Verified>`. What a handler logs stands in a span `request` with the tenant's id and the operation: a gRPC
-/// method's path, or HTTP's method.
+/// A verified token is also added, as a [`Verified`](crate::select::Verified): with axum, extract
+/// `Extension<Verified>`. Handlers run in a span named `request`, with the tenant's id and the gRPC method path or HTTP
+/// method.
 #[derive(Clone)]
 pub struct TenantLayer {
     door: Arc<Admission>,
@@ -50,7 +50,7 @@ pub struct TenantService<S> {
 }
 
 impl TenantLayer {
-    /// Tenants of this fleet, named as described.
+    /// Selects tenants of `fleet` according to `select`.
     pub fn new(fleet: Fleet, select: Select) -> TenantLayer {
         TenantLayer {
             door: Arc::new(Admission::new(fleet, select)),

@@ -44,7 +44,7 @@ pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedRec
             let is_nodes_fault =
                 |said: &RpcError| said.status().code() == Code::Internal && pause < PAUSE_MAX;
             if matches!(&error, Error::Refused(said) if !is_nodes_fault(said)) {
-                debug!(tenant = %one.tenant, %error, "an acknowledgement is not wanted");
+                debug!(tenant = %one.tenant, %error, "the registry rejected a credential acknowledgement");
                 break;
             }
             sleep(pause.mul_f64(0.5 + 0.5 * rand::random::<f64>())).await;

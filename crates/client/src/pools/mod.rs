@@ -63,11 +63,12 @@ pub enum Access {
 #[derive(Clone, Debug)]
 pub struct Limits {
     pub pools_max: usize,
-    /// The budget of the process: all pools of all its fleets draw on it, those that are closing too, and take room from
-    /// each other. Where fleets name different numbers, each keeps within its own and all together within the largest.
+    /// The connection budget of the process, shared by all pools of all its fleets, including pools that are closing.
+    /// If fleets set different values, each stays within its own, and their total stays within the largest.
     pub connections_max: u32,
     pub connections_per_pool_max: u32,
-    /// How long a caller waits for a free connection, for room in the budget, and for a group's new primary.
+    /// How long a caller waits for a free connection, for space in the connection budget, and for a group's new
+    /// primary.
     pub patience: Duration,
     pub idle_max: Duration,
     pub lifetime_max: Duration,

@@ -25,7 +25,7 @@ pub(super) async fn reset(session: &mut PgConnection) -> bool {
     match clean(session).await {
         Ok(()) => true,
         Err(error) => {
-            debug!(%error, "a session cannot be used again");
+            debug!(%error, "a connection could not be reset for reuse");
             false
         }
     }

@@ -15,7 +15,7 @@ use crate::{Error, Selector};
 
 /// Everything needed to open connections for one tenant, except the secret.
 ///
-/// A process may remember a hundred thousand: what a group's tenants have in common is held once for all of them.
+/// Data that a group's tenants have in common is stored once, so a process can cache a hundred thousand resolutions.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Resolution {
@@ -27,7 +27,7 @@ pub struct Resolution {
     pub schema_version: u32,
     /// Revision at which this last changed.
     pub changed: Revision,
-    /// Why who goes there would not come in, as its agent has tried; none while all is well.
+    /// Why connecting would fail, according to the agent's login probe; `None` if the tenant is ready.
     pub not_ready: Option<Box<NotReady>>,
     pub(crate) home: Arc<GroupEndpoints>,
     pub(crate) words: PackedStrings,
@@ -52,7 +52,7 @@ pub struct Host {
     pub port: u16,
 }
 
-/// Why services would not come in.
+/// Why services would fail to connect to the tenant's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NotReady {
@@ -138,7 +138,7 @@ impl Resolution {
         self.words.names().find_map(|(_, name)| Selector::of_key(name))
     }
 
-    /// Placement number, then epoch, then credential: the order in which answers overtake each other.
+    /// The key that orders resolutions from older to newer: placement number, then epoch, then credential version.
     pub fn rank(&self) -> (PlacementNumber, Epoch, u64) {
         (self.placement, self.epoch, self.credential_version)
     }
@@ -147,7 +147,7 @@ impl Resolution {
     pub(crate) fn not_serving(&self) -> Error {
         let state = match self.state {
             State::Active if self.home.changing_primary => CHANGING_PRIMARY,
-            State::Active => "no primary is open to this client's network",
+            State::Active => "the primary has no address in this client's network",
             State::Provisioning => "provisioning",
             State::Suspended => "suspended",
             State::Deleting | State::Deleted => "deleted",
@@ -208,7 +208,7 @@ impl TryFrom<v1::Endpoint> for Host {
                 port,
             }),
             _ => Err(Error::Answer(format!(
-                "endpoint {}:{} is no host and port",
+                "endpoint {}:{} is not a valid host and port",
                 wire.host, wire.port
             ))),
         }

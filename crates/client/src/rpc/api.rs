@@ -18,14 +18,14 @@ use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 use super::Failover;
 use crate::Error;
 
-/// The whole API. Calls find a node that serves; a changing call is repeated only with its request_id.
+/// Clients for the registry's API. Calls fail over between nodes; a write is retried only if it has a `request_id`.
 #[derive(Clone)]
 pub struct Api {
     channel: Failover,
 }
 
 impl Api {
-    /// Over these nodes, as this identity. Nothing is dialled before the first call.
+    /// Uses these nodes with this identity. Connections are opened on first use.
     pub fn connect(nodes: &[String], credentials: &Credentials) -> Result<Api, Error> {
         let connector = connector(credentials, ExpectedNode::AnyNode).map_err(|e| Error::Invalid {
             what: "credentials",
@@ -34,7 +34,7 @@ impl Api {
         Api::over(nodes, &connector, &Tuning::default())
     }
 
-    /// Over these nodes, through a connector of the caller's.
+    /// Uses these nodes with a custom connector.
     pub fn over(nodes: &[String], connector: &Connector, tuning: &Tuning) -> Result<Api, Error> {
         Ok(Api {
             channel: Failover::new(nodes, connector, tuning)?,
@@ -49,7 +49,7 @@ impl Api {
         }
     }
 
-    /// The service under the clients, for one generated elsewhere.
+    /// The underlying channel, for use with another generated client.
     pub fn channel(&self) -> &Failover {
         &self.channel
     }

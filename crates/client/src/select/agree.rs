@@ -7,13 +7,13 @@ use reeve_domain::TenantId;
 use super::Kind;
 use crate::{Error, Refused, Resolution};
 
-/// Two names of one request that do not lead to the same tenant.
+/// Two selectors in one request that do not resolve to the same tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Mismatch {
-    /// A name that leads to a tenant, and the tenant.
+    /// The kind of the first selector, and its tenant.
     pub one: (Kind, TenantId),
-    /// A name that leads elsewhere; none when it is to nobody who serves.
+    /// The kind of the conflicting selector, and its tenant; `None` if it matches no active tenant.
     pub other: (Kind, Option<TenantId>),
 }
 

@@ -10,12 +10,12 @@ use crate::{Error, Refused, Selector};
 
 const FORWARDED: HeaderName = HeaderName::from_static("x-forwarded-host");
 
-/// Who is at the other end of a connection. A server that accepts connections by itself puts it into each request's
-/// extensions; those of axum (`into_make_service_with_connect_info`) and tonic are found without it.
+/// The client's IP address. A server with its own accept loop adds it to each request's extensions. It is not needed
+/// with axum's `into_make_service_with_connect_info` or with tonic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer(pub IpAddr);
 
-/// Which hosts name a tenant, and whose word is taken for them.
+/// Options for selecting tenants by host: shared hosts and trusted proxies.
 #[derive(Clone, Debug, Default)]
 pub struct Hosts {
     shared: HashSet<Domain>,
@@ -23,15 +23,16 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// A host that all tenants share, such as `api.example`: it names none of them, and something else must.
+    /// Adds a host that all tenants share, such as `api.example`. Requests to it must select their tenant in another
+    /// way.
     pub fn shared(mut self, host: &str) -> Result<Hosts, Error> {
         let host = reeve_proto::convert::domain(host).map_err(|e| invalid("shared host", e))?;
         self.shared.insert(host);
         Ok(self)
     }
 
-    /// An address or range of proxies whose `X-Forwarded-Host` is believed, instead of `Host`: they must overwrite what
-    /// callers send of it. From everybody else it is not looked at; from whom nobody knows who it is it is refused.
+    /// Trusts `X-Forwarded-Host` instead of `Host` from this proxy address or range. The proxy must overwrite any value
+    /// that clients send. The header is ignored from other addresses, and rejected if the peer's address is unknown.
     pub fn behind(mut self, proxies: &str) -> Result<Hosts, Error> {
         let proxies = Cidr::parse(proxies).map_err(|e| invalid("proxies", e))?;
         self.proxies.push(proxies);
@@ -46,7 +47,7 @@ impl Hosts {
         if is_address(host) {
             return Err(Refused::Misdirected);
         }
-        let domain = Domain::parse(host).map_err(|_| refused("it is no domain"))?;
+        let domain = Domain::parse(host).map_err(|_| refused("it is not a valid domain"))?;
         if self.shared.contains(&domain) {
             return Ok(None);
         }
@@ -57,7 +58,7 @@ impl Hosts {
         let asked = asked(head)?;
         if !self.proxies.is_empty() && head.peer.is_none() && head.headers.contains_key(FORWARDED) {
             // To pass it over would pass over a name, and to believe it would believe anybody.
-            return Err(refused("who forwards it is not known"));
+            return Err(refused("the address of the proxy that sent it is unknown"));
         }
         let is_trusted = |peer: IpAddr| self.proxies.iter().any(|range| range.contains(peer));
         if head.peer.is_some_and(is_trusted) {
@@ -74,7 +75,7 @@ fn asked<'a>(head: &Head<'a>) -> Result<Option<&'a str>, Refused> {
     let authority = head.uri.authority().map(http::uri::Authority::as_str);
     match (authority, host) {
         (Some(authority), Some(host)) if !authority.eq_ignore_ascii_case(host) => {
-            Err(refused("the request's target says another one"))
+            Err(refused("it differs from the host in the request target"))
         }
         (authority, host) => Ok(authority.or(host)),
     }

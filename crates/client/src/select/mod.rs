@@ -3,8 +3,8 @@
 //! ```text
 //! Host, headers, bearer token ─► Select::read ─► candidates (one per kind that is there) ─► resolve each ─► they must agree
 //! ```
-//! Nothing here waits. A kind that is present and cannot be read refuses the request: it is never passed over in favour
-//! of another one.
+//! Nothing here blocks. A selector that is present but malformed rejects the request; it is never skipped in favour of
+//! another.
 
 mod agree;
 mod bearer;
@@ -35,9 +35,9 @@ use crate::{Refused, Selector};
 /// let by_name = Select::domain().or(Select::header(HeaderName::from_static("x-tenant")));
 /// # let _ = by_name;
 /// ```
-/// `a.or(b)` wants one of them, `a.and(b)` both, `a.beside(b)` the first and takes the other when it is there. Behind `or` a
-/// token is no authentication: who sends none is let in by the other name. Whichever way, all that a request brings of what is described here must name
-/// the same tenant; what is not described is not looked at.
+/// `a.or(b)` requires one of the two, `a.and(b)` requires both, and `a.beside(b)` requires `a` and checks `b` if
+/// present. With `or`, a token does not authenticate: a request without one is accepted by the other selector. All
+/// configured selectors that are present must resolve to the same tenant; others are ignored.
 #[derive(Clone)]
 pub struct Select(Rule);
 
@@ -51,23 +51,23 @@ enum Rule {
     And(Box<Rule>, Box<Rule>),
 }
 
-/// What of a request may name a tenant.
+/// The parts of a request that can select a tenant.
 #[derive(Clone, Copy, Debug)]
 pub struct Head<'a> {
     pub uri: &'a Uri,
     pub headers: &'a HeaderMap,
-    /// Who is at the other end of the connection, if that is known.
+    /// The client's IP address, if known.
     pub peer: Option<IpAddr>,
 }
 
-/// The kinds of names, in words for logs.
+/// The kind of a selector, as shown in logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
     Domain,
     Header,
     Token,
-    /// What a layer around this one has found.
+    /// The tenant that an outer layer selected.
     Layer,
 }
 
@@ -77,7 +77,7 @@ pub enum Kind {
 pub struct SelectorCandidate {
     pub kind: Kind,
     pub selector: Selector,
-    /// What else the token said; none for the other kinds.
+    /// The verified token; `None` for other kinds.
     pub token: Option<Verified>,
     /// The other tenants that the token names. One of them may take the place of `selector`.
     pub(crate) alternatives: Vec<Selector>,
@@ -88,44 +88,44 @@ pub struct SelectorCandidate {
 pub type Wish = SelectorCandidate;
 
 impl Select {
-    /// By the name of the host that was asked for: `:authority` or `Host`, and no other header.
+    /// Selects by the request's host: `:authority` or `Host`, and no other header.
     pub fn domain() -> Select {
         Select::domain_of(Hosts::default())
     }
 
-    /// By the name of the host, with hosts that name nobody, or proxies that are trusted.
+    /// Selects by the request's host, with shared hosts or trusted proxies.
     pub fn domain_of(hosts: Hosts) -> Select {
         Select(Rule::Domain(hosts))
     }
 
-    /// By a header's value. Whoever can set the header chooses the tenant: see that only your own proxy can, or demand a
-    /// token with it.
+    /// Selects by a header's value. Anyone who can set the header chooses the tenant, so make sure that only your proxy
+    /// can, or also require a token.
     pub fn header(name: HeaderName) -> Select {
         Select(Rule::Header(name))
     }
 
-    /// By the bearer token in `Authorization`, once it is verified.
+    /// Selects by the verified bearer token in `Authorization`.
     pub fn token(verify: impl Verify + 'static) -> Select {
         Select(Rule::Token(Arc::new(verify)))
     }
 
-    /// This or the other; both, when both are there.
+    /// Requires either selector. If both are present, they must agree.
     pub fn or(self, other: Select) -> Select {
         Select(Rule::Or(self.0.into(), other.0.into()))
     }
 
-    /// This, and the other when it is there: `Select::token(t).beside(Select::domain_of(hosts))` lets nobody in without a
-    /// token, whichever host is asked for.
+    /// Requires this selector, and checks the other if it is present.
+    /// `Select::token(t).beside(Select::domain_of(hosts))` rejects requests without a token, whatever their host.
     pub fn beside(self, other: Select) -> Select {
         Select(Rule::Beside(self.0.into(), other.0.into()))
     }
 
-    /// This and the other, and both for the same tenant.
+    /// Requires both selectors, and that they resolve to the same tenant.
     pub fn and(self, other: Select) -> Select {
         Select(Rule::And(self.0.into(), other.0.into()))
     }
 
-    /// Reads all that a request brings; at least one name comes back.
+    /// Returns the selectors that the request contains; on success there is at least one.
     pub fn read(&self, head: &Head<'_>) -> Result<Vec<SelectorCandidate>, Refused> {
         let mut wishes = Vec::new();
         self.0.read(head, &mut wishes)?;
@@ -204,7 +204,7 @@ fn header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Selector>, Re
     let selector = Selector::header(name.as_str(), value);
     selector.map(Some).map_err(|_| Refused::Malformed {
         what: "the tenant's header",
-        why: "its value names nobody that could exist",
+        why: "its value is not a valid tenant selector",
     })
 }
 
@@ -219,9 +219,9 @@ fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>
         return Ok(None);
     };
     if values.next().is_some() {
-        return Err(refused("it is there more than once"));
+        return Err(refused("it is present more than once"));
     }
-    let value = value.to_str().map_err(|_| refused("it is no visible ASCII"))?;
+    let value = value.to_str().map_err(|_| refused("it is not visible ASCII"))?;
     if value.trim().is_empty() {
         return Err(refused("it is empty"));
     }

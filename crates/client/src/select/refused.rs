@@ -13,18 +13,18 @@ use crate::Error;
 const SERVING_PAUSE: Duration = Duration::from_secs(5);
 const REGISTRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Why a request is turned away.
+/// Why a request was rejected.
 ///
 /// | Status | Reason | When |
 /// |---|---|---|
-/// | 400 | `TENANT_UNREADABLE` | a host, header or token that is there twice, empty, or no name at all |
+/// | 400 | `TENANT_UNREADABLE` | a host, header or token is repeated, empty or malformed |
 /// | 400 | `TENANT_UNNAMED` | nothing names a tenant |
 /// | 401 | `TOKEN_MISSING` `TOKEN_EXPIRED` `TOKEN_INVALID` | with `WWW-Authenticate` |
-/// | 403 | `TENANT_MISMATCH` | two names that do not lead to the same tenant |
-/// | 404 | `TENANT_NOT_FOUND` | nobody has this name |
-/// | 421 | `HOST_IS_ADDRESS` | the host is an address |
+/// | 403 | `TENANT_MISMATCH` | two selectors do not resolve to the same tenant |
+/// | 404 | `TENANT_NOT_FOUND` | no tenant matches |
+/// | 421 | `HOST_IS_ADDRESS` | the host is an IP address |
 /// | 503 | `TENANT_NOT_SERVING` `TENANT_MOVING` `REGISTRY_UNAVAILABLE` `BUSY` | with `Retry-After` |
-/// | 500 | `INTERNAL` | this service's certificate or settings are wrong; its log says how |
+/// | 500 | `INTERNAL` | this service's certificate or settings are wrong; see its log |
 ///
 /// gRPC callers find the reason in `reeve-reason`, and the pause in `grpc-retry-pushback-ms`.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -33,8 +33,8 @@ pub enum Refused {
     /// Something that would name the tenant cannot be read.
     #[error("{what} cannot be used: {why}")]
     Malformed { what: &'static str, why: &'static str },
-    /// The host is an address, which is nobody's name.
-    #[error("the host is an address, and no tenant's name")]
+    /// The host is an IP address, which cannot select a tenant.
+    #[error("the host is an IP address, not a tenant's domain")]
     Misdirected,
     /// Nothing in it names a tenant.
     #[error("nothing in the request names a tenant")]
@@ -42,10 +42,10 @@ pub enum Refused {
     /// A token is needed.
     #[error("a bearer token is needed")]
     TokenMissing,
-    /// The token is not believed.
+    /// The token failed verification.
     #[error("the token is not valid: {0}")]
     TokenInvalid(InvalidToken),
-    /// Two of its names do not lead to the same tenant.
+    /// Two of its selectors do not resolve to the same tenant.
     #[error("the request names two tenants")]
     Mismatch(Mismatch),
     /// The tenant could not be found, or its database not be reached.
@@ -62,12 +62,12 @@ pub(crate) struct RejectionDetails {
 }
 
 impl Refused {
-    /// The HTTP status of the answer.
+    /// The HTTP status of the response.
     pub fn status(&self) -> StatusCode {
         self.told().status
     }
 
-    /// The stable reason in the answer: decide by it, never by the sentence.
+    /// The stable reason in the response. Match on it, not on the message.
     pub fn reason(&self) -> &'static str {
         self.told().reason
     }
@@ -93,7 +93,7 @@ impl Refused {
             Refused::Malformed { .. } => told(
                 StatusCode::BAD_REQUEST,
                 "TENANT_UNREADABLE",
-                "what names the tenant cannot be read",
+                "the host, header or token that names the tenant is malformed",
             ),
             Refused::Unnamed => told(
                 StatusCode::BAD_REQUEST,
@@ -103,7 +103,7 @@ impl Refused {
             Refused::Misdirected => told(
                 StatusCode::MISDIRECTED_REQUEST,
                 "HOST_IS_ADDRESS",
-                "ask for a name, not for an address",
+                "use a domain name, not an IP address",
             ),
             Refused::TokenMissing => told(
                 StatusCode::UNAUTHORIZED,
@@ -142,26 +142,22 @@ fn failed(error: &Error) -> RejectionDetails {
             detail: "there is no such tenant",
             retry_after: None,
         },
-        Error::NotServing { .. } => later(
-            "TENANT_NOT_SERVING",
-            "the tenant does not serve now",
-            SERVING_PAUSE,
-        ),
+        Error::NotServing { .. } => later("TENANT_NOT_SERVING", "the tenant is unavailable", SERVING_PAUSE),
         Error::Superseded { .. } | Error::Conflict(_) => {
             later("TENANT_MOVING", "the tenant is moving", REGISTRY_PAUSE)
         }
         Error::Retry(_) => later(
             "REGISTRY_UNAVAILABLE",
-            "where the tenant is cannot be found out now",
+            "the tenant registry is unavailable",
             REGISTRY_PAUSE,
         ),
-        Error::Busy { pause, .. } => later("BUSY", "too much is asked at once", *pause),
-        Error::Exhausted { .. } => later("BUSY", "too much is asked at once", REGISTRY_PAUSE),
+        Error::Busy { pause, .. } => later("BUSY", "too many concurrent requests", *pause),
+        Error::Exhausted { .. } => later("BUSY", "too many concurrent requests", REGISTRY_PAUSE),
         // Our own certificate, setting or program is at fault: the sender can do nothing about it.
         Error::Denied(_) | Error::Refused(_) | Error::Invalid { .. } | Error::Answer(_) => RejectionDetails {
             status: StatusCode::INTERNAL_SERVER_ERROR,
             reason: "INTERNAL",
-            detail: "this service is not set up as it should be",
+            detail: "this service is misconfigured",
             retry_after: None,
         },
     }

@@ -4,9 +4,9 @@ use serde_json::{Map, Value};
 
 use crate::Selector;
 
-/// Turns a bearer token into the tenant that it speaks for. It must not wait: keys are there beforehand.
+/// Verifies a bearer token and returns its tenant. It must not block, so load keys in advance.
 pub trait Verify: Send + Sync {
-    /// Verifies the token, all of it; what it says must be taken from nowhere else.
+    /// Verifies the token completely. Use only the claims that this returns.
     fn verify(&self, token: &str) -> Result<Verified, InvalidToken>;
 
     /// Like [`verify`](Verify::verify), for a token that may name several tenants: also returns those after the first.
@@ -15,11 +15,11 @@ pub trait Verify: Send + Sync {
     }
 }
 
-/// What a verified token says.
+/// The contents of a verified token.
 #[derive(Clone, PartialEq)]
 pub struct Verified {
-    /// The tenant that it speaks for. Of several, `TenantLayer` gives the one that the request selected. `TenantInterceptor`
-    /// cannot wait for that and gives the first: use the call's `TenantDb` there.
+    /// The token's tenant. If it names several, `TenantLayer` gives the one that the request selected.
+    /// `TenantInterceptor` cannot wait for that and gives the first: use the call's `TenantDb` there.
     pub tenant: Selector,
     /// All of its claims, for a service's own decisions.
     pub claims: Map<String, Value>,
@@ -32,19 +32,19 @@ impl std::fmt::Debug for Verified {
     }
 }
 
-/// Why a token is not believed.
+/// Why a token failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidToken {
-    #[error("it is longer than is ever needed")]
+    #[error("it is too long")]
     TooLong,
     #[error("it cannot be read")]
     Malformed,
-    #[error("a claim is there twice")]
+    #[error("it has a duplicate claim")]
     Repeated,
-    #[error("its header demands what is not understood here")]
+    #[error("its header requires an unsupported extension")]
     Critical,
-    #[error("it is of a kind that nobody comes in with")]
+    #[error("its type is not accepted for access")]
     Kind,
     #[error("it comes from another issuer")]
     Issuer,
@@ -60,7 +60,7 @@ pub enum InvalidToken {
     Expired,
     #[error("it is not valid yet")]
     NotYet,
-    #[error("a claim that must be there is missing, or of the wrong kind")]
+    #[error("a required claim is missing or has the wrong type")]
     Claim,
     #[error("it names several tenants, and the request does not select one")]
     SeveralTenants,

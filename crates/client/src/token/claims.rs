@@ -10,7 +10,7 @@ use serde::{
 };
 use serde_json::{Map, Value};
 
-const REPEATED: &str = "a claim is there twice";
+const REPEATED: &str = "it has a duplicate claim";
 
 #[derive(Debug)]
 pub(super) struct Claims(Map<String, Value>);

@@ -38,7 +38,7 @@ impl KeySet {
         for jwk in set.keys.iter().filter_map(|key| Jwk::deserialize(key).ok()) {
             if matches!(jwk.algorithm, AlgorithmParameters::OctetKey(_)) {
                 return Err(invalid(
-                    "a symmetric key is a secret, and none of a service's".into(),
+                    "symmetric keys are not accepted, because they can also sign tokens".into(),
                 ));
             }
             let Some(key) = Key::of(&jwk) else {

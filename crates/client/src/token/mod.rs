@@ -3,8 +3,8 @@
 //! ```text
 //! token ─► size, kind ─► issuer it names ─► key it names, with that key's one algorithm ─► signature ─► exp, nbf, iss, aud ─► tenant
 //! ```
-//! Who may sign is known beforehand: nothing that a token says fetches a key or chooses an algorithm. Symmetric keys are
-//! refused, because a service that can verify with one can sign with it as well.
+//! Issuers and keys are configured in advance: a token cannot trigger a key fetch or choose the algorithm. Symmetric
+//! keys are rejected, because a service that can verify with one can also sign with it.
 
 mod claims;
 mod keys;
@@ -59,13 +59,13 @@ pub struct Tokens {
     issuers: Arc<BTreeMap<String, TrustedIssuer>>,
 }
 
-/// Somebody who signs tokens.
+/// An identity provider that signs tokens.
 #[derive(Clone, Debug)]
 pub struct Issuer {
-    /// What `iss` must say.
+    /// The required value of `iss`.
     pub name: String,
-    /// What `aud` must contain: this service's own name, never a client's, or tokens that say who somebody is would count
-    /// as tokens to come in with.
+    /// The value that `aud` must contain. Use this service's name, never a client id, or ID tokens would be accepted as
+    /// access tokens.
     pub audience: String,
     /// What names the tenant.
     pub tenant: TenantClaim,
@@ -97,7 +97,7 @@ struct TrustedIssuer {
 }
 
 impl Tokens {
-    /// Believes this issuer, too, by its public keys: the text of a JWKS document.
+    /// Trusts this issuer. `jwks` is the text of the JWKS document with its public keys.
     pub fn issuer(mut self, issuer: Issuer, jwks: &str) -> Result<Tokens, Error> {
         // The first one wins, and another one that the program chose is as good.
         let _ = aws_lc::DEFAULT_PROVIDER.install_default();
@@ -109,16 +109,18 @@ impl Tokens {
         };
         // What follows the line is the tenant's part of the name that is resolved.
         if name.is_empty() || name.contains('|') || name.contains(char::is_whitespace) {
-            return Err(invalid("is no issuer's name"));
+            return Err(invalid("is not a valid issuer name"));
         }
         if self.issuers.contains_key(&name) {
-            return Err(invalid("is known already; replace_keys gives it other keys"));
+            return Err(invalid(
+                "is already configured; use replace_keys to change its keys",
+            ));
         }
         Arc::make_mut(&mut self.issuers).insert(name, TrustedIssuer { issuer, keys });
         Ok(self)
     }
 
-    /// Puts other keys in the place of an issuer's. When they cannot be used, those of before stay.
+    /// Replaces an issuer's keys. If the new ones are invalid, the old ones are kept.
     pub fn replace_keys(&self, issuer: &str, jwks: &str) -> Result<(), Error> {
         let known = self.issuers.get(issuer).ok_or_else(|| Error::Invalid {
             what: "issuer",

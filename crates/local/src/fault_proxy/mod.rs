@@ -83,7 +83,7 @@ impl FaultProxy {
     pub async fn open_at(name: &str, address: SocketAddr, target: u16) -> Result<FaultProxy> {
         let listener = TcpListener::bind(address)
             .await
-            .with_context(|| format!("hop {name} cannot listen at {address}"))?;
+            .with_context(|| format!("proxy {name} cannot listen on {address}"))?;
         let address = listener.local_addr()?;
         let taken = Arc::new(AtomicU64::new(0));
         let (weather, watched) = watch::channel(FaultState {

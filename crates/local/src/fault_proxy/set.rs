@@ -26,7 +26,7 @@ impl FaultProxies {
     pub fn get(&self, name: &str) -> Result<&FaultProxy> {
         self.hops
             .get(name)
-            .with_context(|| format!("no hop is named {name:?}"))
+            .with_context(|| format!("no proxy is named {name:?}"))
     }
 
     /// All names, in order.

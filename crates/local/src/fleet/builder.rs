@@ -251,7 +251,7 @@ impl Builder {
         if self.members > 1 || fleet.has_standbys() {
             let begun = Instant::now();
             fleet.grow_groups(self.members).await?;
-            (self.on_stage)("standbys stream", begun.elapsed());
+            (self.on_stage)("standbys streaming", begun.elapsed());
         }
         fleet.supervisor = supervise::start(self.restart, &fleet.nodes, &fleet.agents);
         Ok(fleet)
@@ -266,7 +266,7 @@ impl Builder {
             std::fs::set_permissions(&keep, mode)?;
             return Ok(keep);
         };
-        std::fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
+        std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         dir.canonicalize()
             .with_context(|| format!("finding {}", dir.display()))
     }

@@ -62,15 +62,11 @@ impl Fleet {
             ..Default::default()
         };
         // The leader alone knows whether the others can do without it, and it may change meanwhile.
-        until(
-            &format!("node {id} to be struck off the roll"),
-            PATIENCE,
-            async || {
-                let leader = self.leader().await?;
-                leader.api().cluster().remove_node(order.clone()).await?;
-                Ok(Some(()))
-            },
-        )
+        until(&format!("node {id} to be removed"), PATIENCE, async || {
+            let leader = self.leader().await?;
+            leader.api().cluster().remove_node(order.clone()).await?;
+            Ok(Some(()))
+        })
         .await
     }
 
@@ -94,7 +90,7 @@ impl Fleet {
             PATIENCE,
             async || {
                 let leader = self.leader_now().await?.filter(|leader| *leader != id);
-                let leader = self.node(leader.context("none of the others leads")?)?;
+                let leader = self.node(leader.context("none of the other nodes is the leader")?)?;
                 let mut asked = leader.api().cluster();
                 let answer = asked.get_cluster(GetClusterRequest::default()).await?;
                 let cluster = answer.into_inner();

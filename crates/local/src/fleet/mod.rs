@@ -135,7 +135,7 @@ impl Fleet {
     /// How each node sees the group, for whoever waited in vain.
     async fn standing(&self) -> String {
         let lines = self.nodes.iter().map(async |node| match node.is_running() {
-            false => format!("node {} does not run", node.id()),
+            false => format!("node {} is not running", node.id()),
             true => match cluster(node).await {
                 None => format!("node {} does not answer", node.id()),
                 Some(seen) => {
@@ -266,13 +266,13 @@ impl Drop for Fleet {
         let nodes = self.nodes.iter().map(|node| node.kill9());
         let agents = self.agents.iter().map(|agent| agent.kill9());
         for error in nodes.chain(agents).filter_map(Result::err) {
-            tracing::warn!(%error, "a process could not be ended");
+            tracing::warn!(%error, "a process could not be stopped");
         }
         leak_scan::report(|| self.leaks());
         // A test that failed leaves its logs to whoever looks into it; REEVE_KEEP asks for them anyhow.
         let is_kept = std::thread::panicking() || std::env::var_os("REEVE_KEEP").is_some();
         if is_kept {
-            eprintln!("what the fleet wrote is kept in {}", self.dir.display());
+            eprintln!("the fleet's files are kept in {}", self.dir.display());
         }
         self.ledger.close(is_kept);
     }

@@ -52,7 +52,7 @@ impl Fleet {
         let first = self.node(1)?;
         first.start()?;
         self.wait_leader(first).await?;
-        (builder.on_stage)("first node leads", begun.elapsed());
+        (builder.on_stage)("leader elected", begun.elapsed());
         self.plan.save(&self.dir)?;
         let agents = try_join_all(self.agents.iter().map(|agent| self.admit_agent(agent)));
         tokio::try_join!(self.admit_nodes(), agents)?;
@@ -101,7 +101,7 @@ impl Fleet {
     }
 
     async fn wait_leader(&self, node: &Node) -> Result<()> {
-        until("the first node to lead", PATIENCE, async || {
+        until("the first node to become the leader", PATIENCE, async || {
             self.ensure_alive()?;
             let cluster = node
                 .api()
@@ -123,12 +123,12 @@ impl Fleet {
     async fn rise(&self, builder: &Builder, begun: Instant) -> Result<()> {
         let nodes = async {
             self.wait_nodes().await?;
-            (builder.on_stage)(&format!("{} nodes vote", self.nodes.len()), begun.elapsed());
+            (builder.on_stage)(&format!("{} nodes voting", self.nodes.len()), begun.elapsed());
             Ok(())
         };
         let agents = async {
             self.wait_agents().await?;
-            (builder.on_stage)(&format!("{} agents serve", self.agents.len()), begun.elapsed());
+            (builder.on_stage)(&format!("{} agents ready", self.agents.len()), begun.elapsed());
             Ok(())
         };
         tokio::try_join!(nodes, agents).map(drop)
@@ -169,11 +169,11 @@ impl Fleet {
 
     /// Until the leader has heard of every agent that its PostgreSQL answers.
     async fn wait_agents(&self) -> Result<()> {
-        until("every agent to serve", PATIENCE, async || {
+        until("every agent to be ready", PATIENCE, async || {
             if let Err(dead) = self.ensure_alive() {
                 return Ok(Some(Err(dead)));
             }
-            let leader = self.leader_now().await?.context("nobody leads")?;
+            let leader = self.leader_now().await?.context("there is no leader")?;
             let api = self.node(leader)?.api();
             let groups = api
                 .groups()

@@ -21,11 +21,11 @@ pub(crate) fn is_root() -> bool {
 pub(crate) fn ensure_reachable(dir: &Path) -> Result<()> {
     for above in dir.ancestors() {
         let mode = fs::metadata(above)
-            .with_context(|| format!("looking at {}", above.display()))?
+            .with_context(|| format!("reading the metadata of {}", above.display()))?
             .mode();
         if mode & 0o001 == 0 {
             bail!(
-                "{} lets nobody else pass, and PostgreSQL runs as {POSTGRES_USER}; choose another folder",
+                "other users cannot enter {}, and PostgreSQL runs as {POSTGRES_USER}; choose another folder",
                 above.display()
             );
         }

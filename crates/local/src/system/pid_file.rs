@@ -134,12 +134,12 @@ fn folder() -> Result<PathBuf> {
     let uid = rustix::process::geteuid().as_raw();
     let folder = std::env::temp_dir().join(format!("reeve-local-{uid}"));
     let made = DirBuilder::new().recursive(true).mode(0o700).create(&folder);
-    made.with_context(|| format!("making {}", folder.display()))?;
+    made.with_context(|| format!("creating {}", folder.display()))?;
     let found = fs::symlink_metadata(&folder)?;
     // Its pages say which processes to kill: nobody else may write them.
     ensure!(
         found.is_dir() && found.uid() == uid && found.mode() & 0o077 == 0,
-        "{} belongs to somebody else or lets others in; remove it",
+        "{} belongs to another user or is accessible to others; remove it",
         folder.display()
     );
     Ok(folder)
@@ -154,7 +154,7 @@ fn reap(folder: &Path) -> Result<()> {
         match page {
             Some(page) if page.owner.is_alive() => {}
             Some(mut page) => {
-                tracing::info!(dir = %page.dir.display(), "ending what an earlier fleet left running");
+                tracing::info!(dir = %page.dir.display(), "stopping processes left by an earlier fleet");
                 page.end();
                 fs::remove_file(&path).ok();
             }

@@ -78,7 +78,7 @@ impl Process {
 
     fn start_in(&self, state: &mut State) -> Result<()> {
         state.look();
-        ensure!(state.child.is_none(), "{} runs already", self.name);
+        ensure!(state.child.is_none(), "{} is already running", self.name);
         let mut command = self.command(&self.args)?;
         let child = command.process_group(0).spawn();
         let child = child.with_context(|| format!("starting {}", self.program.display()))?;
@@ -192,11 +192,11 @@ impl Process {
         self.retire();
         self.signal(Signal::CONT);
         self.signal(Signal::TERM);
-        let left = poll::until("a process to leave", patience, async || {
+        let left = poll::until("a process to exit", patience, async || {
             Ok((!self.is_running()).then_some(()))
         });
         if left.await.is_err() {
-            tracing::warn!(process = self.name, "did not leave when asked and is killed");
+            tracing::warn!(process = self.name, "did not exit in time; killing it");
             self.kill9()?;
         }
         Ok(())
@@ -248,7 +248,7 @@ impl State {
 impl Drop for Process {
     fn drop(&mut self) {
         if let Err(error) = self.kill9() {
-            tracing::warn!(%error, "a process could not be ended");
+            tracing::warn!(%error, "a process could not be stopped");
         }
     }
 }

@@ -152,7 +152,7 @@ async fn leader_of(fleet: &Fleet, leaving: &Node) -> Result<std::sync::Arc<Node>
     found
         .filter(|node| node.id() != leaving.id())
         .cloned()
-        .context("nobody leads")
+        .context("there is no leader")
 }
 
 async fn look(node: &Node) -> Result<v1::GetClusterResponse> {

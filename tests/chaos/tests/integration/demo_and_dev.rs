@@ -101,7 +101,7 @@ fn run_dev(home: &Path, options: &[&str], command: &[&str]) -> Result<(String, S
         .spawn()?;
     let mut lines = BufReader::new(dev.stdout.take().context("no output")?).lines();
     let mut banner = String::new();
-    while !banner.contains("Ctrl-C ends it") {
+    while !banner.contains("Press Ctrl-C to stop") {
         banner.push_str(&lines.next().context("it ended early")??);
         banner.push('\n');
     }

@@ -131,7 +131,11 @@ pub fn mistaken(world: &TestFleet) -> Result<Vec<(&'static str, Leaf, &'static s
     let for_servers = ours.forged(&[&format!("spiffe://{CLUSTER}/{admin}")], &[Eku::ServerAuth])?;
     Ok(vec![
         ("expired", ours.issued(admin, now - DAY)?, "it expired at"),
-        ("of-tomorrow", ours.issued(admin, now + DAY)?, "it begins at"),
+        (
+            "of-tomorrow",
+            ours.issued(admin, now + DAY)?,
+            "it is not valid before",
+        ),
         (
             "of-another-authority",
             other.issued(admin, now)?,

@@ -230,7 +230,7 @@ async fn stale(program: &CliRunner<'_>, watch: &mut ChangeDetector) -> Result<(C
     let mut screen = typing.stdout.take().context("no screen")?;
     let mut seen = Vec::new();
     let mut letter = [0];
-    while !seen.ends_with(b"Type bach-mai to go on: ") {
+    while !seen.ends_with(b"Type bach-mai to continue: ") {
         ensure!(
             screen.read(&mut letter)? == 1,
             "{}",

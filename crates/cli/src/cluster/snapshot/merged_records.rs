@@ -29,7 +29,13 @@ pub(super) fn page_of(heard: &JsonOutput) -> Page {
     });
     let verdicts: Vec<_> = verdicts.collect();
     if !verdicts.is_empty() {
-        let head = [col("NAME"), col("SUBJECT"), col("OUTCOME"), cut("BY"), wrap("WHY")];
+        let head = [
+            col("NAME"),
+            col("SUBJECT"),
+            col("OUTCOME"),
+            cut("BY"),
+            wrap("WHY"),
+        ];
         page = page.and(table(head, verdicts));
     }
     let refused = rows(heard, "refused").into_iter().map(|row| {

@@ -51,7 +51,7 @@ pub struct NewClusterArgs {
     /// Address at which other nodes reach it
     #[arg(long, default_value = "127.0.0.1:7401", value_name = "HOST:PORT")]
     peer: String,
-    /// Where it answers /livez, /readyz and /metrics
+    /// Address for /livez, /readyz and /metrics
     #[arg(long, default_value = "127.0.0.1:7403", value_name = "HOST:PORT")]
     http: String,
     /// Address to listen on for clients and nodes; by default the advertised host
@@ -149,8 +149,11 @@ pub(super) fn must_be_new(path: &Path) -> Result<(), Failure> {
     if !path.exists() {
         return Ok(());
     }
-    let failure = Failure::usage(format!("{} is there already", path.display()), "it would be overwritten");
-    Err(failure.fix("name another one, or move it away"))
+    let failure = Failure::usage(
+        format!("{} already exists", path.display()),
+        "it would be overwritten",
+    );
+    Err(failure.fix("name another path, or move it away"))
 }
 
 fn make(source: &SourceArgs, place: &NewClusterArgs, part: &Path, what: &str) -> Result<JsonOutput, Failure> {

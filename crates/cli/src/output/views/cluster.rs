@@ -156,7 +156,12 @@ impl NodeStatus {
                 .map(|us| format!("{:.1} ms", us as f64 / 1_000.0))
                 .unwrap_or_default(),
             bytes(self.log_bytes),
-            if self.archive_whole { "complete" } else { "incomplete" }.to_owned(),
+            if self.archive_whole {
+                "complete"
+            } else {
+                "incomplete"
+            }
+            .to_owned(),
             self.program_version.clone(),
             bytes(self.disk_total_bytes),
             bytes(self.snapshots_bytes),

@@ -73,10 +73,7 @@ impl Health {
         let told = match self.grade.as_str() {
             "good" => "yes".to_owned(),
             "unknown" => format!("not verified: {}", of("unknown").join(", ")),
-            "warning" => format!(
-                "serving, but needs attention: {}",
-                of("warning").join(", ")
-            ),
+            "warning" => format!("serving, but needs attention: {}", of("warning").join(", ")),
             _ => format!("NO: {}", of("bad").join(", ")),
         };
         let mark = |grade: &str| match grade {
@@ -117,11 +114,11 @@ mod tests {
         assert_eq!(first(&[("serving", Good)]), "safe? yes");
         assert_eq!(
             first(&[("serving", Good), ("ready", Unknown), ("backup", Unknown)]),
-            "safe? not proved: ready, backup"
+            "safe? not verified: ready, backup"
         );
         assert_eq!(
             first(&[("backup", Unknown), ("load", Warning)]),
-            "safe? it serves, and somebody should look: load"
+            "safe? serving, but needs attention: load"
         );
         assert_eq!(first(&[("load", Warning), ("serving", Bad)]), "safe? NO: serving");
         let page = health(&[("serving", Good), ("ready", Bad)]).page().plain();

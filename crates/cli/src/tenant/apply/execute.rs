@@ -157,7 +157,10 @@ async fn finish(session: &Session, id: &str) -> Result<(), Failure> {
     tokio::time::timeout(session.patience(), ended)
         .await
         .unwrap_or_else(|_| {
-            let why = format!("it did not finish within {:?} and is still running", session.patience());
+            let why = format!(
+                "it did not finish within {:?} and is still running",
+                session.patience()
+            );
             Err(Failure::new(
                 Exit::TimedOut,
                 format!("stopped waiting for {id}"),

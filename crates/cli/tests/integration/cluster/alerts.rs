@@ -51,7 +51,7 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
         "all is well"
     );
     let (_, table) = admin.said("alert ls")?;
-    ensure!(table.contains("nothing is wrong"), "{table}");
+    ensure!(table.contains("no alerts"), "{table}");
 
     let postgres = fleet.agent("vn-1")?.postgres().clone();
     let role = format!("{}_a", made.tenant_id);

@@ -160,7 +160,8 @@ async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<(
     ensure!(fs::read_to_string(site.path("both.pem"))? == both);
     let checked = site.ok("reeve cluster check --context vera")?;
     ensure!(
-        checked.contains("person/admin expires in 3") && checked.contains("no admin has longer"),
+        checked.contains("person/admin expires in 3")
+            && checked.contains("no admin's certificate lasts longer"),
         "{checked}"
     );
     ensure!(!checked.contains("your certificate"), "{checked}");
@@ -256,7 +257,7 @@ fn a_persisted_development_fleet_starts_again_after_10_days() -> Result<()> {
             .stdout(Stdio::piped())
             .spawn()?;
         let mut lines = BufReader::new(dev.stdout.take().context("no stdout")?).lines();
-        let is_up = lines.any(|line| line.is_ok_and(|line| line.contains("Ctrl-C ends it")));
+        let is_up = lines.any(|line| line.is_ok_and(|line| line.contains("Press Ctrl-C to stop")));
         kill_process(Pid::from_child(&dev), Signal::TERM)?;
         dev.wait()?;
         ensure!(is_up, "the fleet did not start {ahead} s ahead");

@@ -183,7 +183,7 @@ async fn a_node_that_was_added_votes_after_the_two_commands_that_were_printed() 
     ensure!(tried["dry_run"] == true && !dir.exists(), "{tried}");
     let made = admin.json(&add, 0)?;
     ensure!(made["commands"] == tried["commands"], "{made}\n{tried}");
-    admin.refused(&add, 2, "is there already")?;
+    admin.refused(&add, 2, "already exists")?;
     ensure!(say(&made["commands"][0])?.wait()?.success(), "joining failed");
     let _node = NodeProcess(say(&made["commands"][1])?);
     until("two voters", std::time::Duration::from_secs(60), async || {
@@ -297,9 +297,12 @@ async fn status_is_watched_until_ctrl_c_and_members_are_named_for_scripts() -> R
     let (code, out, err) = Admin::end(admin.command("members").args(["-o", "name"]))?;
     ensure!((code, out.as_str()) == (Some(0), "1\n"), "{code:?}\n{out}\n{err}");
     let (code, _, err) = Admin::end(admin.command("check").args(["-o", "name"]))?;
-    ensure!(code == Some(2) && err.contains("it is for"), "{code:?}\n{err}");
+    ensure!(
+        code == Some(2) && err.contains("it is supported by"),
+        "{code:?}\n{err}"
+    );
 
-    for (form, begins) in [("table", "told by"), ("json", "{\"cluster\":")] {
+    for (form, begins) in [("table", "reported by"), ("json", "{\"cluster\":")] {
         let mut watching = admin.command("status --watch --every 50ms");
         let mut watching = watching.args(["-o", form]).stdout(Stdio::piped()).spawn()?;
         let lines = std::io::BufReader::new(watching.stdout.take().context("no output")?).lines();

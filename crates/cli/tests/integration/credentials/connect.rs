@@ -76,7 +76,7 @@ impl Dev {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         let output = BufReader::new(child.stdout.take().context("no output")?);
         let (mut dev, mut banner) = (Dev { child, output }, String::new());
-        while !banner.contains("Ctrl-C ends it") {
+        while !banner.contains("Press Ctrl-C to stop") {
             ensure!(dev.output.read_line(&mut banner)? > 0, "it ended early: {banner}");
         }
         Ok((dev, banner))
@@ -100,7 +100,10 @@ fn a_developer_reaches_the_tables_of_their_own_schema() -> Result<()> {
                  --layout sqlx --seed seed.sql";
     let (dev, banner) = Dev::start(home.command(start)?)?;
     ensure!(banner.contains("--channel shop"), "{banner}");
-    ensure!(banner.contains("reeve psql cho-ray\n\n  Ctrl-C"), "{banner}");
+    ensure!(
+        banner.contains("reeve psql cho-ray\n\n  Press Ctrl-C"),
+        "{banner}"
+    );
     home.ok("psql cho-ray -- -c \"INSERT INTO item VALUES ('tea')\"")?;
     ensure!(home.ok("psql cho-ray -- -Atc 'SELECT answer FROM seeded, _sqlx_migrations'")? == "yes");
 

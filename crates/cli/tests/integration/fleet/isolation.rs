@@ -340,7 +340,7 @@ fn a_run_that_fails_leaves_no_pass_of_an_earlier_one() -> Result<()> {
     ensure!(ran.status.code() != Some(0), "nobody was asked");
     let left = std::fs::read_to_string(&file)?;
     ensure!(
-        left.contains("the run has come to its end") && left.contains("it was cut off"),
+        left.contains("the run completed") && left.contains("it was interrupted"),
         "{left}"
     );
     Ok(())

@@ -78,7 +78,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     ensure!(told.contains("MiB") && told.contains("xid age"), "{told}");
     let (code, table) = admin.said("tenant status cho-ray")?;
     ensure!(
-        code == Some(0) && table.contains("safe? not proved: backup"),
+        code == Some(0) && table.contains("safe? not verified: backup"),
         "{table}"
     );
 

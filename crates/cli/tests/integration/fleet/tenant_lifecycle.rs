@@ -36,7 +36,7 @@ impl Dev {
         let ready = said
             .by_ref()
             .lines()
-            .any(|line| line.unwrap().contains("Ctrl-C ends it"));
+            .any(|line| line.unwrap().contains("Press Ctrl-C to stop"));
         assert!(ready, "the fleet did not come up");
         Dev { child, said, folder }
     }
@@ -106,7 +106,7 @@ impl Dev {
         let mut said = String::new();
         self.said.read_to_string(&mut said).unwrap();
         assert!(
-            self.child.wait().unwrap().success() && said.ends_with("gone\n"),
+            self.child.wait().unwrap().success() && said.ends_with("its data is deleted\n"),
             "{said}"
         );
     }

@@ -63,7 +63,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     let asked = [vec![file.clone()], place("new").owned()].concat();
     let made = reeve(&ashes, "cluster snapshot restore", &asked)?;
     let again = must_fail(&ashes, "cluster snapshot restore", &asked)?;
-    ensure!(again.contains("is there already"), "{again}");
+    ensure!(again.contains("already exists"), "{again}");
     ensure!(
         made["revision"].as_u64() > Some(seen),
         "{made}, and {seen} was seen"
@@ -224,7 +224,7 @@ async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees()
     std::fs::write(&mark, b"{")?;
     let told = must_fail(&ashes, "cluster recover", &asked("unmarked"))?;
     ensure!(
-        told.contains("may have lost the end of its log: durable.json")
+        told.contains("may have lost the end of its log: its durable.json")
             && told.contains(&format!("--confirm {word}")),
         "{told}"
     );

@@ -51,7 +51,7 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// For nodes that ask for a pause without saying how long.
 const PEACE: Duration = Duration::from_secs(1);
 
-/// A cloneable `tower::Service` that any generated client can stand on.
+/// A cloneable `tower::Service` that fails over between nodes, for use with any generated client.
 #[derive(Clone)]
 pub struct Failover {
     nodes: Arc<Nodes>,
@@ -97,7 +97,7 @@ struct FailedAttempt {
 }
 
 impl Failover {
-    /// Makes a lazy channel to each address; nothing is dialled yet.
+    /// Creates a channel to each address. Connections are opened on first use.
     pub fn new(addrs: &[String], connector: &Connector, tuning: &Tuning) -> Result<Failover, Error> {
         if addrs.is_empty() {
             return Err(Error::Invalid {
@@ -145,7 +145,7 @@ impl Failover {
         }
     }
 
-    /// Leaves a node alone for a while, for a reason that only the caller can see: a silent stream.
+    /// Avoids a node for a while, after a failure that only the caller can see, such as a stalled stream.
     pub fn blame(&self, node: AnsweredBy) {
         self.nodes.failed(node.0);
     }
@@ -162,7 +162,7 @@ impl Failover {
         [&self.nodes.hedged, &self.nodes.hedges_won].map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// The address behind an answer.
+    /// The address of the node that answered.
     pub fn addr(&self, node: AnsweredBy) -> &str {
         self.nodes.list.get(node.0).map_or("", |node| node.addr.as_str())
     }
@@ -247,7 +247,7 @@ impl Nodes {
             Ok(answer) => answer,
             Err(_) if !self.hedge.lock().may_ask(Instant::now()) => first.await,
             Err(_) => {
-                debug!(node = %self.list[two].addr, "another node is asked as well");
+                debug!(node = %self.list[two].addr, "also sending the call to a second node");
                 self.hedged.fetch_add(1, Ordering::Relaxed);
                 let answer = match select(first, pin!(self.try_node(two, question))).await {
                     Either::Left((Err(_), second)) => second.await,
@@ -332,7 +332,7 @@ impl Nodes {
                 Ok(response)
             }
             Err(failed) => {
-                debug!(node = %self.list[node].addr, error = %failed.status, "a node did not serve");
+                debug!(node = %self.list[node].addr, error = %failed.status, "a call to a node failed");
                 self.failed(node);
                 self.listen(&failed.status);
                 Err(failed)

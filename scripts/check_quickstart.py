@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the console blocks of the README and the quickstart against `reeve dev`, and checks the output that they show.
+"""Runs the console blocks of the README, the quickstart and some guides against `reeve dev`, and checks the output that they show.
 
 Usage: check_quickstart.py FOLDER_WITH_THE_PROGRAMS
 """
@@ -14,7 +14,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGES = ["README.md", "docs/quickstart.md"]
+# Each page, with the commands that prepare the fleet for it.
+PAGES: dict[str, list[str]] = {
+    "README.md": [],
+    "docs/quickstart.md": [],
+    "docs/isolation.md": [],
+    "docs/guides/monitoring.md": [],
+    "docs/guides/connecting.md": [],
+    "docs/guides/tenants.md": ["reeve context use dev", "reeve tenant delete cho-ray --confirm cho-ray"],
+}
 TIMEOUT_S = 600
 END_OF_OUTPUT = "--- end of command ---"
 
@@ -43,9 +51,13 @@ def masked(line: str) -> str:
 
 
 def check_page(name: str, folder: Path, env: dict[str, str]) -> None:
-    steps = commands((ROOT / name).read_text(encoding="utf-8"))
+    page = (ROOT / name).read_text(encoding="utf-8")
+    steps = commands(page)
     if not steps:
         sys.exit(f"{name} has no console blocks")
+    steps = [Command(text) for text in PAGES[name]] + steps
+    if example := re.search(r"^```csv\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
+        (folder / "tenants.csv").write_text(example[1], encoding="utf-8")
     script = "".join(f"{step.text}\necho '{END_OF_OUTPUT}'\n" for step in steps)
     ran = subprocess.run(
         ["bash", "-ec", script],

@@ -413,7 +413,7 @@ mod tests {
             &["psql", "url", "service-file", "pgbouncer-ini"],
         ),
         (
-            "spends a token that somebody made; `cluster join-token` can be tried",
+            "uses up a join token; `cluster join-token` has a dry run",
             &["cluster enroll"],
         ),
         (

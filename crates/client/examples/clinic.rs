@@ -1,14 +1,14 @@
-//! A web service of many hospitals, each reached by its own host name and kept in a database of its own.
+//! An example web service for many hospitals. The request's host name selects the hospital's database.
 //!
 //! ```text
-//! GET  /healthz    whether it runs
-//! GET  /metrics    for Prometheus: what its fleet does; how many requests named two hospitals
-//! GET  /visits     the last visits of the hospital whose host was asked for
+//! GET  /healthz    liveness
+//! GET  /metrics    the client's metrics, and the number of requests that named two hospitals
+//! GET  /visits     the hospital's latest visits
 //! POST /visits     {"mrn": "CR-0001", "family_name": "Lê", "given_name": "Lan", "reason": "fever"}
 //! ```
-//! Its settings are in the environment: `CLINIC_NODES` (host:port, by commas), `CLINIC_CERT`, `CLINIC_KEY`, `CLINIC_ROOT`
-//! (files of a service's identity), `CLINIC_LISTEN`. With `CLINIC_ISSUER` and `CLINIC_JWKS` (a file) a request may bring a
-//! token of that issuer for the audience `clinic`; its claim `tid` must then lead to the hospital of the host.
+//! It reads `CLINIC_NODES` (`host:port`, separated by commas), `CLINIC_CERT`, `CLINIC_KEY` and `CLINIC_ROOT` (the
+//! service's certificate files), and `CLINIC_LISTEN`. With `CLINIC_ISSUER` and `CLINIC_JWKS` (a file), a request may carry
+//! a token from that issuer for the audience `clinic`. Its claim `tid` must then name the same hospital as the host.
 
 use std::{env, fs, sync::Arc};
 

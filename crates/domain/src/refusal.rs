@@ -17,7 +17,7 @@ pub enum Refusal {
     #[error("request_id was used for another request; take a new one")]
     RequestIdReused,
     /// The table of remembered requests is full for this caller, or in all.
-    #[error("too many requests are remembered; come back later")]
+    #[error("too many request ids are stored; retry later")]
     TooManyRequestsRemembered,
     /// A field that cannot be.
     #[error("{field}: {why}")]
@@ -112,7 +112,7 @@ pub enum Refusal {
     NodeNotFound(u64),
     /// No majority of the nodes has room for a change.
     #[error(
-        "the disks of nodes {0} are full: nothing can be changed until there is room, reads go on; free space there"
+        "the disks of nodes {0} are full: changes are refused, but reads still work; free disk space there"
     )]
     DiskFull(String),
     /// Not every node is known to understand the command.
@@ -142,8 +142,8 @@ pub enum Refusal {
     },
     /// Something that an audit found stands between the tenant and its services.
     #[error(
-        "tenant {tenant} is not isolated: {finding} ({what}); mend it, and ask again when the next round of the audit, \
-         within a minute, has closed it"
+        "tenant {tenant} is not isolated: {finding} ({what}); repair it, and retry when the next isolation check, \
+         within a minute, has closed the finding"
     )]
     NotIsolated {
         /// Whose wall is broken.
@@ -154,7 +154,7 @@ pub enum Refusal {
         what: String,
     },
     /// Too many wait for their turn already.
-    #[error("{max} operations of {of} wait for their turn already; come back when some have ended")]
+    #[error("{max} operations of {of} are already queued; retry when some have finished")]
     QueueFull {
         /// A tenant, or the fleet.
         of: String,
@@ -162,7 +162,7 @@ pub enum Refusal {
         max: usize,
     },
     /// The policy changed between asking and deciding.
-    #[error("the policy has changed; ask again")]
+    #[error("the policy has changed; retry the request")]
     PolicyChanged,
 }
 

@@ -17,7 +17,7 @@ const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules)
         coalesce(address, ''), auth_method), why, '' \
     FROM rules CROSS JOIN LATERAL (VALUES \
         (auth_method IN ('trust', 'md5', 'password', 'ident'), 'proves nothing, or not safely'), \
-        (type IN ('host', 'hostnossl', 'hostgssenc') AND auth_method <> 'reject', 'lets in without TLS'), \
+        (type IN ('host', 'hostnossl', 'hostgssenc') AND auth_method <> 'reject', 'allows connections without TLS'), \
         (type IN ('host', 'hostssl', 'hostnossl') AND auth_method <> 'reject' \
             AND (address = 'all' OR netmask IN ('0.0.0.0', '::')), 'lets in from anywhere'), \
         ('replication' = ANY (database) AND auth_method <> 'reject' \

@@ -318,7 +318,7 @@ async fn sessions_that_should_not_be_are_found_while_they_last() {
     has(Rule::Hba, "pg_hba.conf is not what was written");
     has(
         Rule::Hba,
-        "host all all 127.0.0.1 scram-sha-256: lets in without TLS",
+        "host all all 127.0.0.1 scram-sha-256: allows connections without TLS",
     );
     has(
         Rule::Hba,
@@ -569,7 +569,7 @@ const ODD_DOORS: [(&str, &str, &str, &str); 8] = [
         "host {a} clear",
         "10.1.0.0/16",
         "scram-sha-256",
-        "lets in without TLS",
+        "allows connections without TLS",
     ),
     (
         "hostssl {a} far",

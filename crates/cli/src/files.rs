@@ -35,7 +35,7 @@ pub fn place(path: &Path) -> io::Result<PathBuf> {
     match fs::metadata(path) {
         Ok(there) if there.is_file() => fs::canonicalize(path),
         Ok(_) => Err(io::Error::other(
-            "it is there and is no plain file; name another one",
+            "it exists and is not a regular file; name another one",
         )),
         // Whoever writes there is told the same.
         Err(_) => Ok(path.to_owned()),
@@ -66,7 +66,7 @@ mod tests {
         let [device, kept, link] = ["device", "kept", "link"].map(|name| folder.path().join(name));
         let _open = UnixListener::bind(&device).unwrap();
         let refused = write_secret(&device, "now").unwrap_err().to_string();
-        assert!(refused.contains("no plain file"), "{refused}");
+        assert!(refused.contains("not a regular file"), "{refused}");
         assert!(fs::symlink_metadata(&device).unwrap().file_type().is_socket());
         fs::write(&kept, "before").unwrap();
         symlink(&kept, &link).unwrap();

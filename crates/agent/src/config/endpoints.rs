@@ -17,11 +17,13 @@ const FURTHER_MAX: usize = 8;
 const NETWORK_BYTES_MAX: usize = 63;
 const HOST_BYTES_MAX: usize = 253;
 
-/// Where services of one network reach it: `[postgres.networks.NAME]`.
+/// The address at which services in one network reach PostgreSQL: `[postgres.networks.NAME]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NetworkAddress {
+    /// The DNS name or IP address in that network.
     pub host: String,
+    /// The port in that network.
     pub port: u16,
 }
 
@@ -72,7 +74,7 @@ pub(super) fn read(postgres: &Postgres) -> Result<Vec<AdvertisedEndpoint>, Error
         let field = format!("postgres.networks.{network}");
         check_network(&field, network)?;
         if *network == postgres.network {
-            let why = "is the network of postgres.network already; its address is advertise_host and advertise_port";
+            let why = "is already named in postgres.network; set its address with advertise_host and advertise_port";
             return Err(Error::field(field, why));
         }
         check_host(&format!("{field}.host"), &reach.host)?;
@@ -94,7 +96,7 @@ fn check_network(field: &str, name: &str) -> Result<(), Error> {
         true => Ok(()),
         false => Err(Error::field(
             field,
-            "a network's name has 1 to 63 visible ASCII characters",
+            "a network's name must have 1 to 63 visible ASCII characters",
         )),
     }
 }

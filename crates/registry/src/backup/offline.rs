@@ -15,30 +15,34 @@ use super::{BackupError, Header, RestoreOptions, VerifyReport, check, extract, o
 use crate::config;
 use crate::keys::{KeyProvider, RootKey};
 
-/// Work on backups without a node.
+/// Commands that work on backups without a running node.
 #[derive(Clone, Debug, Subcommand)]
 pub enum OfflineCommand {
-    /// Check a snapshot: all of it with the root key, structure and sums without.
+    /// Verify a snapshot. Without the root key, only its structure and checksums are checked.
     Verify {
         #[command(flatten)]
         from: SnapshotSource,
+        /// The cluster's root key.
         #[arg(long, value_name = "FILE")]
         root_key: Option<PathBuf>,
     },
-    /// Make the first node of a new cluster from a snapshot.
+    /// Create the first node of a new cluster from a snapshot.
     Restore {
         #[command(flatten)]
         from: SnapshotSource,
+        /// The cluster's root key.
         #[arg(long, value_name = "FILE")]
         root_key: PathBuf,
-        /// A folder that is not there yet.
+        /// The folder to create. It must not exist.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
+        /// The new node's API address.
         #[arg(long, value_name = "HOST:PORT")]
         api: String,
+        /// The new node's peer address.
         #[arg(long, value_name = "HOST:PORT")]
         peer: String,
-        /// Who is admin afterwards.
+        /// The name of the new cluster's admin.
         #[arg(long, value_name = "NAME")]
         admin: String,
         /// A folder with files that `reeve-agent records export` wrote.
@@ -47,10 +51,13 @@ pub enum OfflineCommand {
     },
     /// Save a snapshot file from the data folder of a stopped node.
     Extract {
+        /// The node's data folder.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
+        /// The cluster's root key.
         #[arg(long, value_name = "FILE")]
         root_key: PathBuf,
+        /// The snapshot file to write.
         #[arg(long, value_name = "FILE")]
         file: PathBuf,
     },
@@ -59,10 +66,10 @@ pub enum OfflineCommand {
 /// Where a snapshot is.
 #[derive(Clone, Debug, Args)]
 pub struct SnapshotSource {
-    /// A file, or `s3://bucket/prefix/name`, or `s3://bucket/prefix` for the newest below it.
+    /// A file, `s3://bucket/prefix/name`, or `s3://bucket/prefix` for the newest backup under that prefix.
     #[arg(long, value_name = "FILE|URL")]
     file: PathBuf,
-    /// A node's settings, or any file with its `[backup.s3]`: how a bucket is reached.
+    /// A node's configuration, or any file with a `[backup.s3]` section, for access to the bucket.
     #[arg(long, value_name = "FILE")]
     settings: Option<PathBuf>,
 }
@@ -74,7 +81,7 @@ pub enum Error {
     Backup(#[from] BackupError),
     #[error("{what}; {fix}")]
     Store { what: String, fix: &'static str },
-    #[error("the settings of the store cannot be used: {0}")]
+    #[error("the backup store's settings are invalid: {0}")]
     Settings(String),
 }
 
@@ -182,7 +189,7 @@ impl DownloadedFile {
         file.push(".snapshot");
         let file = PathBuf::from(file);
         if file.exists() {
-            return Err(BackupError::file(&file, "it is there already; move it away").into());
+            return Err(BackupError::file(&file, "it already exists; move it away").into());
         }
         let fetched = DownloadedFile(file);
         source.fetch(&fetched.0).await?;
@@ -193,7 +200,7 @@ impl DownloadedFile {
 impl Drop for DownloadedFile {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.0) {
-            tracing::warn!(%error, path = %self.0.display(), "a copy of the snapshot is left over; remove it");
+            tracing::warn!(%error, path = %self.0.display(), "cannot delete a temporary copy of the snapshot; remove it");
         }
     }
 }

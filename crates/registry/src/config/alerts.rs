@@ -8,20 +8,21 @@ use url::Url;
 
 use super::Error;
 
-/// A webhook that the leader tells of each alert that is raised or resolved. All nodes should name the same.
+/// The webhook that the leader notifies when an alert is raised or resolved. Use the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Alerts {
-    /// `https://host/path`; plain http only on this machine. Empty: nobody is told. It may hold a key, and is never shown.
+    /// The webhook's URL. Plain HTTP is allowed only on loopback. It may contain a key, and is never printed.
+    /// Empty: no notifications.
     pub webhook: String,
-    /// PEM; when set, these CAs are trusted and no others.
+    /// A PEM file with the only CAs to trust for the webhook. Empty: the default CAs.
     pub ca_file: PathBuf,
-    /// What is sent as `Authorization: Bearer …`; read anew each time.
+    /// A file with a token to send as `Authorization: Bearer`. It is read for each delivery.
     pub token_file: PathBuf,
-    /// A webhook that sends and takes nothing for so long is given up, and told again later.
+    /// The timeout of a delivery that makes no progress, 100 ms to 60 s. The delivery is retried.
     pub patience_ms: u64,
-    /// Where whoever is woken finds the runbooks: `https://host/folder`, with a page `NAME.md` for each kind of alert.
-    /// Empty: the page is named as it lies in the project, `docs/runbooks/NAME.md`.
+    /// The URL of the folder with the runbooks, which has a page `NAME.md` for each alert. Empty: alerts name
+    /// the path `docs/runbooks/NAME.md`.
     pub runbooks: String,
 }
 
@@ -48,23 +49,21 @@ impl Alerts {
         }
         let wrong = |why: &str| Err(Error::field("alerts.webhook", why));
         let Ok(url) = Url::parse(&self.webhook) else {
-            return wrong("is no URL; write https://host/path");
+            return wrong("is not a URL; write https://host/path");
         };
         match url.scheme() {
             "https" => {}
             "http" if is_loopback(url.host()) => {}
             "http" => {
-                return wrong(
-                    "is plain http, where everybody on the way can read and change what passes; use https",
-                );
+                return wrong("uses plain http, which can be read and changed in transit; use https");
             }
             _ => return wrong("is neither https://host/path nor, on this machine, http://localhost/path"),
         }
         if !url.username().is_empty() || url.password().is_some() {
-            return wrong("holds a name or a password; put a token into alerts.token_file");
+            return wrong("contains a user name or password; put a token in alerts.token_file instead");
         }
         if url.fragment().is_some() {
-            return wrong("has a #fragment, which is never sent; leave it away");
+            return wrong("has a #fragment, which is never sent; remove it");
         }
         Ok(())
     }
@@ -75,16 +74,16 @@ impl Alerts {
             return Ok(());
         }
         let Ok(url) = Url::parse(&self.runbooks) else {
-            return wrong("is no URL; write https://host/folder");
+            return wrong("is not a URL; write https://host/folder");
         };
         if !matches!(url.scheme(), "https" | "http") {
             return wrong("is neither https://host/folder nor http://host/folder");
         }
         if url.query().is_some() || url.fragment().is_some() {
-            return wrong("has a ?query or a #fragment; a page's name is put behind it, so name a folder");
+            return wrong("has a ?query or a #fragment; page names are appended to it, so name a folder");
         }
         if !url.username().is_empty() || url.password().is_some() {
-            return wrong("holds a name or a password, and is told to whoever reads an alert");
+            return wrong("contains a user name or password, which every alert would disclose; remove it");
         }
         Ok(())
     }

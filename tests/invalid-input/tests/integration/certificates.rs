@@ -131,11 +131,15 @@ pub fn mistaken(world: &TestFleet) -> Result<Vec<(&'static str, Leaf, &'static s
     let for_servers = ours.forged(&[&format!("spiffe://{CLUSTER}/{admin}")], &[Eku::ServerAuth])?;
     Ok(vec![
         ("expired", ours.issued(admin, now - DAY)?, "it expired at"),
-        ("of-tomorrow", ours.issued(admin, now + DAY)?, "it begins at"),
+        (
+            "of-tomorrow",
+            ours.issued(admin, now + DAY)?,
+            "it is not valid before",
+        ),
         (
             "of-another-authority",
             other.issued(admin, now)?,
-            "does not lead to the given roots",
+            "was not issued by one of the given root CAs",
         ),
         ("for-servers", for_servers, "does not allow"),
         (

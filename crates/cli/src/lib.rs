@@ -39,6 +39,8 @@ mod isolation;
 mod op;
 pub mod output;
 mod principal;
+#[cfg(test)]
+mod reference;
 mod region;
 mod resolve;
 mod schema;

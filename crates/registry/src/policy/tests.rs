@@ -424,3 +424,31 @@ fn secrets_are_for_services_and_agents() {
         assert_eq!(reads, matches!(role, Role::Service | Role::Agent), "{role:?}");
     }
 }
+
+#[test]
+fn the_api_page_lists_who_may_make_each_call() {
+    let mut calls = std::collections::BTreeMap::<_, Vec<_>>::new();
+    for rpc in Rpc::ALL {
+        let (service, call) = rpc
+            .path()
+            .trim_start_matches("/reeve.v1.")
+            .split_once('/')
+            .unwrap();
+        let action = rpc_actions::action(*rpc);
+        let roles = Role::ALL.into_iter().filter(|role| allows(*role, action));
+        let roles: Vec<_> = roles.map(Role::word).collect();
+        let who = match action {
+            Action::Join => "anyone with a join token".to_owned(),
+            _ if roles.len() == Role::ALL.len() => "every role".to_owned(),
+            _ => roles.join(", "),
+        };
+        calls.entry((service, who)).or_default().push(call);
+    }
+    let rows = calls
+        .iter()
+        .map(|((service, who), calls)| format!("| `{service}` | `{}` | {who} |", calls.join("`, `")));
+    reeve_local::docs::check("api.md", |page| {
+        reeve_local::docs::with_rows(page, "Calls and permissions", rows)
+    })
+    .unwrap();
+}

@@ -76,7 +76,7 @@ fn every_alert_has_a_runbook_and_every_runbook_an_alert() {
 #[test]
 fn runbooks_name_metrics_and_verbs_that_exist() {
     let exported: BTreeSet<String> = exported().into_iter().chain(agents()).chain(clients()).collect();
-    let verbs = read("docs/cli.md");
+    let verbs = read("docs/reference/commands.md");
     for name in names("docs/runbooks", ".md") {
         let page = read(&format!("docs/runbooks/{name}.md"));
         for metric in words(&page, "reeve_") {
@@ -89,7 +89,7 @@ fn runbooks_name_metrics_and_verbs_that_exist() {
             let mut words = command.split_whitespace();
             let (noun, verb) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
             // `resolve` is a verb without a noun.
-            let known = [format!("`{noun} {verb}"), format!("`{noun} TARGET")];
+            let known = [format!("## reeve {noun} {verb}"), format!("## reeve {noun}\n")];
             assert!(
                 known.iter().any(|known| verbs.contains(known)),
                 "docs/runbooks/{name}.md says reeve {command}"

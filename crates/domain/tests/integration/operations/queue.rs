@@ -703,7 +703,7 @@ fn queues_are_bounded() {
     assert!(
         refused
             .to_string()
-            .starts_with("10000 operations of the fleet wait"),
+            .starts_with("10000 operations of the fleet are already queued"),
         "{refused}"
     );
     assert!(world.state.find_tenant("late").is_err());

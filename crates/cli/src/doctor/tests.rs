@@ -184,7 +184,7 @@ fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
         &aged(DAY, now + 5 * HOUR),
         "certificate_lives",
         Level::Failure,
-        "only",
+        "not valid for another",
     );
     // The root is the same, with more time to do something about it.
     let root = identity::look(&context, now + (3_650 - 30 - 60) * DAY).0;
@@ -341,7 +341,7 @@ async fn a_port_that_is_closed_or_a_name_that_is_none_is_told() {
             &node::look(odd, Some(&credentials)).await,
             "node_name",
             Level::Failure,
-            "no address",
+            "not a valid address",
         );
     }
 }

@@ -132,7 +132,7 @@ pub async fn strike(world: &mut ChaosFleet, fault: Fault, long: Duration) -> Res
         Fault::Freeze(who) => network::degraded::freeze(world, who, long).await?,
         Fault::FillDisk(who) => return disk::full::strike(world, who, long).await,
         Fault::StallDisk(who) => disk::stall::strike(world, who, long).await?,
-        Fault::NoHandles(who) => node::file_descriptors::strike(world, who, long).await?,
+        Fault::NoHandles(who) => node::file_descriptors::strike(world, who, long).await.map(drop)?,
         Fault::Slow(who) => node::slow::strike(world, who, long).await?,
         Fault::ClockAlone(who, jump) => return clock::alone(world, who, jump, long).await,
         Fault::Clock(who, jump) => return clock::strike(world, who, jump, long).await,

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use reeve_local::until;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
-pub async fn strike(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
+/// The exit status of a node that ran out of disk space or file descriptors, and may be restarted.
+const TEMPORARY_FAILURE: i32 = 75;
+
+/// Returns whether the node exited, and was restarted. It does if it must open a file to change its log.
+pub async fn strike(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<bool> {
     let id = world.id(who).await?;
-    let pid = world
-        .fleet
-        .node(id)?
-        .pid()
-        .context("a dead node has no handles")?;
+    let node = world.fleet.node(id)?;
+    let pid = node.pid().context("a dead node has no handles")?;
     let open = std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64;
     let pid = Pid::from_raw(pid);
     let before = rustix::process::getrlimit(Resource::Nofile);
@@ -21,11 +23,21 @@ pub async fn strike(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Re
         current: Some(open),
         maximum: before.maximum,
     };
+    let fatal_errors = || -> Result<usize> {
+        let log = std::fs::read_to_string(node.log())?;
+        Ok(log.matches("reeve_consensus::fatal").count())
+    };
+    let earlier_errors = fatal_errors()?;
     let before = prlimit(pid, Resource::Nofile, none_left)?;
     tokio::time::sleep(long).await;
-    // It may have ended, and then its next life begins with handles again.
-    if prlimit(pid, Resource::Nofile, before).is_err() {
-        world.fleet.node(id)?.start()?;
+    if prlimit(pid, Resource::Nofile, before).is_ok() && fatal_errors()? == earlier_errors {
+        return Ok(false);
     }
-    Ok(())
+    let code = until("the node to exit", Duration::from_secs(30), async || {
+        Ok(node.exit_code())
+    })
+    .await?;
+    ensure!(code == TEMPORARY_FAILURE, "node {id} exited with {code}");
+    node.start()?;
+    Ok(true)
 }

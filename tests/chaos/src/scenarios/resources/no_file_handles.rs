@@ -1,6 +1,7 @@
 //! The leader, then a follower, runs out of file descriptors while connections break.
 //!
-//! Responses stay correct, no node exits, and all recover when descriptors are available again.
+//! Responses stay correct, and all nodes recover when descriptors are available again. Only a node that must
+//! truncate its log exits, with the status that asks for a restart.
 
 use std::time::Duration;
 
@@ -22,9 +23,23 @@ pub async fn play() -> Result<()> {
             // What is dialled anew needs a handle that is not there.
             let id = world.id(who).await?;
             world.fleet.hops().strand_around(&format!("n{id}"));
-            file_descriptors::strike(world, who, LONG).await?;
+            let was_restarted = file_descriptors::strike(world, who, LONG).await?;
             world.fleet.wait_whole().await?;
-            ensure!(pids == self::pids(world), "a node has ended");
+            let exited = pids
+                .iter()
+                .zip(self::pids(world))
+                .filter(|(old, new)| *old != new);
+            ensure!(
+                exited.count() == usize::from(was_restarted),
+                "another node exited"
+            );
+            if was_restarted {
+                let log = std::fs::read_to_string(world.fleet.node(id)?.log())?;
+                ensure!(
+                    log.contains("the log cannot grow"),
+                    "node {id} exited for another reason"
+                );
+            }
         }
         Ok(())
     })

@@ -19,11 +19,19 @@ use url::{Host, Url};
 ///
 /// `timeout` limits the time to connect, the time until the response begins, and each pause within the response.
 pub fn builder(server: &Url, ca_file: &Path, timeout: Duration) -> Result<ClientBuilder, String> {
+    builder_trusting(server, roots(ca_file)?, timeout)
+}
+
+pub(crate) fn builder_trusting(
+    server: &Url,
+    roots: RootCertStore,
+    timeout: Duration,
+) -> Result<ClientBuilder, String> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let tls = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
-        .with_root_certificates(roots(ca_file)?)
+        .with_root_certificates(roots)
         .with_no_client_auth();
     let builder = Client::builder()
         .tls_backend_preconfigured(tls)
@@ -101,20 +109,23 @@ fn cause_of<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'st
     }
 }
 
-fn roots(ca_file: &Path) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
+pub(crate) fn roots(ca_file: &Path) -> Result<RootCertStore, String> {
     if ca_file.as_os_str().is_empty() {
-        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-        return Ok(roots);
+        return Ok(webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect());
     }
     let wrong = |why: String| format!("{}: {why}", ca_file.display());
-    let found = CertificateDer::pem_file_iter(ca_file).map_err(|error| wrong(error.to_string()))?;
-    for cert in found {
-        let cert = cert.map_err(|error| wrong(error.to_string()))?;
-        roots.add(cert).map_err(|error| wrong(error.to_string()))?;
+    let pem = std::fs::read(ca_file).map_err(|error| wrong(error.to_string()))?;
+    roots_in(&pem).map_err(wrong)
+}
+
+pub(crate) fn roots_in(pem: &[u8]) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    for cert in CertificateDer::pem_slice_iter(pem) {
+        let cert = cert.map_err(|error| error.to_string())?;
+        roots.add(cert).map_err(|error| error.to_string())?;
     }
     match roots.is_empty() {
-        true => Err(wrong("it contains no certificate".to_owned())),
+        true => Err("it contains no certificate".to_owned()),
         false => Ok(roots),
     }
 }

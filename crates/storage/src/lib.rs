@@ -1,7 +1,10 @@
 //! Atomic file writes, encryption envelopes, and the object store (a folder or S3).
 //!
 //! `store` and `http_client` need the feature `object-store`, so that the client does not link an HTTP client.
+//! `backup`, the format of tenants' backups, needs the feature of that name.
 
+#[cfg(feature = "backup")]
+pub mod backup;
 pub mod envelope;
 pub mod files;
 #[cfg(feature = "object-store")]

@@ -1,3 +1,20 @@
-//! Servers that the tests of several crates share.
+//! Servers and helpers that the tests of several crates share.
 
 pub mod s3;
+
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+
+/// Adds the running test to the list of skipped ones that `make test` prints at its end.
+pub fn skip(why: &str) -> io::Result<()> {
+    let line = format!("{}: {why}\n", std::thread::current().name().unwrap_or("a test"));
+    print!("skipped: {line}");
+    let Some(list) = std::env::var_os("REEVE_NOT_PLAYED") else {
+        return Ok(());
+    };
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(list)?
+        .write_all(line.as_bytes())
+}

@@ -11,16 +11,27 @@ use zeroize::Zeroizing;
 
 use super::error::{Reason, StoreError};
 use super::instance_role;
-use super::settings::S3Settings;
+use super::settings::{Inline, S3Settings};
 
 /// A key is a few dozen characters.
 const KEY_BYTES_MAX: u64 = 4 << 10;
 
-pub(super) fn provider(bucket: &str, settings: &S3Settings) -> Result<AwsCredentialProvider, StoreError> {
+pub(super) fn provider(
+    bucket: &str,
+    settings: &S3Settings,
+    inline: &Inline,
+) -> Result<AwsCredentialProvider, StoreError> {
     if settings.instance_role {
         return instance_role::provider(bucket, settings);
     }
-    let keys = Keys::read(settings)?;
+    let keys = match inline.keys.clone() {
+        Some((access, secret)) => Keys {
+            access,
+            secret,
+            token: None,
+        },
+        None => Keys::read(settings)?,
+    };
     Ok(Arc::new(StaticCredentialProvider::new(AwsCredential {
         key_id: keys.access.to_string(),
         secret_key: keys.secret.to_string(),

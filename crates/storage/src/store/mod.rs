@@ -2,6 +2,8 @@
 //!
 //! Error messages name the settings as `backup.s3.*`, the section in which a server's configuration holds them.
 
+#[cfg(feature = "backup")]
+mod check;
 mod credentials;
 mod error;
 mod folder;
@@ -21,7 +23,7 @@ use object_store::path::Path;
 pub use self::error::{Reason, StoreError, error_chain};
 pub use self::location::Location;
 use self::s3::Bucket;
-pub use self::settings::S3Settings;
+pub use self::settings::{Inline, S3Settings};
 pub use self::upload::Upload;
 
 /// The objects at one [`Location`].
@@ -41,6 +43,15 @@ enum Backend {
 impl Store {
     /// Opens a store without sending a request. A missing folder is created; a missing bucket is not.
     pub fn open(location: &Location, settings: &S3Settings) -> Result<Store, StoreError> {
+        Store::open_with(location, settings, &Inline::default())
+    }
+
+    /// The same, with keys and CAs that are not in files.
+    pub fn open_with(
+        location: &Location,
+        settings: &S3Settings,
+        inline: &Inline,
+    ) -> Result<Store, StoreError> {
         match location {
             Location::Folder(path) => Ok(Store {
                 objects: Arc::new(folder::open(path)?),
@@ -48,7 +59,7 @@ impl Store {
                 prefix: None,
             }),
             Location::Bucket { bucket, prefix } => {
-                let bucket = Bucket::open(bucket, settings)?;
+                let bucket = Bucket::open(bucket, settings, inline)?;
                 Ok(Store {
                     objects: Arc::new(bucket.s3.clone()),
                     backend: Backend::Bucket(bucket),
@@ -61,6 +72,14 @@ impl Store {
     /// Gets, puts, lists and deletes objects. It is not confined to the prefix: make paths with [`Store::path`].
     pub fn objects(&self) -> &dyn ObjectStore {
         self.objects.as_ref()
+    }
+
+    /// The folder, unless the store is a bucket.
+    pub fn folder(&self) -> Option<&std::path::Path> {
+        match &self.backend {
+            Backend::Folder(path) => Some(path),
+            Backend::Bucket(_) => None,
+        }
     }
 
     /// The prefix to list.

@@ -14,8 +14,9 @@ use url::Url;
 
 use super::credentials;
 use super::error::{Reason, StoreError};
-use super::settings::S3Settings;
+use super::settings::{Inline, S3Settings};
 use super::transport::Transport;
+use crate::http_client;
 
 /// Retries of one request.
 const RETRIES_MAX: usize = 4;
@@ -39,17 +40,22 @@ pub(super) struct UnfinishedUpload {
 }
 
 impl Bucket {
-    pub(super) fn open(bucket: &str, settings: &S3Settings) -> Result<Bucket, StoreError> {
+    pub(super) fn open(bucket: &str, settings: &S3Settings, inline: &Inline) -> Result<Bucket, StoreError> {
         let url = server(bucket, settings)?;
         let timeout = Duration::from_millis(settings.patience_ms);
-        let transport = Transport::new(url.clone(), &settings.ca_file, timeout)
+        let roots = match inline.ca_pem.is_empty() {
+            true => http_client::roots(&settings.ca_file),
+            false => http_client::roots_in(inline.ca_pem.as_bytes()),
+        };
+        let transport = roots
+            .and_then(|roots| Transport::new(url.clone(), &roots, timeout))
             .map_err(|why| StoreError::new(Reason::Settings, format!("backup.s3.ca_file: {why}")))?;
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
             .with_region(&settings.region)
             .with_endpoint(url.as_str().trim_end_matches('/'))
             // Always given: without credentials `object_store` would ask the instance metadata service.
-            .with_credentials(credentials::provider(bucket, settings)?)
+            .with_credentials(credentials::provider(bucket, settings, inline)?)
             .with_virtual_hosted_style_request(!settings.path_style)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
             // Not every server supports bulk deletes.

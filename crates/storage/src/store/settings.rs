@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use url::Url;
+use zeroize::Zeroizing;
 
 use crate::http_client::is_loopback;
 
@@ -36,6 +37,14 @@ pub struct S3Settings {
     pub allow_plain_http: bool,
     /// The timeout of a request without a response. An upload of more than 1 MiB gets eight times as long.
     pub patience_ms: u64,
+}
+
+/// What a caller has in memory, in place of the files that [`S3Settings`] names.
+#[derive(Default)]
+pub struct Inline {
+    /// The access key and the secret key.
+    pub keys: Option<(Zeroizing<String>, Zeroizing<String>)>,
+    pub ca_pem: String,
 }
 
 impl Default for S3Settings {

@@ -11,6 +11,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
     HttpService,
 };
+use rustls::RootCertStore;
 use url::Url;
 
 use super::upload::PART_BYTES;
@@ -31,8 +32,8 @@ pub(super) struct Transport {
 
 impl Transport {
     /// For the store.
-    pub(super) fn new(server: Url, ca_file: &Path, timeout: Duration) -> Result<Transport, String> {
-        let builder = || http_client::builder(&server, ca_file, timeout);
+    pub(super) fn new(server: Url, roots: &RootCertStore, timeout: Duration) -> Result<Transport, String> {
+        let builder = || http_client::builder_trusting(&server, roots.clone(), timeout);
         let per_part = timeout.saturating_mul((PART_BYTES / BYTES_PER_TIMEOUT) as u32);
         Ok(Transport {
             requests: build(builder()?)?,

@@ -1,7 +1,7 @@
 //! The S3 operations: delegates to s3s-fs, and adds the listing of uploads in progress that it lacks.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -14,6 +14,7 @@ use s3s_fs::FileSystem;
 pub(crate) struct Backend(Arc<Inner>);
 
 struct Inner {
+    root: PathBuf,
     files: FileSystem,
     object_lock: bool,
     /// By id: the key.
@@ -28,6 +29,7 @@ impl Backend {
     pub(crate) fn open(root: &Path, object_lock: bool) -> Result<Backend> {
         let files = FileSystem::new(root).map_err(|error| anyhow::anyhow!("{error:?}"))?;
         Ok(Backend(Arc::new(Inner {
+            root: root.to_owned(),
             files,
             object_lock,
             uploads: Mutex::default(),
@@ -74,7 +76,18 @@ impl S3 for Backend {
     }
 
     async fn head_object(&self, req: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
+        // s3s-fs fails on a prefix, which is a directory to it.
+        if self.0.root.join(&req.input.bucket).join(&req.input.key).is_dir() {
+            return Err(s3s::s3_error!(NoSuchKey));
+        }
         self.0.files.head_object(req).await
+    }
+
+    async fn delete_objects(
+        &self,
+        req: S3Request<DeleteObjectsInput>,
+    ) -> S3Result<S3Response<DeleteObjectsOutput>> {
+        self.0.files.delete_objects(req).await
     }
 
     async fn delete_object(

@@ -1,0 +1,188 @@
+//! The format of tenants' backups in a store.
+//!
+//! ```text
+//! tenants/TENANT/key                        the tenant's key, encrypted under the root key
+//! tenants/TENANT/BACKUP/ATTEMPT/00000000    8 MiB of the dump, compressed with zstd and then encrypted
+//! tenants/TENANT/BACKUP/manifest            written last and only once: it commits the backup
+//! ```
+//! Every object is encrypted with its own name as associated data, and the manifest counts the parts. So an object that
+//! is changed, cut, moved or missing is detected.
+
+mod key;
+mod manifest;
+mod parts;
+#[cfg(test)]
+mod tests;
+
+use futures::{StreamExt, TryStreamExt};
+use object_store::{ObjectStoreExt, PutMode};
+
+pub use self::key::{create_key, read_key};
+pub use self::manifest::{Manifest, Table};
+pub use self::parts::Parts;
+use crate::envelope::EnvelopeKey;
+use crate::store::{Reason, Store, StoreError};
+
+const ROOT: &str = "tenants";
+/// No object of a backup is larger, so a larger one is not read into memory.
+const OBJECT_BYTES_MAX: u64 = 64 << 20;
+const DELETES_AT_ONCE: usize = 8;
+
+/// One tenant's backups in one store.
+#[derive(Clone)]
+pub struct Repository {
+    store: Store,
+    tenant: String,
+    key: EnvelopeKey,
+}
+
+impl Repository {
+    pub fn new(store: Store, tenant: &str, key: &[u8; 32]) -> Repository {
+        Repository {
+            store,
+            tenant: tenant.to_owned(),
+            key: EnvelopeKey::new(key),
+        }
+    }
+
+    /// The ids of its backups, complete or not.
+    pub async fn backups(&self) -> Result<Vec<String>, StoreError> {
+        folders(&self.store, &format!("{ROOT}/{}", self.tenant)).await
+    }
+
+    fn name(&self, backup: &str, rest: &str) -> String {
+        format!("{ROOT}/{}/{backup}/{rest}", self.tenant)
+    }
+
+    fn seal(&self, name: &str, plain: &[u8]) -> Result<Vec<u8>, StoreError> {
+        self.key.seal(name.as_bytes(), plain).map_err(other)
+    }
+
+    fn open(&self, name: &str, sealed: &[u8]) -> Result<Vec<u8>, StoreError> {
+        let why = "was changed, cut or replaced, or is encrypted with another key";
+        self.key
+            .open(name.as_bytes(), sealed)
+            .map_err(|_| damaged(name, why))
+    }
+}
+
+/// The ids of the tenants that have anything in the store.
+pub async fn tenants(store: &Store) -> Result<Vec<String>, StoreError> {
+    folders(store, ROOT).await
+}
+
+/// Deletes a backup, which may be incomplete or gone. The manifest goes first, so that no partial backup looks complete.
+pub async fn delete(store: &Store, tenant: &str, backup: &str) -> Result<(), StoreError> {
+    check_mounted(store)?;
+    let folder = format!("{ROOT}/{tenant}/{backup}");
+    delete_object(store, store.path(&format!("{folder}/manifest"))).await?;
+    delete_folder(store, &folder).await
+}
+
+/// The error for an object that should exist. An empty store is more likely the wrong place than a damaged backup.
+pub async fn missing(store: &Store, what: &str) -> StoreError {
+    match tenants(store).await {
+        Ok(tenants) if tenants.is_empty() => empty(),
+        Ok(_) => StoreError::new(Reason::Damaged, format!("{what} is missing")),
+        Err(error) => error,
+    }
+}
+
+/// For a store that should hold backups: fails if it is a folder without any.
+pub fn check_mounted(store: &Store) -> Result<(), StoreError> {
+    match store.folder() {
+        Some(folder) if !folder.join(ROOT).exists() => Err(empty()),
+        _ => Ok(()),
+    }
+}
+
+fn empty() -> StoreError {
+    let why = "it holds none of its backups. A folder must be mounted at the same path on every database host; if \
+               the store was lost, add a new one";
+    StoreError::new(Reason::Unreachable, why)
+}
+
+async fn get(store: &Store, name: &str) -> Result<Option<bytes::Bytes>, StoreError> {
+    let object = match store.objects().get(&store.path(name)).await.map_err(failed) {
+        Err(error) if error.reason == Reason::Missing => return Ok(None),
+        object => object?,
+    };
+    if object.meta.size > OBJECT_BYTES_MAX {
+        return Err(damaged(name, "is too large"));
+    }
+    object.bytes().await.map(Some).map_err(failed)
+}
+
+/// Writes an object unless it exists.
+async fn create(store: &Store, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
+    let path = store.path(name);
+    match store
+        .objects()
+        .put_opts(&path, bytes.into(), PutMode::Create.into())
+        .await
+    {
+        Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
+        Err(error) => Err(failed(error)),
+    }
+}
+
+async fn folders(store: &Store, name: &str) -> Result<Vec<String>, StoreError> {
+    let listing = store.objects().list_with_delimiter(Some(&store.path(name))).await;
+    let prefixes = listing.map_err(failed)?.common_prefixes;
+    Ok(prefixes
+        .iter()
+        .filter_map(|path| path.filename().map(str::to_owned))
+        .collect())
+}
+
+/// Deletes every object below a name.
+pub async fn delete_folder(store: &Store, name: &str) -> Result<(), StoreError> {
+    // A listing would leave out the temporary files of interrupted writes.
+    if let Some(root) = store.folder() {
+        return match tokio::fs::remove_dir_all(root.join(name)).await {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(StoreError::new(
+                Reason::Folder,
+                format!("cannot delete {name}: {error}"),
+            )),
+            _ => Ok(()),
+        };
+    }
+    let listing = store.objects().list(Some(&store.path(name))).map_err(failed);
+    let deletes = listing.map_ok(|object| delete_object(store, object.location));
+    deletes
+        .try_buffer_unordered(DELETES_AT_ONCE)
+        .boxed()
+        .try_collect()
+        .await
+}
+
+async fn delete_object(store: &Store, path: object_store::path::Path) -> Result<(), StoreError> {
+    match store.objects().delete(&path).await.map_err(failed) {
+        Err(error) if error.reason != Reason::Missing => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn failed(error: object_store::Error) -> StoreError {
+    StoreError::of_store(&error)
+}
+
+fn damaged(name: &str, why: &str) -> StoreError {
+    StoreError::new(Reason::Damaged, format!("{name} {why}"))
+}
+
+fn other(error: impl ToString) -> StoreError {
+    StoreError::new(Reason::Other, error.to_string())
+}
+
+/// The first line of a key or a manifest, which says its format.
+fn header(kind: &str) -> String {
+    format!("reeve-backup-{kind} 1\n")
+}
+
+fn without_header<'a>(name: &str, kind: &str, object: &'a [u8]) -> Result<&'a [u8], StoreError> {
+    let why = "does not start as version 1 of the format does: it is damaged, or a newer Reeve wrote it";
+    object
+        .strip_prefix(header(kind).as_bytes())
+        .ok_or_else(|| damaged(name, why))
+}

@@ -1,0 +1,126 @@
+//! Tests of the backup format, on a folder store.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::parts::PART_BYTES;
+use super::*;
+use crate::store::{Location, S3Settings};
+
+const SECRET: &[u8] = b"a patient's record\n";
+
+fn store(folder: &Path) -> Store {
+    Store::open(&Location::Folder(folder.to_owned()), &S3Settings::default()).unwrap()
+}
+
+async fn back_up(repository: &Repository, backup: &str, dump: &[u8]) -> Manifest {
+    let mut parts = Parts::begin().unwrap();
+    repository.write(backup, &mut parts, dump, drop).await.unwrap();
+    let manifest = Manifest {
+        slug: "cho-ray".to_owned(),
+        data_time_micros: 1,
+        is_point_in_time: false,
+        postgres_version: "15".to_owned(),
+        database_bytes: 2,
+        schema_version: 3,
+        tables: Vec::new(),
+        parts,
+    };
+    repository.commit(backup, &manifest).await.unwrap()
+}
+
+async fn read(repository: &Repository, backup: &str) -> Result<Vec<u8>, StoreError> {
+    let manifest = repository.manifest(backup).await?;
+    let parts: Vec<_> = repository.read(backup, &manifest.parts).try_collect().await?;
+    Ok(parts.concat())
+}
+
+/// The manifest, then the parts.
+fn objects(folder: &Path, tenant: &str, backup: &str, manifest: &Manifest) -> Vec<PathBuf> {
+    let folder = folder.join(ROOT).join(tenant).join(backup);
+    let parts = (0..manifest.parts.count).map(|n| folder.join(format!("{}/{n:08}", manifest.parts.attempt)));
+    std::iter::once(folder.join("manifest")).chain(parts).collect()
+}
+
+#[tokio::test]
+async fn a_flipped_cut_swapped_or_missing_object_is_detected() {
+    let folder = tempfile::tempdir().unwrap();
+    let own = Repository::new(store(folder.path()), "t_1", &[1; 32]);
+    let neighbour = Repository::new(store(folder.path()), "t_2", &[1; 32]);
+    let dump = SECRET.repeat(PART_BYTES / SECRET.len() + 1);
+    let files = objects(folder.path(), "t_1", "b_1", &back_up(&own, "b_1", &dump).await);
+    let older = objects(folder.path(), "t_1", "b_0", &back_up(&own, "b_0", &dump).await);
+    let others = objects(
+        folder.path(),
+        "t_2",
+        "b_1",
+        &back_up(&neighbour, "b_1", &dump).await,
+    );
+    assert_eq!(files.len(), 3);
+
+    for (index, file) in files.iter().enumerate() {
+        let intact = fs::read(file).unwrap();
+        assert!(!intact.windows(7).any(|w| w == b"patient" || w == b"cho-ray"));
+        let flipped = |at: usize| {
+            let mut bytes = intact.clone();
+            bytes[at] ^= 1;
+            Some(bytes)
+        };
+        for (fault, bytes) in [
+            ("first byte", flipped(0)),
+            ("last byte", flipped(intact.len() - 1)),
+            ("cut", Some(intact[..intact.len() - 1].to_vec())),
+            ("empty", Some(Vec::new())),
+            ("another object", fs::read(&files[(index + 1) % 3]).ok()),
+            ("another backup's", fs::read(&older[index]).ok()),
+            ("another tenant's", fs::read(&others[index]).ok()),
+            ("missing", None),
+        ] {
+            bytes
+                .map_or_else(|| fs::remove_file(file), |bytes| fs::write(file, bytes))
+                .unwrap();
+            let error = read(&own, "b_1").await.unwrap_err();
+            assert_eq!(error.reason, Reason::Damaged, "{fault}: {error}");
+        }
+        fs::write(file, intact).unwrap();
+    }
+    assert!(read(&own, "b_1").await.unwrap() == dump);
+    let wrong_key = Repository::new(store(folder.path()), "t_1", &[2; 32]);
+    assert_eq!(read(&wrong_key, "b_1").await.unwrap_err().reason, Reason::Damaged);
+}
+
+#[tokio::test]
+async fn the_first_key_and_the_first_commit_count() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = store(folder.path());
+    assert_eq!(read_key(&store, "t_1").await, Ok(None));
+    assert_eq!(create_key(&store, "t_1", b"first").await.unwrap(), b"first");
+    assert_eq!(create_key(&store, "t_1", b"second").await.unwrap(), b"first");
+
+    let repository = Repository::new(store.clone(), "t_1", &[1; 32]);
+    let first = back_up(&repository, "b_1", b"first").await;
+    assert_eq!(back_up(&repository, "b_1", b"second").await, first);
+    repository.tidy("b_1", &first).await.unwrap();
+    assert_eq!(
+        folders(&store, "tenants/t_1/b_1").await.unwrap(),
+        [first.parts.attempt]
+    );
+    assert_eq!(read(&repository, "b_1").await.unwrap(), b"first");
+
+    for _ in 0..2 {
+        delete(&store, "t_1", "b_1").await.unwrap();
+    }
+    assert_eq!(repository.backups().await, Ok(Vec::new()));
+}
+
+#[tokio::test]
+async fn a_folder_that_is_not_mounted_is_not_taken_for_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let repository = Repository::new(store(folder.path()), "t_1", &[1; 32]);
+    assert_eq!(
+        read(&repository, "b_1").await.unwrap_err().reason,
+        Reason::Unreachable
+    );
+    let deleted = delete(&store(folder.path()), "t_1", "b_1").await;
+    assert_eq!(deleted.unwrap_err().reason, Reason::Unreachable);
+}

@@ -113,6 +113,63 @@ pub fn record(layout: Layout, migration: &Migration, took: Duration) -> Option<S
     })
 }
 
+/// Removes the record of a version that was rolled back to `previous`. `None` for a layout without a history table.
+pub fn remove(layout: Layout, migration: &Migration, previous: Option<&Migration>) -> Option<String> {
+    let name = &migration.name;
+    let condition = match layout {
+        Layout::Prisma => format!("migration_name = {}", literal(name)),
+        Layout::Flyway => format!("version = {}", literal(&flyway::Name::parse(name)?.version)),
+        Layout::Sqlx => format!("version = {}", number_and_title(name)?.0),
+        Layout::Dbmate => format!("version = '{}'", leading_digits(name)),
+        Layout::Goose => format!("version_id = {}", number_and_title(name)?.0),
+        // Its table holds the current version only.
+        Layout::GolangMigrate => match previous {
+            Some(previous) => return record(layout, previous, Duration::ZERO),
+            None => "true".to_owned(),
+        },
+        Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
+    };
+    let table = layout.history_table()?;
+    Some(format!("DELETE FROM public.{table} WHERE {condition}"))
+}
+
+/// Selects the [`key`] of the latest applied version, as text. `None` for a layout without a history table.
+pub fn latest(layout: Layout) -> Option<String> {
+    let (column, condition, order) = match layout {
+        Layout::Prisma => (
+            "migration_name",
+            "finished_at IS NOT NULL AND rolled_back_at IS NULL",
+            "migration_name COLLATE pg_catalog.\"C\"",
+        ),
+        Layout::Flyway => (
+            "version",
+            "success AND version IS NOT NULL",
+            "pg_catalog.string_to_array(version, '.')::numeric[]",
+        ),
+        Layout::Sqlx => ("version", "success", "version"),
+        Layout::GolangMigrate => ("version", "NOT dirty", "version"),
+        Layout::Dbmate => ("version", "true", "version::numeric"),
+        Layout::Goose => ("version_id", "is_applied", "version_id"),
+        Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
+    };
+    let table = layout.history_table()?;
+    Some(format!(
+        "SELECT {column}::pg_catalog.text AS key FROM public.{table} WHERE {condition} ORDER BY {order} DESC LIMIT 1"
+    ))
+}
+
+/// What the history table calls a version.
+pub fn key(layout: Layout, migration: &Migration) -> Option<String> {
+    let name = &migration.name;
+    match layout {
+        Layout::Prisma => Some(name.clone()),
+        Layout::Flyway => Some(flyway::Name::parse(name)?.version),
+        Layout::Sqlx | Layout::GolangMigrate | Layout::Goose => Some(number_and_title(name)?.0.to_string()),
+        Layout::Dbmate => Some(leading_digits(name).to_owned()),
+        Layout::Numbered | Layout::Dump | Layout::Manifest => None,
+    }
+}
+
 fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

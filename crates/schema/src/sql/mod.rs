@@ -2,9 +2,14 @@
 
 mod keywords;
 mod lexer;
+mod lint;
 mod refusals;
 mod split;
 mod transactions;
+mod units;
+
+pub use self::lint::{Harm, Warning, lint};
+pub use self::units::{Interruption, Unit};
 
 use self::keywords::KeywordMatcher;
 use self::lexer::{Class, Lexer};
@@ -65,6 +70,19 @@ impl Statement {
             action: Action::Execute,
         }
     }
+}
+
+/// Splits SQL that `pg_restore` wrote and that has no `COPY`. Unlike in a migration, no statement is refused.
+pub fn split(path: &str, text: &str) -> Result<Vec<Statement>, Error> {
+    let mut splitter = Splitter::new(path, Piece { text, line: 1 });
+    let mut statements = Vec::new();
+    while let Some(raw) = splitter.next_statement()? {
+        statements.push(Statement {
+            action: extension(raw.words()).map_or(Action::Execute, Action::CreateExtension),
+            ..Statement::execute(raw.line, raw.sql)
+        });
+    }
+    Ok(statements)
 }
 
 pub(crate) fn parse(path: &str, sections: &[Section<'_>]) -> Result<Script, Error> {

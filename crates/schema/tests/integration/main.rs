@@ -2,9 +2,11 @@
 
 mod folders;
 mod history;
+mod lint;
 mod refusals;
 mod statements;
 mod storage;
+mod units;
 
 use std::fs;
 use std::path::Path;

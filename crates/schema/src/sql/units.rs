@@ -1,0 +1,142 @@
+//! Cuts a script that runs without a wrapping transaction into units, which commit one by one.
+
+use super::keywords::KeywordMatcher;
+use super::lexer::{Class, Lexer, Token};
+use super::{Script, Statement};
+
+/// Tokens that decide what kind of statement it is.
+const LEADING_WORDS: usize = 24;
+
+/// One statement, or one `BEGIN ... COMMIT` block of the script.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unit<'a> {
+    /// The script's own `BEGIN`, which may have modes.
+    pub begin: Option<&'a str>,
+    /// Without the statements that begin and end the block.
+    pub statements: &'a [Statement],
+    /// The block ends in `ROLLBACK`.
+    pub rolls_back: bool,
+}
+
+/// What a statement that cannot run in a transaction leaves behind when it is interrupted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Interruption {
+    /// `CREATE INDEX CONCURRENTLY` may leave an invalid index on this table, named as in the statement.
+    CreateIndex { table: String },
+    /// `DROP INDEX CONCURRENTLY` can be repeated, unless the index is gone already.
+    DropIndex,
+    /// `REINDEX CONCURRENTLY` may leave invalid copies, and can be repeated.
+    Reindex,
+    /// `VACUUM` and its like can be repeated.
+    Harmless,
+    /// It may have committed part of its work.
+    Unknown,
+}
+
+enum Control {
+    Begin,
+    End { rolls_back: bool, chains: bool },
+}
+
+impl Script {
+    /// The units in order. A `COMMIT` outside a block is left out.
+    pub fn units(&self) -> Vec<Unit<'_>> {
+        let mut units = Vec::new();
+        let mut block: Option<(&str, usize)> = None;
+        for (at, statement) in self.statements.iter().enumerate() {
+            match (statement.control(), block) {
+                (Some(Control::Begin), None) => block = Some((&statement.sql, at + 1)),
+                (Some(Control::End { rolls_back, chains }), Some((begin, first))) => {
+                    units.push(Unit {
+                        begin: Some(begin),
+                        statements: &self.statements[first..at],
+                        rolls_back,
+                    });
+                    block = chains.then_some((begin, at + 1));
+                }
+                (None, None) => units.push(Unit {
+                    begin: None,
+                    statements: std::slice::from_ref(statement),
+                    rolls_back: false,
+                }),
+                (Some(Control::End { .. }), None) | (Some(Control::Begin) | None, Some(_)) => {}
+            }
+        }
+        units
+    }
+}
+
+impl Statement {
+    /// Whether it only changes a setting of the session, so that a resumed script has to repeat it.
+    pub fn is_setting(&self) -> bool {
+        let tokens = self.leading_words();
+        let words = KeywordMatcher(&tokens);
+        let calls_set_config = words
+            .after(&["select"])
+            .is_some_and(|rest| rest.skip(&["pg_catalog", "."]).starts(&["set_config", "("]));
+        calls_set_config || words.after_any(&["set", "reset"]).is_some()
+    }
+
+    /// Whether it creates, alters or drops an object.
+    pub fn is_definition(&self) -> bool {
+        let tokens = self.leading_words();
+        let verb = KeywordMatcher(&tokens).after_any(&["create", "alter", "drop"]);
+        verb.is_some()
+    }
+
+    /// What an interruption leaves behind, if the statement runs outside a transaction.
+    pub fn interruption(&self) -> Interruption {
+        let tokens = self.leading_words();
+        let words = KeywordMatcher(&tokens);
+        let index = words
+            .after(&["create"])
+            .and_then(|rest| rest.skip(&["unique"]).after(&["index", "concurrently"]));
+        if let Some(table) = index.and_then(|rest| rest.find(&["on"])) {
+            let table = qualified_name(table.skip(&["only"]));
+            return Interruption::CreateIndex { table };
+        }
+        if words.starts(&["drop", "index", "concurrently"]) {
+            Interruption::DropIndex
+        } else if words.starts(&["reindex"]) && words.has(&["concurrently"]) {
+            Interruption::Reindex
+        } else if words
+            .after_any(&["vacuum", "cluster", "reindex", "discard"])
+            .is_some()
+        {
+            Interruption::Harmless
+        } else {
+            Interruption::Unknown
+        }
+    }
+
+    fn control(&self) -> Option<Control> {
+        let tokens = self.leading_words();
+        let words = KeywordMatcher(&tokens);
+        if words.starts(&["begin"]) || words.starts(&["start", "transaction"]) {
+            return Some(Control::Begin);
+        }
+        let rest = words.after_any(&["commit", "end", "rollback", "abort"])?;
+        (!rest.has(&["to"])).then(|| Control::End {
+            rolls_back: words.after_any(&["rollback", "abort"]).is_some(),
+            chains: rest.has(&["and", "chain"]),
+        })
+    }
+
+    fn leading_words(&self) -> Vec<Token<'_>> {
+        let words = Lexer::new(&self.sql).filter(|token| token.class != Class::Comment);
+        words.take(LEADING_WORDS).collect()
+    }
+}
+
+/// The name that the words start with, with its schema and quotes.
+pub(super) fn qualified_name(words: KeywordMatcher<'_>) -> String {
+    let mut name = String::new();
+    for pair in words.0.chunks(2) {
+        name.push_str(pair[0].text);
+        if !pair.get(1).is_some_and(|next| next.is(".")) {
+            break;
+        }
+        name.push('.');
+    }
+    name
+}

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup::window;
 use crate::credential::Credential;
 use crate::group::{Group, Region};
 use crate::ids::{Revision, Stamp, TenantId};
@@ -53,7 +54,7 @@ pub struct Statement {
 pub enum StatementBody {
     /// The agent's own group.
     Group(Box<HostedGroup>),
-    /// A tenant is placed on the agent's group.
+    /// A tenant is placed on the agent's group, or has left it for the group that this names.
     Hosts(Box<HostedTenant>),
     /// It is not any more, and never will be again under this id.
     Gone(TenantId),
@@ -209,7 +210,7 @@ pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
 /// What a tenant's host is to hear of it; nothing while this State does not know it: it may be behind.
 pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision, StatementBody)> {
     match state.tenants.get(id) {
-        Some(tenant) if &tenant.placement.group == group => Some((
+        Some(tenant) if &tenant.placement.group == group || window::has_left(state, id, group) => Some((
             tenant.modified,
             StatementBody::Hosts(Box::new(HostedTenant::of(tenant))),
         )),

@@ -16,6 +16,7 @@ use crate::group;
 use crate::health;
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::isolation;
+use crate::migration;
 use crate::operation::{self, Kind, Limits, Operation};
 use crate::policy::{Role, Scope};
 use crate::refusal::Refusal;
@@ -230,6 +231,8 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
             let answer = Answer::Group(order.group.clone());
             Ok((group::failover::manage(state, at, actor, order)?, answer))
         }
+        Command::Backup(command) => command.apply(state, at, actor),
+        Command::Migration(order) => migration::apply(state, at, actor, order),
         Command::ReportStep(report) => operation::report(state, at, report).map(plain),
         Command::TimeoutStep(order) => operation::timeout(state, at, order).map(plain),
         Command::CancelOperation(order) => operation::cancel(state, at, order).map(plain),
@@ -434,7 +437,10 @@ fn action_of(command: &Command) -> (String, String) {
         Command::UpdateTenant(order) => ("tenant.update", order.summary()),
         Command::SuspendTenant { .. } => ("tenant.suspend", String::new()),
         Command::ResumeTenant { .. } => ("tenant.resume", String::new()),
+        Command::DeleteTenant(order) if order.skip_backup => ("tenant.delete", "no final backup".to_owned()),
         Command::DeleteTenant(_) => ("tenant.delete", String::new()),
+        Command::Backup(command) => command.summary(),
+        Command::Migration(order) => order.summary(),
         Command::ReportMember(order) => (
             "member.report",
             if order.facts.postgres_up { "up" } else { "down" }.to_owned(),
@@ -595,6 +601,7 @@ fn beside(turned: &[Arc<Operation>]) -> String {
         .take(BESIDE_MAX)
         .map(|operation| match operation.status {
             operation::Status::Undone => format!("; {} not possible", operation.id),
+            operation::Status::Undoing => format!("; {} cancelled", operation.id),
             _ => format!("; {} begun", operation.id),
         });
     let mut told: String = told.collect();

@@ -4,11 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{MintToken, RedeemToken, RedeemedToken, Validity};
 use crate::alert::{Acknowledge, MarkDelivered, ReportAlerts, TestAlert};
+use crate::backup;
 use crate::credential::{self, CredentialRead};
 use crate::group::{Region, ReportMember, config};
 use crate::health::ReportReadiness;
-use crate::ids::{AlertId, NodeId, OperationId, TenantId, TokenId};
+use crate::ids::{AlertId, NodeId, OperationId, RolloutId, TenantId, TokenId};
 use crate::isolation::ReportFindings;
+use crate::migration;
 use crate::operation::{
     Cancel, Report, Retry, Rotate, Scan, SetAllowlist, SetLimits, StartOperation, Timeout,
 };
@@ -87,6 +89,8 @@ pub enum Command {
     },
     AdvanceReplication(replication::Advance),
     ManageReplication(replication::commands::Manage),
+    Backup(backup::Command),
+    Migration(migration::Order),
     /// What a later release might bring: a command that only rehearsals of an upgrade know.
     #[cfg(feature = "mutants")]
     Rehearse(Region),
@@ -159,4 +163,5 @@ pub enum Answer {
     },
     Alert(AlertId),
     Schema(Box<Pushed>),
+    Rollout(RolloutId),
 }

@@ -22,6 +22,33 @@ impl Stamp {
     pub fn plus_millis(self, millis: u64) -> Stamp {
         Stamp(self.0.saturating_add(millis))
     }
+
+    /// The year, month and day in UTC.
+    pub fn date(self) -> (u64, u64, u64) {
+        // Counted from 1 March of the year 0, so that a leap day is the last day of its year.
+        let shifted = self.0 / 86_400_000 + 719_468;
+        let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
+        let year_of_era =
+            (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+        let month_of_year = (5 * day_of_year + 2) / 153;
+        let months = (era * 400 + year_of_era) * 12 + month_of_year + 2;
+        (
+            months / 12,
+            months % 12 + 1,
+            day_of_year - (153 * month_of_year + 2) / 5 + 1,
+        )
+    }
+
+    /// In RFC 3339, with milliseconds.
+    pub fn rfc3339(self) -> String {
+        let ((year, month, day), seconds) = (self.date(), self.0 / 1_000);
+        let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
+        format!(
+            "{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z",
+            self.0 % 1_000
+        )
+    }
 }
 
 macro_rules! number {
@@ -109,6 +136,11 @@ macro_rules! hex_id {
             pub fn as_str(&self) -> &str {
                 &self.0
             }
+
+            /// Its hex digits, without the prefix.
+            pub fn digits(&self) -> &str {
+                &self.0[$prefix.len()..]
+            }
         }
 
         impl<'de> Deserialize<'de> for $name {
@@ -169,6 +201,12 @@ hex_id!(
     16
 );
 hex_id!(
+    /// A rollout of a schema version.
+    RolloutId,
+    "ro_",
+    12
+);
+hex_id!(
     /// A finding: of the same thing on the same instance always the same.
     FindingId,
     "f_",
@@ -186,6 +224,20 @@ hex_id!(
     "",
     12
 );
+
+hex_id!(
+    /// A backup of a tenant's database.
+    BackupId,
+    "b_",
+    16
+);
+
+impl BackupId {
+    /// The id of the backup that an operation takes: it has the same digits.
+    pub fn of(operation: &OperationId) -> BackupId {
+        BackupId::from_random(u64::from_str_radix(operation.digits(), 16).unwrap_or_default())
+    }
+}
 
 /// An id that does not have its shape.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -63,6 +63,8 @@ pub enum Action {
     ChangeAlert,
     ReadSchema,
     PushSchema,
+    /// Receiving a dump of a tenant's database.
+    ExportTenant,
     /// Step orders, reports and heartbeats of an agent's own instance.
     ServeAsAgent,
     /// Renewing one's own certificate, asking who one is.
@@ -73,7 +75,7 @@ pub enum Action {
 
 impl Action {
     /// All of them.
-    pub const ALL: [Action; 22] = [
+    pub const ALL: [Action; 23] = [
         Action::ResolveTenant,
         Action::ReadCredential,
         Action::ReadTenant,
@@ -93,6 +95,7 @@ impl Action {
         Action::ChangeAlert,
         Action::ReadSchema,
         Action::PushSchema,
+        Action::ExportTenant,
         Action::ServeAsAgent,
         Action::KnowSelf,
         Action::Join,
@@ -120,6 +123,7 @@ impl Action {
             Action::ChangeAlert => "alert.change",
             Action::ReadSchema => "schema.read",
             Action::PushSchema => "schema.push",
+            Action::ExportTenant => "tenant.export",
             Action::ServeAsAgent => "agent.serve",
             Action::KnowSelf => "self.know",
             Action::Join => "cluster.join",
@@ -137,6 +141,7 @@ impl Action {
                 | Action::ChangeTenant
                 | Action::DeleteTenant
                 | Action::PushSchema
+                | Action::ExportTenant
         )
     }
 }
@@ -262,6 +267,7 @@ mod tests {
              alert.change: operator admin\n\
              schema.read: agent operator admin\n\
              schema.push: operator admin\n\
+             tenant.export: admin\n\
              agent.serve: agent\n\
              self.know: node agent service operator auditor admin\n\
              cluster.join: \n"

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{FindingId, OperationId, TenantId};
+use crate::ids::{FindingId, OperationId, RolloutId, TenantId};
 use crate::values::{Claim, Name};
 use crate::version::Versions;
 
@@ -164,6 +164,33 @@ pub enum Refusal {
     /// The policy changed between asking and deciding.
     #[error("the policy has changed; retry the request")]
     PolicyChanged,
+    /// No such backup store, or none where one is needed.
+    #[error("{0}")]
+    StoreNotFound(String),
+    /// No such backup, or none that can be restored.
+    #[error("{0}; `reeve backup ls` shows what can be restored")]
+    BackupNotFound(String),
+    /// An agent has not announced a step that the operation needs.
+    #[error("agent {agent} does not support the step {step}; upgrade agent {agent}")]
+    AgentTooOld {
+        /// Which agent.
+        agent: Name,
+        /// The step's name.
+        step: String,
+    },
+    /// No such rollout.
+    #[error("no rollout {0}; `reeve rollout ls` lists them")]
+    RolloutNotFound(String),
+    /// The rollout's state does not allow it.
+    #[error("rollout {rollout} is {state}; {next}")]
+    RolloutState {
+        /// Which rollout.
+        rollout: RolloutId,
+        /// What it is now.
+        state: String,
+        /// What to do.
+        next: String,
+    },
 }
 
 impl Refusal {

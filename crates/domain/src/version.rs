@@ -69,6 +69,10 @@ pub const GROUP_CONFIG: u32 = 9;
 pub const EDITED_CLAIMS: u32 = 9;
 /// Since here a group can have standbys.
 pub const REPLICATION: u32 = 9;
+/// Since here tenants have backups, and operations can carry a task.
+pub const BACKUPS: u32 = 9;
+/// Since here tenants can be migrated while they are in use.
+pub const MIGRATIONS: u32 = 9;
 
 /// Layouts of a log entry, and since which version each is written.
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];
@@ -102,6 +106,13 @@ pub fn since(command: &Command) -> u32 {
         Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_replication()) => {
             REPLICATION
         }
+        Command::Backup(_) => BACKUPS,
+        Command::Migration(_) => MIGRATIONS,
+        Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_schemas()) => MIGRATIONS,
+        Command::ReportMember(order) if !order.facts.steps.is_empty() => BACKUPS,
+        Command::ReportStep(report) if report.result.is_some() => BACKUPS,
+        Command::DeleteTenant(order) if order.skip_backup => BACKUPS,
+        Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_backups()) => BACKUPS,
         Command::CreateTenant(Create { locale: Some(_), .. }) => GROUP_CONFIG,
         Command::UpdateTenant(order) if order.claims.is_some() => EDITED_CLAIMS,
         // Every node must be able to read a raise, whatever it raises to.
@@ -184,6 +195,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::RestartGroup { .. } => "RestartGroup",
         Command::AdvanceReplication(_) => "AdvanceReplication",
         Command::ManageReplication(_) => "ManageReplication",
+        Command::Backup(_) => "Backup",
+        Command::Migration(_) => "Migration",
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => "Rehearse",
     }

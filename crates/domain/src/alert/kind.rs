@@ -35,11 +35,25 @@ pub enum Kind {
     NoSafeStandby,
     /// A standby's agent or PostgreSQL does not answer.
     StandbyDown,
+    /// A region has database servers and no backup store.
+    BackupStoreMissing,
+    /// Tenants have missed their scheduled backups.
+    BackupOverdue,
+    /// A backup could not be restored in a drill.
+    RestoreDrillFailed,
+    /// A rollout was paused by failures, or makes no progress.
+    RolloutStuck,
+    /// Tenants' schemas differ from their versions'.
+    SchemaDrift,
+    /// A group cannot archive its WAL or take a base backup.
+    WalArchiveStalled,
+    /// A WAL archive has a gap.
+    WalSegmentMissing,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 14] = [
+    pub const ALL: [Kind; 21] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -47,11 +61,18 @@ impl Kind {
         Kind::IsolationFindingCritical,
         Kind::IsolationAuditStale,
         Kind::TransactionIdsEnding,
+        Kind::BackupOverdue,
+        Kind::RestoreDrillFailed,
+        Kind::WalArchiveStalled,
+        Kind::WalSegmentMissing,
+        Kind::BackupStoreMissing,
         Kind::NoSafeStandby,
         Kind::StandbyDown,
         Kind::IsolationFindingWarning,
         Kind::TransactionIdsAging,
         Kind::OperationStuck,
+        Kind::RolloutStuck,
+        Kind::SchemaDrift,
         Kind::CredentialOverdue,
         Kind::Test,
     ];
@@ -70,9 +91,16 @@ impl Kind {
             Kind::OperationStuck => "OperationStuck",
             Kind::CredentialOverdue => "CredentialOverdue",
             Kind::Test => "Test",
+            Kind::RolloutStuck => "RolloutStuck",
+            Kind::SchemaDrift => "SchemaDrift",
             Kind::GroupWithoutPrimary => "GroupWithoutPrimary",
             Kind::NoSafeStandby => "NoSafeStandby",
             Kind::StandbyDown => "StandbyDown",
+            Kind::BackupStoreMissing => "BackupStoreMissing",
+            Kind::BackupOverdue => "BackupOverdue",
+            Kind::RestoreDrillFailed => "RestoreDrillFailed",
+            Kind::WalArchiveStalled => "WalArchiveStalled",
+            Kind::WalSegmentMissing => "WalSegmentMissing",
         }
     }
 
@@ -84,6 +112,23 @@ impl Kind {
         )
     }
 
+    /// Whether it is about tenants' backups.
+    pub(crate) fn is_about_backups(self) -> bool {
+        matches!(
+            self,
+            Kind::BackupStoreMissing
+                | Kind::BackupOverdue
+                | Kind::RestoreDrillFailed
+                | Kind::WalArchiveStalled
+                | Kind::WalSegmentMissing
+        )
+    }
+
+    /// Whether it is about migrations.
+    pub(crate) fn is_about_schemas(self) -> bool {
+        matches!(self, Kind::RolloutStuck | Kind::SchemaDrift)
+    }
+
     /// How bad it is.
     pub fn severity(self) -> Severity {
         match self {
@@ -93,13 +138,20 @@ impl Kind {
             | Kind::TenantsNotReady
             | Kind::IsolationFindingCritical
             | Kind::IsolationAuditStale
+            | Kind::BackupOverdue
+            | Kind::RestoreDrillFailed
+            | Kind::WalArchiveStalled
             | Kind::TransactionIdsEnding => Severity::Critical,
             Kind::IsolationFindingWarning
             | Kind::TransactionIdsAging
             | Kind::NoSafeStandby
             | Kind::StandbyDown
             | Kind::OperationStuck
+            | Kind::RolloutStuck
+            | Kind::SchemaDrift
             | Kind::CredentialOverdue
+            | Kind::BackupStoreMissing
+            | Kind::WalSegmentMissing
             | Kind::Test => Severity::Warning,
         }
     }
@@ -123,10 +175,17 @@ impl Kind {
             Kind::TransactionIdsAging => "vacuum is not freezing old rows fast enough",
             Kind::OperationStuck => "operations are stuck and need an operator",
             Kind::CredentialOverdue => "credentials are overdue for rotation",
+            Kind::RolloutStuck => "a rollout was paused by failures, or makes no progress",
+            Kind::SchemaDrift => "tenants' schemas differ from what their migrations build",
             Kind::Test => "this is a test of alert delivery",
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",
             Kind::StandbyDown => "a standby's agent or PostgreSQL does not answer",
+            Kind::BackupStoreMissing => "a region has no backup store",
+            Kind::BackupOverdue => "tenants have missed their scheduled backups",
+            Kind::RestoreDrillFailed => "a backup could not be restored in a drill",
+            Kind::WalArchiveStalled => "a group cannot archive its WAL or take a base backup",
+            Kind::WalSegmentMissing => "a WAL archive has a gap, and the times in it cannot be restored",
         }
     }
 }

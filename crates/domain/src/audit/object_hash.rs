@@ -2,7 +2,9 @@
 
 use serde_bytes::ByteArray;
 
+use crate::backup;
 use crate::digest::{self, Hash};
+use crate::migration::rollout::{self, Rollout};
 use crate::schema;
 use crate::state::pieces::TenantRow;
 use crate::state::{Change, State};
@@ -15,6 +17,21 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         // The channel lists the hashes of its chunks, so this covers the content of every file.
         let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));
         return digest::of(&(&change.resource, channel));
+    }
+    if change.resource.starts_with(backup::RESOURCE_PREFIX) {
+        if let Some(group) = &change.group {
+            return digest::of(&(&change.resource, state.wal_archives.get(group)));
+        }
+        let catalog = change.tenant.as_ref().and_then(|id| state.backups.get(id));
+        return digest::of(&(
+            &change.resource,
+            &state.backup_stores,
+            state.backup_policy,
+            catalog,
+        ));
+    }
+    if let Some(id) = change.resource.strip_prefix(rollout::RESOURCE_PREFIX) {
+        return digest::of(&(&change.resource, rollout::find(state, id).ok().map(Rollout::hash)));
     }
     let tenant = change.tenant.as_ref().and_then(|id| state.tenants.get(id));
     let operation = change.operation.as_ref().and_then(|id| state.operations.get(id));

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::Group;
 use crate::digest;
 use crate::ids::{OperationId, TenantId};
-use crate::operation::{DesiredChange, Goal, Kind, Operation, StepState};
+use crate::operation::{DesiredChange, Goal, Kind, Operation, StepState, Task};
 use crate::state::State;
 use crate::tenant::{AccessMode, Status, Tenant};
 use crate::values::{Cidr, Name};
@@ -30,10 +30,30 @@ pub struct TenantAdmission<'a> {
 /// The tenants that have HBA rules on a group. An open step counts as done, so that this never undoes its work.
 pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = TenantAdmission<'a>> + use<'a> {
     let placed = state.placed.get(group).into_iter().flatten();
-    placed.filter_map(|id| {
-        let tenant = state.tenants.get(id)?;
-        of_tenant(tenant, &state.operations)
-    })
+    let group = group.clone();
+    let arriving = state
+        .begun_operations()
+        .filter(move |o| move_target(o) == Some(&group) && has_rules_on_target(o));
+    placed
+        .chain(arriving.map(|operation| &operation.tenant))
+        .filter_map(|id| {
+            let tenant = state.tenants.get(id)?;
+            of_tenant(tenant, &state.operations)
+        })
+}
+
+fn move_target(operation: &Operation) -> Option<&Name> {
+    match operation.task.as_deref()? {
+        Task::Move(task) => Some(&task.to),
+        _ => None,
+    }
+}
+
+/// Whether a moving tenant has HBA rules on its target, and is not placed there yet.
+fn has_rules_on_target(operation: &Operation) -> bool {
+    let step = |goal| operation.step(goal).map(|step| step.state);
+    matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done))
+        && step(Goal::SwitchGroup) != Some(StepState::Done)
 }
 
 type Operations = OrdMap<OperationId, Arc<Operation>>;
@@ -52,9 +72,14 @@ fn of_tenant<'a>(tenant: &'a Tenant, operations: &'a Operations) -> Option<Tenan
     };
     let step = |goal| operation.steps.iter().find(|s| s.goal == goal).map(|s| s.state);
     let has_rules = match operation.kind {
-        Kind::Onboard => matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done)),
-        Kind::Offboard => step(Goal::CloseDoors) == Some(StepState::Waiting),
-        Kind::Allow | Kind::Scan | Kind::Rotate => true,
+        Kind::Onboard | Kind::Recover => {
+            matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done))
+        }
+        Kind::Offboard => matches!(
+            step(Goal::CloseDoors),
+            Some(StepState::Waiting | StepState::Undoing)
+        ),
+        _ => true,
     };
     if let Some(DesiredChange::Allowlist(wanted)) = &operation.wanted
         && step(Goal::ChangeDoors) == Some(StepState::Open)
@@ -103,6 +128,13 @@ impl VersionCache {
 
     fn forget_changed(&mut self, state: &State) {
         let tenants = self.tenants.diff(&state.tenants).map(|item| &changed(item).id);
+        for target in self
+            .operations
+            .diff(&state.operations)
+            .filter_map(|item| move_target(changed(item).as_ref()))
+        {
+            self.hashes.remove(target);
+        }
         let operations = self.operations.diff(&state.operations);
         for id in tenants.chain(operations.map(|item| &changed(item).tenant)) {
             let sides = [
@@ -114,6 +146,9 @@ impl VersionCache {
                 Some((&tenant.placement.group, of_tenant(tenant, operations)?))
             });
             if before != after {
+                if let Some(target) = state.holder(id).and_then(move_target) {
+                    self.hashes.remove(target);
+                }
                 for (group, _) in before.into_iter().chain(after) {
                     self.hashes.remove(group);
                 }

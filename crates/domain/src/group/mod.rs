@@ -6,10 +6,10 @@ pub mod failover;
 mod placement;
 pub mod protected;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use placement::{PlacementObstacle, obstacles, place};
+pub use placement::{PlacementObstacle, check_fits, obstacles, place};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, Revision};
@@ -86,6 +86,9 @@ pub struct Facts {
     /// The agent can serve or be a standby.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replication: bool,
+    /// The steps that the agent supports, of those that came with cluster version 9 or later.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub steps: BTreeSet<String>,
 }
 
 impl Facts {
@@ -95,6 +98,7 @@ impl Facts {
         self.config = None;
         self.icu_locales = false;
         self.replication = false;
+        self.steps.clear();
     }
 }
 

@@ -6,7 +6,7 @@ use super::{Facts, Group, MemberStatus};
 use crate::refusal::Refusal;
 use crate::schema;
 use crate::state::State;
-use crate::tenant::{Class, Create};
+use crate::tenant::{Class, Create, Tenant};
 use crate::values::Name;
 
 /// Chooses where a new database goes: in its home region, ready, unfenced, with room, with no member in a region that the
@@ -63,6 +63,30 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
             Err(Refusal::field("locale", why))
         }
         None => Ok(best),
+    }
+}
+
+/// Whether an existing tenant may be put on another group. The error says why not.
+pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), String> {
+    let group = state.group(name).map_err(|refusal| refusal.to_string())?;
+    if *name == tenant.placement.group {
+        return Err(format!("tenant {} is on group {name} already", tenant.slug));
+    }
+    if let Some(obstacle) = obstacle(state, group, tenant.class) {
+        return Err(format!("group {name} {obstacle}"));
+    }
+    let members = state
+        .replication
+        .get(name)
+        .into_iter()
+        .flat_map(|r| r.regions.values());
+    let mut regions = std::iter::once(&group.region).chain(members);
+    match regions.find(|region| !tenant.regions.contains(region)) {
+        Some(region) => Err(format!(
+            "group {name} has a member in region {region}, which tenant {} does not allow",
+            tenant.slug
+        )),
+        None => Ok(()),
     }
 }
 

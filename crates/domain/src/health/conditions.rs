@@ -2,11 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup;
 use crate::credential;
 use crate::health::Unready;
 use crate::health::check_schedule::{AUDITED_MS, PROVED_MS, counts_for_ms};
 use crate::ids::Stamp;
 use crate::isolation;
+use crate::migration::{migrate, versions};
 use crate::operation::Status as End;
 use crate::plan::AgentLiveness;
 use crate::resolve;
@@ -98,17 +100,17 @@ pub fn conditions(
         ready(state, tenant, fresh, now),
         isolated(state, tenant, sightings, fresh, now),
         credential(state, tenant, terms, now),
-        schema(tenant),
+        schema(state, tenant),
         operation(state, tenant),
         load(tenant, fresh),
         upkeep(fresh),
-        // Nothing takes backups of tenants yet: there is nothing to judge, and that is no secret.
-        condition(
-            "backup",
-            Grade::Unknown,
-            "this version does not back up tenant databases",
-        ),
+        backups(state, tenant, now),
     ]
+}
+
+fn backups(state: &State, tenant: &Tenant, now: Stamp) -> Condition {
+    let (grade, text) = backup::alerts::health(state, tenant, now);
+    condition("backup", grade, text)
 }
 
 fn condition(name: &'static str, grade: Grade, told: impl Into<String>) -> Condition {
@@ -243,14 +245,34 @@ fn credential(state: &State, tenant: &Tenant, terms: AgeLimits, now: Stamp) -> C
     condition("credential", grade, told)
 }
 
-fn schema(tenant: &Tenant) -> Condition {
-    let schema = &tenant.schema;
-    let told = format!("{} at {}", schema.channel, schema.applied);
-    match schema.target {
-        0 => condition("schema", Grade::Good, told),
-        target if target == schema.applied => condition("schema", Grade::Good, told),
-        target => condition("schema", Grade::Warning, format!("{told}, target {target}")),
-    }
+fn schema(state: &State, tenant: &Tenant) -> Condition {
+    let (schema, wanted) = (&tenant.schema, versions::wanted(state, tenant));
+    let pinned = if schema.target == schema.applied && schema.target != 0 {
+        ", pinned"
+    } else {
+        ""
+    };
+    let at = format!("{} at {}{pinned}", schema.channel, schema.applied);
+    let drift = state.migrations.drift(&tenant.id).filter(|last| last.has_drift());
+    let (grade, problem) = if let Some(half) = state.migrations.half_applied(&tenant.id) {
+        (Grade::Bad, migrate::half_applied_advice(tenant, half))
+    } else if schema.target != 0 && schema.target != schema.applied {
+        (Grade::Warning, format!("{wanted} is wanted"))
+    } else if !migrate::is_in_use(tenant) {
+        return condition("schema", Grade::Good, at);
+    } else if schema.applied < wanted {
+        (Grade::Warning, format!("behind: {wanted} is wanted"))
+    } else if versions::is_behind(state, tenant) {
+        (
+            Grade::Warning,
+            "behind: a repeatable migration has changed".to_owned(),
+        )
+    } else if let Some(last) = drift {
+        (Grade::Warning, format!("drifted in {} objects", last.found.count))
+    } else {
+        return condition("schema", Grade::Good, at);
+    };
+    condition("schema", grade, format!("{at}, {problem}"))
 }
 
 fn operation(state: &State, tenant: &Tenant) -> Condition {

@@ -142,7 +142,11 @@ pub fn delta(
                 (Some(Cause::Epoch), why)
             }
             ProbeOutcome::In { schema_version } => {
-                match schema_version.filter(|found| *found != tenant.schema.applied) {
+                // A migration commits before the registry learns of it.
+                let is_migrating = state
+                    .holder(&id)
+                    .is_some_and(|o| o.kind == crate::operation::Kind::Migrate);
+                match schema_version.filter(|found| *found != tenant.schema.applied && !is_migrating) {
                     None => (None, String::new()),
                     Some(found) => {
                         let applied = tenant.schema.applied;

@@ -9,6 +9,7 @@ use super::{
     SUBJECT_BYTES_MAX,
 };
 use crate::audit;
+use crate::backup::relocate;
 use crate::ids::{FindingId, Stamp};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
@@ -177,6 +178,9 @@ fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool 
         && known.is_some_and(|tenant| {
             let group = state.groups.get(&tenant.placement.group);
             group.is_some_and(|group| group.members.iter().any(|member| &member.name == agent))
+                || state
+                    .group_of_agent(agent)
+                    .is_some_and(|here| relocate::involves(state, &tenant.id, &here.name))
         })
 }
 

@@ -11,26 +11,36 @@
 //! what the tenant still records.
 
 mod allowlist;
+mod executor;
 mod queue;
 mod report;
 mod rotate;
 mod scan;
 mod step;
+pub(crate) mod task;
 
 use serde::{Deserialize, Serialize};
 
 pub use allowlist::{SetAllowlist, allow};
+pub(crate) use executor::has_lost_its_standby;
+pub use executor::{Executor, Progress, assigned_to, check_supported, supports};
 pub use queue::{
     ExhaustedLimit, Limits, Priority, QUEUED_MAX, QUEUED_PER_TENANT_MAX, QUEUED_URGENT_MAX,
-    SchedulingOptions, SetLimits, StartOperation, begin_one, set_limits,
+    SHARED_PER_SERVER, SchedulingOptions, SetLimits, StartOperation, begin_one, set_limits,
 };
-pub(crate) use queue::{Load, end_restored, enter, holds_its_tenant, hurry, is_begun, is_free, queued_of};
-pub use report::{Cancel, Outcome, Report, Retry, Timeout, cancel, report, retry, timeout};
+pub(crate) use queue::{Load, end_restored, enter, hurry, is_begun, is_free, queued_of, waits_for_tenant};
+pub use report::{
+    CANCELLED, Cancel, Outcome, PREEMPTED, Report, Retry, Timeout, cancel, report, retry, timeout,
+};
+pub(crate) use report::{abandon, clip};
 pub use rotate::{GRACE_MS, Rotate, is_drained, is_leaked, rotate};
 pub use scan::{Scan, scan};
 pub use step::{Direction, Goal, Step, StepAssignee, StepState, steps};
+pub use task::{StepResult, Task};
 
+use crate::backup::BackupRef;
 use crate::credential::NextCredential;
+use crate::group::Group;
 use crate::ids::{Epoch, OperationId, Revision, Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
@@ -75,6 +85,9 @@ pub struct Operation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entered: Option<Revision>,
     pub modified: Revision,
+    /// The inputs and results of a kind that came with cluster version 9 or later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<Box<Task>>,
 }
 
 /// What kind of job.
@@ -88,6 +101,35 @@ pub enum Kind {
     Allow,
     /// Changes a tenant's password.
     Rotate,
+    Backup,
+    /// Reads a backup back.
+    Verify,
+    /// Restores a backup to a scratch database.
+    Drill,
+    /// Deletes expired backups, or drops replaced databases.
+    Expire,
+    /// Replaces a tenant's database.
+    Restore,
+    /// Restores a tenant of a lost group on another one.
+    Recover,
+    Export,
+    /// Takes a tenant that is in use to another schema version.
+    Migrate,
+    /// Compares a tenant's schema with its version's.
+    CheckDrift,
+    /// Takes a tenant to another group.
+    Move,
+}
+
+/// What an operation keeps from others of its tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lock {
+    /// It holds the tenant, and leaves its database to a shared operation.
+    Tenant,
+    /// It uses the database, one at a time, and leaves the tenant to others.
+    Shared,
+    /// It holds the tenant and its database.
+    Exclusive,
 }
 
 /// What an operation is to make true of its tenant.
@@ -101,20 +143,25 @@ pub enum DesiredChange {
 }
 
 impl Kind {
+    /// What it keeps from other operations.
+    pub fn lock(self) -> Lock {
+        match self {
+            Kind::Scan | Kind::Allow | Kind::Rotate => Lock::Tenant,
+            Kind::Backup | Kind::Verify | Kind::Drill | Kind::Expire | Kind::Export => Lock::Shared,
+            Kind::CheckDrift => Lock::Shared,
+            Kind::Migrate | Kind::Move => Lock::Exclusive,
+            Kind::Onboard | Kind::Offboard | Kind::Restore | Kind::Recover => Lock::Exclusive,
+        }
+    }
+
     /// Whether its tenant is not served while it is at work: then the tenant fails with it.
     fn holds_its_tenant(self) -> bool {
-        match self {
-            Kind::Onboard | Kind::Offboard => true,
-            Kind::Scan | Kind::Allow | Kind::Rotate => false,
-        }
+        matches!(self, Kind::Onboard | Kind::Offboard | Kind::Recover)
     }
 
     /// Whether it brings its tenant into being, so that undoing it takes the tenant away.
     fn makes_its_tenant(self) -> bool {
-        match self {
-            Kind::Onboard => true,
-            Kind::Offboard | Kind::Scan | Kind::Allow | Kind::Rotate => false,
-        }
+        self == Kind::Onboard
     }
 }
 
@@ -151,18 +198,20 @@ impl Operation {
     /// What it is in the middle of and why that is not turned back, if it is not: what was dropped is gone, and what was
     /// published is in use.
     fn stays_forward(&self) -> Option<(&'static str, &'static str)> {
+        if let Some(task) = &self.task {
+            return task.workflow().stays_forward(self);
+        }
         let is_done = |goal| {
             let mut steps = self.steps.iter();
             steps.any(|s| s.goal == goal && s.state == StepState::Done)
         };
         match self.kind {
-            Kind::Onboard | Kind::Scan | Kind::Allow => None,
             Kind::Offboard => Some(("being offboarded", "offboarding cannot be taken back")),
             Kind::Rotate if is_done(Goal::PublishCredential) => Some((
                 "being given a new credential",
                 "it is published and in use; it goes on until the former one is retired",
             )),
-            Kind::Rotate => None,
+            _ => None,
         }
     }
 
@@ -174,6 +223,65 @@ impl Operation {
             Status::Queued | Status::Done | Status::Undone | Status::Stuck => return None,
         };
         self.steps.get(self.cursor).map(|step| (step, direction))
+    }
+
+    /// Whether the open step has this goal, and goes forwards.
+    pub fn is_running(&self, goal: Goal) -> bool {
+        matches!(self.open_step(), Some((step, Direction::Forward)) if step.goal == goal)
+    }
+
+    /// Its first step with this goal.
+    pub fn step(&self, goal: Goal) -> Option<&Step> {
+        self.steps.iter().find(|step| step.goal == goal)
+    }
+
+    /// The group on which the step at its cursor runs.
+    pub fn group<'a>(&self, state: &'a State) -> Result<&'a Group, Refusal> {
+        let step = self.steps.get(self.cursor);
+        step.map_or(&Executor::Primary, |step| &step.executor)
+            .group(state, &self.tenant)
+    }
+
+    /// The backups that it reads, writes or deletes.
+    pub fn backups(&self) -> &[BackupRef] {
+        self.task.as_ref().map_or(&[], |task| task.backups())
+    }
+
+    /// An operation that has no steps yet.
+    fn queued(
+        state: &State,
+        at: Stamp,
+        actor: &str,
+        id: OperationId,
+        kind: Kind,
+        tenant: TenantId,
+        slug: Slug,
+    ) -> Operation {
+        Operation {
+            id,
+            kind,
+            status: Status::Queued,
+            steps: Vec::new(),
+            locks: vec![format!("tenant/{tenant}")],
+            tenant,
+            slug,
+            cursor: 0,
+            epoch: Epoch::default(),
+            reason: String::new(),
+            detail: String::new(),
+            actor: actor.to_owned(),
+            created: at,
+            ended: None,
+            parent: None,
+            children: Vec::new(),
+            wait: None,
+            wanted: None,
+            ends_all: false,
+            priority: Priority::Normal,
+            entered: Some(state.revision.next()),
+            modified: state.revision.next(),
+            task: None,
+        }
     }
 }
 
@@ -197,28 +305,11 @@ pub(crate) fn open(
     let group = state.group(&tenant.placement.group)?;
     let change = Change::tenant(&tenant.id).with_operation(&opening.id);
     let operation = Operation {
-        id: opening.id,
-        kind: opening.kind,
-        status: Status::Queued,
         steps: steps(opening.kind, &group.primary),
-        tenant: tenant.id,
-        slug: tenant.slug,
-        cursor: 0,
         epoch: group.epoch,
-        reason: String::new(),
-        detail: String::new(),
-        actor: actor.to_owned(),
-        created: at,
-        ended: None,
-        parent: None,
-        children: Vec::new(),
-        locks: vec![format!("tenant/{}", opening.tenant)],
-        wait: None,
         wanted: opening.wanted,
-        ends_all: false,
         priority: opening.priority,
-        entered: Some(state.revision.next()),
-        modified: state.revision.next(),
+        ..Operation::queued(state, at, actor, opening.id, opening.kind, tenant.id, tenant.slug)
     };
     enter(state, at, operation)?;
     Ok(change)
@@ -226,15 +317,24 @@ pub(crate) fn open(
 
 /// Assigns a group's operations to its primary. An interrupted attempt starts again, and does not count.
 pub(crate) fn follow_primary(state: &mut State, at: Stamp, group: &Name) {
-    let (Some(placed), Some(group)) = (state.placed.get(group), state.groups.get(group)) else {
+    let Some(primary) = state
+        .groups
+        .get(group)
+        .map(|g| StepAssignee::Agent(g.primary.clone()))
+    else {
         return;
     };
-    let primary = StepAssignee::Agent(group.primary.clone());
-    let here = state.open_operations().filter(|o| placed.contains(&o.tenant));
+    let runs_here = |state: &State, step: &Step, tenant: &TenantId| {
+        step.addressee != StepAssignee::Registry
+            && step.executor.group(state, tenant).is_ok_and(|g| g.name == *group)
+    };
+    let here = state
+        .open_operations()
+        .filter(|o| o.steps.iter().any(|step| runs_here(state, step, &o.tenant)));
     for mut operation in here.cloned().collect::<Vec<_>>() {
         let direction = operation.open_step().map(|(_, direction)| direction);
         let steps = operation.steps.iter_mut().enumerate();
-        for (index, step) in steps.filter(|(_, step)| step.addressee != StepAssignee::Registry) {
+        for (index, step) in steps.filter(|(_, step)| runs_here(state, step, &operation.tenant)) {
             step.addressee = primary.clone();
             // Under a new number, because an agent answers a known attempt from its journal.
             if let Some(direction) = direction.filter(|_| index == operation.cursor) {

@@ -4,6 +4,8 @@
 //! queued, behind another one of its tenant ──(that one ended)──► queued, holds its tenant ──(room)──► running
 //!                      └──(what it wants is not possible any more)──► undone
 //! ```
+//! An operation with a shared lock does not wait for its tenant, only for its database and for its own kind of capacity.
+//!
 //! Of those that could begin the most urgent one does, and of these the oldest.
 
 use std::collections::BTreeMap;
@@ -11,7 +13,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{OperationId, Stamp, TenantId};
-use crate::operation::{Goal, Kind, Operation, Status, allowlist, rotate, scan};
+use crate::operation::{
+    Goal, Kind, Lock, Operation, Status, allowlist, executor, report, rotate, scan, task,
+};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::{self, Tenant};
@@ -83,6 +87,8 @@ pub const QUEUED_MAX: usize = 10_000;
 pub const QUEUED_URGENT_MAX: usize = 1_000;
 /// Of one tenant, behind the one that holds it.
 pub const QUEUED_PER_TENANT_MAX: usize = 8;
+/// Operations with a shared lock, such as backups, that run on one server. They do not count towards [`Limits`].
+pub const SHARED_PER_SERVER: u32 = 4;
 /// Its tenant is gone, or is in a state in which it makes no sense any more.
 pub(super) const IMPOSSIBLE: &str = "NOT_POSSIBLE_ANY_MORE";
 
@@ -140,8 +146,11 @@ pub fn begin_one(state: &mut State, at: Stamp, order: &StartOperation) -> Result
         return Ok(Change::none());
     };
     let load = Load::of(state, |_| true);
-    if !holds_its_tenant(state, &operation)
-        || matches!(load.full(state, &operation), Some(ExhaustedLimit::Server(_)))
+    if waits_for_tenant(state, &operation)
+        || !matches!(
+            load.full(state, &operation),
+            None | Some(ExhaustedLimit::Region(_))
+        )
     {
         return Err(Refusal::Fenced("its turn has not come".to_owned()));
     }
@@ -161,18 +170,23 @@ pub(crate) fn is_free(state: &State, tenant: &Tenant, turn: SchedulingOptions) -
             operation: holder,
         });
     }
-    if queued_of(state, &tenant.id).count() >= QUEUED_PER_TENANT_MAX {
+    check_room_behind(state, &tenant.id).map(|()| false)
+}
+
+/// Refuses one more queued operation of a tenant that has as many as it may.
+pub(super) fn check_room_behind(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+    if queued_of(state, tenant).count() >= QUEUED_PER_TENANT_MAX {
         return Err(Refusal::QueueFull {
-            of: format!("tenant {}", tenant.id),
+            of: format!("tenant {tenant}"),
             max: QUEUED_PER_TENANT_MAX,
         });
     }
-    Ok(false)
+    Ok(())
 }
 
 /// Writes a new operation down, and begins it if it is its turn. Nobody who waited can begin because it came.
 pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Result<(), Refusal> {
-    if holds_its_tenant(state, &operation) {
+    if !waits_for_tenant(state, &operation) {
         if Load::of(state, |_| true).full(state, &operation).is_none() {
             begin(state, at, operation);
             return Ok(());
@@ -190,8 +204,21 @@ pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Resul
             max: QUEUED_MAX,
         });
     }
+    let (id, preempted) = (operation.id.clone(), gives_way(state, &operation));
     state.store_operation(operation);
-    Ok(())
+    preempted.map_or(Ok(()), |preempted| report::preempt(state, at, &preempted, &id))
+}
+
+/// The background operation that is using the database which this one needs. A restore must not wait for a drill.
+fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
+    if to.priority == Priority::Background || to.kind.lock() == Lock::Tenant {
+        return None;
+    }
+    let mut shared = state
+        .begun_operations()
+        .filter(|o| o.tenant == to.tenant && o.kind.lock() == Lock::Shared);
+    let found = shared.find(|o| o.priority == Priority::Background && o.status == Status::Running);
+    found.map(|operation| operation.id.clone())
 }
 
 /// What waits before a more urgent one is as urgent as that.
@@ -238,7 +265,11 @@ fn hand_on(state: &mut State, at: Stamp, tenant: &TenantId) {
         if known.is_some_and(|known| known.operation.is_some()) {
             return;
         }
-        let Some(next) = queued_of(state, tenant).next().cloned() else {
+        let needs_attention = |o: &&Operation| match (o.kind.lock(), &o.task) {
+            (Lock::Shared, Some(task)) => task.workflow().check(state, tenant).is_err(),
+            _ => true,
+        };
+        let Some(next) = queued_of(state, tenant).find(needs_attention).cloned() else {
             return;
         };
         match hold(state, at, &next) {
@@ -255,13 +286,16 @@ fn hand_on(state: &mut State, at: Stamp, tenant: &TenantId) {
 
 /// The operation has its tenant, if that still makes sense.
 fn hold(state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refusal> {
+    if let Some(task) = &operation.task {
+        return task::hold(state, at, &operation.tenant, &operation.id, task);
+    }
     let held = state.edit_tenant(&operation.tenant, at, |tenant| match operation.kind {
         Kind::Offboard => tenant::hold_to_delete(tenant, &operation.id),
         Kind::Scan => scan::hold(tenant, &operation.id),
         Kind::Allow => allowlist::hold(tenant, &operation.id),
         Kind::Rotate => rotate::hold(tenant, &operation.id, operation.wanted.as_ref()),
-        // It made its tenant, and holds it from there.
-        Kind::Onboard => Ok(()),
+        // An onboarding made its tenant, and holds it from there.
+        _ => Ok(()),
     });
     held.map(drop)
 }
@@ -273,12 +307,17 @@ fn end_unbegun(state: &mut State, at: Stamp, mut operation: Operation) {
     operation.locks.clear();
     operation.wanted = None;
     operation.modified = state.revision.next();
+    task::ended(state, at, &operation);
     state.store_operation(operation);
 }
 
 /// Ends what waited in a copy that a registry was restored from: it may have been called off behind the copy, and
 /// nobody would have to be asked. What made its tenant goes on, and so does what only looks, mends or changes back.
 pub(crate) fn end_restored(state: &mut State, at: Stamp) {
+    // It may have finished after the copy was made. Repeating or undoing its steps would then replace live data.
+    let why = "it was open in the backup that the registry was restored from; check its tenant";
+    let drops_its_tenant = |o: &Operation| o.kind == Kind::Offboard && o.status != Status::Queued;
+    report::abandon(state, at, why, |o| o.task.is_some() && !drops_its_tenant(o));
     let queued: Vec<Operation> = state.queued_operations().cloned().collect();
     for mut operation in queued {
         let holds = holds_its_tenant(state, &operation);
@@ -295,9 +334,9 @@ pub(crate) fn end_restored(state: &mut State, at: Stamp) {
     }
 }
 
-/// Where a tenant's operations work.
-fn place<'a>(state: &'a State, tenant: &Tenant) -> Option<(&'a Name, &'a Name)> {
-    let group = state.groups.get(&tenant.placement.group)?;
+/// Where an operation works.
+fn place<'a>(state: &'a State, operation: &Operation) -> Option<(&'a Name, &'a Name)> {
+    let group = operation.group(state).ok()?;
     Some((&group.primary, &group.region))
 }
 
@@ -312,35 +351,72 @@ pub(crate) fn is_at_work(operation: &Operation) -> bool {
 pub(crate) struct Load<'a> {
     servers: BTreeMap<&'a Name, u32>,
     regions: BTreeMap<&'a Name, u32>,
+    /// Operations with a shared lock on each server.
+    shared: BTreeMap<&'a Name, u32>,
+    /// The operation that is using each tenant's database.
+    databases: BTreeMap<TenantId, OperationId>,
 }
 
 impl<'a> Load<'a> {
     /// Of those that count.
     pub(crate) fn of(state: &'a State, counts: impl Fn(&Name) -> bool) -> Load<'a> {
         let mut load = Load::default();
-        for operation in state.begun_operations().filter(|o| is_at_work(o)) {
-            load.add(state, operation, &counts);
+        for operation in state.begun_operations() {
+            match is_at_work(operation) {
+                true => load.add(state, operation, &counts),
+                false => load.lock_database(operation),
+            }
         }
         load
     }
 
     /// One more.
     pub(crate) fn add(&mut self, state: &'a State, operation: &Operation, counts: impl Fn(&Name) -> bool) {
-        let tenant = state.tenants.get(&operation.tenant);
-        if let Some((server, region)) = tenant.and_then(|tenant| place(state, tenant)) {
-            *self.servers.entry(server).or_default() += 1;
-            *self.regions.entry(region).or_default() += u32::from(counts(server));
+        self.lock_database(operation);
+        match place(state, operation) {
+            Some((server, _)) if operation.kind.lock() == Lock::Shared => {
+                *self.shared.entry(server).or_default() += 1
+            }
+            Some((server, region)) => {
+                *self.servers.entry(server).or_default() += 1;
+                *self.regions.entry(region).or_default() += u32::from(counts(server));
+            }
+            None => {}
+        }
+    }
+
+    fn lock_database(&mut self, operation: &Operation) {
+        if operation.kind.lock() != Lock::Tenant {
+            self.databases
+                .insert(operation.tenant.clone(), operation.id.clone());
         }
     }
 
     /// What an operation that holds its tenant has to wait for; none: nothing.
     pub(crate) fn full(&self, state: &'a State, operation: &Operation) -> Option<ExhaustedLimit> {
-        self.full_for(state, state.tenants.get(&operation.tenant)?)
-    }
-
-    fn full_for(&self, state: &'a State, tenant: &Tenant) -> Option<ExhaustedLimit> {
-        let (server, region) = place(state, tenant)?;
-        self.full_at(state, server, region)
+        let lock = operation.kind.lock();
+        if let Some(user) = self
+            .databases
+            .get(&operation.tenant)
+            .filter(|_| lock != Lock::Tenant)
+        {
+            return Some(ExhaustedLimit::Database(user.clone()));
+        }
+        let (server, region) = place(state, operation)?;
+        if lock != Lock::Shared {
+            return self.full_at(state, server, region);
+        }
+        if let Some(holder) = state
+            .holder(&operation.tenant)
+            .filter(|o| o.kind.lock() == Lock::Exclusive)
+        {
+            return Some(ExhaustedLimit::Database(holder.id.clone()));
+        }
+        let is_full = self
+            .shared
+            .get(server)
+            .is_some_and(|count| *count >= SHARED_PER_SERVER);
+        is_full.then(|| ExhaustedLimit::Server(server.clone()))
     }
 
     /// Whether anything could begin anywhere.
@@ -365,6 +441,8 @@ impl<'a> Load<'a> {
 pub enum ExhaustedLimit {
     Server(Name),
     Region(Name),
+    /// This operation has the tenant's database.
+    Database(OperationId),
 }
 
 /// Whether the operation that holds a tenant is begun.
@@ -380,13 +458,14 @@ pub(crate) fn is_begun(state: &State, tenant: &TenantId) -> bool {
 }
 
 /// Whether it has its tenant.
-pub(crate) fn holds_its_tenant(state: &State, operation: &Operation) -> bool {
-    held_by(state, operation).is_some()
+pub(super) fn holds_its_tenant(state: &State, operation: &Operation) -> bool {
+    let tenant = state.tenants.get(&operation.tenant);
+    tenant.is_some_and(|tenant| tenant.operation.as_ref() == Some(&operation.id))
 }
 
-fn held_by<'a>(state: &'a State, operation: &Operation) -> Option<&'a Tenant> {
-    let tenant = state.tenants.get(&operation.tenant)?;
-    (tenant.operation.as_ref() == Some(&operation.id)).then_some(tenant)
+/// Whether it waits for another operation to release its tenant.
+pub(crate) fn waits_for_tenant(state: &State, operation: &Operation) -> bool {
+    operation.kind.lock() != Lock::Shared && !holds_its_tenant(state, operation)
 }
 
 /// Begins all that have their tenant and room, in one pass.
@@ -399,7 +478,7 @@ fn begin_ready(state: &mut State, at: Stamp) {
         if !has_room {
             break;
         }
-        if held_by(state, operation).is_some_and(|tenant| load.full_for(state, tenant).is_none()) {
+        if !waits_for_tenant(state, operation) && load.full(state, operation).is_none() {
             load.add(state, operation, |_| true);
             ready.push(operation.clone());
             has_room = load.has_room(state);
@@ -412,6 +491,8 @@ fn begin_ready(state: &mut State, at: Stamp) {
 
 /// Its turn has come. From here on nobody is sent to a tenant that is taken out.
 fn begin(state: &mut State, at: Stamp, mut operation: Operation) {
+    executor::assign(state, &mut operation);
+    task::begin(state, &mut operation);
     if operation.kind == Kind::Offboard {
         // It is there: the operation holds it.
         let _ = state.set_status(&operation.tenant, at, tenant::Status::Deleting);

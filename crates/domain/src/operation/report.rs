@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, OperationId, Stamp};
 use crate::operation::{
-    Direction, Goal, Kind, Operation, Status, Step, StepAssignee, StepState, Wait, allowlist, queue, rotate,
+    Direction, Goal, Kind, Operation, Status, Step, StepAssignee, StepResult, StepState, Wait, allowlist,
+    executor, queue, rotate, task,
 };
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
@@ -27,6 +28,8 @@ pub struct Report {
     pub code: String,
     pub schema_version: u32,
     pub schema_checksum: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<StepResult>,
 }
 
 /// How a try ended.
@@ -46,7 +49,10 @@ pub const FORWARD_ATTEMPTS_MAX: u32 = 5;
 pub const UNDO_ATTEMPTS_MAX: u32 = 20;
 /// Lines of proof kept of one step, and their length.
 pub const PROOF_LINES_MAX: usize = 64;
-const CANCELLED: &str = "CANCELLED";
+/// The reason of an operation that a person cancelled.
+pub const CANCELLED: &str = "CANCELLED";
+/// The reason of a background operation that gave way to another one.
+pub const PREEMPTED: &str = "PREEMPTED";
 /// How the detail of a stuck one begins.
 const WAITS: &str = "waits for a person: ";
 /// The longest line of proof or error kept.
@@ -76,8 +82,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
             operation.id, operation.cursor, step.attempt
         )));
     }
-    let tenant = state.tenant(&operation.tenant)?;
-    let group = state.group(&tenant.placement.group)?;
+    let group = operation.group(state)?;
     if report.epoch != group.epoch {
         return Err(Refusal::Fenced(format!(
             "group {} is at epoch {}",
@@ -86,7 +91,10 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     }
     // A switchover interrupts steps, which is not their failure.
     let is_success = matches!(report.outcome, Outcome::Done | Outcome::AlreadyTrue);
-    if !state.is_primary(group, &report.agent) || !(is_success || state.is_steady(&group.name)) {
+    let on_standby = executor::standby_at_work(state, &operation).is_some();
+    if !(on_standby || state.is_primary(group, &report.agent))
+        || !(is_success || state.is_steady(&group.name))
+    {
         return Err(Refusal::Fenced(format!(
             "group {} is changing its primary",
             group.name
@@ -115,10 +123,22 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
             if direction == Direction::Forward && step.goal == Goal::RetireLogin {
                 rotate::retired(state, &operation.tenant)?;
             }
-            advance(state, at, &mut operation)?;
+            task::step_done(state, at, &mut operation, report.result)?;
+            let repeats = operation
+                .task
+                .as_ref()
+                .is_some_and(|task| task.workflow().repeats_step());
+            match repeats && direction == Direction::Forward {
+                true => operation.steps[index].open_anew(at),
+                false => advance(state, at, &mut operation)?,
+            }
         }
-        Outcome::Retry => again(state, at, &mut operation, &report.code)?,
-        Outcome::Failed => fail(state, at, &mut operation, &report.code)?,
+        // Only the agent knows that nothing was swapped. After a timeout it may have been, so the swap is tried again.
+        Outcome::Failed if step.goal == Goal::SwapDatabase => {
+            give_up(state, at, &mut operation, &report.code)?
+        }
+        Outcome::Failed if !on_standby => fail(state, at, &mut operation, &report.code)?,
+        Outcome::Retry | Outcome::Failed => again(state, at, &mut operation, &report.code)?,
     }
     Ok(store(state, at, operation))
 }
@@ -153,8 +173,13 @@ pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, R
         advance(state, at, &mut operation)?;
         return Ok(store(state, at, operation));
     }
-    if !state.is_steady(&state.tenant(&operation.tenant)?.placement.group) {
+    if !state.is_steady(&operation.group(state)?.name) {
         return Ok(Change::none());
+    }
+    if executor::has_lost_its_standby(state, &operation) {
+        operation.steps[index].error = "the standby is down or too far behind".to_owned();
+        again(state, at, &mut operation, "TIMEOUT")?;
+        return Ok(store(state, at, operation));
     }
     if !is_due {
         return Err(Refusal::Fenced("the step has time left".to_owned()));
@@ -183,7 +208,7 @@ pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Ref
     if operation.status == Status::Queued {
         operation.reason = CANCELLED.to_owned();
         operation.detail = clip(&order.reason);
-        end(state, at, &mut operation, Status::Undone)?;
+        end(state, at, &mut operation, Status::Undone);
         return Ok(store(state, at, operation));
     }
     if let Some((state, why)) = operation.stays_forward() {
@@ -200,6 +225,34 @@ pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Ref
     operation.detail = clip(&order.reason);
     turn_back(state, at, &mut operation)?;
     Ok(store(state, at, operation))
+}
+
+/// Stops a running background operation, because another one needs its tenant's database.
+pub(super) fn preempt(
+    state: &mut State,
+    at: Stamp,
+    id: &OperationId,
+    by: &OperationId,
+) -> Result<(), Refusal> {
+    let mut operation = find(state, id)?;
+    operation.reason = PREEMPTED.to_owned();
+    operation.detail = format!("operation {by} needed the database; the schedule starts this one again");
+    turn_back(state, at, &mut operation)?;
+    store(state, at, operation);
+    Ok(())
+}
+
+/// Ends open operations where they are, without undoing anything, when their outcome cannot be known.
+pub(crate) fn abandon(state: &mut State, at: Stamp, why: &str, which: impl Fn(&Operation) -> bool) {
+    let chosen = state.open_operations().filter(|operation| which(operation));
+    for mut operation in chosen.cloned().collect::<Vec<_>>() {
+        operation.reason = "ABANDONED".to_owned();
+        why.clone_into(&mut operation.detail);
+        operation.wait = None;
+        operation.modified = state.revision.next();
+        end(state, at, &mut operation, Status::Stuck);
+        state.store_operation(operation);
+    }
 }
 
 /// An order to try again what a person has looked at.
@@ -288,11 +341,13 @@ pub(super) fn advance(state: &mut State, at: Stamp, operation: &mut Operation) -
     operation.steps[index].state = StepState::Done;
     operation.cursor += 1;
     let Some(next) = operation.steps.get_mut(operation.cursor) else {
-        return end(state, at, operation, Status::Done);
+        end(state, at, operation, Status::Done);
+        return Ok(());
     };
     next.open(at);
     if next.addressee == StepAssignee::Registry && next.goal != Goal::DrainClients {
         settle(state, at, operation)?;
+        task::step_done(state, at, operation, None)?;
         return advance(state, at, operation);
     }
     Ok(())
@@ -321,8 +376,12 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
     } else {
         FORWARD_ATTEMPTS_MAX
     };
+    let primary = executor::standby_at_work(state, operation).map(|(group, _)| group.primary.clone());
     let index = operation.cursor;
     let step = &mut operation.steps[index];
+    if let Some(primary) = primary {
+        step.addressee = StepAssignee::Agent(primary);
+    }
     if step.tries() >= attempts_max {
         return fail(state, at, operation, code);
     }
@@ -346,16 +405,8 @@ fn fail(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> 
     let index = operation.cursor;
     let step = &operation.steps[index];
     let detail = format!("{}: {}", step.goal.word(), step.error);
-    let forwards = operation.status == Status::Running;
-    if forwards && operation.stays_forward().is_none() {
-        operation.reason = if code.is_empty() {
-            "STEP_FAILED".to_owned()
-        } else {
-            clip(code)
-        };
-        operation.detail = detail;
-        operation.steps[index].state = StepState::Failed;
-        return turn_back(state, at, operation);
+    if operation.status == Status::Running && operation.stays_forward().is_none() {
+        return give_up(state, at, operation, code);
     }
     operation.detail = format!("{WAITS}{detail}");
     if operation.reason.is_empty() {
@@ -368,6 +419,19 @@ fn fail(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> 
     operation.status = Status::Stuck;
     operation.wait = None;
     Ok(())
+}
+
+/// Records why the step at the cursor failed, and starts undoing.
+fn give_up(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> Result<(), Refusal> {
+    let step = &mut operation.steps[operation.cursor];
+    step.state = StepState::Failed;
+    operation.detail = format!("{}: {}", step.goal.word(), step.error);
+    operation.reason = if code.is_empty() {
+        "STEP_FAILED".to_owned()
+    } else {
+        clip(code)
+    };
+    turn_back(state, at, operation)
 }
 
 /// Turns at the cursor: that step may be half done, so it is undone too.
@@ -385,11 +449,16 @@ fn walk_back(state: &mut State, at: Stamp, operation: &mut Operation, from: usiz
         .last()
         .is_some_and(|last| last.goal == Goal::ProveAbsence && last.state == StepState::Undone);
     if proved {
-        return end(state, at, operation, Status::Undone);
+        end(state, at, operation, Status::Undone);
+        return Ok(());
     }
     for index in (0..from).rev() {
         let step = &mut operation.steps[index];
-        if step.goal.leaves_something() {
+        let is_skipped = operation
+            .task
+            .as_ref()
+            .is_some_and(|task| task.workflow().skips_undo(step.goal));
+        if step.goal.leaves_something() && !is_skipped {
             step.open_undo(at);
             operation.cursor = index;
             return Ok(());
@@ -399,7 +468,8 @@ fn walk_back(state: &mut State, at: Stamp, operation: &mut Operation, from: usiz
         }
     }
     if !operation.kind.makes_its_tenant() {
-        return end(state, at, operation, Status::Undone);
+        end(state, at, operation, Status::Undone);
+        return Ok(());
     }
     let addressee = operation.steps[0].addressee.clone();
     let mut proof = Step::new(Goal::ProveAbsence, addressee);
@@ -409,12 +479,7 @@ fn walk_back(state: &mut State, at: Stamp, operation: &mut Operation, from: usiz
     Ok(())
 }
 
-pub(super) fn end(
-    state: &mut State,
-    at: Stamp,
-    operation: &mut Operation,
-    status: Status,
-) -> Result<(), Refusal> {
+pub(super) fn end(state: &mut State, at: Stamp, operation: &mut Operation, status: Status) {
     operation.status = status;
     operation.ended = Some(at);
     operation.locks.clear();
@@ -422,15 +487,15 @@ pub(super) fn end(
         // What was taken back is not kept, sealed as it is.
         operation.wanted = None;
     }
+    task::ended(state, at, operation);
     match status {
         Status::Undone if operation.kind.makes_its_tenant() => state.remove_tenant(&operation.tenant, at),
         _ if queue::holds_its_tenant(state, operation) => state.free_tenant(&operation.tenant, at),
         _ => {}
     }
-    Ok(())
 }
 
-fn clip(text: &str) -> String {
+pub(crate) fn clip(text: &str) -> String {
     clip_to(text, LINE_BYTES_MAX)
 }
 

@@ -170,7 +170,7 @@ fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Ref
         "the credential has leaked: {} changes it instead",
         order.operation
     );
-    report::end(state, at, &mut stuck, operation::Status::Undone)?;
+    report::end(state, at, &mut stuck, operation::Status::Undone);
     stuck.modified = state.revision.next();
     state.store_operation(stuck);
     Ok(())

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Stamp;
-use crate::operation::Kind;
+use crate::operation::{Executor, Kind};
 use crate::values::Name;
 
 /// One step of an operation.
@@ -23,7 +23,10 @@ pub struct Step {
     pub ended: Option<Stamp>,
     pub proof: Vec<String>,
     pub error: String,
+    /// For a step that reports progress: how long it may go without any.
     pub timeout_ms: u64,
+    #[serde(default, skip_serializing_if = "Executor::is_primary")]
+    pub executor: Executor,
 }
 
 /// What shall be true.
@@ -55,11 +58,31 @@ pub enum Goal {
     DrainClients,
     /// The former login lets nobody in, and nobody is inside with it.
     RetireLogin,
+    /// The backup is in its store, and was read back.
+    TakeBackup,
+    VerifyBackup,
+    DeleteBackups,
+    /// A side database is loaded and verified.
+    LoadDatabase,
+    /// A side database is the tenant's own, and the former one is kept.
+    SwapDatabase,
+    DropSideDatabase,
+    /// The operation's actor has received a dump.
+    ExportDatabase,
+    /// The tenant's database is one file closer to the target version.
+    ChangeSchema,
+    CheckDrift,
+    /// PostgreSQL refuses the tenant's writes, and serves its reads.
+    FreezeWrites,
+    /// The tenant is placed on the group that it moves to.
+    SwitchGroup,
+    /// The database that a tenant has left is kept under another name, and needs none of its roles.
+    RetireDatabase,
 }
 
 impl Goal {
     /// All of them.
-    pub const ALL: [Goal; 19] = [
+    pub const ALL: [Goal; 31] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -79,6 +102,18 @@ impl Goal {
         Goal::PublishCredential,
         Goal::DrainClients,
         Goal::RetireLogin,
+        Goal::TakeBackup,
+        Goal::VerifyBackup,
+        Goal::DeleteBackups,
+        Goal::LoadDatabase,
+        Goal::SwapDatabase,
+        Goal::DropSideDatabase,
+        Goal::ExportDatabase,
+        Goal::ChangeSchema,
+        Goal::CheckDrift,
+        Goal::FreezeWrites,
+        Goal::SwitchGroup,
+        Goal::RetireDatabase,
     ];
 
     /// Its name on the wire and on the operator's screen.
@@ -103,6 +138,18 @@ impl Goal {
             Goal::PublishCredential => "publish_credential",
             Goal::DrainClients => "drain_clients",
             Goal::RetireLogin => "retire_login",
+            Goal::TakeBackup => "take_backup",
+            Goal::VerifyBackup => "verify_backup",
+            Goal::DeleteBackups => "delete_backups",
+            Goal::LoadDatabase => "load_database",
+            Goal::SwapDatabase => "swap_database",
+            Goal::DropSideDatabase => "drop_side_database",
+            Goal::ExportDatabase => "export_database",
+            Goal::ChangeSchema => "change_schema",
+            Goal::CheckDrift => "check_drift",
+            Goal::FreezeWrites => "freeze_writes",
+            Goal::SwitchGroup => "switch_group",
+            Goal::RetireDatabase => "retire_database",
         }
     }
 
@@ -115,12 +162,50 @@ impl Goal {
                 | Goal::OpenDoors
                 | Goal::ChangeDoors
                 | Goal::PrepareLogin
+                | Goal::CloseDoors
+                | Goal::LoadDatabase
+                | Goal::FreezeWrites
+                // The undo of these stops the work.
+                | Goal::TakeBackup
+                | Goal::VerifyBackup
+                | Goal::ExportDatabase
+                | Goal::ChangeSchema
+                | Goal::CheckDrift
         )
+    }
+
+    /// Whether it came after the first release, so that an agent lists it in its facts if it supports it.
+    pub fn must_be_announced(self) -> bool {
+        self as usize > Goal::RetireLogin as usize && !self.is_registrys()
+    }
+
+    fn is_registrys(self) -> bool {
+        matches!(
+            self,
+            Goal::Activate
+                | Goal::Release
+                | Goal::KeepDoors
+                | Goal::PublishCredential
+                | Goal::DrainClients
+                | Goal::SwitchGroup
+        )
+    }
+
+    pub(super) fn assignee(self, agent: &Name) -> StepAssignee {
+        match self.is_registrys() {
+            true => StepAssignee::Registry,
+            false => StepAssignee::Agent(agent.clone()),
+        }
     }
 
     fn timeout_ms(self) -> u64 {
         match self {
             Goal::Migrate | Goal::Seed => 600_000,
+            // One statement, such as an index build, shows no progress.
+            Goal::ChangeSchema => 24 * 3_600_000,
+            Goal::CheckDrift => 1_200_000,
+            Goal::TakeBackup | Goal::VerifyBackup | Goal::DeleteBackups => 600_000,
+            Goal::LoadDatabase | Goal::DropSideDatabase | Goal::ExportDatabase => 600_000,
             _ => 60_000,
         }
     }
@@ -169,6 +254,7 @@ impl Step {
             proof: Vec::new(),
             error: String::new(),
             timeout_ms: goal.timeout_ms(),
+            executor: Executor::Primary,
         }
     }
 
@@ -243,15 +329,11 @@ pub fn steps(kind: Kind, agent: &Name) -> Vec<Step> {
             Goal::DrainClients,
             Goal::RetireLogin,
         ],
-    };
-    let addressee = |goal: Goal| match goal {
-        Goal::Activate | Goal::Release | Goal::KeepDoors | Goal::PublishCredential | Goal::DrainClients => {
-            StepAssignee::Registry
-        }
-        _ => StepAssignee::Agent(agent.clone()),
+        // The others choose their steps when they start.
+        _ => &[],
     };
     goals
         .iter()
-        .map(|goal| Step::new(*goal, addressee(*goal)))
+        .map(|goal| Step::new(*goal, goal.assignee(agent)))
         .collect()
 }

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::access;
 use crate::alert::{self, Alert, Kind, OPEN_MAX, RaisedAlert, ReportAlerts};
+use crate::backup;
 use crate::group::{Group, MemberStatus, failover};
 use crate::health::check_schedule::PROVED_MS;
 use crate::health::{AgeLimits, DatabaseMeasurements, MEASURED_MS, Unready, XID_BAD, XID_WARNING};
 use crate::ids::{AlertId, Stamp, TenantId};
 use crate::isolation::Severity;
 use crate::operation::Status as End;
-use crate::plan::{AgentLiveness, rotation};
+use crate::plan::{AgentLiveness, migrations, rotation};
 use crate::state::State;
 use crate::tenant::counts::TenantCounts;
 use crate::values::Name;
@@ -22,6 +23,8 @@ const SILENT_MS: u64 = 60_000;
 const DOWN_MS: u64 = 15_000;
 /// An agent that has just begun has so long for its first round.
 const FIRST_ROUND_MS: u64 = 120_000;
+/// A script that sets up a region adds its store just after its first host has joined.
+const FIRST_STORE_MS: u64 = 15_000;
 /// Ages of transaction ids are told in steps: they change all the time.
 const XID_STEP: u64 = 50_000_000;
 /// A tenant may be away so long while something passes.
@@ -69,6 +72,15 @@ pub fn look(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Stamp) 
     not_ready(&mut look, seen.census, &explained, now);
     transaction_ids(&mut look, state, seen, now);
     stuck(&mut look, state);
+    for ((kind, channel), details) in migrations::alerts(state, now) {
+        look.say_all(kind, channel.as_str(), &details);
+    }
+    for (kind, subject, details) in backup::alerts::evaluate(state, now) {
+        look.say_all(kind, subject.as_str(), &details);
+    }
+    for (kind, group, detail) in backup::wal_archive::alerts(state, now) {
+        look.say(kind, group.as_str(), detail);
+    }
     overdue(&mut look, state, seen.census, terms, now);
     let tests = state.alerts.values().filter(|alert| alert.kind == Kind::Test);
     for test in tests.filter(|test| test.is_open() && now.millis_since(test.raised) < TEST_MS) {
@@ -323,6 +335,7 @@ pub fn delta(
             Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
             Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
             Kind::IsolationAuditStale => FIRST_ROUND_MS,
+            Kind::BackupStoreMissing => FIRST_STORE_MS,
             _ => 0,
         };
         let is_news = match open(id) {

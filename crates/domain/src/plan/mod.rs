@@ -2,13 +2,16 @@
 
 pub mod alerts;
 pub mod cluster_version;
+pub mod migrations;
 pub mod operations;
 pub mod queue;
 pub mod rotation;
 
 use std::collections::BTreeMap;
 
+use crate::group::Group;
 use crate::ids::{Stamp, TenantId};
+use crate::operation::{Operation, Progress, StepAssignee};
 use crate::state::State;
 use crate::values::Name;
 
@@ -26,6 +29,8 @@ pub struct HeartbeatSample {
     pub connections: u32,
     /// When its isolation audit last came to the end of a round.
     pub audited: Option<Stamp>,
+    /// Its long steps.
+    pub progress: Vec<Progress>,
 }
 
 impl AgentLiveness {
@@ -39,7 +44,24 @@ impl AgentLiveness {
     pub fn answers_for(&self, state: &State, tenant: &TenantId, now: Stamp) -> bool {
         let tenant = state.tenants.get(tenant);
         let group = tenant.and_then(|tenant| state.groups.get(&tenant.placement.group));
-        group.is_some_and(|group| state.has_primary(&group.name) && self.hears(&group.primary, now))
+        group.is_some_and(|group| self.hears_primary(state, group, now))
+    }
+
+    /// Whether a group has a primary whose agent has sent a heartbeat lately.
+    pub fn hears_primary(&self, state: &State, group: &Group, now: Stamp) -> bool {
+        state.has_primary(&group.name) && self.hears(&group.primary, now)
+    }
+
+    /// What the agent of an operation's open step last reported of that attempt.
+    pub fn progress_of(&self, operation: &Operation) -> Option<&Progress> {
+        let StepAssignee::Agent(agent) = &operation.open_step()?.0.addressee else {
+            return None;
+        };
+        self.agents
+            .get(agent)?
+            .progress
+            .iter()
+            .find(|p| p.is_of(operation))
     }
 }
 

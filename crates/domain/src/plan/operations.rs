@@ -4,7 +4,7 @@ use crate::credential;
 use crate::ids::{Epoch, OperationId, Stamp};
 use crate::operation::{
     DesiredChange, Direction, ExhaustedLimit, Goal, Operation, Status, StepAssignee, Timeout, Wait,
-    is_drained, is_leaked,
+    has_lost_its_standby, is_drained, is_leaked,
 };
 use crate::plan::{AGENT_SILENT_MS, AgentLiveness, queue};
 use crate::state::State;
@@ -105,6 +105,9 @@ impl std::fmt::Display for Reason {
                     "the queue: region {region} is at its limit of running operations"
                 )
             }
+            Reason::Room(ExhaustedLimit::Database(user)) => {
+                write!(f, "operation {user}, which is using the tenant's database")
+            }
             Reason::Acknowledged { behind } => write!(f, "{behind} clients that hold the old credential"),
         }
     }
@@ -123,8 +126,7 @@ fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
     if step.addressee != StepAssignee::Agent(agent.clone()) {
         return None;
     }
-    let tenant = state.tenants.get(&operation.tenant)?;
-    let group = state.groups.get(&tenant.placement.group)?;
+    let group = operation.group(state).ok()?;
     if !state.is_steady(&group.name) {
         return None;
     }
@@ -197,9 +199,12 @@ pub fn judge(
     let StepAssignee::Agent(agent) = &step.addressee else {
         return None;
     };
-    let group = state.tenants.get(&operation.tenant).map(|t| &t.placement.group);
+    let group = operation.group(state).ok().map(|group| &group.name);
     if let Some(group) = group.filter(|group| !state.is_steady(group)) {
         return Some(OperationDecision::Wait(Reason::NoPrimary(group.clone())));
+    }
+    if has_lost_its_standby(state, operation) {
+        return overdue();
     }
     let silent_ms = sightings.agents.get(agent).map(|s| now.millis_since(s.seen));
     if silent_ms.is_none_or(|ms| ms > AGENT_SILENT_MS) {
@@ -209,7 +214,8 @@ pub fn judge(
             silent_ms,
         }));
     }
-    if now.millis_since(started) > step.timeout_ms {
+    // The agent itself gives up on an attempt that it lists and that makes no progress.
+    if now.millis_since(started) > step.timeout_ms && sightings.progress_of(operation).is_none() {
         return overdue();
     }
     Some(OperationDecision::AtWork { agent: agent.clone() })

@@ -1,7 +1,7 @@
 //! Plans starting queued operations that are blocked only by operations on unreachable servers.
 
 use crate::ids::Stamp;
-use crate::operation::{Load, Operation, StartOperation, holds_its_tenant};
+use crate::operation::{Load, Operation, StartOperation, waits_for_tenant};
 use crate::plan::AgentLiveness;
 use crate::plan::operations::Reason;
 use crate::state::State;
@@ -12,7 +12,7 @@ const AT_ONCE_MAX: usize = 16;
 
 /// What an operation waits for whose turn has not come; none: it is about to begin.
 pub fn reason(state: &State, operation: &Operation) -> Option<Reason> {
-    if !holds_its_tenant(state, operation) {
+    if waits_for_tenant(state, operation) {
         let holder = state.holder(&operation.tenant)?.id.clone();
         return Some(Reason::Tenant { holder });
     }
@@ -30,8 +30,10 @@ pub fn plan(state: &State, sightings: &AgentLiveness, now: Stamp) -> Vec<StartOp
     let mut load = Load::of(state, hears);
     let mut begin = Vec::new();
     for operation in state.queued_operations() {
-        let may_begin = holds_its_tenant(state, operation)
-            && sightings.answers_for(state, &operation.tenant, now)
+        let may_begin = !waits_for_tenant(state, operation)
+            && operation
+                .group(state)
+                .is_ok_and(|group| sightings.hears_primary(state, group, now))
             && load.full(state, operation).is_none();
         if may_begin {
             load.add(state, operation, hears);

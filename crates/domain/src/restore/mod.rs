@@ -118,6 +118,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     state.cluster.id = order.cluster_id;
 
     operation::end_restored(state, at);
+    crate::migration::rollout::pause_restored(state);
     fence_all(state, leap, revision);
     // A token that was spent behind the copy could be spent again.
     state.tokens = Default::default();

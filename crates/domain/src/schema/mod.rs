@@ -36,6 +36,12 @@ pub struct Channel {
     pub revision: Revision,
     pub pushed_at: Stamp,
     pub pushed_by: String,
+    /// The version that its tenants should have, if a rollout since the last new version chose an earlier one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current: Option<u32>,
+    /// When a push after the first last changed the repeatable files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repeatables_changed: Option<Stamp>,
 }
 
 /// A version, a repeatable migration or a seed.

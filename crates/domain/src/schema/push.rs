@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Channel, ChunkHash, File, Migration, RESOURCE_PREFIX, chunk};
 use crate::ids::Stamp;
+use crate::migration::migrate::Migrate;
+use crate::migration::rollout;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::{Status, Tenant};
@@ -84,7 +86,11 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
     channel.revision = state.revision.next();
     channel.pushed_at = at;
     channel.pushed_by = actor.to_owned();
+    if pushed.repeatables_changed && state.schemas.contains_key(&order.channel) {
+        channel.repeatables_changed = Some(at);
+    }
     state.schemas.insert(order.channel.clone(), Arc::new(channel));
+    rollout::channel_replaced(state, &order.channel);
     chunk::update_references(state, at);
     Ok((Change::of(format!("{RESOURCE_PREFIX}{}", order.channel)), pushed))
 }
@@ -111,6 +117,8 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         revision: state.revision,
         pushed_at: state.clock,
         pushed_by: String::new(),
+        current: None,
+        repeatables_changed: None,
     };
     let before = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
     let incoming = by_name(&order.versions);
@@ -155,6 +163,10 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         revision: before.revision,
         pushed_at: before.pushed_at,
         pushed_by: before.pushed_by.clone(),
+        current: before
+            .current
+            .filter(|_| pushed.added == 0 && pushed.replaced == 0),
+        repeatables_changed: before.repeatables_changed,
     };
     check_size(&after)?;
     pushed.repeatables_changed = after.repeatables != before.repeatables;
@@ -278,7 +290,7 @@ impl Conflict {
     fn resolve(self, state: &State, order: &Push) -> Result<usize, Refusal> {
         let Conflict { problem, remedy, .. } = &self;
         let user = state.tenants.values().find(|tenant| {
-            tenant.schema.channel == order.channel && highest_version(tenant) as usize > self.index
+            tenant.schema.channel == order.channel && highest_version(state, tenant) as usize > self.index
         });
         let why = match (user, order.replace) {
             (None, true) => return Ok(self.index),
@@ -301,8 +313,11 @@ impl Conflict {
     }
 }
 
-/// The highest version that a tenant's database has, or may get from an onboarding that has not finished migrating.
-fn highest_version(tenant: &Tenant) -> u32 {
+/// The highest version that a tenant's database has, or may get from an operation that is open.
+fn highest_version(state: &State, tenant: &Tenant) -> u32 {
+    if let Some(migration) = state.holder(&tenant.id).and_then(Migrate::of) {
+        return migration.target.max(tenant.schema.applied);
+    }
     let may_migrate = matches!(tenant.status, Status::Provisioning | Status::Failed);
     match (tenant.schema.applied, tenant.schema.target) {
         (0, 0) if may_migrate => u32::MAX,

@@ -12,11 +12,13 @@ use serde::{Deserialize, Serialize};
 use crate::access::{JoinToken, Principal, Validity};
 use crate::alert::Alert;
 use crate::audit::Head;
+use crate::backup::{self, Catalog};
 use crate::credential::CredentialHolder;
 use crate::digest::{self, Hash};
 use crate::group::{Group, Region, config};
 use crate::ids::{AlertId, FindingId, NodeId, OperationId, Revision, Stamp, TenantId, TokenId};
 use crate::isolation::Finding;
+use crate::migration::Migrations;
 use crate::operation::{self, Limits, Operation, Priority};
 use crate::refusal::Refusal;
 use crate::replication::{Phase, Replication};
@@ -96,6 +98,21 @@ pub struct State {
     /// The replication state of each group that has had a second member. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub replication: OrdMap<Name, Replication>,
+    /// Where backups go. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub backup_stores: OrdMap<Name, backup::Store>,
+    /// The policy of tenants that have none of their own. Left out while it is the built-in one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_policy: Option<backup::Policy>,
+    /// Each tenant's backups, also after it was deleted. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub backups: OrdMap<TenantId, Arc<Catalog>>,
+    /// Each group's WAL archives, oldest first. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub wal_archives: OrdMap<Name, Vec<backup::wal_archive::Archive>>,
+    /// Rollouts, and what is known of migrated tenants. Left out while empty.
+    #[serde(default, skip_serializing_if = "Migrations::is_empty")]
+    pub migrations: Migrations,
 }
 
 /// The cluster itself.
@@ -351,9 +368,11 @@ impl State {
 
     /// Removes a tenant whose absence was proved, and only then frees its claims.
     pub(crate) fn remove_tenant(&mut self, id: &TenantId, at: Stamp) {
-        let Some(tenant) = self.tenants.remove(id) else {
+        let Some(tenant) = self.tenants.get(id).cloned() else {
             return;
         };
+        backup::deleted::remember(self, at, &tenant);
+        self.tenants.remove(id);
         for claim in tenant.claims.iter() {
             self.claims.remove(claim);
         }
@@ -363,6 +382,7 @@ impl State {
         }
         self.holders.remove(id);
         self.locales.remove(id);
+        self.migrations.remove_tenant(id);
         self.tombstones.insert(id.clone(), at);
     }
 
@@ -388,6 +408,19 @@ impl State {
         .map(drop)
     }
 
+    /// Records that a tenant's database was swapped or moved: it is on this group, under the next placement number.
+    pub(crate) fn set_placement(&mut self, id: &TenantId, at: Stamp, group: &Name) -> Result<(), Refusal> {
+        let before = self.tenant(id)?.placement.group.clone();
+        self.placed.entry(before).or_default().remove(id);
+        self.placed.entry(group.clone()).or_default().insert(id.clone());
+        self.edit_tenant(id, at, |tenant| {
+            tenant.placement.group = group.clone();
+            tenant.placement.number = tenant.placement.number.next();
+            Ok(())
+        })
+        .map(drop)
+    }
+
     pub(crate) fn set_schema(
         &mut self,
         id: &TenantId,
@@ -401,6 +434,7 @@ impl State {
                 "at most 128 characters are allowed",
             ));
         }
+        self.migrations.version_changed(id, version);
         self.edit_tenant(id, at, |tenant| {
             tenant.schema.applied = version;
             tenant.schema.checksum = checksum.to_owned();

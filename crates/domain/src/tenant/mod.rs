@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup;
 use crate::credential::{Credential, Slot};
 use crate::digest::CachedDigest;
 use crate::group;
@@ -171,6 +172,33 @@ impl Tenant {
         }
     }
 
+    /// Whether its database is complete, and not being removed.
+    pub fn has_database(&self) -> bool {
+        matches!(self.status, Status::Active | Status::Suspended)
+    }
+
+    pub(crate) fn check_has_database(&self) -> Result<(), Refusal> {
+        match self.has_database() {
+            true => Ok(()),
+            false => Err(self.wrong_state("this needs an active or a suspended tenant")),
+        }
+    }
+
+    pub(crate) fn check_not_held(&self) -> Result<(), Refusal> {
+        match self.legal_hold {
+            true => Err(self.wrong_state("it is under a legal hold; lift that first")),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses unless its slug was typed again.
+    pub(crate) fn check_confirmed(&self, confirm: &str) -> Result<(), Refusal> {
+        match confirm == self.slug.as_str() {
+            true => Ok(()),
+            false => Err(Refusal::ConfirmationMissing(self.slug.to_string())),
+        }
+    }
+
     pub(crate) fn wrong_state(&self, next: &str) -> Refusal {
         Refusal::WrongState {
             tenant: self.slug.to_string(),
@@ -217,6 +245,19 @@ pub const LABELS_MAX: usize = 64;
 
 /// Reserves the claims, places the database and opens the onboarding operation, all in one change.
 pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
+    let opening = NewOperation {
+        id: order.operation.clone(),
+        kind: Kind::Onboard,
+        tenant: order.id.clone(),
+        wanted: None,
+        priority: order.turn.priority,
+    };
+    reserve(state, at, order)?;
+    operation::open(state, at, actor, opening)
+}
+
+/// Adds a tenant that is held by the order's operation, which the caller opens.
+pub(crate) fn reserve(state: &mut State, at: Stamp, order: Create) -> Result<(), Refusal> {
     check(state, &order)?;
     let Some(home) = order.regions.first().cloned() else {
         return Err(Refusal::field("region_policy.home", "is required"));
@@ -278,14 +319,7 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
         digest: CachedDigest::default(),
     };
     state.add_tenant(tenant);
-    let opening = NewOperation {
-        id: order.operation,
-        kind: Kind::Onboard,
-        tenant: order.id,
-        wanted: None,
-        priority: order.turn.priority,
-    };
-    operation::open(state, at, actor, opening)
+    Ok(())
 }
 
 fn check(state: &State, order: &Create) -> Result<(), Refusal> {
@@ -473,6 +507,9 @@ pub struct Delete {
     pub confirm: String,
     #[serde(default, skip_serializing_if = "SchedulingOptions::is_plain")]
     pub turn: SchedulingOptions,
+    /// Takes no final backup, also if the tenant has a store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_backup: bool,
 }
 
 /// Stops resolving the tenant and opens the offboarding operation.
@@ -483,8 +520,9 @@ pub fn delete(state: &mut State, at: Stamp, actor: &str, order: Delete) -> Resul
     let tenant = state.tenant(&order.tenant)?;
     tenant.check_etag(&order.etag)?;
     let is_free = operation::is_free(state, tenant, order.turn)?;
-    if order.confirm != tenant.slug.as_str() {
-        return Err(Refusal::ConfirmationMissing(tenant.slug.to_string()));
+    tenant.check_confirmed(&order.confirm)?;
+    if !order.skip_backup && backup::store::for_tenant(state, tenant).is_some() {
+        return backup::deleted::delete_with_backup(state, at, actor, order);
     }
     if is_free {
         state.edit_tenant(&order.tenant, at, |tenant| {
@@ -503,9 +541,7 @@ pub fn delete(state: &mut State, at: Stamp, actor: &str, order: Delete) -> Resul
 
 /// It has its tenant now, if that may go. It is served until its turn comes.
 pub(crate) fn hold_to_delete(tenant: &mut Tenant, operation: &OperationId) -> Result<(), Refusal> {
-    if tenant.legal_hold {
-        return Err(tenant.wrong_state("it is under a legal hold; lift that first"));
-    }
+    tenant.check_not_held()?;
     tenant.operation = Some(operation.clone());
     Ok(())
 }

@@ -47,7 +47,12 @@ impl Leader {
             vitals: &self.vitals,
             census: &TenantCounts::of(&world.state),
         };
-        look(&world.state, seen, self.terms, Stamp(world.now))
+        let mut evaluation = look(&world.state, seen, self.terms, Stamp(world.now));
+        // These clusters have no store; `backups` tests that alert.
+        evaluation
+            .wrong
+            .retain(|_, alert| alert.kind != Kind::BackupStoreMissing);
+        evaluation
     }
 
     /// After so long; what it told, if it was news.

@@ -4,7 +4,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
+mod backups;
 mod compatibility;
+mod migrations;
 mod operations;
 mod replication;
 mod restore;

@@ -82,6 +82,7 @@ impl ScriptRunner {
                     lag_bytes: 0,
                     connections: 1,
                     audited: None,
+                    progress: Vec::new(),
                 };
                 self.sightings.agents.insert(name(words[1]), sighting);
                 return;

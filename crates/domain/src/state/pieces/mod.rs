@@ -1,7 +1,7 @@
 //! Splits State into pieces that are written and read independently, and reassembles it.
 //!
 //! ```text
-//! State ─► Rest, Tenants*, Claims*, Heads*, Answers*, Chunk* ─► StateAssembler ─► the same State
+//! State ─► Rest, Tenants*, Claims*, Heads*, Answers*, Chunk*, Backups* ─► StateAssembler ─► the same State
 //! ```
 //! The large maps are written as rows, without field names; everything else is in `Rest`, with them. A row is a stored
 //! format: golden files fix it, and a new column needs a new cluster version.
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::packed::{NameInterner, fill};
 use crate::audit::Head;
+use crate::backup::Catalog;
 use crate::ids::TenantId;
 use crate::request::{AnswerRow, Requests, RequestsBuilder};
 use crate::schema::{ChunkHash, StoredChunk};
@@ -43,6 +44,8 @@ enum Part<'a> {
     Answers(&'a str, Vec<AnswerRow<'a>>),
     /// One chunk of a schema file.
     Chunk(ChunkHash, StoredChunk),
+    /// One tenant's backups.
+    Backups(TenantId, Arc<Catalog>),
     /// Nothing follows. Pieces without it were cut short.
     End,
 }
@@ -60,6 +63,7 @@ pub fn of(state: &State) -> impl Iterator<Item = Piece<'_>> {
         heads: Default::default(),
         requests: Requests::default(),
         schema_chunks: Default::default(),
+        backups: Default::default(),
         ..state.clone()
     };
     let tenants = state.tenants.values().map(|tenant| TenantRow::of(tenant));
@@ -71,12 +75,14 @@ pub fn of(state: &State) -> impl Iterator<Item = Piece<'_>> {
         .by_principal()
         .flat_map(|(principal, rows)| in_lots(rows).map(move |rows| Part::Answers(principal, rows)));
     let chunks = state.schema_chunks.iter();
+    let backups = state.backups.iter();
     std::iter::once(Part::Rest(Box::new(rest)))
         .chain(in_lots(tenants).map(Part::Tenants))
         .chain(in_lots(claims).map(Part::Claims))
         .chain(in_lots(heads).map(Part::Heads))
         .chain(answers)
         .chain(chunks.map(|(hash, stored)| Part::Chunk(*hash, stored.clone())))
+        .chain(backups.map(|(id, catalog)| Part::Backups(id.clone(), catalog.clone())))
         .chain([Part::End])
         .map(Piece)
 }
@@ -98,6 +104,7 @@ pub struct StateAssembler {
     heads: Vec<(Arc<str>, Head)>,
     answers: RequestsBuilder,
     chunks: Vec<(ChunkHash, StoredChunk)>,
+    backups: Vec<(TenantId, Arc<Catalog>)>,
 }
 
 impl StateAssembler {
@@ -122,6 +129,7 @@ impl StateAssembler {
             Part::Answers(principal, rows) => self.answers.take(principal, rows),
             Part::Chunk(hash, stored) if stored.chunk.hash() == hash => self.chunks.push((hash, stored)),
             Part::Chunk(..) => return Err(InvalidPieces("a schema chunk does not match its hash")),
+            Part::Backups(id, catalog) => self.backups.push((id, catalog)),
             Part::End => return std::mem::take(self).end().map(Some),
         }
         Ok(None)
@@ -136,6 +144,7 @@ impl StateAssembler {
             heads: fill(self.heads),
             requests: self.answers.end()?,
             schema_chunks: self.chunks.into_iter().collect(),
+            backups: fill(self.backups),
             ..*rest
         };
         match rows == [state.tenants.len(), state.claims.len(), state.heads.len()] {

@@ -136,6 +136,7 @@ fn commands() -> Vec<Command> {
             etag: String::new(),
             confirm: "cho-ray".into(),
             turn: SchedulingOptions::default(),
+            skip_backup: false,
         }),
         Command::ReportMember(ReportMember {
             agent: name("vn-1"),
@@ -156,6 +157,7 @@ fn commands() -> Vec<Command> {
             code: "00000".into(),
             schema_version: 6,
             schema_checksum: "c0ffee".into(),
+            result: None,
         }),
         Command::TimeoutStep(Timeout {
             operation: operation.clone(),
@@ -243,6 +245,8 @@ fn commands() -> Vec<Command> {
         advance(elect()),
         manage(Action::Switchover { target: name("vn-2") }),
         upload("a d"),
+        crate::migrations::golden::commands().remove(0).1,
+        crate::backups::golden::commands().remove(0).1,
         Command::PushSchema(Push {
             versions: vec![Migration {
                 down_file: Some(file("d")),
@@ -438,6 +442,8 @@ fn grown() -> Vec<(&'static str, Command)> {
         _ => None,
     }));
     grown.extend(replication());
+    grown.extend(crate::backups::golden::commands().into_iter().skip(1));
+    grown.extend(crate::migrations::golden::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {
         Command::ReportMember(mut order) => {
             order.facts.replication = true;
@@ -584,6 +590,9 @@ fn variants() -> Vec<String> {
         of::<Priority>("Priority"),
         of::<Cause>("Cause"),
         of::<Transition>("Transition"),
+        of::<reeve_domain::backup::Command>("backup::Command"),
+        of::<reeve_domain::operation::Task>("Task"),
+        of::<reeve_domain::operation::StepResult>("StepResult"),
         of::<Action>("replication::Action"),
         of::<Durability>("Durability"),
         of::<reeve_domain::replication::Cause>("replication::Cause"),

@@ -5,7 +5,7 @@ use reeve_domain::alert::{self, Kind, MarkDelivered, RaisedAlert, ReportAlerts};
 use reeve_domain::credential::{CredentialRead, NextCredential, Slot};
 use reeve_domain::group::{Endpoint, Region};
 use reeve_domain::health::{Cause, ReadinessChange, ReportReadiness, Unready};
-use reeve_domain::ids::{AlertId, FindingId, PlacementNumber, TokenId};
+use reeve_domain::ids::{AlertId, FindingId, PlacementNumber, RolloutId, TokenId};
 use reeve_domain::isolation::{ObservedFinding, Rule};
 use reeve_domain::operation::{
     Limits, Outcome, Priority, Rotate, Scan, SchedulingOptions, SetAllowlist, SetLimits,
@@ -248,6 +248,12 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         group_configs: _,
         locales: _,
         replication: _,
+        // Covered in `backups::golden` and `migrations::golden`.
+        backup_stores: _,
+        backup_policy: _,
+        backups: _,
+        wal_archives: _,
+        migrations: _,
     } = &state;
     let counts = [
         nodes.len(),
@@ -396,6 +402,7 @@ fn every_answer_is_read_as_it_was_written() {
             },
             Answer::Alert(AlertId::from_random(3)),
             Answer::Schema(Box::default()),
+            Answer::Rollout(RolloutId::from_random(1)),
         ],
     );
 }
@@ -454,6 +461,18 @@ fn every_refusal_is_read_as_it_was_written() {
             },
             Refusal::PolicyChanged,
             Refusal::AlertNotFound(text()),
+            Refusal::StoreNotFound(text()),
+            Refusal::BackupNotFound(text()),
+            Refusal::AgentTooOld {
+                agent: name("vn-1"),
+                step: text(),
+            },
+            Refusal::RolloutNotFound(text()),
+            Refusal::RolloutState {
+                rollout: RolloutId::from_random(1),
+                state: text(),
+                next: text(),
+            },
             Refusal::QueueFull {
                 of: text(),
                 max: 1_000,

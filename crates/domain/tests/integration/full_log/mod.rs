@@ -1,6 +1,8 @@
 //! Builds a log that contains every command, and every refusal that State can store.
 
+mod backups;
 mod joins;
+mod migrations;
 mod standbys;
 
 use reeve_domain::alert::{self, Kind, MarkDelivered, RaisedAlert, ReportAlerts, TestAlert};
@@ -40,6 +42,8 @@ pub fn told() -> Vec<Entry> {
     group_config(&mut world);
     ends(&mut world);
     standbys::failover(&mut world);
+    backups::life_cycle(&mut world);
+    migrations::rollout(&mut world);
     for (number, entry) in world.log.iter_mut().enumerate() {
         entry.request.get_or_insert_with(|| Key {
             id: RequestId::parse(&format!("e-{number}")).unwrap(),
@@ -430,6 +434,7 @@ fn ends(world: &mut TestCluster) {
             etag: String::new(),
             confirm: confirm.into(),
             turn: SchedulingOptions::default(),
+            skip_backup: false,
         })
     };
     world.say(delete("hue", 51));

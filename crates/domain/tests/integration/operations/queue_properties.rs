@@ -88,6 +88,7 @@ fn play(world: &mut TestCluster, act: &QueueAction, serial: u64) {
                     queue: *queue,
                     priority: Priority::Normal,
                 },
+                skip_backup: false,
             }));
         }
         QueueAction::Report { nth, outcome } => {

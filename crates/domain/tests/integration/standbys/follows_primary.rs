@@ -223,6 +223,7 @@ fn a_standby_that_is_down_raises_no_critical_alert() {
             Stamp(world.now),
         );
         let mut kinds: Vec<Kind> = found.wrong.values().map(|alert| alert.kind).collect();
+        kinds.retain(|kind| *kind != Kind::BackupStoreMissing);
         kinds.sort();
         kinds
     };

@@ -1,0 +1,93 @@
+//! Finds regions without a store, overdue backups and failed drills, for alerts and for a tenant's health.
+
+use std::collections::BTreeMap;
+
+use super::{schedule, store};
+use crate::alert::Kind;
+use crate::health::Grade;
+use crate::ids::Stamp;
+use crate::state::State;
+use crate::tenant::Tenant;
+use crate::values::Name;
+use crate::version;
+
+/// Each alert that should be open: its kind, its region or group, and one line for each tenant that it covers.
+pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind, &Name, Vec<String>)> {
+    let mut found: BTreeMap<(Kind, &Name), Vec<String>> = BTreeMap::new();
+    let regions = state.groups.values().map(|group| &group.region);
+    for region in regions.filter(|_| state.cluster.version >= version::BACKUPS) {
+        if store::current(state, region).is_none() {
+            let detail = format!("add one with `reeve backup store add URL --region {region}`");
+            found.insert((Kind::BackupStoreMissing, region), vec![detail]);
+        }
+    }
+    let tenants = state
+        .tenants
+        .values()
+        .take_while(|_| !state.backup_stores.is_empty());
+    for tenant in tenants {
+        let catalog = state.backups.get(&tenant.id);
+        let mut add = |kind, why: &str| {
+            let details = found.entry((kind, &tenant.placement.group)).or_default();
+            details.push(format!("{}: {why}", tenant.id));
+        };
+        if schedule::is_overdue(state, tenant, now) {
+            let failure = catalog.and_then(|catalog| catalog.backup_failure.as_ref());
+            add(
+                Kind::BackupOverdue,
+                failure.map_or("no backup has finished", |f| &f.error),
+            );
+        }
+        if let Some(error) = catalog.and_then(|catalog| catalog.drill.as_ref()?.error.as_ref()) {
+            add(Kind::RestoreDrillFailed, error);
+        }
+    }
+    found
+        .into_iter()
+        .map(|((kind, subject), details)| (kind, subject, details))
+}
+
+/// How well a tenant is backed up, and why.
+pub(crate) fn health(state: &State, tenant: &Tenant, now: Stamp) -> (Grade, String) {
+    if store::for_tenant(state, tenant).is_none() {
+        return (
+            Grade::Unknown,
+            "none of its regions has a backup store".to_owned(),
+        );
+    }
+    let catalog = state.backups.get(&tenant.id);
+    let (mut grade, mut text) = match catalog.and_then(|catalog| catalog.latest()) {
+        Some(latest) => (
+            Grade::Good,
+            format!("last verified backup {}", ago(latest.data_time, now)),
+        ),
+        None => (Grade::Unknown, "no verified backup yet".to_owned()),
+    };
+    if schedule::is_overdue(state, tenant, now) {
+        grade = Grade::Warning;
+        text.push_str(", overdue");
+    }
+    if let Some(failure) = catalog.and_then(|catalog| catalog.backup_failure.as_ref()) {
+        grade = Grade::Warning;
+        text.push_str(&format!("; the last attempt failed: {}", failure.error));
+    }
+    if let Some(drill) = catalog.and_then(|catalog| catalog.drill.as_ref()) {
+        let outcome = match &drill.error {
+            None => format!("passed in {:.1} s", drill.took_ms as f64 / 1000.0),
+            Some(error) => {
+                grade = Grade::Warning;
+                format!("failed: {error}")
+            }
+        };
+        text.push_str(&format!("; drill {} {outcome}", ago(drill.at, now)));
+    }
+    (grade, text)
+}
+
+fn ago(then: Stamp, now: Stamp) -> String {
+    match now.millis_since(then) / 60_000 {
+        minutes @ ..120 => format!("{minutes} min ago"),
+        minutes @ ..2_880 => format!("{} h ago", minutes / 60),
+        minutes => format!("{} days ago", minutes / 1_440),
+    }
+}

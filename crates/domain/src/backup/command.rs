@@ -1,0 +1,96 @@
+//! The commands about backups, and how each appears in the audit log.
+
+use serde::{Deserialize, Serialize};
+
+use super::{deleted, expire, export, policy, relocate, restore, store, take, verify, wal_archive};
+use crate::command::Answer;
+use crate::ids::Stamp;
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+
+/// A command about backups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Command {
+    AddStore(store::Add),
+    RemoveStore(store::Remove),
+    UpdatePolicy(policy::Update),
+    SetHold(policy::Hold),
+    Create(take::Create),
+    Verify(verify::Start),
+    Expire(expire::Start),
+    Discard(expire::Discard),
+    Restore(restore::Replace),
+    UndoRestore(restore::Undo),
+    Clone(Box<restore::CloneTenant>),
+    Undelete(Box<deleted::Undelete>),
+    Import(Box<restore::Import>),
+    Recover(restore::Recover),
+    Export(export::Start),
+    Move(relocate::Start),
+    ReportWalArchive(wal_archive::Report),
+}
+
+impl Command {
+    pub(crate) fn apply(
+        self,
+        state: &mut State,
+        at: Stamp,
+        actor: &str,
+    ) -> Result<(Change, Answer), Refusal> {
+        let change = match self {
+            Command::AddStore(order) => store::add(state, at, order),
+            Command::RemoveStore(order) => store::remove(state, &order),
+            Command::UpdatePolicy(order) => policy::update(state, &order),
+            Command::SetHold(order) => policy::hold(state, at, &order),
+            Command::Create(order) => take::create(state, at, actor, order),
+            Command::Verify(order) => verify::start(state, at, actor, order),
+            Command::Expire(order) => expire::start(state, at, actor, order),
+            Command::Discard(order) => expire::discard(state, at, actor, order),
+            Command::Restore(order) => restore::replace(state, at, actor, order),
+            Command::UndoRestore(order) => restore::undo(state, at, actor, order),
+            Command::Clone(order) => restore::clone_tenant(state, at, actor, *order),
+            Command::Undelete(order) => deleted::undelete(state, at, actor, *order),
+            Command::Import(order) => restore::import(state, at, actor, *order),
+            Command::Recover(order) => restore::recover(state, at, actor, order),
+            Command::Export(order) => export::start(state, at, actor, order),
+            Command::Move(order) => relocate::start(state, at, actor, order),
+            Command::ReportWalArchive(report) => wal_archive::report(state, at, report),
+        }?;
+        let answer = match (change.operation.clone(), change.tenant.clone()) {
+            (Some(operation), Some(tenant)) => Answer::Operation { operation, tenant },
+            _ => Answer::Done,
+        };
+        Ok((change, answer))
+    }
+
+    /// The action and the reason of its audit record.
+    pub(crate) fn summary(&self) -> (&'static str, String) {
+        let none = String::new;
+        match self {
+            Command::AddStore(order) => ("store.add", format!("{} in {}", order.url, order.region)),
+            Command::RemoveStore(order) if order.force => ("store.remove", "forced".to_owned()),
+            Command::RemoveStore(_) => ("store.remove", none()),
+            Command::UpdatePolicy(order) => ("backup.policy", order.summary()),
+            Command::SetHold(order) if order.hold => ("tenant.hold", none()),
+            Command::SetHold(_) => ("tenant.unhold", none()),
+            Command::Create(order) => ("backup.create", order.operation.to_string()),
+            Command::Verify(order) if order.drill => ("backup.drill", order.operation.to_string()),
+            Command::Verify(order) => ("backup.verify", order.operation.to_string()),
+            Command::Expire(order) => ("backup.expire", order.operation.to_string()),
+            Command::Discard(order) => ("backup.discard", order.operation.to_string()),
+            Command::Restore(order) => ("backup.restore", order.point.to_string()),
+            Command::UndoRestore(order) => ("backup.undo_restore", order.operation.to_string()),
+            Command::Clone(order) => (
+                "tenant.clone",
+                format!("{} from {} of {}", order.slug, order.point, order.original),
+            ),
+            Command::Undelete(order) => ("tenant.undelete", format!("was {}", order.tenant)),
+            Command::Import(order) => ("tenant.import", order.create.slug.to_string()),
+            Command::Recover(order) => ("tenant.recover", format!("from {} to {}", order.from, order.to)),
+            Command::Export(order) => ("tenant.export", order.operation.to_string()),
+            Command::Move(order) => ("tenant.move", order.operation.to_string()),
+            Command::ReportWalArchive(report) => ("wal_archive.report", report.archive.folder()),
+        }
+    }
+}

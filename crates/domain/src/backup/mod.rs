@@ -1,0 +1,224 @@
+//! The catalog of tenants' backups, and the operations that take, verify, expire and restore them.
+//!
+//! The registry holds only what describes a backup. Its data and its key are in a store, which agents read and write.
+
+pub(crate) mod alerts;
+mod command;
+pub mod deleted;
+pub mod expire;
+pub mod export;
+pub mod policy;
+pub mod relocate;
+pub mod restore;
+pub mod retention;
+pub mod schedule;
+pub mod store;
+pub mod take;
+pub mod verify;
+pub mod wal_archive;
+pub mod window;
+
+use std::sync::Arc;
+
+pub use command::Command;
+pub use policy::Policy;
+use serde::{Deserialize, Serialize};
+pub use store::Store;
+
+use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::operation::{self, Operation, Status as OperationStatus};
+use crate::refusal::Refusal;
+use crate::state::State;
+use crate::values::Name;
+
+/// How the resource of a store or a policy begins in audit records.
+pub(crate) const RESOURCE_PREFIX: &str = "backup/";
+/// The code with which an agent reports a missing or changed object.
+pub const DAMAGED: &str = "BACKUP_DAMAGED";
+/// Backups of one tenant. No policy keeps as many; a legal hold reaches it after ten years of daily backups.
+pub const BACKUPS_MAX: usize = 4_000;
+pub(crate) const DAY_MS: u64 = 86_400_000;
+
+/// One tenant's backups. It outlives the tenant until the last of them has expired.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Catalog {
+    /// `None`: the fleet's default.
+    pub policy: Option<Policy>,
+    /// Ordered by `data_time`.
+    pub backups: Vec<Backup>,
+    /// Failed backups, whose objects are deleted with the next expiry.
+    pub incomplete: Vec<BackupRef>,
+    /// Oldest first.
+    pub kept: Vec<KeptDatabase>,
+    /// Why the last backup failed.
+    pub backup_failure: Option<Failure>,
+    /// Why the last expiry failed.
+    pub expiry_failure: Option<Failure>,
+    pub drill: Option<verify::Drill>,
+    /// When a person last cancelled a scheduled operation.
+    pub cancelled: Option<Stamp>,
+    pub deleted: Option<Box<deleted::DeletedTenant>>,
+    /// The groups that it was on before, oldest first.
+    pub departures: Vec<window::Departure>,
+}
+
+/// Names one backup in a store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackupRef {
+    pub store: Name,
+    /// The tenant that it was taken of, whose key encrypts it.
+    pub owner: TenantId,
+    pub id: BackupId,
+}
+
+/// A backup that was stored and read back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Backup {
+    pub at: BackupRef,
+    pub kind: Kind,
+    pub status: Status,
+    /// It holds what was committed by then.
+    pub data_time: Stamp,
+    /// When it was last read in full.
+    pub verified: Stamp,
+    pub size_bytes: u64,
+    pub database_bytes: u64,
+    pub rows: u64,
+    pub schema_version: u32,
+}
+
+/// Why a backup was taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    Scheduled,
+    Manual,
+    /// Its tenant was being deleted.
+    Final,
+    /// It was made from the WAL archive, for a restore.
+    PointInTime,
+}
+
+/// Whether a backup can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Status {
+    Verified,
+    Damaged,
+    /// Its objects are being deleted.
+    Expiring,
+}
+
+/// A database that was replaced, and is kept for a while under another name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeptDatabase {
+    pub name: String,
+    pub group: Name,
+    pub replaced: Stamp,
+    pub until: Stamp,
+    pub schema_version: u32,
+    pub schema_checksum: String,
+    /// It is being dropped, and cannot be brought back.
+    pub dropping: bool,
+}
+
+/// When and why an operation failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Failure {
+    pub at: Stamp,
+    pub error: String,
+}
+
+impl Backup {
+    /// Whether it is a verified backup of the live database.
+    pub fn protects(&self) -> bool {
+        self.status == Status::Verified && self.kind != Kind::PointInTime
+    }
+}
+
+impl Catalog {
+    /// The last verified backup of the live database.
+    pub fn latest(&self) -> Option<&Backup> {
+        self.backups.iter().rfind(|backup| backup.protects())
+    }
+
+    /// Whether anything is left to restore or to delete.
+    fn holds_data(&self) -> bool {
+        !(self.backups.is_empty() && self.incomplete.is_empty() && self.kept.is_empty())
+    }
+
+    /// Records the outcome of reading a backup in full.
+    fn set_verified(&mut self, backup: &BackupRef, is_intact: bool, at: Stamp) {
+        let known = self.backups.iter_mut().find(|known| known.at == *backup);
+        match known.filter(|known| known.status != Status::Expiring) {
+            Some(known) if is_intact => (known.status, known.verified) = (Status::Verified, at),
+            Some(known) => known.status = Status::Damaged,
+            None => {}
+        }
+    }
+
+    /// Why an operation that has ended failed. A cancellation is no failure; one by a person delays the schedule.
+    fn failure_of(&mut self, operation: &Operation, at: Stamp) -> Option<Failure> {
+        if operation.reason == operation::CANCELLED {
+            self.cancelled = Some(at);
+        }
+        let was_stopped = [operation::CANCELLED, operation::PREEMPTED].contains(&operation.reason.as_str());
+        (operation.status == OperationStatus::Undone && !was_stopped).then(|| Failure {
+            at,
+            error: operation::clip(&operation.detail),
+        })
+    }
+}
+
+/// The associated data with which the root key encrypts a tenant's backup key.
+pub fn key_aad(tenant: &TenantId) -> String {
+    format!("backup_key/{tenant}")
+}
+
+/// The name of the database that an operation loads.
+pub fn staged_database(tenant: &TenantId, operation: &OperationId) -> String {
+    format!("{tenant}_new_{}", operation.digits())
+}
+
+/// The name under which an operation keeps the database that it replaces.
+pub fn kept_database(tenant: &TenantId, operation: &OperationId) -> String {
+    format!("{tenant}_old_{}", operation.digits())
+}
+
+/// The backups that an agent's open steps name. It gets the stores and keys of these, and of no others.
+pub fn open_to<'a>(state: &'a State, agent: &Name) -> impl Iterator<Item = &'a BackupRef> + use<'a> {
+    operation::assigned_to(state, agent).flat_map(Operation::backups)
+}
+
+/// A backup that can be read: the one with this id, or the last verified one.
+pub fn find<'a>(state: &'a State, tenant: &TenantId, id: Option<&BackupId>) -> Result<&'a Backup, Refusal> {
+    let slug = deleted::slug_of(state, tenant)?;
+    let catalog = state.backups.get(tenant);
+    let Some(id) = id else {
+        let latest = catalog.and_then(|catalog| catalog.latest());
+        return latest
+            .ok_or_else(|| Refusal::BackupNotFound(format!("tenant {slug} has no verified backup")));
+    };
+    let mut backups = catalog.into_iter().flat_map(|catalog| &catalog.backups);
+    backups
+        .find(|backup| backup.at.id == *id && backup.status != Status::Expiring)
+        .ok_or_else(|| Refusal::BackupNotFound(format!("tenant {slug} has no backup {id}")))
+}
+
+/// Changes a tenant's catalog. One with nothing in it takes no room in State.
+pub(crate) fn edit<T>(state: &mut State, tenant: &TenantId, change: impl FnOnce(&mut Catalog) -> T) -> T {
+    let known = state.backups.remove(tenant);
+    let mut catalog = known.map(Arc::unwrap_or_clone).unwrap_or_default();
+    let result = change(&mut catalog);
+    let is_needed = match state.tenants.contains_key(tenant) {
+        true => catalog != Catalog::default(),
+        false => catalog.deleted.is_some() && catalog.holds_data(),
+    };
+    if is_needed {
+        state.backups.insert(tenant.clone(), Arc::new(catalog));
+    }
+    result
+}

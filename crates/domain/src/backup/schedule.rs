@@ -1,0 +1,200 @@
+//! Plans scheduled backups, drills and expiry, and says which tenants' backups are overdue.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{BACKUPS_MAX, Catalog, Command, expire, policy, store, take, verify};
+use crate::group::Group;
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::operation::{self, Goal, Kind, Lock};
+use crate::plan::AgentLiveness;
+use crate::state::State;
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// The pause after a failed backup, and after a person has cancelled a scheduled operation.
+const RETRY_MS: u64 = 15 * 60_000;
+/// The pause after a failed expiry. A bucket with Object Lock may refuse for weeks.
+const EXPIRY_RETRY_MS: u64 = 6 * 3_600_000;
+/// Backups at once on one group. One drill or expiry may run besides.
+const BACKUPS_PER_GROUP: usize = 2;
+/// Operations that one round starts.
+const ROUND_MAX: usize = 64;
+
+/// An operation that is due.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Due {
+    pub kind: Kind,
+    pub tenant: TenantId,
+    pub group: Name,
+}
+
+impl Due {
+    /// The command that starts it.
+    pub fn command(self, operation: OperationId) -> Command {
+        let Due { kind, tenant, group } = self;
+        match kind {
+            Kind::Backup => Command::Create(take::Create {
+                tenant,
+                operation,
+                scheduled: true,
+            }),
+            Kind::Drill => Command::Verify(verify::Start {
+                tenant,
+                operation,
+                backup: None,
+                drill: true,
+                scheduled: true,
+            }),
+            _ => Command::Expire(expire::Start {
+                tenant,
+                operation,
+                group,
+            }),
+        }
+    }
+}
+
+/// When a tenant's next scheduled backup is due, which may be in the past.
+///
+/// Each tenant has its own time within the interval, taken from its id. A time that comes within a 24th of the interval
+/// after its last backup, or after it was created, is skipped.
+pub fn next_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
+    let (since, every_ms) = unprotected_since(state, tenant)?;
+    let earliest = since.0 + every_ms / 24;
+    let phase = u64::from_str_radix(tenant.id.digits(), 16).unwrap_or_default() % every_ms;
+    Some(Stamp(
+        earliest + (phase + every_ms - earliest % every_ms) % every_ms,
+    ))
+}
+
+/// Whether a tenant has gone without a verified backup for one and a half intervals, and ten minutes or another
+/// interval, whichever is shorter.
+pub fn is_overdue(state: &State, tenant: &Tenant, now: Stamp) -> bool {
+    unprotected_since(state, tenant).is_some_and(|(since, every_ms)| {
+        now.millis_since(since) > every_ms + every_ms / 2 + every_ms.min(600_000)
+    })
+}
+
+/// The time of a tenant's last backup, or from which it could have had one, and its interval. `None` if it has no schedule.
+fn unprotected_since(state: &State, tenant: &Tenant) -> Option<(Stamp, u64)> {
+    let every_ms = policy::of(state, &tenant.id).every_ms;
+    let store = store::for_tenant(state, tenant).filter(|_| every_ms > 0 && tenant.has_database())?;
+    let latest = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
+    let since = latest.map_or(tenant.created.max(store.added), |backup| backup.data_time);
+    Some((since, every_ms))
+}
+
+/// When a tenant's next drill is due. The first comes early, and so does the one after a failure.
+fn next_drill(catalog: &Catalog, every_ms: u64) -> Option<Stamp> {
+    let latest = catalog.latest().filter(|_| every_ms > 0)?;
+    Some(match &catalog.drill {
+        None => catalog.backups.first()?.data_time.plus_millis(every_ms / 24),
+        Some(drill) if drill.error.is_none() => drill.at.plus_millis(every_ms),
+        Some(drill) if latest.data_time > drill.at => drill.at,
+        Some(drill) => drill.at.plus_millis(every_ms / 24),
+    })
+}
+
+/// What to start now, longest due first, on groups whose primary answers and has capacity.
+pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
+    if state.backup_stores.is_empty() && state.backups.is_empty() {
+        return Vec::new();
+    }
+    let usable = state.groups.values().filter(|group| {
+        let supports = |primary| operation::supports(primary, Goal::TakeBackup);
+        state.is_steady(&group.name)
+            && agents.hears(&group.primary, now)
+            && group.primary_member().is_some_and(supports)
+    });
+    let usable: BTreeMap<&Name, &Group> = usable.map(|group| (&group.name, group)).collect();
+    let mut due = backups_and_drills(state, now);
+    due.extend(expiries(state, &usable, now));
+    due.sort_by_key(|(since, _)| *since);
+
+    let mut busy: BTreeSet<TenantId> = BTreeSet::new();
+    let mut running: BTreeMap<(Name, bool), usize> = BTreeMap::new();
+    for operation in state.open_operations().filter(|o| o.kind.lock() != Lock::Tenant) {
+        busy.insert(operation.tenant.clone());
+        let counts = operation.kind.lock() == Lock::Shared && operation.status != operation::Status::Stuck;
+        if let Some(group) = operation.group(state).ok().filter(|_| counts) {
+            *running
+                .entry((group.name.clone(), operation.kind == Kind::Backup))
+                .or_default() += 1;
+        }
+    }
+    let has_room = |due: &Due| {
+        let is_backup = due.kind == Kind::Backup;
+        let count = running.entry((due.group.clone(), is_backup)).or_default();
+        let starts = usable.contains_key(&due.group)
+            && *count < if is_backup { BACKUPS_PER_GROUP } else { 1 }
+            && busy.insert(due.tenant.clone());
+        *count += usize::from(starts);
+        starts
+    };
+    due.into_iter()
+        .map(|(_, due)| due)
+        .filter(has_room)
+        .take(ROUND_MAX)
+        .collect()
+}
+
+/// Each with the time since which it is due.
+fn backups_and_drills(state: &State, now: Stamp) -> Vec<(Stamp, Due)> {
+    let empty = Catalog::default();
+    let mut due = Vec::new();
+    for tenant in state.tenants.values().filter(|tenant| tenant.has_database()) {
+        let catalog = state.backups.get(&tenant.id).map_or(&empty, AsRef::as_ref);
+        let policy = policy::of(state, &tenant.id);
+        let retry = catalog.backup_failure.as_ref();
+        let retry = retry.map(|failure| failure.at.plus_millis(RETRY_MS.min(policy.every_ms)));
+        let backup = next_backup(state, tenant)
+            .filter(|_| catalog.backups.len() < BACKUPS_MAX && retry.is_none_or(|retry| retry <= now));
+        let drill = next_drill(catalog, policy.drill_every_ms);
+        for (kind, since) in [(Kind::Backup, backup), (Kind::Drill, drill)] {
+            if let Some(since) = since.filter(|since| *since <= now && !was_cancelled(catalog, now)) {
+                let (tenant, group) = (tenant.id.clone(), tenant.placement.group.clone());
+                due.push((since, Due { kind, tenant, group }));
+            }
+        }
+    }
+    due
+}
+
+fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<(Stamp, Due)> {
+    let in_use = expire::in_use(state);
+    let expiry = |(tenant, catalog): (&TenantId, &std::sync::Arc<Catalog>)| {
+        let failure = catalog.expiry_failure.as_ref();
+        if was_cancelled(catalog, now) || failure.is_some_and(|f| now.millis_since(f.at) < EXPIRY_RETRY_MS) {
+            return None;
+        }
+        let databases = expire::expired_databases(state, tenant, now);
+        let with_database = databases
+            .iter()
+            .map(|kept| &kept.group)
+            .find(|g| usable.contains_key(g));
+        let group = with_database.or_else(|| {
+            let backups = expire::expired_backups(state, tenant, &in_use, now);
+            let region = &state.backup_stores.get(&backups.first()?.store)?.region;
+            let own = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);
+            let own = own.or(catalog.deleted.as_ref().map(|deleted| &deleted.group));
+            // Its own group has written to the store; another one in the store's region should reach it too.
+            let own = own.and_then(|own| usable.get(own));
+            own.or_else(|| usable.values().find(|g| g.region == *region))
+                .map(|group| &group.name)
+        })?;
+        let due = Due {
+            kind: Kind::Expire,
+            tenant: tenant.clone(),
+            group: group.clone(),
+        };
+        // It is quick and frees space, so it does not wait behind drills that are due.
+        Some((Stamp(0), due))
+    };
+    state.backups.iter().filter_map(expiry).collect()
+}
+
+fn was_cancelled(catalog: &Catalog, now: Stamp) -> bool {
+    catalog
+        .cancelled
+        .is_some_and(|at| now.millis_since(at) < RETRY_MS)
+}

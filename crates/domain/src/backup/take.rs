@@ -1,0 +1,169 @@
+//! The operation that takes a backup.
+
+use serde::{Deserialize, Serialize};
+
+use super::{BACKUPS_MAX, Backup, BackupRef, Kind, Status, store};
+use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::operation::task::{self, NewTask, Workflow};
+use crate::operation::{self, Executor, Goal, Operation, Priority, SchedulingOptions, StepResult, Task};
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::tenant::Tenant;
+
+/// Failed backups of one tenant that are remembered for cleaning up. A store that is down makes many, and holds nothing
+/// of them.
+const INCOMPLETE_MAX: usize = 4;
+
+/// Starts a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Create {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    pub scheduled: bool,
+}
+
+/// A backup that is being taken.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Take {
+    pub backup: BackupRef,
+    pub kind: Kind,
+    /// Set once it is in the catalog.
+    pub data_time: Option<Stamp>,
+}
+
+/// The result of the step `take_backup`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Taken {
+    pub data_time: Stamp,
+    pub size_bytes: u64,
+    pub database_bytes: u64,
+    pub rows: u64,
+    pub schema_version: u32,
+}
+
+pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
+    let kind = if order.scheduled {
+        Kind::Scheduled
+    } else {
+        Kind::Manual
+    };
+    let take = Take::new(state, state.tenant(&order.tenant)?, &order.operation, kind)?;
+    let new = NewTask {
+        id: order.operation,
+        kind: operation::Kind::Backup,
+        tenant: order.tenant,
+        task: Task::Backup(take),
+        steps: vec![(Goal::TakeBackup, Executor::Standby)],
+        turn: turn(order.scheduled),
+    };
+    task::start(state, at, actor, new)
+}
+
+/// What a schedule starts gives way to what a person asks for.
+pub(super) fn turn(scheduled: bool) -> SchedulingOptions {
+    SchedulingOptions {
+        queue: true,
+        priority: if scheduled {
+            Priority::Background
+        } else {
+            Priority::Normal
+        },
+    }
+}
+
+impl Take {
+    /// A backup of a tenant, named after the operation that takes it.
+    pub(crate) fn new(
+        state: &State,
+        tenant: &Tenant,
+        operation: &OperationId,
+        kind: Kind,
+    ) -> Result<Take, Refusal> {
+        let count = state.backups.get(&tenant.id).map_or(0, |c| c.backups.len());
+        if count >= BACKUPS_MAX && matches!(kind, Kind::Scheduled | Kind::Manual) {
+            let why = format!(
+                "it has {BACKUPS_MAX} backups, which is the limit; shorten its retention or lift its legal hold"
+            );
+            return Err(tenant.wrong_state(&why));
+        }
+        let backup = BackupRef {
+            store: store::require(state, tenant)?.name.clone(),
+            owner: tenant.id.clone(),
+            id: BackupId::of(operation),
+        };
+        Ok(Take {
+            backup,
+            kind,
+            data_time: None,
+        })
+    }
+}
+
+impl Workflow for Take {
+    fn step_done(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        operation: &Operation,
+        result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        if !operation.is_running(Goal::TakeBackup) {
+            return Ok(());
+        }
+        let Some(StepResult::BackupTaken(taken)) = result else {
+            return Err(task::missing_result());
+        };
+        // A database host's clock must not decide which backup is the latest, or when one expires.
+        let data_time = match self.kind {
+            Kind::PointInTime => taken.data_time,
+            _ => taken.data_time.max(operation.created),
+        };
+        let backup = Backup {
+            at: self.backup.clone(),
+            kind: self.kind,
+            status: Status::Verified,
+            data_time: data_time.min(at),
+            verified: at,
+            size_bytes: taken.size_bytes,
+            database_bytes: taken.database_bytes,
+            rows: taken.rows,
+            schema_version: taken.schema_version,
+        };
+        self.data_time = Some(backup.data_time);
+        super::edit(state, &self.backup.owner, |catalog| {
+            if backup.protects() {
+                catalog.backup_failure = None;
+            }
+            catalog.backups.push(backup);
+            catalog.backups.sort_by_key(|backup| backup.data_time);
+        });
+        Ok(())
+    }
+
+    fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        if self.data_time.is_some() {
+            return;
+        }
+        let was_tried = operation
+            .step(Goal::TakeBackup)
+            .is_some_and(|step| step.attempt > 0);
+        super::edit(state, &self.backup.owner, |catalog| {
+            if was_tried && catalog.incomplete.len() < INCOMPLETE_MAX {
+                catalog.incomplete.push(self.backup.clone());
+            }
+            if let Some(failure) = catalog
+                .failure_of(operation, at)
+                .filter(|_| self.kind != Kind::PointInTime)
+            {
+                catalog.backup_failure = Some(failure);
+            }
+        });
+    }
+
+    fn backups(&self) -> &[BackupRef] {
+        std::slice::from_ref(&self.backup)
+    }
+}

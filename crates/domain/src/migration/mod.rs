@@ -1,0 +1,157 @@
+//! Schema changes of tenants that are in use: migrations, pins, rollouts and drift checks.
+//!
+//! A tenant's version is in its row. A nonzero `schema.target` is its pin.
+
+pub mod drift;
+pub mod migrate;
+pub mod rollout;
+pub mod versions;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use self::rollout::Rollout;
+use crate::command::Answer;
+use crate::ids::{RolloutId, Stamp, TenantId};
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+
+/// What the state holds about migrations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Migrations {
+    /// Of tenants that were migrated or checked after their onboarding.
+    pub tenants: OrdMap<TenantId, Arc<TenantSchema>>,
+    pub rollouts: OrdMap<RolloutId, Arc<Rollout>>,
+    /// Tenants whose drift check is due or running.
+    pub drift_requests: OrdSet<TenantId>,
+}
+
+/// What is known about one tenant's schema in addition to its version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TenantSchema {
+    /// The moment before each of its latest versions was applied.
+    pub restore_points: BTreeMap<u32, Stamp>,
+    pub half_applied: Option<HalfApplied>,
+    /// The channel's `repeatables_changed` when they last ran.
+    pub repeatables: Option<Stamp>,
+    pub drift: Option<drift::LastCheck>,
+}
+
+/// A file that stopped half-way outside a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HalfApplied {
+    pub version: u32,
+    /// It is the version's down script.
+    pub down: bool,
+    pub path: String,
+    pub started: Stamp,
+}
+
+/// The commands of this module.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Order {
+    Migrate(migrate::Request),
+    Pin(migrate::Pin),
+    RequestDriftChecks(drift::Request),
+    StartDriftCheck(drift::Start),
+    StartRollout(Box<rollout::Start>),
+    ManageRollout(rollout::Manage),
+    AdvanceRollout(rollout::Advance),
+}
+
+impl Order {
+    /// The action and the reason of its audit record.
+    pub(crate) fn summary(&self) -> (&'static str, String) {
+        match self {
+            Order::Migrate(order) => ("tenant.migrate", order.summary()),
+            Order::Pin(order) if order.unpin => ("tenant.unpin", String::new()),
+            Order::Pin(order) => ("tenant.pin", order.version.clone()),
+            Order::RequestDriftChecks(_) => ("schema.request_drift_check", String::new()),
+            Order::StartDriftCheck(_) => ("schema.check_drift", String::new()),
+            Order::StartRollout(order) => ("rollout.start", order.summary()),
+            Order::ManageRollout(order) => (order.action.audit_name(), String::new()),
+            Order::AdvanceRollout(order) => order.summary(),
+        }
+    }
+}
+
+pub(crate) fn apply(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: Order,
+) -> Result<(Change, Answer), Refusal> {
+    match order {
+        Order::Migrate(order) => {
+            let answer = Answer::Operation {
+                operation: order.operation.clone(),
+                tenant: order.tenant.clone(),
+            };
+            Ok((migrate::request(state, at, actor, order)?, answer))
+        }
+        Order::Pin(order) => Ok((migrate::pin(state, at, &order)?, Answer::Tenant(order.tenant))),
+        Order::RequestDriftChecks(order) => Ok((drift::request(state, &order)?, Answer::Done)),
+        Order::StartDriftCheck(order) => Ok((drift::start(state, at, actor, order)?, Answer::Done)),
+        Order::StartRollout(order) => {
+            let answer = Answer::Rollout(order.id.clone());
+            Ok((rollout::start(state, at, actor, *order)?, answer))
+        }
+        Order::ManageRollout(order) => {
+            let id = rollout::find(state, &order.rollout)?.id.clone();
+            Ok((
+                rollout::manage(state, at, actor, &id, order.action)?,
+                Answer::Rollout(id),
+            ))
+        }
+        Order::AdvanceRollout(order) => Ok((rollout::advance(state, at, order)?, Answer::Done)),
+    }
+}
+
+impl Migrations {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tenants.is_empty() && self.rollouts.is_empty() && self.drift_requests.is_empty()
+    }
+
+    /// The tenant's file that stopped half-way, if it has one.
+    pub fn half_applied(&self, tenant: &TenantId) -> Option<&HalfApplied> {
+        self.tenants.get(tenant)?.half_applied.as_ref()
+    }
+
+    /// The result of the tenant's last drift check.
+    pub fn drift(&self, tenant: &TenantId) -> Option<&drift::LastCheck> {
+        self.tenants.get(tenant)?.drift.as_ref()
+    }
+
+    fn edit(&mut self, tenant: &TenantId) -> &mut TenantSchema {
+        Arc::make_mut(self.tenants.entry(tenant.clone()).or_default())
+    }
+
+    /// Forgets what no longer holds after a migration or a restore has left the database at `version`.
+    pub(crate) fn version_changed(&mut self, tenant: &TenantId, version: u32) {
+        let Some(schema) = self.tenants.get_mut(tenant).map(Arc::make_mut) else {
+            return;
+        };
+        schema.half_applied = None;
+        schema.repeatables = None;
+        schema.restore_points.retain(|applied, _| *applied <= version);
+        if schema.drift.as_ref().is_some_and(drift::LastCheck::has_drift) {
+            self.drift_requests.insert(tenant.clone());
+        }
+    }
+
+    pub(crate) fn remove_tenant(&mut self, tenant: &TenantId) {
+        self.tenants.remove(tenant);
+        self.drift_requests.remove(tenant);
+    }
+}
+
+fn clip(text: &str, bytes_max: usize) -> String {
+    text[..text.floor_char_boundary(bytes_max)].to_owned()
+}

@@ -1,0 +1,204 @@
+//! Starts a rollout: selects its tenants and fixes its waves.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use super::waves::{self, Canary, WaveRule};
+use super::{Member, Rollout, Selection, Stage, Status};
+use crate::ids::{RolloutId, Stamp};
+use crate::migration::migrate::{LockLimits, is_in_use};
+use crate::migration::versions;
+use crate::operation::{self, Goal};
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// How many tenants may be migrated at once on one instance.
+pub const PER_INSTANCE: RangeInclusive<u32> = 1..=64;
+const ENDED_MAX: usize = 100;
+/// Failures that are kept of a rollout that is no longer its channel's latest.
+const OLD_FAILURES_MAX: usize = 20;
+
+/// How many tenants may fail before the rollout pauses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Budget {
+    Count(u32),
+    Percent(u32),
+}
+
+impl Budget {
+    /// Reads `3` or `2%`.
+    pub fn parse(text: &str) -> Option<Budget> {
+        match text.trim().strip_suffix('%') {
+            Some(percent) => percent
+                .trim()
+                .parse()
+                .ok()
+                .filter(|p| *p <= 100)
+                .map(Budget::Percent),
+            None => text.trim().parse().ok().map(Budget::Count),
+        }
+    }
+
+    pub(super) fn of(self, tenants: usize) -> u32 {
+        match self {
+            Budget::Count(count) => count,
+            Budget::Percent(percent) => (tenants * percent as usize / 100) as u32,
+        }
+    }
+}
+
+/// An order to start a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    pub id: RolloutId,
+    pub channel: Name,
+    /// A number or name. Empty: the newest.
+    pub version: String,
+    pub selection: Selection,
+    pub canary: Canary,
+    pub waves: Vec<WaveRule>,
+    pub per_instance: u32,
+    pub max_failures: Budget,
+    pub soak_ms: u64,
+    pub locks: LockLimits,
+}
+
+impl Start {
+    pub(in crate::migration) fn summary(&self) -> String {
+        let version = if self.version.is_empty() {
+            "its newest"
+        } else {
+            &self.version
+        };
+        format!("{} to {version}", self.channel)
+    }
+}
+
+pub(in crate::migration) fn start(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: Start,
+) -> Result<Change, Refusal> {
+    let to = check(state, &order)?;
+    let mut rollout = Rollout {
+        id: order.id,
+        channel: order.channel,
+        status: Status::Running,
+        is_rolling_back: false,
+        from: to,
+        to,
+        selection: order.selection,
+        waves: Vec::new(),
+        has_canary: false,
+        wave: 0,
+        per_instance: order.per_instance,
+        max_failures: 0,
+        soak_ms: order.soak_ms,
+        locks: order.locks,
+        members: OrdMap::new(),
+        failures: OrdMap::new(),
+        detail: String::new(),
+        progressed: at,
+        wave_opens: at,
+        totals: None,
+        actor: actor.to_owned(),
+        created: at,
+        ended: None,
+        started: state.revision.next(),
+    };
+    let is_due = |tenant: &&Tenant| {
+        tenant.schema.channel == rollout.channel
+            && is_in_use(tenant)
+            && rollout.stage(state, tenant) == Some(Stage::Waiting)
+    };
+    let tenants: Vec<&Tenant> = state.tenants.values().map(AsRef::as_ref).filter(is_due).collect();
+    let mut by_version: BTreeMap<u32, usize> = BTreeMap::new();
+    for tenant in &tenants {
+        operation::check_supported(
+            state,
+            &state.group(&tenant.placement.group)?.primary,
+            Goal::ChangeSchema,
+        )?;
+        *by_version.entry(tenant.schema.applied.min(to)).or_default() += 1;
+    }
+    rollout.from = by_version
+        .into_iter()
+        .max_by_key(|(_, count)| *count)
+        .map_or(to, |(version, _)| version);
+    rollout.max_failures = order.max_failures.of(tenants.len());
+    let division = waves::divide(state, tenants, &order.canary, &order.waves)?;
+    rollout.has_canary = division.has_canary;
+    for (wave, (name, tenants)) in (0..).zip(division.waves) {
+        rollout.waves.push(name);
+        for tenant in tenants {
+            let from = tenant.schema.applied;
+            rollout.members.insert(tenant.id.clone(), Member { wave, from });
+        }
+    }
+    let totals = rollout.count(state);
+    if totals.first_unfinished().is_none() {
+        rollout.end(state, at, Status::Done);
+        if totals.ahead == 0 {
+            rollout.set_current(state);
+        }
+    }
+    retire_earlier(state, &rollout);
+    Ok(rollout.store(state))
+}
+
+/// Returns the version to go to.
+fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
+    let channel = versions::pushed(state, &order.channel)?;
+    if state.migrations.rollouts.contains_key(&order.id) {
+        return Err(Refusal::AlreadyExists(format!("rollout {}", order.id)));
+    }
+    if let Some(open) = super::open(state, &order.channel) {
+        let id = &open.id;
+        return Err(open.refuse(format!(
+            "a channel has one rollout at a time: see `reeve rollout status {id}`, then resume or abort it"
+        )));
+    }
+    if let Some(unknown) = order
+        .selection
+        .regions
+        .iter()
+        .find(|name| !state.regions.contains_key(*name))
+    {
+        return Err(Refusal::RegionUnknown(unknown.clone()));
+    }
+    for (key, value) in &order.selection.labels {
+        waves::check_label(state, "labels", key, Some(value))?;
+    }
+    match order.version.as_str() {
+        "" => Ok(channel.versions.len() as u32),
+        text => versions::parse(&order.channel, channel, text),
+    }
+}
+
+/// Keeps the state small. Only a channel's latest rollout that migrated anything can be rolled back.
+fn retire_earlier(state: &mut State, new: &Rollout) {
+    let earlier = super::all(state).filter(|old| old.channel == new.channel && !old.members.is_empty());
+    for mut old in earlier.filter(|_| new.is_open()).cloned().collect::<Vec<_>>() {
+        old.members.clear();
+        old.failures = old.failures.take(OLD_FAILURES_MAX);
+        old.store(state);
+    }
+    let mut ended: Vec<_> = super::all(state).filter(|old| !old.is_open()).collect();
+    ended.sort_by_key(|old| Reverse(old.started));
+    let oldest: Vec<RolloutId> = ended
+        .iter()
+        .skip(ENDED_MAX - 1)
+        .map(|old| old.id.clone())
+        .collect();
+    for id in oldest {
+        state.migrations.rollouts.remove(&id);
+    }
+}

@@ -1,0 +1,92 @@
+//! The final backup of a deleted tenant, and undeleting it.
+
+use reeve_domain::backup::{self, deleted};
+use reeve_domain::operation::{Goal, Status};
+use reeve_domain::tenant::Status::{Active, Deleting, Suspended};
+use reeve_domain::{Command, Stamp};
+
+use super::fixture::*;
+use crate::fixture::TestCluster;
+
+fn delete(world: &mut TestCluster, number: u64, skip_backup: bool) {
+    let operation = world.start_delete(number, skip_backup).unwrap();
+    assert_eq!(world.finish(&operation), Status::Done);
+}
+
+#[test]
+fn an_undeleted_tenant_has_its_claims_backups_and_hold_back() {
+    let mut world = cluster();
+    world.create(7, "hue", "vn", Some("hue.example"));
+    world.finish(&world.operation(7));
+    let before = world.state.tenants[&tenant(7)].clone();
+    assert_refused(world.start_undelete(7, 8), "only a deleted tenant");
+    delete(&mut world, 7, false);
+    assert_eq!(deleted::find(&world.state, "hue"), Some(&tenant(7)));
+    assert_eq!(world.catalog(7).latest().unwrap().kind, backup::Kind::Final);
+    world.hold(7, true);
+
+    let failed = world.start_undelete(7, 8).unwrap();
+    world.fail_at(&failed, Goal::LoadDatabase, "BACKUP_STORE");
+    let second = world.start_undelete(7, 9).unwrap();
+    assert_eq!(world.finish(&second), Status::Done);
+    let after = &world.state.tenants[&tenant(9)];
+    assert_eq!(
+        (&after.claims, after.status, after.legal_hold),
+        (&before.claims, Active, true)
+    );
+    assert_eq!(world.catalog(9).latest().unwrap().at.owner, tenant(7));
+    assert_eq!(deleted::find(&world.state, "hue"), None);
+}
+
+#[test]
+fn a_tenant_stays_as_it_was_if_its_final_backup_fails() {
+    let mut world = cluster();
+    world.say(Command::SuspendTenant {
+        tenant: tenant(2),
+        etag: String::new(),
+    });
+    for (number, status) in [(1, Active), (2, Suspended)] {
+        let operation = world.start_delete(number, false).unwrap();
+        assert_eq!(world.state.tenants[&tenant(number)].status, Deleting);
+        world.fail_at(&operation, Goal::TakeBackup, "BACKUP_STORE");
+        assert_eq!(world.state.tenants[&tenant(number)].status, status);
+    }
+}
+
+#[test]
+fn a_hold_refuses_a_deletion_and_stops_one_until_its_backup_is_taken() {
+    let mut world = cluster();
+    let stopped = world.start_delete(1, false).unwrap();
+    world.hold(1, true);
+    assert_eq!(world.finish(&stopped), Status::Undone);
+    for skip_backup in [false, true] {
+        assert_refused(world.start_delete(1, skip_backup), "legal hold");
+    }
+
+    let late = world.start_delete(2, false).unwrap();
+    world.run_until(&late, Goal::DropDatabase);
+    assert_refused(world.cancel(&late).outcome, "reeve tenant undelete");
+    world.hold(2, true);
+    assert_eq!(world.finish(&late), Status::Done);
+    assert_eq!(deleted::undelete_until(&world.state, &tenant(2)), None);
+    world.now += 10_000 * DAY;
+    assert!(world.due().iter().all(|due| due.tenant != tenant(2)));
+}
+
+#[test]
+fn a_deleted_tenant_is_forgotten_when_its_retention_ends() {
+    let mut world = cluster();
+    for number in [1, 2] {
+        delete(&mut world, number, number == 2);
+    }
+    // Without a store, and without a backup, nothing is remembered.
+    delete(&mut world, 3, false);
+    assert_eq!(world.state.backups.keys().collect::<Vec<_>>(), [&tenant(1)]);
+    let Stamp(until) = deleted::undelete_until(&world.state, &tenant(1)).unwrap();
+    world.now = until - 1;
+    assert_eq!(world.due(), []);
+    world.now = until;
+    world.run_schedule();
+    assert!(world.state.backups.is_empty());
+    assert!(world.start_undelete(1, 7).is_err());
+}

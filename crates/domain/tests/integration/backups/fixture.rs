@@ -1,0 +1,293 @@
+//! A cluster with backup stores, and agents that report every step as it is asked.
+
+use reeve_domain::backup::deleted::{Identity, Undelete};
+use reeve_domain::backup::restore::{Loaded, Point, Replace, Undo};
+use reeve_domain::backup::take::{Create, Taken};
+use reeve_domain::backup::{self, Catalog, policy, schedule, store, verify};
+use reeve_domain::group::ReportMember;
+use reeve_domain::health::AgeLimits;
+use reeve_domain::operation::{Direction, Goal, Outcome, Report, Status, StepAssignee, StepResult};
+use reeve_domain::plan::alerts::{AlertInputs, look};
+use reeve_domain::tenant::Delete;
+use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::{Actor, BackupId, Command, Operation, OperationId, Refusal, Stamp, TenantId, alert};
+
+use crate::fixture::{TestCluster, name, sealed};
+
+pub const HOUR: u64 = 3_600_000;
+pub const DAY: u64 = 24 * HOUR;
+/// The version that a loaded database reports. Onboarding reports 6.
+pub const LOADED_VERSION: u32 = 5;
+const AGENTS: [&str; 2] = ["vn-1", "eu-1"];
+
+/// Tenants 1 (cho-ray) and 2 (bach-mai) in `vn`, which has a store, and 3 (charite) in `eu`, which has none.
+pub fn cluster() -> TestCluster {
+    let mut world = TestCluster::hospital();
+    for agent in AGENTS {
+        announce(&mut world, agent);
+    }
+    world.backup(add_store("vn", "vn")).unwrap();
+    world
+}
+
+pub fn tenant(number: u64) -> TenantId {
+    TenantId::from_random(number)
+}
+
+pub fn announce(world: &mut TestCluster, agent: &str) {
+    let agent = name(agent);
+    let members = &world.state.group_of_agent(&agent).unwrap().members;
+    let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
+    let goals = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
+    facts.steps = goals.map(|goal| goal.word().to_owned()).collect();
+    world
+        .say(Command::ReportMember(ReportMember { agent, facts }))
+        .outcome
+        .unwrap();
+}
+
+pub fn folder_store(store: &str, region: &str) -> store::Add {
+    store::Add {
+        name: name(store),
+        region: name(region),
+        url: format!("file:///mnt/{store}"),
+        s3: None,
+        pitr_days: Some(0),
+    }
+}
+
+pub fn add_store(store: &str, region: &str) -> backup::Command {
+    backup::Command::AddStore(folder_store(store, region))
+}
+
+/// Of the tenant with this number, whose operation has the same one.
+pub fn identity(number: u64) -> Identity {
+    Identity {
+        id: tenant(number),
+        operation: OperationId::from_random(number),
+        credential_a: sealed("a"),
+        credential_b: sealed("b"),
+        audit_key: sealed("audit"),
+    }
+}
+
+/// Asserts that a command was refused with a message that holds `words`.
+#[track_caller]
+pub fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refusal>, words: &str) {
+    let message = result.unwrap_err().to_string();
+    assert!(message.contains(words), "{message}");
+}
+
+impl TestCluster {
+    pub fn backup(&mut self, command: backup::Command) -> Result<(), Refusal> {
+        self.say(Command::Backup(command)).outcome.map(drop)
+    }
+
+    /// Sends the command that `command` makes of a new operation id.
+    pub fn start(
+        &mut self,
+        command: impl FnOnce(OperationId) -> backup::Command,
+    ) -> Result<OperationId, Refusal> {
+        let id = self.next_operation();
+        self.backup(command(id.clone())).map(|()| id)
+    }
+
+    pub fn next_operation(&self) -> OperationId {
+        OperationId::from_random(10_000 + self.serial)
+    }
+
+    pub fn slug(&self, number: u64) -> String {
+        self.state.tenants[&tenant(number)].slug.to_string()
+    }
+
+    pub fn catalog(&self, number: u64) -> &Catalog {
+        &self.state.backups[&tenant(number)]
+    }
+
+    pub fn op(&self, id: &OperationId) -> &Operation {
+        &self.state.operations[id]
+    }
+
+    pub fn start_backup(&mut self, number: u64) -> Result<OperationId, Refusal> {
+        self.start(|operation| {
+            backup::Command::Create(Create {
+                tenant: tenant(number),
+                operation,
+                scheduled: false,
+            })
+        })
+    }
+
+    pub fn back_up(&mut self, number: u64) -> BackupId {
+        let operation = self.start_backup(number).unwrap();
+        assert_eq!(self.finish(&operation), Status::Done);
+        BackupId::of(&operation)
+    }
+
+    pub fn start_verify(&mut self, number: u64, backup: Option<&BackupId>, drill: bool) -> OperationId {
+        let command = |operation| {
+            backup::Command::Verify(verify::Start {
+                tenant: tenant(number),
+                operation,
+                backup: backup.cloned(),
+                drill,
+                scheduled: false,
+            })
+        };
+        self.start(command).unwrap()
+    }
+
+    pub fn start_restore(&mut self, number: u64, point: Point) -> Result<OperationId, Refusal> {
+        let confirm = self.slug(number);
+        self.start(|operation| {
+            backup::Command::Restore(Replace {
+                tenant: tenant(number),
+                operation,
+                point,
+                confirm,
+                turn: Default::default(),
+            })
+        })
+    }
+
+    pub fn start_undo(&mut self, number: u64) -> Result<OperationId, Refusal> {
+        let confirm = self.slug(number);
+        self.start(|operation| {
+            backup::Command::UndoRestore(Undo {
+                tenant: tenant(number),
+                operation,
+                confirm,
+                turn: Default::default(),
+            })
+        })
+    }
+
+    pub fn start_delete(&mut self, number: u64, skip_backup: bool) -> Result<OperationId, Refusal> {
+        let operation = self.next_operation();
+        let order = Delete {
+            tenant: tenant(number),
+            operation: operation.clone(),
+            etag: String::new(),
+            confirm: self.slug(number),
+            turn: Default::default(),
+            skip_backup,
+        };
+        self.say(Command::DeleteTenant(order)).outcome.map(|_| operation)
+    }
+
+    pub fn start_undelete(&mut self, former: u64, new: u64) -> Result<OperationId, Refusal> {
+        let order = Undelete {
+            tenant: tenant(former),
+            identity: identity(new),
+        };
+        self.backup(backup::Command::Undelete(Box::new(order)))?;
+        Ok(OperationId::from_random(new))
+    }
+
+    pub fn hold(&mut self, number: u64, hold: bool) {
+        let tenant = tenant(number);
+        self.backup(backup::Command::SetHold(policy::Hold { tenant, hold }))
+            .unwrap();
+    }
+
+    pub fn set_policy(&mut self, update: policy::Update) -> Result<(), Refusal> {
+        self.backup(backup::Command::UpdatePolicy(update))
+    }
+
+    /// The report of the agent that has the open step, with the result that the step needs.
+    pub fn step_report(&self, operation: &OperationId, outcome: Outcome) -> Option<Report> {
+        let (step, direction) = self.op(operation).open_step()?;
+        let StepAssignee::Agent(agent) = step.addressee.clone() else {
+            return None;
+        };
+        let result = match (step.goal, direction, outcome) {
+            (Goal::TakeBackup, Direction::Forward, Outcome::Done) => Some(StepResult::BackupTaken(Taken {
+                data_time: Stamp(self.now),
+                size_bytes: 1_000,
+                database_bytes: 8_000,
+                rows: 42,
+                schema_version: LOADED_VERSION,
+            })),
+            (Goal::LoadDatabase, Direction::Forward, Outcome::Done) => {
+                Some(StepResult::DatabaseLoaded(Loaded {
+                    schema_version: LOADED_VERSION,
+                    schema_checksum: "10aded".into(),
+                    rows: 42,
+                }))
+            }
+            _ => None,
+        };
+        Some(Report {
+            agent,
+            result,
+            ..self.report_of(operation, outcome)?
+        })
+    }
+
+    /// Lets steps succeed until one with this goal is open.
+    pub fn run_until(&mut self, operation: &OperationId, goal: Goal) {
+        while !self.op(operation).is_running(goal) {
+            let report = self.step_report(operation, Outcome::Done).unwrap();
+            self.say_report(report).outcome.unwrap();
+        }
+    }
+
+    /// Lets every remaining step succeed, forwards or as an undo.
+    pub fn finish(&mut self, operation: &OperationId) -> Status {
+        while let Some(report) = self.step_report(operation, Outcome::Done) {
+            self.say_report(report).outcome.unwrap();
+        }
+        self.op(operation).status
+    }
+
+    /// Fails the step with this goal, and lets the undo succeed.
+    pub fn fail_at(&mut self, operation: &OperationId, goal: Goal, code: &str) {
+        self.run_until(operation, goal);
+        let report = Report {
+            code: code.to_owned(),
+            ..self.step_report(operation, Outcome::Failed).unwrap()
+        };
+        self.say_report(report).outcome.unwrap();
+        assert_eq!(self.finish(operation), Status::Undone);
+    }
+
+    pub fn due(&self) -> Vec<schedule::Due> {
+        schedule::plan(&self.state, &self.heard(&AGENTS), Stamp(self.now))
+    }
+
+    /// One round of the controller. Returns the operations that it started.
+    pub fn start_due(&mut self) -> Vec<OperationId> {
+        let due = self.due();
+        let start = |due: schedule::Due| {
+            let id = self.next_operation();
+            self.say_as(Actor::Pilot, Command::Backup(due.command(id.clone())))
+                .outcome
+                .unwrap();
+            id
+        };
+        due.into_iter().map(start).collect()
+    }
+
+    pub fn run_schedule(&mut self) {
+        for operation in self.start_due() {
+            assert_eq!(self.finish(&operation), Status::Done);
+        }
+    }
+
+    /// The subjects for which this alert should be open.
+    pub fn alerting(&self, kind: alert::Kind) -> Vec<String> {
+        let inputs = AlertInputs {
+            sightings: &self.heard(&AGENTS),
+            vitals: &Default::default(),
+            census: &TenantCounts::of(&self.state),
+        };
+        let evaluation = look(
+            &self.state,
+            inputs,
+            AgeLimits { credential_ms: 0 },
+            Stamp(self.now),
+        );
+        let alerts = evaluation.wrong.into_values().filter(|alert| alert.kind == kind);
+        alerts.map(|alert| alert.subject).collect()
+    }
+}

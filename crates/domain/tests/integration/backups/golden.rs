@@ -1,0 +1,245 @@
+//! The values for the golden files of backups.
+
+use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
+use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
+use reeve_domain::backup::{
+    Command as Backup, deleted, expire, export, policy, relocate, store, take, verify,
+};
+use reeve_domain::group::{Facts, ReportMember};
+use reeve_domain::operation::{Goal, Outcome};
+use reeve_domain::tenant::Delete;
+use reeve_domain::values::Slug;
+use reeve_domain::{BackupId, Command, Epoch, OperationId, Stamp};
+
+use super::fixture::*;
+use crate::fixture::{name, sealed};
+use crate::gold;
+
+fn bucket() -> Backup {
+    Backup::AddStore(store::Add {
+        url: "s3://backups/eu".into(),
+        s3: Some(store::S3 {
+            endpoint: "https://s3.example".into(),
+            region: "us-east-1".into(),
+            virtual_hosted: false,
+            ca_pem: "ca".into(),
+            allow_plain_http: false,
+            skip_checksum: false,
+            keys: Some(sealed("keys")),
+        }),
+        pitr_days: Some(7),
+        ..folder_store("eu", "eu")
+    })
+}
+
+fn wal_report() -> Backup {
+    let contents = Contents {
+        ranges: vec![Range {
+            from: Stamp(100),
+            until: Stamp(900),
+        }],
+        is_growing: true,
+        missing: None,
+    };
+    Backup::ReportWalArchive(wal_archive::Report {
+        agent: name("eu-1"),
+        archive: ArchiveRef {
+            store: name("eu"),
+            group: name("eu-1"),
+            system_identifier: 1,
+            epoch: Epoch(0),
+        },
+        news: News::Status {
+            contents: Some(contents),
+            error: None,
+        },
+    })
+}
+
+/// Each backup command, and each older command with a field for backups, by the name of its golden file.
+pub fn commands() -> Vec<(&'static str, Command)> {
+    let (tenant, operation) = (|| tenant(1), || OperationId::from_random(2));
+    let (confirm, turn) = (|| "cho-ray".to_owned(), Default::default());
+    let backup = BackupId::of(&operation());
+    let mut world = cluster();
+    let orders = [
+        ("Backup.AddStore", bucket()),
+        (
+            "Backup.RemoveStore",
+            Backup::RemoveStore(store::Remove {
+                name: name("vn"),
+                force: true,
+            }),
+        ),
+        (
+            "Backup.UpdatePolicy",
+            Backup::UpdatePolicy(super::schedule::keep_nothing()),
+        ),
+        (
+            "Backup.SetHold",
+            Backup::SetHold(policy::Hold {
+                tenant: tenant(),
+                hold: true,
+            }),
+        ),
+        (
+            "Backup.Create",
+            Backup::Create(take::Create {
+                tenant: tenant(),
+                operation: operation(),
+                scheduled: true,
+            }),
+        ),
+        (
+            "Backup.Verify",
+            Backup::Verify(verify::Start {
+                tenant: tenant(),
+                operation: operation(),
+                backup: Some(backup.clone()),
+                drill: true,
+                scheduled: false,
+            }),
+        ),
+        (
+            "Backup.Expire",
+            Backup::Expire(expire::Start {
+                tenant: tenant(),
+                operation: operation(),
+                group: name("vn-1"),
+            }),
+        ),
+        (
+            "Backup.Discard",
+            Backup::Discard(expire::Discard {
+                tenant: tenant(),
+                operation: operation(),
+                confirm: confirm(),
+            }),
+        ),
+        (
+            "Backup.Restore",
+            Backup::Restore(Replace {
+                tenant: tenant(),
+                operation: operation(),
+                point: Point::Time(1_000_001),
+                confirm: confirm(),
+                turn,
+            }),
+        ),
+        (
+            "Backup.UndoRestore",
+            Backup::UndoRestore(Undo {
+                tenant: tenant(),
+                operation: operation(),
+                confirm: confirm(),
+                turn,
+            }),
+        ),
+        (
+            "Backup.Clone",
+            Backup::Clone(Box::new(CloneTenant {
+                original: tenant(),
+                point: Point::Backup(backup),
+                slug: Slug::parse("copy").unwrap(),
+                identity: identity(7),
+            })),
+        ),
+        (
+            "Backup.Undelete",
+            Backup::Undelete(Box::new(deleted::Undelete {
+                tenant: tenant(),
+                identity: identity(7),
+            })),
+        ),
+        (
+            "Backup.Import",
+            Backup::Import(Box::new(Import {
+                create: world.order(7, "hue", "vn", None),
+                schema_version: Some(3),
+            })),
+        ),
+        (
+            "Backup.Recover",
+            Backup::Recover(Recover {
+                tenant: tenant(),
+                operation: operation(),
+                from: name("vn-1"),
+                to: name("vn-2"),
+                from_backup: true,
+            }),
+        ),
+        (
+            "Backup.Export",
+            Backup::Export(export::Start {
+                tenant: tenant(),
+                operation: operation(),
+            }),
+        ),
+        (
+            "Backup.Move",
+            Backup::Move(relocate::Start {
+                tenant: tenant(),
+                operation: operation(),
+                to: Some(name("vn-2")),
+                turn,
+            }),
+        ),
+        ("Backup.ReportWalArchive", wal_report()),
+    ];
+    assert_eq!(orders.len(), gold::variants::<Backup>().len());
+    let mut commands = Vec::from(orders.map(|(file, order)| (file, Command::Backup(order))));
+
+    let delete = Delete {
+        tenant: tenant(),
+        operation: operation(),
+        etag: String::new(),
+        confirm: confirm(),
+        turn,
+        skip_backup: true,
+    };
+    let facts = Facts {
+        steps: ["take_backup".to_owned()].into(),
+        ..Facts::default()
+    };
+    world.back_up(1);
+    let steps = [
+        world.start_backup(2).unwrap(),
+        world.start_restore(1, Point::Latest).unwrap(),
+    ];
+    let [taken, loaded] = steps.map(|id| Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap()));
+    commands.extend([
+        ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
+        (
+            "ReportMember.steps",
+            Command::ReportMember(ReportMember {
+                agent: name("vn-1"),
+                facts,
+            }),
+        ),
+        ("ReportStep.BackupTaken", taken),
+        ("ReportStep.DatabaseLoaded", loaded),
+    ]);
+    commands
+}
+
+#[test]
+fn a_state_with_backups_is_read_as_it_was_written() {
+    let mut world = cluster();
+    for command in [bucket(), wal_report()] {
+        world.backup(command).unwrap();
+    }
+    world.set_policy(super::schedule::keep_nothing()).unwrap();
+    world.back_up(1);
+    let restore = world.start_restore(1, Point::Latest).unwrap();
+    let delete = world.start_delete(2, false).unwrap();
+    for operation in [restore, delete] {
+        world.finish(&operation);
+    }
+    let drill = world.start_verify(1, None, true);
+    world.finish(&drill);
+    let failed = world.start_backup(1).unwrap();
+    world.fail_at(&failed, Goal::TakeBackup, "DUMP_FAILED");
+    world.start_undo(1).unwrap();
+    world.start_restore(3, Point::Time(1_000_000)).unwrap();
+    gold::check("state.v9/backups", &world.state);
+}

@@ -1,0 +1,101 @@
+//! Moves of tenants between groups.
+
+use reeve_domain::backup::{self, relocate};
+use reeve_domain::group::admission::{self, VersionCache};
+use reeve_domain::operation::{Goal, Status};
+use reeve_domain::{Command, OperationId, Refusal};
+
+use super::fixture::{HOUR, assert_refused, tenant};
+use super::wal_archive::{archive_of, archiving, at, report, send};
+use crate::fixture::{TestCluster, name};
+
+fn start(world: &mut TestCluster, to: Option<&str>) -> Result<OperationId, Refusal> {
+    world.start(|operation| {
+        backup::Command::Move(relocate::Start {
+            tenant: tenant(1),
+            operation,
+            to: to.map(name),
+            turn: Default::default(),
+        })
+    })
+}
+
+/// The groups whose members have HBA rules for the tenant. Also checks their cached versions.
+fn admitted(world: &TestCluster, cache: &mut VersionCache) -> String {
+    let state = &world.state;
+    let mut found = Vec::new();
+    for group in state.groups.values() {
+        assert_eq!(cache.version(state, group), admission::version(state, group));
+        let own = admission::tenants(state, &group.name).filter(|one| *one.tenant == tenant(1));
+        found.extend(own.map(|_| group.name.as_str()));
+    }
+    found.join(" ")
+}
+
+#[test]
+fn a_target_that_cannot_take_the_tenant_is_refused() {
+    let mut world = archiving();
+    for (to, why) in [
+        ("vn-1", "already"),
+        ("eu", "does not allow region eu"),
+        ("eu-1", "does not allow"),
+        ("mars", "no group or region"),
+    ] {
+        assert_refused(start(&mut world, Some(to)), why);
+    }
+    world.say(Command::FenceGroup { group: name("vn-1") });
+    assert_refused(start(&mut world, None), "reeve group recover");
+    world.say(Command::FenceGroup { group: name("vn-2") });
+    assert_refused(start(&mut world, None), "no other group");
+}
+
+#[test]
+fn a_failure_before_the_switch_leaves_the_tenant_where_it_was() {
+    let (mut world, mut cache) = (archiving(), VersionCache::default());
+    let before = world.state.tenants[&tenant(1)].placement.clone();
+    for goal in [
+        Goal::CreateRoles,
+        Goal::OpenDoors,
+        Goal::FreezeWrites,
+        Goal::TakeBackup,
+        Goal::LoadDatabase,
+        Goal::SwapDatabase,
+        Goal::Audit,
+    ] {
+        let operation = start(&mut world, None).unwrap();
+        world.fail_at(&operation, goal, "BROKEN");
+        assert_eq!(world.state.tenants[&tenant(1)].placement, before, "{goal:?}");
+        assert_eq!(admitted(&world, &mut cache), "vn-1");
+    }
+}
+
+#[test]
+fn a_moved_tenant_is_restorable_from_the_archives_of_both_groups() {
+    let (mut world, mut cache) = (archiving(), VersionCache::default());
+    let before = world.now;
+    world.now += HOUR;
+    for group in ["vn-1", "vn-2"] {
+        let listed = report(&world, group, &[(before, world.now)]);
+        send(&mut world, listed);
+    }
+    let operation = start(&mut world, Some("vn")).unwrap();
+    for (goal, groups) in [
+        (Goal::CreateRoles, "vn-1"),
+        (Goal::OpenDoors, "vn-1 vn-2"),
+        (Goal::Audit, "vn-1 vn-2"),
+        (Goal::CloseDoors, "vn-2"),
+    ] {
+        world.run_until(&operation, goal);
+        assert_eq!(admitted(&world, &mut cache), groups, "{goal:?}");
+    }
+    assert_refused(world.cancel(&operation).outcome, "move it back");
+    assert_eq!(world.finish(&operation), Status::Done);
+    assert_eq!(world.catalog(1).kept[0].group, name("vn-1"));
+    assert_refused(world.start_undo(1), "no replaced database");
+
+    world.now += 1_000;
+    for (time, group) in [(before, "vn-1"), (world.now, "vn-2")] {
+        let operation = world.start_restore(1, at(time)).unwrap();
+        assert_eq!(archive_of(&mut world, &operation).unwrap().group, name(group));
+    }
+}

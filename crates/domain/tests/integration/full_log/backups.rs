@@ -1,0 +1,28 @@
+//! The part of that log in which a tenant is backed up, restored, deleted and undeleted.
+
+use reeve_domain::backup::restore::Point;
+
+use crate::backups::fixture::{DAY, add_store, announce};
+use crate::fixture::TestCluster;
+
+pub fn life_cycle(world: &mut TestCluster) {
+    world.create(90, "lyon", "eu", None);
+    super::done(world, 90);
+    // Refused: there is no store, no backup, and the agent is too old.
+    let _ = world.start_backup(90);
+    world.backup(add_store("eu", "eu")).unwrap();
+    let _ = world.start_restore(90, Point::Latest);
+    let _ = world.start_backup(90);
+    announce(world, "eu-1");
+    world.back_up(90);
+    let restore = world.start_restore(90, Point::Latest).unwrap();
+    world.finish(&restore);
+    world.now += 400 * DAY;
+    for _ in 0..4 {
+        world.run_schedule();
+    }
+    let delete = world.start_delete(90, false).unwrap();
+    world.finish(&delete);
+    let undelete = world.start_undelete(90, 91).unwrap();
+    world.finish(&undelete);
+}

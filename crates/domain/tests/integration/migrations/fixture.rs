@@ -1,0 +1,189 @@
+//! A cluster with a pushed channel, and the moves of its controller and its agents.
+
+use reeve_domain::group::ReportMember;
+use reeve_domain::health::AgeLimits;
+use reeve_domain::ids::RolloutId;
+use reeve_domain::migration::Order;
+use reeve_domain::migration::migrate::{Changed, LockLimits};
+use reeve_domain::migration::rollout::{
+    self, Action, Advance, Budget, Canary, Manage, Move, Rollout, Selection, Start,
+};
+use reeve_domain::operation::{Outcome, Report, StepResult};
+use reeve_domain::plan::alerts::{AlertInputs, look};
+use reeve_domain::plan::migrations::{Decision, plan};
+use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::{Actor, Applied, Command, OperationId, Stamp, TenantId, alert};
+
+use crate::fixture::schema::push_of;
+use crate::fixture::{TestCluster, name};
+
+/// The simulated onboarding reports version 6, so tenants are one version behind.
+pub const VERSIONS: &str = "a b c d e f g";
+pub const AGENTS: [&str; 2] = ["vn-1", "eu-1"];
+
+/// Tenants 1 to 3 are in `vn` and 4 to 6 in `eu`. Odd ones have the label `tier=free`, even ones `tier=paid`.
+pub fn cluster() -> TestCluster {
+    let mut world = TestCluster::with_regions(&["vn", "eu"]);
+    for agent in AGENTS {
+        world.report_folders(agent, &[]);
+        announce(&mut world, agent, &["change_schema", "check_drift"]);
+    }
+    world.push(VERSIONS, push_of(VERSIONS)).unwrap();
+    for number in 1..=6 {
+        onboard(&mut world, number, if number <= 3 { "vn" } else { "eu" });
+    }
+    world
+}
+
+pub fn onboard(world: &mut TestCluster, number: u64, region: &str) {
+    let mut order = world.order(number, &format!("clinic-{number}"), region, None);
+    let tier = if number % 2 == 1 { "free" } else { "paid" };
+    order.labels.insert("tier".into(), tier.into());
+    world.say(Command::CreateTenant(order)).outcome.unwrap();
+    while world.report(&world.operation(number), Outcome::Done).is_some() {}
+}
+
+pub fn announce(world: &mut TestCluster, agent: &str, steps: &[&str]) {
+    let agent = name(agent);
+    let mut facts = world.state.groups[&agent].members[0].facts.clone();
+    facts.steps = steps.iter().map(|step| (*step).to_owned()).collect();
+    world.say(Command::ReportMember(ReportMember { agent, facts }));
+}
+
+pub fn tenant(number: u64) -> TenantId {
+    TenantId::from_random(number)
+}
+
+/// One wave of all tenants.
+pub fn one_wave() -> Start {
+    Start {
+        id: RolloutId::from_random(1),
+        channel: name("ehr"),
+        version: String::new(),
+        selection: Selection::default(),
+        canary: Canary::Count(0),
+        waves: Vec::new(),
+        per_instance: 4,
+        max_failures: Budget::Count(0),
+        soak_ms: 0,
+        locks: LockLimits::default(),
+    }
+}
+
+pub fn start(world: &mut TestCluster, order: Start) -> Applied {
+    world.say(Command::Migration(Order::StartRollout(Box::new(order))))
+}
+
+pub fn manage(world: &mut TestCluster, action: Action) -> Applied {
+    let rollout = "ehr".to_owned();
+    world.say(Command::Migration(Order::ManageRollout(Manage {
+        rollout,
+        action,
+    })))
+}
+
+pub fn latest(world: &TestCluster) -> &Rollout {
+    rollout::find(&world.state, "ehr").unwrap()
+}
+
+pub fn decide(world: &TestCluster, agents: &[&str]) -> Decision {
+    plan(
+        &world.state,
+        latest(world),
+        &world.heard(agents),
+        Stamp(world.now),
+    )
+}
+
+pub fn advance(world: &mut TestCluster, next: Move) {
+    let rollout = latest(world).id.clone();
+    let order = Order::AdvanceRollout(Advance { rollout, next });
+    world
+        .say_as(Actor::Pilot, Command::Migration(order))
+        .outcome
+        .unwrap();
+}
+
+pub fn new_operation(world: &TestCluster) -> OperationId {
+    OperationId::from_random(1_000 + world.serial)
+}
+
+/// One round of the controller. Returns the tenants whose migration it started.
+pub fn round(world: &mut TestCluster) -> Vec<TenantId> {
+    match decide(world, &AGENTS) {
+        Decision::Migrate(tenants) => {
+            for tenant in tenants.iter().cloned() {
+                let operation = new_operation(world);
+                advance(world, Move::Migrate { tenant, operation });
+            }
+            return tenants;
+        }
+        Decision::EndWave => advance(world, Move::EndWave),
+        Decision::Wait(_) => {}
+    }
+    Vec::new()
+}
+
+/// Runs the rollout until it ends, with every migration succeeding.
+pub fn run_to_end(world: &mut TestCluster) {
+    for _ in 0..20 {
+        for tenant in round(world) {
+            succeed(world, &tenant);
+        }
+    }
+    assert!(!latest(world).is_open(), "{:?}", decide(world, &AGENTS));
+}
+
+pub fn report(world: &mut TestCluster, operation: &OperationId, result: StepResult) {
+    let report = Report {
+        result: Some(result),
+        ..world.report_of(operation, Outcome::Done).unwrap()
+    };
+    world.say_report(report).outcome.unwrap();
+}
+
+fn at_version(version: u32, is_complete: bool) -> StepResult {
+    StepResult::SchemaChanged(Changed {
+        version,
+        checksum: "c0ffee".into(),
+        started: Some(Stamp(1_000)),
+        is_complete,
+        half_applied: None,
+    })
+}
+
+pub fn succeed(world: &mut TestCluster, tenant: &TenantId) {
+    let operation = world.state.holder(tenant).unwrap().id.clone();
+    let goal = latest(world).goal(tenant);
+    report(world, &operation, at_version(goal, true));
+}
+
+pub fn fail(world: &mut TestCluster, tenant: &TenantId) {
+    let operation = world.state.holder(tenant).unwrap().id.clone();
+    world.report(&operation, Outcome::Failed).unwrap();
+    report(world, &operation, at_version(6, false));
+}
+
+pub fn versions(world: &TestCluster) -> Vec<u32> {
+    world
+        .state
+        .tenants
+        .values()
+        .map(|tenant| tenant.schema.applied)
+        .collect()
+}
+
+pub fn is_alerting(world: &TestCluster, kind: alert::Kind) -> bool {
+    let inputs = AlertInputs {
+        sightings: &world.heard(&AGENTS),
+        vitals: &Default::default(),
+        census: &TenantCounts::of(&world.state),
+    };
+    let evaluation = look(
+        &world.state,
+        inputs,
+        AgeLimits { credential_ms: 0 },
+        Stamp(world.now),
+    );
+    evaluation.wrong.values().any(|alert| alert.kind == kind)
+}

@@ -1,0 +1,81 @@
+//! The values for the golden files of migrations.
+
+use reeve_domain::migration::migrate::{self, LockLimits, Repair};
+use reeve_domain::migration::rollout::{Action, Advance, Budget, Canary, Manage, Move, Start, WaveRule};
+use reeve_domain::migration::{Order, drift};
+use reeve_domain::operation::SchedulingOptions;
+use reeve_domain::{Command, OperationId};
+
+use super::drift::{found, start_check};
+use super::fixture::*;
+use crate::fixture::name;
+use crate::gold;
+
+/// One command for each order, by the name of its golden file.
+pub fn commands() -> Vec<(&'static str, Command)> {
+    let (tenant, operation) = (tenant(1), OperationId::from_random(2));
+    let migrate = migrate::Request {
+        tenant: tenant.clone(),
+        operation: operation.clone(),
+        version: "7".into(),
+        locks: LockLimits::default(),
+        repair: Some(Repair::Retry),
+        turn: SchedulingOptions::default(),
+    };
+    let pin = migrate::Pin {
+        tenant: tenant.clone(),
+        version: "6".into(),
+        unpin: false,
+    };
+    let check = drift::Start {
+        tenant: tenant.clone(),
+        operation: operation.clone(),
+    };
+    let start = Start {
+        waves: vec![WaveRule::Percent(10), WaveRule::EachRegion],
+        ..one_wave()
+    };
+    let manage = Manage {
+        rollout: "ehr".into(),
+        action: Action::Resume {
+            skip_failed: true,
+            max_failures: Some(Budget::Percent(2)),
+        },
+    };
+    let advance = Advance {
+        rollout: start.id.clone(),
+        next: Move::Migrate { tenant, operation },
+    };
+    let orders = [
+        ("Migration.Migrate", Order::Migrate(migrate)),
+        ("Migration.Pin", Order::Pin(pin)),
+        (
+            "Migration.RequestDriftChecks",
+            Order::RequestDriftChecks(drift::Request::Channel(name("ehr"))),
+        ),
+        ("Migration.StartDriftCheck", Order::StartDriftCheck(check)),
+        ("Migration.StartRollout", Order::StartRollout(Box::new(start))),
+        ("Migration.ManageRollout", Order::ManageRollout(manage)),
+        ("Migration.AdvanceRollout", Order::AdvanceRollout(advance)),
+    ];
+    orders
+        .map(|(file, order)| (file, Command::Migration(order)))
+        .into()
+}
+
+#[test]
+fn a_state_with_a_rollout_is_read_as_it_was_written() {
+    let mut world = cluster();
+    let check = start_check(&mut world, 6);
+    report(&mut world, &check, found(1));
+    let order = Start {
+        canary: Canary::Count(3),
+        ..one_wave()
+    };
+    start(&mut world, order);
+    let started = round(&mut world);
+    succeed(&mut world, &started[0]);
+    fail(&mut world, &started[1]);
+    let state = gold::kept("state.v9/migrations", &world.state);
+    assert_eq!(state.migrations, world.state.migrations);
+}

@@ -1,0 +1,6 @@
+//! Tests of migrations, rollouts and drift checks in the state machine, with simulated agents.
+
+mod drift;
+pub mod fixture;
+pub mod golden;
+mod rollouts;

@@ -35,6 +35,9 @@ pub fn code(reason: Reason) -> Code {
         | Reason::OperationNotFound
         | Reason::AlertNotFound
         | Reason::SchemaNotFound
+        | Reason::StoreNotFound
+        | Reason::BackupNotFound
+        | Reason::RolloutNotFound
         | Reason::NodeNotFound
         | Reason::PrincipalNotFound => Code::NotFound,
         Reason::ClaimTaken | Reason::AlreadyExists => Code::AlreadyExists,
@@ -46,6 +49,7 @@ pub fn code(reason: Reason) -> Code {
         | Reason::ClusterVersionTooLow
         | Reason::ProgramVersionUnfit
         | Reason::QuorumAtRisk
+        | Reason::AgentTooOld
         | Reason::NotIsolated
         | Reason::Fenced => Code::FailedPrecondition,
         Reason::OperationInProgress | Reason::EtagMismatch => Code::Aborted,
@@ -237,6 +241,11 @@ pub fn reason(refusal: &Refusal) -> Reason {
         Refusal::NotIsolated { .. } => Reason::NotIsolated,
         Refusal::ProgramVersionUnfit { .. } => Reason::ProgramVersionUnfit,
         Refusal::QueueFull { .. } => Reason::QueueFull,
+        Refusal::StoreNotFound(_) => Reason::StoreNotFound,
+        Refusal::BackupNotFound(_) => Reason::BackupNotFound,
+        Refusal::RolloutNotFound(_) => Reason::RolloutNotFound,
+        Refusal::RolloutState { .. } => Reason::WrongState,
+        Refusal::AgentTooOld { .. } => Reason::AgentTooOld,
     }
 }
 

@@ -69,6 +69,27 @@ mod tests {
                     ..Default::default()
                 }
             ),
+            format!(
+                "{:?}",
+                v1::S3Keys {
+                    secret_key: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::GetBackupKeyResponse {
+                    secret_key: secret().into(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::WalRepository {
+                    password: secret(),
+                    ..Default::default()
+                }
+            ),
         ];
         for text in &printed {
             assert!(text.contains("***") && !text.contains("s3cr3t"), "{text}");

@@ -21,10 +21,12 @@ hidden! {
     agent_service_client agent_service_server
     alert_service_client alert_service_server
     audit_service_client audit_service_server
+    backup_service_client backup_service_server
     bench_service_client bench_service_server
     cluster_service_client cluster_service_server
     database_service_client database_service_server
     group_service_client group_service_server
+    migration_service_client migration_service_server
     operation_service_client operation_service_server
     resolver_service_client resolver_service_server
     schema_service_client schema_service_server

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use reeve_domain::group::{Endpoint, Facts};
 use reeve_domain::ids::Epoch;
-use reeve_domain::operation::{DesiredChange, Direction, Outcome, Report};
+use reeve_domain::migration::versions;
+use reeve_domain::operation::{DesiredChange, Direction, Outcome, Progress, Report};
 use reeve_domain::plan::operations::Order;
 use reeve_domain::schema::Support;
 use reeve_domain::values::Name;
-use reeve_domain::{OperationId, State, Tenant};
+use reeve_domain::{Operation, OperationId, State, Tenant};
 
 use crate::convert::group_config::{config_status, config_status_from_wire};
 use crate::convert::text::plain;
-use crate::convert::{BadField, endpoint, line, time};
+use crate::convert::{BadField, endpoint, line, step_input, time};
 use crate::v1;
 
 /// Addresses of one PostgreSQL.
@@ -25,6 +26,8 @@ const FACT_BYTES_MAX: usize = 64;
 const UNUSABLE_MAX: usize = 16;
 const FOLDERS_MAX: usize = 1_000;
 const WHY_CHARS_MAX: usize = 300;
+const STEPS_MAX: usize = 256;
+const NOTE_CHARS_MAX: usize = 200;
 
 /// Names one try at one step.
 pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Direction) -> v1::StepKey {
@@ -40,18 +43,26 @@ pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Directio
     }
 }
 
-/// An order as the wire writes it.
-pub fn order(state: &State, from: &Order, tenant: &Tenant) -> v1::StepOrder {
+/// An order as the wire writes it. Of a deleted tenant, whose backups expire, it holds only the id.
+pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrder {
+    let tenant = match state.tenants.get(&operation.tenant) {
+        Some(tenant) => wanted_spec(state, tenant, from.wanted.as_ref()),
+        None => v1::TenantSpec {
+            tenant_id: operation.tenant.to_string(),
+            ..Default::default()
+        },
+    };
     v1::StepOrder {
         key: Some(key(&from.operation, from.step, from.attempt, from.direction)),
         name: from.goal.word().to_owned(),
         group: from.group.to_string(),
         epoch: from.epoch.0,
         timeout: Some(time::duration(Duration::from_millis(from.timeout_ms))),
-        tenant: Some(wanted_spec(state, tenant, from.wanted.as_ref())),
+        tenant: Some(tenant),
         not_before: Some(time::timestamp(from.not_before)),
         leaked: from.leaked,
         ends_all: from.ends_all,
+        input: step_input::input(state, operation, from.goal),
     }
 }
 
@@ -72,7 +83,7 @@ pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
         connection_limit: tenant.connections_max,
         allowlist_cidrs: tenant.allowlist.iter().map(ToString::to_string).collect(),
         schema_channel: tenant.schema.channel.to_string(),
-        schema_version: tenant.schema.target,
+        schema_version: versions::for_onboarding(state, tenant),
         active_slot: tenant.credential.active.letter().to_owned(),
         credential_version: tenant.credential.version,
         schema_revision: pushed.map_or(0, |channel| channel.revision.0),
@@ -80,12 +91,8 @@ pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
     }
 }
 
-/// Reads a report of one agent.
-pub fn report(agent: &Name, wire: v1::StepReport) -> Result<Report, BadField> {
-    let key = wire
-        .key
-        .as_ref()
-        .ok_or_else(|| BadField::new("key", "is required"))?;
+fn key_from_wire(key: Option<&v1::StepKey>) -> Result<(&v1::StepKey, OperationId, Direction), BadField> {
+    let key = key.ok_or_else(|| BadField::new("key", "is required"))?;
     let operation =
         OperationId::parse(&key.operation_id).map_err(|e| BadField::new("key.operation_id", e))?;
     let direction = match key.direction() {
@@ -93,6 +100,32 @@ pub fn report(agent: &Name, wire: v1::StepReport) -> Result<Report, BadField> {
         v1::step_key::Direction::Undo => Direction::Undo,
         v1::step_key::Direction::Unspecified => return Err(BadField::new("key.direction", "is required")),
     };
+    Ok((key, operation, direction))
+}
+
+/// Reads the progress in a heartbeat, and skips an entry that names no attempt.
+pub fn progress_from_wire(wire: &[v1::StepProgress]) -> Vec<Progress> {
+    let short = |text: &str| plain(&text.chars().take(NOTE_CHARS_MAX).collect::<String>());
+    let read = |one: &v1::StepProgress| {
+        let (key, operation, direction) = key_from_wire(one.key.as_ref()).ok()?;
+        Some(Progress {
+            operation,
+            step: key.step,
+            attempt: key.attempt,
+            direction,
+            done: one.done,
+            total: one.total,
+            unit: short(&one.unit),
+            note: short(&one.note),
+            transfer_port: u16::try_from(one.transfer_port).unwrap_or(0),
+        })
+    };
+    wire.iter().filter_map(read).take(STEPS_MAX).collect()
+}
+
+/// Reads a report of one agent.
+pub fn report(agent: &Name, wire: v1::StepReport) -> Result<Report, BadField> {
+    let (key, operation, direction) = key_from_wire(wire.key.as_ref())?;
     let outcome = match wire.outcome() {
         v1::step_report::Outcome::Done => Outcome::Done,
         v1::step_report::Outcome::AlreadyTrue => Outcome::AlreadyTrue,
@@ -113,6 +146,7 @@ pub fn report(agent: &Name, wire: v1::StepReport) -> Result<Report, BadField> {
         code: plain(&wire.code),
         schema_version: wire.schema_version,
         schema_checksum: wire.schema_checksum,
+        result: wire.result.map(step_input::result).transpose()?,
     })
 }
 
@@ -130,6 +164,7 @@ pub fn facts(from: &Facts) -> v1::MemberFacts {
         config: from.config.as_ref().map(config_status),
         icu_locales: from.icu_locales,
         replication: from.replication,
+        steps: from.steps.iter().cloned().collect(),
         schemas: from.schemas.as_ref().map(|support| v1::SchemaSupport {
             folders: support.folders.iter().map(folder).collect(),
         }),
@@ -165,7 +200,9 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
         let why: String = one.why.chars().take(WHY_CHARS_MAX).collect();
         Some((Name::parse(&one.channel).ok()?, plain(&why)))
     });
+    let steps = wire.steps.iter().filter(|step| step.len() <= FACT_BYTES_MAX);
     Ok(Facts {
+        steps: steps.take(STEPS_MAX).map(|step| plain(step)).collect(),
         config: wire.config.as_ref().map(config_status_from_wire),
         icu_locales: wire.icu_locales,
         replication: wire.replication,

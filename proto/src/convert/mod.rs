@@ -4,23 +4,27 @@ mod access;
 mod agent;
 mod alert;
 mod audit;
+pub mod backup;
 mod claim;
 mod credential;
 mod group;
 mod group_config;
 mod health;
 mod isolation;
+pub mod migration;
 mod operation;
 mod record;
 pub mod replication;
 mod resolution;
 mod schema;
+mod step_input;
 mod tenant;
 mod text;
 pub mod time;
+pub mod wal_archive;
 
 pub use access::{principal, role, role_from_wire};
-pub use agent::{facts, facts_from_wire, key, order, report, spec};
+pub use agent::{facts, facts_from_wire, key, order, progress_from_wire, report, spec};
 pub use alert::alert;
 pub use audit::{record, record_from_wire};
 pub use claim::{claim, claim_from_wire, claims_from_wire, domain};
@@ -32,8 +36,8 @@ pub use health::{
 };
 pub use isolation::{audited, finding, found, found_from_wire, scope, scope_from_wire};
 pub use operation::{
-    operation, operation_limits, operation_limits_from_wire, operation_status_from_wire, turn_from_wire,
-    wanted_limits_from_wire,
+    operation, operation_limits, operation_limits_from_wire, operation_status_from_wire, progress,
+    turn_from_wire, wanted_limits_from_wire,
 };
 pub use resolution::{resolution, state as tenant_state};
 pub use schema::{chunk_hashes_from_wire, push_from_wire, schema_channel, schema_summary};

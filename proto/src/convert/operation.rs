@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use reeve_domain::Operation;
 use reeve_domain::operation::{
-    Kind, Limits, Priority, SchedulingOptions, Status, Step, StepAssignee, StepState,
+    Kind, Limits, Priority, Progress, SchedulingOptions, Status, Step, StepAssignee, StepState, Task,
 };
+use reeve_domain::{Operation, State};
 
 use crate::convert::{BadField, time};
 use crate::v1;
@@ -18,6 +18,23 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
         Kind::Scan => v1::operation::Kind::Scan,
         Kind::Allow => v1::operation::Kind::Allow,
         Kind::Rotate => v1::operation::Kind::Rotate,
+        Kind::Backup => v1::operation::Kind::Backup,
+        Kind::Verify => v1::operation::Kind::Verify,
+        Kind::Drill => v1::operation::Kind::Drill,
+        Kind::Expire => v1::operation::Kind::Expire,
+        Kind::Restore => v1::operation::Kind::Restore,
+        Kind::Recover => v1::operation::Kind::Recover,
+        Kind::Export => v1::operation::Kind::Export,
+        Kind::Migrate => v1::operation::Kind::Migrate,
+        Kind::CheckDrift => v1::operation::Kind::CheckDrift,
+        Kind::Move => v1::operation::Kind::Move,
+    };
+    let backup = from.backups().first().filter(|_| from.kind != Kind::Expire);
+    let data_time = match from.task.as_deref() {
+        Some(Task::Backup(take)) => take.data_time,
+        Some(Task::Delete(delete)) => delete.take.data_time,
+        Some(Task::Restore(restore)) => restore.source.data_time(),
+        _ => None,
     };
     v1::Operation {
         id: from.id.to_string(),
@@ -38,6 +55,32 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
         locks: from.locks.clone(),
         mod_revision: from.modified.0,
         priority: priority(from.priority) as i32,
+        progress: None,
+        backup_id: backup.map(|backup| backup.id.to_string()).unwrap_or_default(),
+        data_time: data_time.map(time::timestamp),
+    }
+}
+
+/// The progress of an operation's open step.
+pub fn progress(state: &State, operation: &Operation, from: &Progress) -> v1::Progress {
+    let primary = operation
+        .group(state)
+        .ok()
+        .and_then(|group| group.primary_member());
+    let listener = primary.filter(|_| from.transfer_port != 0);
+    let endpoints = listener
+        .into_iter()
+        .flat_map(|member| member.facts.endpoints.iter());
+    let with_port = |endpoint| v1::Endpoint {
+        port: from.transfer_port.into(),
+        ..super::endpoint(endpoint)
+    };
+    v1::Progress {
+        done: from.done,
+        total: from.total,
+        unit: from.unit.clone(),
+        note: from.note.clone(),
+        transfer_endpoints: endpoints.map(with_port).collect(),
     }
 }
 

@@ -12,6 +12,20 @@ pub fn timestamp(stamp: Stamp) -> prost_types::Timestamp {
     }
 }
 
+/// Microseconds since the Unix epoch. `None` for a time before it, or after the year 9999.
+pub fn micros(wire: &prost_types::Timestamp) -> Option<i64> {
+    let is_valid = (0..253_402_300_800).contains(&wire.seconds) && (0..1_000_000_000).contains(&wire.nanos);
+    is_valid.then(|| wire.seconds * 1_000_000 + i64::from(wire.nanos) / 1_000)
+}
+
+/// Microseconds since the Unix epoch as the wire writes them.
+pub fn from_micros(micros: i64) -> prost_types::Timestamp {
+    prost_types::Timestamp {
+        seconds: micros.div_euclid(1_000_000),
+        nanos: micros.rem_euclid(1_000_000) as i32 * 1_000,
+    }
+}
+
 /// A length of time as the wire writes it.
 pub fn duration(length: Duration) -> prost_types::Duration {
     prost_types::Duration {

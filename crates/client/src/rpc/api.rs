@@ -7,9 +7,11 @@ use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::agent_service_client::AgentServiceClient;
 use reeve_proto::v1::alert_service_client::AlertServiceClient;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
+use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
+use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::schema_service_client::SchemaServiceClient;
@@ -72,9 +74,11 @@ services! {
     agents: AgentServiceClient,
     alerts: AlertServiceClient,
     audit: AuditServiceClient,
+    backups: BackupServiceClient,
     cluster: ClusterServiceClient,
     databases: DatabaseServiceClient,
     groups: GroupServiceClient,
+    migrations: MigrationServiceClient,
     operations: OperationServiceClient,
     resolver: ResolverServiceClient,
     schemas: SchemaServiceClient,

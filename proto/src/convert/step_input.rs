@@ -1,0 +1,166 @@
+//! Builds the input of a step from its operation's task, and reads the step's result.
+
+use reeve_domain::backup::restore::{Loaded, Restore, Source};
+use reeve_domain::backup::take::{Take, Taken};
+use reeve_domain::backup::{self, BackupRef, deleted};
+use reeve_domain::operation::{Goal, StepResult, Task};
+use reeve_domain::{Operation, Stamp, State};
+
+use crate::convert::{BadField, line, migration, time, wal_archive};
+use crate::v1;
+use crate::v1::step_order::Input;
+
+const CHECKSUM_BYTES_MAX: usize = 128;
+
+/// The input of one of an operation's steps, if it takes any.
+pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
+    let staged = || backup::staged_database(&operation.tenant, &operation.id);
+    let drop = |databases| Input::DropSideDatabase(v1::DropSideDatabase { databases });
+    Some(match (operation.task.as_deref()?, goal) {
+        (Task::Backup(take), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, take)),
+        (Task::Delete(delete), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &delete.take)),
+        (Task::Verify(verify), Goal::VerifyBackup) => Input::VerifyBackup(backup_ref(&verify.backup)),
+        (Task::Verify(verify), Goal::LoadDatabase) => {
+            Input::LoadDatabase(load_backup(staged(), &verify.backup))
+        }
+        (Task::Verify(_), Goal::DropSideDatabase) => drop(vec![staged()]),
+        (Task::Expire(expire), Goal::DropSideDatabase) => drop(expire.databases.clone()),
+        (Task::Expire(expire), Goal::DeleteBackups) => Input::DeleteBackups(v1::DeleteBackups {
+            backups: expire.backups.iter().map(backup_ref).collect(),
+        }),
+        (Task::Export(_), Goal::ExportDatabase) => Input::ExportDatabase(transfer(operation)),
+        (Task::Migrate(task), _) => Input::ChangeSchema(migration::change_schema(state, operation, task)),
+        (Task::CheckDrift(_), _) => Input::CheckDrift(migration::check_drift(
+            state,
+            state.tenants.get(&operation.tenant)?,
+        )),
+        (Task::Move(task), _) => move_input(state, operation, &task.take, goal)?,
+        (Task::Restore(restore), _) => restore_input(state, operation, restore, goal)?,
+        _ => return None,
+    })
+}
+
+fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: Goal) -> Option<Input> {
+    let staged = backup::staged_database(&operation.tenant, &operation.id);
+    let keep_as = backup::kept_database(&operation.tenant, &operation.id);
+    Some(match (&restore.source, goal) {
+        (
+            Source::Archive {
+                archive,
+                micros,
+                take,
+            },
+            Goal::TakeBackup,
+        ) => Input::TakeBackup(v1::TakeBackup {
+            point_in_time: Some(v1::PointInTime {
+                archive: Some(wal_archive::archive_ref(archive)),
+                time: micros.map(time::from_micros),
+            }),
+            ..take_backup(state, take)
+        }),
+        (Source::Upload { schema_version }, Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
+            database: staged,
+            source: Some(v1::load_database::Source::Upload(transfer(operation))),
+            schema_version: *schema_version,
+        }),
+        (_, Goal::LoadDatabase) => Input::LoadDatabase(load_backup(staged, operation.backups().first()?)),
+        (Source::Kept(kept), Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
+            database: kept.name.clone(),
+            keep_as,
+        }),
+        (_, Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
+            database: staged,
+            keep_as,
+        }),
+        (_, Goal::DropSideDatabase) => Input::DropSideDatabase(v1::DropSideDatabase {
+            databases: vec![keep_as],
+        }),
+        _ => return None,
+    })
+}
+
+fn move_input(state: &State, operation: &Operation, take: &Take, goal: Goal) -> Option<Input> {
+    let database = backup::staged_database(&operation.tenant, &operation.id);
+    let keep_as = backup::kept_database(&operation.tenant, &operation.id);
+    Some(match goal {
+        Goal::TakeBackup => Input::TakeBackup(v1::TakeBackup {
+            hash_rows: true,
+            ..take_backup(state, take)
+        }),
+        Goal::LoadDatabase => Input::LoadDatabase(load_backup(database, &take.backup)),
+        Goal::SwapDatabase => Input::SwapDatabase(v1::SwapDatabase { database, keep_as }),
+        Goal::RetireDatabase => Input::RetireDatabase(v1::RetireDatabase { keep_as }),
+        Goal::DropSideDatabase => Input::DropSideDatabase(v1::DropSideDatabase {
+            databases: vec![keep_as],
+        }),
+        _ => return None,
+    })
+}
+
+fn take_backup(state: &State, take: &Take) -> v1::TakeBackup {
+    let slug = deleted::slug_of(state, &take.backup.owner);
+    let mut backups = state.backups.values().flat_map(|catalog| &catalog.backups);
+    v1::TakeBackup {
+        backup: Some(backup_ref(&take.backup)),
+        store_has_backups: backups.any(|backup| backup.at.store == take.backup.store),
+        slug: slug.map(ToString::to_string).unwrap_or_default(),
+        ..Default::default()
+    }
+}
+
+fn load_backup(database: String, backup: &BackupRef) -> v1::LoadDatabase {
+    v1::LoadDatabase {
+        database,
+        source: Some(v1::load_database::Source::Backup(backup_ref(backup))),
+        schema_version: None,
+    }
+}
+
+fn backup_ref(from: &BackupRef) -> v1::BackupRef {
+    v1::BackupRef {
+        store: from.store.to_string(),
+        tenant_id: from.owner.to_string(),
+        backup_id: from.id.to_string(),
+    }
+}
+
+fn transfer(operation: &Operation) -> v1::Transfer {
+    v1::Transfer {
+        client: operation.actor.clone(),
+    }
+}
+
+/// Reads a step's result.
+pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadField> {
+    Ok(match wire {
+        v1::step_report::Result::BackupTaken(taken) => {
+            let micros = taken.data_time.as_ref().and_then(time::micros);
+            let micros = micros.ok_or_else(|| BadField::new("backup_taken.data_time", "is required"))?;
+            StepResult::BackupTaken(Taken {
+                data_time: Stamp(micros.unsigned_abs() / 1_000),
+                size_bytes: taken.size_bytes,
+                database_bytes: taken.database_bytes,
+                rows: taken.rows,
+                schema_version: taken.schema_version,
+            })
+        }
+        v1::step_report::Result::SchemaChanged(changed) => {
+            StepResult::SchemaChanged(migration::changed_from_wire(changed)?)
+        }
+        v1::step_report::Result::DriftChecked(checked) => {
+            StepResult::DriftChecked(migration::checked_from_wire(&checked))
+        }
+        v1::step_report::Result::DatabaseLoaded(loaded) => {
+            line(
+                "database_loaded.schema_checksum",
+                &loaded.schema_checksum,
+                CHECKSUM_BYTES_MAX,
+            )?;
+            StepResult::DatabaseLoaded(Loaded {
+                schema_version: loaded.schema_version,
+                schema_checksum: loaded.schema_checksum,
+                rows: loaded.rows,
+            })
+        }
+    })
+}

@@ -1,5 +1,6 @@
 //! Generates the ids and secrets of a new tenant or join token, before anything is proposed.
 
+use reeve_domain::backup::deleted::Identity;
 use reeve_domain::credential::Slot;
 use reeve_domain::secret::Sealed;
 use reeve_domain::tenant::Create;
@@ -16,10 +17,10 @@ const VERSION_FIRST: u64 = 1;
 
 /// An order with everything in it that must not be decided twice.
 pub(super) fn tenant(authority: &Authority, wanted: NewTenantSpec) -> Result<Create, Status> {
-    let id = TenantId::from_random(rand::random());
-    let audit_key = authority.new_key_sealed(&format!("audit_key/{id}"));
+    let identity = identity(authority)?;
     Ok(Create {
-        operation: OperationId::from_random(rand::random()),
+        id: identity.id,
+        operation: identity.operation,
         slug: wanted.slug,
         display_name: wanted.display_name,
         regions: wanted.regions,
@@ -33,6 +34,18 @@ pub(super) fn tenant(authority: &Authority, wanted: NewTenantSpec) -> Result<Cre
         labels: wanted.labels,
         turn: wanted.turn,
         locale: wanted.locale,
+        credential_a: identity.credential_a,
+        credential_b: identity.credential_b,
+        audit_key: identity.audit_key,
+    })
+}
+
+/// The ids and secrets of a new tenant.
+pub(super) fn identity(authority: &Authority) -> Result<Identity, Status> {
+    let id = TenantId::from_random(rand::random());
+    let audit_key = authority.new_key_sealed(&format!("audit_key/{id}"));
+    Ok(Identity {
+        operation: OperationId::from_random(rand::random()),
         credential_a: password(authority, &id, Slot::A)?,
         credential_b: password(authority, &id, Slot::B)?,
         audit_key: audit_key.map_err(|error| status::internal("encrypting an audit key", &error))?,

@@ -25,9 +25,11 @@ use reeve_proto::v1::access_service_server::AccessServiceServer;
 use reeve_proto::v1::agent_service_server::AgentServiceServer;
 use reeve_proto::v1::alert_service_server::AlertServiceServer;
 use reeve_proto::v1::audit_service_server::AuditServiceServer;
+use reeve_proto::v1::backup_service_server::BackupServiceServer;
 use reeve_proto::v1::cluster_service_server::ClusterServiceServer;
 use reeve_proto::v1::database_service_server::DatabaseServiceServer;
 use reeve_proto::v1::group_service_server::GroupServiceServer;
+use reeve_proto::v1::migration_service_server::MigrationServiceServer;
 use reeve_proto::v1::operation_service_server::OperationServiceServer;
 use reeve_proto::v1::resolver_service_server::ResolverServiceServer;
 use reeve_proto::v1::schema_service_server::SchemaServiceServer;
@@ -125,6 +127,14 @@ pub fn routes(rooms: NodeContext, options: Options, leaving: CancellationToken) 
         .add_service(serve!(
             AlertServiceServer,
             services::alert::AlertHandler { desk: desk_of() }
+        ))
+        .add_service(serve!(
+            MigrationServiceServer,
+            services::migration::MigrationHandler { desk: desk_of() }
+        ))
+        .add_service(serve!(
+            BackupServiceServer,
+            services::backup::BackupHandler { desk: desk_of() }
         ))
         // A push may be larger than other requests; `room` holds each call to its own limit.
         .add_service(

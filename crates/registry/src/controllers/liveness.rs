@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use reeve_domain::Stamp;
+use reeve_domain::operation::Progress;
 use reeve_domain::plan::{AgentLiveness, HeartbeatSample};
 use reeve_domain::values::Name;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,8 @@ pub struct AgentHeartbeat {
     /// Since its isolation audit last came to the end of a round.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_audit_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub progress: Vec<Progress>,
 }
 
 /// How old a follower's copy may be.
@@ -114,6 +117,7 @@ impl LivenessTracker {
             lag_bytes,
             connections,
             last_audit_ms,
+            progress,
         } = beat;
         let seen = wall();
         let sighting = HeartbeatSample {
@@ -121,6 +125,7 @@ impl LivenessTracker {
             lag_bytes,
             connections,
             audited: last_audit_ms.map(|ago| Stamp(seen.0.saturating_sub(ago))),
+            progress,
         };
         self.this_term(|own| own.sightings.agents.insert(agent, sighting));
     }

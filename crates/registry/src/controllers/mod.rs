@@ -6,9 +6,11 @@
 //! A controller has no side effects of its own: it only proposes. Audit records name it as the actor `pilot`.
 
 mod alerts;
+mod backups;
 mod cluster_version;
 mod database_stats;
 mod liveness;
+mod migrations;
 mod operations;
 mod replication;
 mod replication_reports;
@@ -32,6 +34,8 @@ use crate::config::Rotation;
 /// Starts all loops; they end with the token.
 pub fn spawn(rooms: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: &CancellationToken) {
     tasks.spawn(alerts::run(rooms.clone(), stop.clone()));
+    tasks.spawn(backups::run(rooms.clone(), stop.clone()));
+    tasks.spawn(migrations::run(rooms.clone(), stop.clone()));
     tasks.spawn(operations::run(rooms.clone(), stop.clone()));
     tasks.spawn(replication::run(rooms.clone(), stop.clone()));
     tasks.spawn(rotation::run(rooms.clone(), rotation, stop.clone()));

@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use aws_lc_rs::hmac;
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_storage::envelope::{self, EnvelopeKey};
 use zeroize::Zeroizing;
@@ -19,12 +20,16 @@ pub trait KeyProvider: Send + Sync {
 
     /// Opens a secret, when it was sealed for this very place.
     fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error>;
+
+    /// A secret that is always the same for one purpose: the HMAC-SHA256 of `purpose` under the root key.
+    fn derive(&self, purpose: &str) -> Zeroizing<Vec<u8>>;
 }
 
 /// A root key in this process's memory.
 #[derive(Clone, Debug)]
 pub struct RootKey {
     sealer: EnvelopeKey,
+    deriver: hmac::Key,
     kid: String,
 }
 
@@ -54,6 +59,7 @@ impl RootKey {
         let id = reeve_domain::digest::of_bytes(&[b"reeve root key id", key]);
         RootKey {
             sealer: EnvelopeKey::new(key),
+            deriver: hmac::Key::new(hmac::HMAC_SHA256, key),
             kid: format!("file/{}", hex::encode(&id[..4])),
         }
     }
@@ -62,6 +68,10 @@ impl RootKey {
 impl KeyProvider for RootKey {
     fn kid(&self) -> &str {
         &self.kid
+    }
+
+    fn derive(&self, purpose: &str) -> Zeroizing<Vec<u8>> {
+        Zeroizing::new(hmac::sign(&self.deriver, purpose.as_bytes()).as_ref().to_vec())
     }
 
     fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, Error> {

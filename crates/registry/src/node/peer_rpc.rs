@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use reeve_domain::Revision;
 use reeve_domain::health::DatabaseMeasurements;
+use reeve_domain::operation::Progress;
 use reeve_domain::plan::{AgentLiveness, HeartbeatSample};
 use reeve_domain::values::Name;
 use reeve_domain::{Refusal, Stamp, State, TenantId};
@@ -117,6 +118,8 @@ pub struct LastHeartbeat {
     connections: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     audited: Option<Stamp>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    progress: Vec<Progress>,
 }
 
 /// A question was not answered.
@@ -263,6 +266,7 @@ fn seen(sightings: &AgentLiveness) -> Vec<LastHeartbeat> {
         lag_bytes: sighting.lag_bytes,
         connections: sighting.connections,
         audited: sighting.audited,
+        progress: sighting.progress.clone(),
     });
     all.collect()
 }
@@ -276,6 +280,7 @@ impl FromIterator<LastHeartbeat> for LeaderHeartbeats {
                 lag_bytes,
                 connections,
                 audited,
+                progress,
             } = seen;
             (
                 agent,
@@ -284,6 +289,7 @@ impl FromIterator<LastHeartbeat> for LeaderHeartbeats {
                     lag_bytes,
                     connections,
                     audited,
+                    progress,
                 },
             )
         });
@@ -321,6 +327,7 @@ mod tests {
             lag_bytes: 7,
             connections: 3,
             last_audit_ms: None,
+            progress: Vec::new(),
         };
         let vitals = DatabaseMeasurements {
             at: Stamp(9),
@@ -364,6 +371,7 @@ mod tests {
             lag_bytes: 7,
             connections: 3,
             audited: None,
+            progress: Vec::new(),
         };
         let replies = [
             LeaderResponse::Issued("chain".to_owned()),

@@ -6,7 +6,9 @@
 use std::net::SocketAddr;
 
 use reeve_domain::access::MintToken;
+use reeve_domain::backup;
 use reeve_domain::command::AuditOnly;
+use reeve_domain::migration::{self, drift};
 use reeve_domain::policy::{Action, Role};
 use reeve_domain::values::Name;
 use reeve_domain::{Actor, Command, NodeId, Refusal, State, TenantId};
@@ -222,10 +224,47 @@ fn needs(command: &Command) -> Requirement<'_> {
             Requirement::Action(Action::ReadCredential, Some(&order.tenant))
         }
         Command::ScanTenant(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
+        Command::Backup(command) => for_backup(command),
+        Command::Migration(order) => for_migration(order),
         Command::Witness(witness) => witnessed(witness),
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => Requirement::Action(Action::ChangeGroup, None),
     }
+}
+
+/// What can destroy a tenant's data, now or by expiry, needs the right to delete it.
+fn for_backup(command: &backup::Command) -> Requirement<'_> {
+    use backup::Command::*;
+    match command {
+        AddStore(_) | RemoveStore(_) => Requirement::Action(Action::ChangeCluster, None),
+        SetHold(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
+        Create(order) => Requirement::PilotOr(Action::ChangeTenant, Some(&order.tenant)),
+        Verify(order) => Requirement::PilotOr(Action::ChangeTenant, Some(&order.tenant)),
+        Expire(_) => Requirement::Pilot,
+        UpdatePolicy(order) => Requirement::Action(Action::DeleteTenant, order.tenant.as_ref()),
+        Discard(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
+        Restore(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
+        UndoRestore(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
+        Recover(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
+        Clone(_) | Undelete(_) | Import(_) => Requirement::Action(Action::CreateTenant, None),
+        Export(order) => Requirement::Action(Action::ExportTenant, Some(&order.tenant)),
+        Move(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
+        ReportWalArchive(report) => Requirement::Agent(&report.agent),
+    }
+}
+
+fn for_migration(order: &migration::Order) -> Requirement<'_> {
+    use migration::Order::*;
+    let tenant = match order {
+        Migrate(order) => Some(&order.tenant),
+        Pin(order) => Some(&order.tenant),
+        RequestDriftChecks(drift::Request::Tenant(tenant)) => Some(tenant),
+        RequestDriftChecks(drift::Request::Channel(_)) | StartRollout(_) | ManageRollout(_) => None,
+        RequestDriftChecks(drift::Request::Scheduled(_)) | StartDriftCheck(_) | AdvanceRollout(_) => {
+            return Requirement::Pilot;
+        }
+    };
+    Requirement::Action(Action::ChangeTenant, tenant)
 }
 
 /// Only what is known to happen may be written down as happening.

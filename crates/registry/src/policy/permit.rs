@@ -1,7 +1,7 @@
 //! `Permit`, the proof that a caller was authorized for an action.
 
 use reeve_domain::access::Principal;
-use reeve_domain::operation::Report;
+use reeve_domain::operation::{self, Report};
 use reeve_domain::policy::{self, Action, Decision, Role, Scope};
 use reeve_domain::{Actor, NodeId, State, Tenant, TenantId};
 
@@ -123,7 +123,7 @@ impl<'a> RoleGrant<'a> {
         policy::decide(*role, scope, self.action, tenant) == Decision::Permit
     }
 
-    /// An agent's world is the group it serves.
+    /// An agent sees the tenants of its group, and those for which it has an open step.
     fn sees_placed(&self, state: &State, tenant: &Tenant) -> bool {
         if self.principal.role != Role::Agent {
             return true;
@@ -133,6 +133,7 @@ impl<'a> RoleGrant<'a> {
         };
         let group = state.groups.get(&tenant.placement.group);
         group.is_some_and(|group| group.members.iter().any(|member| member.name == agent))
+            || operation::assigned_to(state, &agent).any(|operation| operation.tenant == tenant.id)
     }
 }
 

@@ -15,6 +15,7 @@ pub fn is_change(action: Action) -> bool {
         | Action::ChangeCluster
         | Action::ChangeAccess
         | Action::ChangeAlert
+        | Action::ExportTenant
         | Action::PushSchema => true,
         Action::ResolveTenant
         | Action::ReadCredential
@@ -81,6 +82,30 @@ pub fn action(rpc: Rpc) -> Action {
 
         Rpc::SchemaListSchemas | Rpc::SchemaGetSchema | Rpc::SchemaGetSchemaChunks => Action::ReadSchema,
         Rpc::SchemaUploadSchemaChunks | Rpc::SchemaPushSchema => Action::PushSchema,
+
+        Rpc::BackupListBackups | Rpc::BackupListSummaries => Action::ReadTenant,
+        Rpc::BackupListStores => Action::ReadGroup,
+        Rpc::BackupAddStore | Rpc::BackupRemoveStore => Action::ChangeCluster,
+        Rpc::BackupCreateBackup | Rpc::BackupVerifyBackup | Rpc::BackupSetLegalHold => Action::ChangeTenant,
+        Rpc::BackupUpdatePolicy
+        | Rpc::BackupRestoreTenant
+        | Rpc::BackupUndoRestore
+        | Rpc::BackupDiscardReplaced
+        | Rpc::BackupRecoverTenant => Action::DeleteTenant,
+        Rpc::BackupCloneTenant | Rpc::BackupUndeleteTenant => Action::CreateTenant,
+        Rpc::BackupExportTenant => Action::ExportTenant,
+        Rpc::AgentGetBackupStore | Rpc::AgentGetBackupKey => Action::ServeAsAgent,
+        Rpc::AgentSyncWalArchive | Rpc::AgentGetWalRepository => Action::ServeAsAgent,
+        Rpc::BackupMoveTenant => Action::ChangeTenant,
+
+        Rpc::MigrationGetSchemaStatus | Rpc::MigrationGetRollout | Rpc::MigrationListRollouts => {
+            Action::ReadTenant
+        }
+        Rpc::MigrationMigrateTenant
+        | Rpc::MigrationPinTenant
+        | Rpc::MigrationCheckDrift
+        | Rpc::MigrationStartRollout
+        | Rpc::MigrationManageRollout => Action::ChangeTenant,
 
         Rpc::AuditTailRecords | Rpc::AuditListShards => Action::ReadAudit,
 

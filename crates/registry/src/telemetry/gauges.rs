@@ -24,9 +24,27 @@ use reeve_consensus::threads;
 use reeve_consensus::{NodeRole, RaftStatus};
 
 const EVERY: Duration = Duration::from_secs(1);
+/// The backup gauges read every tenant, so they are updated only at every tenth tick.
+const BACKUP_TICKS: u64 = 10;
 const TENANT_STATES: [&str; 5] = ["provisioning", "active", "suspended", "deleting", "failed"];
 const AGENT_STATES: [&str; 3] = ["joining", "ready", "down"];
-const OPERATION_KINDS: [&str; 5] = ["onboard", "offboard", "scan", "allow", "rotate"];
+const OPERATION_KINDS: [&str; 15] = [
+    "onboard",
+    "offboard",
+    "scan",
+    "allow",
+    "rotate",
+    "backup",
+    "verify",
+    "drill",
+    "expire",
+    "restore",
+    "recover",
+    "export",
+    "migrate",
+    "check_drift",
+    "move",
+];
 const OPERATION_STATES: [&str; 5] = ["running", "undoing", "done", "undone", "stuck"];
 
 type Rows<const N: usize> = BTreeMap<Labels<N>, i64>;
@@ -36,7 +54,7 @@ pub(super) async fn run(rooms: NodeContext, credentials: Credentials) {
     let (mut seen, mut census) = (LastSample::default(), TenantCounts::default());
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
+    for tick in 0_u64.. {
         ticks.tick().await;
         let published = rooms.consensus.published();
         let now = controllers::now(&published.state);
@@ -55,7 +73,12 @@ pub(super) async fn run(rooms: NodeContext, credentials: Credentials) {
         rooms.metrics.state_differed_last.set(differed.map_or(0, seconds));
         rooms.metrics.watch_streams.set(rooms.hub.streams() as i64);
         let metrics = rooms.metrics.clone();
-        let counted = threads::in_background(move || count_tenants(&metrics, &published.state, census));
+        let counted = threads::in_background(move || {
+            if tick.is_multiple_of(BACKUP_TICKS) {
+                metrics.tenant_backups.update(&published.state, now);
+            }
+            count_tenants(&metrics, &published.state, census)
+        });
         // Without a thread they stay as they were, until the next look.
         census = counted.await.unwrap_or_default();
     }
@@ -317,6 +340,16 @@ fn kind_of(operation: &Operation) -> &'static str {
         operation::Kind::Scan => "scan",
         operation::Kind::Allow => "allow",
         operation::Kind::Rotate => "rotate",
+        operation::Kind::Backup => "backup",
+        operation::Kind::Verify => "verify",
+        operation::Kind::Drill => "drill",
+        operation::Kind::Expire => "expire",
+        operation::Kind::Restore => "restore",
+        operation::Kind::Recover => "recover",
+        operation::Kind::Export => "export",
+        operation::Kind::Migrate => "migrate",
+        operation::Kind::CheckDrift => "check_drift",
+        operation::Kind::Move => "move",
     }
 }
 
@@ -446,6 +479,7 @@ mod tests {
             lag_bytes: 0,
             connections: 0,
             audited: None,
+            progress: Vec::new(),
         };
         let heard = AgentLiveness {
             agents: [(name("old"), sighting(3_000)), (name("heard"), sighting(60_000))].into(),

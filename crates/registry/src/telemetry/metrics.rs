@@ -11,6 +11,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
+use crate::telemetry::backups::BackupMetrics;
 use crate::telemetry::flush_latency::RecentFlushes;
 use crate::telemetry::gauge_table::{GaugeTable, Labels};
 use crate::telemetry::replication::ReplicationMetrics;
@@ -100,6 +101,7 @@ pub struct Metrics {
     pub rotation_every_seconds: Gauge,
     pub agent_last_heartbeat: GaugeTable<1>,
     pub replication: ReplicationMetrics,
+    pub tenant_backups: BackupMetrics,
     pub operations: GaugeTable<2>,
     operation_seconds: Family<[(&'static str, &'static str); 2], Histogram>,
     pub operation_oldest_running_seconds: GaugeTable<1>,
@@ -283,6 +285,7 @@ impl Metrics {
                 "When an agent last sent a heartbeat, or the leader was elected if that is later; leader only",
             ),
             replication: ReplicationMetrics::new(to),
+            tenant_backups: BackupMetrics::new(to),
             operations: add(
                 to,
                 "operations",

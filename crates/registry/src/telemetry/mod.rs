@@ -7,6 +7,7 @@
 //! ```
 
 mod audit_chains;
+mod backups;
 mod disk;
 mod flush_latency;
 mod gauge_table;

@@ -187,6 +187,19 @@ fn page() -> String {
     ] {
         gauge.show(two("group", "agent"));
     }
+    let backups = &metrics.tenant_backups;
+    for gauge in [
+        &backups.missing,
+        &backups.overdue,
+        &backups.failing,
+        &backups.oldest,
+        &backups.longest_drill,
+        &backups.wal_up_to_date,
+    ] {
+        gauge.show(one("group", "vn-1"));
+    }
+    backups.stored_bytes.show(one("store", "vn"));
+    backups.drills.show(two("group", "result"));
     metrics.operations.show(two("kind", "state"));
     metrics.operation_ended("onboard", "done", Duration::from_secs(2));
     metrics.alerts.show(two("severity", "acknowledged"));

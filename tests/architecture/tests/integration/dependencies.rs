@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::workspace::{closure, linked, root, toml_of};
 
 /// Each crate's folder, and the workspace crates that it may depend on outside its tests.
-const CRATES: [(&str, &str); 20] = [
+const CRATES: [(&str, &str); 21] = [
     ("crates/domain", ""),
     ("crates/schema", ""),
     ("crates/config", ""),
@@ -26,6 +26,7 @@ const CRATES: [(&str, &str); 20] = [
     // Not shipped. It writes copies of a tenant straight into a node's data directory.
     ("crates/bench", "domain pki client load local consensus registry"),
     ("tests/architecture", ""),
+    ("tests/deploy", ""),
     ("tests/support", ""),
     ("tests/chaos", "domain pki proto client local support"),
     ("tests/interop", "pki proto client local"),

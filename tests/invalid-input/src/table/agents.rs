@@ -41,6 +41,7 @@ fn facts(part: &str) -> Fields {
         (path("facts.config.*"), ANY),
         (path("facts.icu_locales"), ANY),
         (path("facts.replication"), ANY),
+        (path("facts.steps.*"), ANY),
     ]
 }
 
@@ -79,6 +80,8 @@ fn beat() -> RpcSpec {
                 ("beat.lag_bytes", ANY),
                 ("beat.connections", ANY),
                 ("beat.open_steps", ANY),
+                // An entry that names no attempt is skipped, and texts are shortened.
+                ("beat.progress.*", ANY),
                 // A length that is none is not known: the leader's memory, and nobody's word.
                 ("beat.last_audit", ANY),
             ],
@@ -112,6 +115,11 @@ fn report() -> RpcSpec {
             ("report.schema_version", ANY),
             ("report.schema_checksum", ANY),
             ("report.epoch", ANY),
+            // Results count only for a step that is open.
+            ("report.backup_taken.*", ANY),
+            ("report.database_loaded.*", ANY),
+            ("report.schema_changed.*", ANY),
+            ("report.drift_checked.*", ANY),
         ],
     }
 }

@@ -5,6 +5,8 @@
 //! nothing.
 
 pub mod agents;
+mod backups;
+mod migrations;
 mod registry;
 mod replication;
 mod schemas;
@@ -45,6 +47,8 @@ pub fn doors(world: &TestFleet) -> Vec<RpcSpec> {
     let mut all = tenants::doors(world);
     all.extend(registry::doors(world));
     all.extend(schemas::doors());
+    all.extend(migrations::specs());
+    all.extend(backups::specs());
     all.extend(agents::doors());
     all.extend(replication::specs());
     all

@@ -30,6 +30,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                 vec![
                     ("request_id", REQUEST_ID),
                     ("slug", NEVER),
+                    ("import.*", ANY),
                     // It has the form of a language, and only the agent knows those with three letters.
                     (
                         "locale",
@@ -184,6 +185,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("tenant", NEVER),
                     ("etag", ETAG),
                     CONFIRM,
+                    ("skip_backup", ANY),
                     ("validate_only", ANY),
                 ],
                 turn(),

@@ -114,7 +114,11 @@ impl LivenessView {
             Some(OperationDecision::AtWork { agent }) => format!("agent {agent}, running"),
             Some(OperationDecision::Timeout(_)) | None => String::new(),
         };
-        convert::operation(operation, waits_for)
+        let progress = self.sightings.progress_of(operation);
+        v1::Operation {
+            progress: progress.map(|progress| convert::progress(&self.state, operation, progress)),
+            ..convert::operation(operation, waits_for)
+        }
     }
 }
 

@@ -77,10 +77,14 @@ impl CallKind {
             | Rpc::AccessListPrincipals
             | Rpc::AlertListAlerts
             | Rpc::AuditListShards
+            | Rpc::BackupListBackups
+            | Rpc::BackupListStores
+            | Rpc::BackupListSummaries
             | Rpc::DatabaseListCredentials
             | Rpc::DatabaseListFindings
             | Rpc::GroupListGroups
             | Rpc::GroupListRegions
+            | Rpc::MigrationListRollouts
             | Rpc::OperationListOperations
             | Rpc::SchemaGetSchema
             | Rpc::SchemaGetSchemaChunks

@@ -28,6 +28,20 @@ pub(crate) trait CanonicalRequest: Message + Clone {
     }
 }
 
+impl CanonicalRequest for v1::StartRolloutRequest {
+    fn request_id(&self) -> &str {
+        &self.request_id
+    }
+
+    fn validate_only(&mut self) -> &mut bool {
+        &mut self.validate_only
+    }
+
+    fn take_unordered(&mut self) -> BTreeMap<String, String> {
+        std::mem::take(&mut self.labels).into_iter().collect()
+    }
+}
+
 macro_rules! canonical {
     ($($name:ident $(($etag:ident))?),*) => { $(
         impl CanonicalRequest for v1::$name {
@@ -63,9 +77,27 @@ canonical!(
     TestAlertRequest,
     UploadSchemaChunksRequest,
     PushSchemaRequest,
+    MigrateTenantRequest,
+    PinTenantRequest,
+    CheckDriftRequest,
+    ManageRolloutRequest,
     ScanIsolationRequest,
     SetAllowlistRequest(etag),
     RotateCredentialRequest(etag),
+    AddStoreRequest,
+    RemoveStoreRequest,
+    UpdatePolicyRequest,
+    SetLegalHoldRequest,
+    CreateBackupRequest,
+    VerifyBackupRequest,
+    RestoreTenantRequest,
+    UndoRestoreRequest,
+    DiscardReplacedRequest,
+    CloneTenantRequest,
+    UndeleteTenantRequest,
+    RecoverTenantRequest,
+    MoveTenantRequest,
+    ExportTenantRequest,
     RemoveNodeRequest,
     RevokePrincipalRequest
 );

@@ -1,9 +1,10 @@
 //! TenantService: lists, onboards, changes and offboards tenants.
 
+use reeve_domain::backup::{self, restore::Import};
 use reeve_domain::operation::SetAllowlist;
 use reeve_domain::tenant::{Delete, Update};
 use reeve_domain::values::Name;
-use reeve_domain::{Answer, Command, OperationId, State, TenantId};
+use reeve_domain::{Answer, Command, OperationId, State, TenantId, version};
 use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use reeve_proto::v1::tenant_service_server::TenantService;
@@ -32,7 +33,14 @@ impl TenantService for TenantHandler {
         let state = self.desk.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let order = generate::tenant(&self.desk.rooms.authority, wanted)?;
-        let intent = Intent::new(Command::CreateTenant(order)).once(key);
+        let command = match wire.import {
+            Some(import) => Command::Backup(backup::Command::Import(Box::new(Import {
+                create: order,
+                schema_version: import.schema_version,
+            }))),
+            None => Command::CreateTenant(order),
+        };
+        let intent = Intent::new(command).once(key);
         let answered = self
             .desk
             .propose_or_rehearse(&call, permit, intent, wire.validate_only)
@@ -207,6 +215,8 @@ impl TenantService for TenantHandler {
             operation: OperationId::from_random(rand::random()),
             etag: parse::etag("etag", wire.etag)?,
             confirm: wire.confirm,
+            // An earlier cluster version takes no backup anyway.
+            skip_backup: wire.skip_backup && self.desk.state().cluster.version >= version::BACKUPS,
             turn,
         };
         let intent = Intent::new(Command::DeleteTenant(order)).once(key);
@@ -245,7 +255,7 @@ fn changed(answered: &ProposalOutcome) -> Result<Option<v1::Tenant>, Status> {
     }
 }
 
-fn operation_of(answered: &ProposalOutcome) -> Result<(OperationId, TenantId), Status> {
+pub(super) fn operation_of(answered: &ProposalOutcome) -> Result<(OperationId, TenantId), Status> {
     match &answered.answer {
         Answer::Operation { operation, tenant } => Ok((operation.clone(), tenant.clone())),
         _ => Err(status::odd_answer("an operation")),

@@ -9,6 +9,7 @@ use reeve_proto::v1::alert_service_client::AlertServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
+use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
 use reeve_proto::v1::schema_service_client::SchemaServiceClient;
 use reeve_proto::v1::step_report::Outcome;
@@ -31,7 +32,7 @@ const LOOKS: [&str; 9] = [
     "Empty",
 ];
 /// What is written down and cannot be tried, and why.
-const NOT_TRIED: [(&str, &str); 10] = [
+const NOT_TRIED: [(&str, &str); 11] = [
     (
         "AgentService/SyncReplication",
         "a program's: what its PostgreSQL is doing",
@@ -69,6 +70,10 @@ const NOT_TRIED: [(&str, &str); 10] = [
         "ResolverService/AcknowledgeCredential",
         "a program's: what it holds",
     ),
+    (
+        "AgentService/SyncWalArchive",
+        "a program's: what its WAL archive holds",
+    ),
 ];
 
 fn name(rpc: Rpc) -> &'static str {
@@ -76,7 +81,7 @@ fn name(rpc: Rpc) -> &'static str {
 }
 
 /// All calls whose request can say `validate_only`.
-fn tried() -> BTreeSet<&'static str> {
+pub(super) fn tried() -> BTreeSet<&'static str> {
     let set = FileDescriptorSet::decode(reeve_proto::DESCRIPTORS).unwrap();
     let is_tried = |rpc: &&Rpc| {
         let (service, method) = name(**rpc).split_once('/').unwrap();
@@ -155,6 +160,7 @@ macro_rules! try_and_mean {
         (would, did)
     }};
 }
+pub(super) use try_and_mean;
 
 #[tokio::test]
 async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id() {
@@ -301,9 +307,46 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     let push = super::services::schema::push_of(&upload.chunks);
+    let channel = push.channel.clone();
     try_and_mean!(world, seen, schemas.upload_schema_chunks(upload));
     let (would, did) = try_and_mean!(world, seen, schemas.push_schema(push));
     assert_eq!(would.added_versions, did.added_versions);
+
+    let mut migrations = MigrationServiceClient::new(world.channel_as(ADMIN));
+    let pin = v1::PinTenantRequest {
+        tenant: "allowed".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, migrations.pin_tenant(pin));
+    let check = v1::CheckDriftRequest {
+        channel: channel.clone(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, migrations.check_drift(check));
+    let start = v1::StartRolloutRequest {
+        channel: channel.clone(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, migrations.start_rollout(start));
+    // That rollout has ended, and the tenants' own channel is not pushed. A dry run is told so too.
+    let pause = v1::ManageRolloutRequest {
+        request_id: id(),
+        rollout: channel,
+        action: v1::manage_rollout_request::Action::Pause.into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let refused = migrations.manage_rollout(pause).await.unwrap_err();
+    assert_eq!(reason(&refused), "WRONG_STATE");
+    let migrate = v1::MigrateTenantRequest {
+        request_id: id(),
+        tenant: "allowed".into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let refused = migrations.migrate_tenant(migrate).await.unwrap_err();
+    assert_eq!(reason(&refused), "BAD_FIELD");
+    seen.extend(["manage_rollout", "migrate_tenant"]);
 
     let mut alerts = AlertServiceClient::new(world.channel_as(ADMIN));
     let (_, raised) = try_and_mean!(
@@ -354,7 +397,10 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     };
     let refused = cluster.transfer_leader(transfer).await.unwrap_err();
     assert_eq!(reason(&refused), "WRONG_STATE");
-    assert_eq!(seen.len() + 2, tried().len(), "{seen:?} of {:?}", tried());
+    // `services::backup` has the dry runs of its service.
+    let mut all = tried();
+    all.retain(|call| !call.starts_with("BackupService/"));
+    assert_eq!(seen.len() + 2, all.len(), "{seen:?} of {all:?}");
 }
 
 #[tokio::test]

@@ -22,6 +22,11 @@ pub(super) struct FakeAgent {
 
 impl FakeAgent {
     pub(super) async fn dial(channel: Channel) -> FakeAgent {
+        FakeAgent::dial_with(channel, Vec::new()).await
+    }
+
+    /// The same, announcing these steps.
+    pub(super) async fn dial_with(channel: Channel, steps: Vec<String>) -> FakeAgent {
         let (up, requests) = mpsc::channel(16);
         let facts = v1::MemberFacts {
             endpoints: vec![v1::Endpoint {
@@ -34,6 +39,7 @@ impl FakeAgent {
             system_identifier: "7".into(),
             config: Some(Default::default()),
             replication: true,
+            steps,
             ..Default::default()
         };
         let hello = Hello {
@@ -76,11 +82,22 @@ impl FakeAgent {
     }
 
     pub(super) async fn report(&mut self, order: &v1::StepOrder, outcome: Outcome, epoch: u64) -> String {
+        self.report_with(order, outcome, epoch, None).await
+    }
+
+    pub(super) async fn report_with(
+        &mut self,
+        order: &v1::StepOrder,
+        outcome: Outcome,
+        epoch: u64,
+        result: Option<v1::step_report::Result>,
+    ) -> String {
         let report = v1::StepReport {
             key: order.key.clone(),
             outcome: outcome as i32,
             epoch,
             schema_version: 3,
+            result,
             ..Default::default()
         };
         self.up.send(said(Up::Report(report))).await.unwrap();

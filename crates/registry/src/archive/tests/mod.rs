@@ -152,6 +152,7 @@ fn operation(number: u64) -> Operation {
         priority: Priority::Normal,
         entered: None,
         modified: Revision(number),
+        task: None,
     }
 }
 

@@ -16,7 +16,7 @@ use crate::api::context::HandlerContext;
 use crate::api::enrollment::certificate;
 use crate::api::enrollment::join::{self, PresentedToken};
 use crate::api::request::parse;
-use crate::api::services::replication;
+use crate::api::services::{backup, replication};
 use crate::policy;
 
 pub(crate) struct AgentHandler {
@@ -86,6 +86,46 @@ impl AgentService for AgentHandler {
     ) -> Result<Response<v1::GetAdmissionResponse>, Status> {
         let (call, _) = self.desk.admit(request)?;
         replication::admission(&self.desk, &call).await.map(Response::new)
+    }
+
+    async fn get_backup_store(
+        &self,
+        request: Request<v1::GetBackupStoreRequest>,
+    ) -> Result<Response<v1::GetBackupStoreResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        backup::access::store(&self.desk, &call, &wire)
+            .await
+            .map(Response::new)
+    }
+
+    async fn get_backup_key(
+        &self,
+        request: Request<v1::GetBackupKeyRequest>,
+    ) -> Result<Response<v1::GetBackupKeyResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        backup::access::key(&self.desk, &call, wire)
+            .await
+            .map(Response::new)
+    }
+
+    async fn sync_wal_archive(
+        &self,
+        request: Request<v1::SyncWalArchiveRequest>,
+    ) -> Result<Response<v1::SyncWalArchiveResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        backup::wal_archive::sync(&self.desk, &call, &wire)
+            .await
+            .map(Response::new)
+    }
+
+    async fn get_wal_repository(
+        &self,
+        request: Request<v1::GetWalRepositoryRequest>,
+    ) -> Result<Response<v1::GetWalRepositoryResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        backup::wal_archive::get(&self.desk, &call, &wire)
+            .await
+            .map(Response::new)
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {

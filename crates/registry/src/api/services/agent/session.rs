@@ -148,7 +148,7 @@ impl Session {
             policy::standing(&state, &self.call.caller, self.call.action())?;
             let mut open = BTreeSet::new();
             for order in operations::orders_for(&state, &self.agent) {
-                let Some(tenant) = state.operations.get(&order.operation).map(|o| &o.tenant) else {
+                let Some(operation) = state.operations.get(&order.operation) else {
                     continue;
                 };
                 let key = (
@@ -159,10 +159,8 @@ impl Session {
                     order.epoch.0,
                 );
                 open.insert(key.clone());
-                if let Some(tenant) = state.tenants.get(tenant)
-                    && !sent.contains(&key)
-                {
-                    put(outbox, Down::Order(convert::order(&state, &order, tenant))).await?;
+                if !sent.contains(&key) {
+                    put(outbox, Down::Order(convert::order(&state, &order, operation))).await?;
                 }
             }
             // What is closed is never opened again under the same key, so only open ones are remembered.
@@ -258,6 +256,7 @@ impl Session {
             lag_bytes: beat.lag_bytes,
             connections: beat.connections,
             last_audit_ms: last_audit.map(|ago| ago.as_millis() as u64),
+            progress: convert::progress_from_wire(&beat.progress),
         };
         let leader_heard = self.desk.sighted(sighting).await;
         let ack = BeatAck {

@@ -2,6 +2,7 @@
 
 pub(super) mod agent_findings;
 pub(super) mod agent_records;
+pub(super) mod backup;
 pub(super) mod bench;
 pub(super) mod join;
 pub(super) mod membership;

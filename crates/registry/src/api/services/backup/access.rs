@@ -1,0 +1,133 @@
+//! Gives an agent the store and the key that its open step needs.
+//!
+//! The registry keeps no backup key. Each lies in its store, encrypted under the root key and bound to its tenant. An
+//! agent is answered only after the operation that assigns it the step is committed, with its audit record.
+
+use reeve_domain::State;
+use reeve_domain::backup::{self, BackupRef, Store};
+use reeve_domain::secret::{Parts, Sealed};
+use reeve_domain::values::Name;
+use reeve_proto::error::{self, Reason};
+use reeve_proto::{convert, v1};
+use tonic::Status;
+
+use crate::api::context::{HandlerContext, StateView};
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::parse;
+use crate::api::status;
+use crate::authority::Authority;
+use crate::policy;
+
+/// A wrapped key is a nonce of this length, the ciphertext and the tag.
+const NONCE_BYTES: usize = 12;
+
+pub(crate) async fn store(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::GetBackupStoreRequest,
+) -> Result<v1::GetBackupStoreResponse, Status> {
+    let name = parse::name("store", &wire.store)?;
+    let state = authorize(desk, call, |backup| backup.store == name).await?;
+    let store = backup::store::get(&state, &name).map_err(|refusal| error::refusal(&refusal))?;
+    Ok(v1::GetBackupStoreResponse {
+        store: Some(store_message(&desk.rooms.authority, store)?),
+    })
+}
+
+pub(crate) async fn key(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::GetBackupKeyRequest,
+) -> Result<v1::GetBackupKeyResponse, Status> {
+    let tenant = parse::tenant_id(&wire.tenant_id)?;
+    authorize(desk, call, |backup| backup.owner == tenant).await?;
+    let (authority, aad) = (&desk.rooms.authority, backup::key_aad(&tenant));
+    let wrapped_key = match wire.wrapped_key.is_empty() {
+        true => {
+            let sealed = authority.new_key_sealed(&aad);
+            let sealed = sealed.map_err(|error| status::internal("encrypting a backup key", &error))?;
+            [sealed.parts().nonce, sealed.parts().ciphertext].concat()
+        }
+        false => wire.wrapped_key,
+    };
+    let sealed = wrapped_key
+        .split_at_checked(NONCE_BYTES)
+        .and_then(|(nonce, ciphertext)| {
+            Sealed::new(Parts {
+                kid: "",
+                version: 1,
+                nonce,
+                aad: &aad,
+                ciphertext,
+            })
+        });
+    let key = sealed.and_then(|sealed| authority.open(&sealed, &aad).ok());
+    let why =
+        "cannot be decrypted: it is damaged, belongs to another tenant, or was made with another root key";
+    Ok(v1::GetBackupKeyResponse {
+        secret_key: key.ok_or_else(|| error::field("wrapped_key", why))?.to_vec(),
+        wrapped_key,
+    })
+}
+
+/// A State in which an open step of the calling agent names such a backup.
+async fn authorize(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    is_wanted: impl Fn(&BackupRef) -> bool + Sync,
+) -> Result<StateView, Status> {
+    let agent = call.caller.agent();
+    let has_step = |state: &State| {
+        agent
+            .iter()
+            .any(|agent| backup::open_to(state, agent).any(&is_wanted))
+    };
+    let state = desk.state_with(call, has_step).await?;
+    policy::standing(&state, &call.caller, call.action())?;
+    if !has_step(&state) {
+        let message = "no open step of this agent needs it; its operation may have ended";
+        return Err(error::status(Reason::PermissionDenied, message, &[]));
+    }
+    Ok(state)
+}
+
+/// A store with its decrypted credentials, for an agent.
+pub(crate) fn store_message(authority: &Authority, store: &Store) -> Result<v1::StoreAccess, Status> {
+    let decrypt = |sealed| {
+        let plain = authority.open(sealed, &keys_aad(&store.name, &store.url));
+        let plain = plain.map_err(|error| status::internal("decrypting a store's keys", &error))?;
+        let text = String::from_utf8_lossy(&plain);
+        let (access_key, secret_key) = text.split_once('\n').unwrap_or_default();
+        Ok::<_, Status>(v1::S3Keys {
+            access_key: access_key.to_owned(),
+            secret_key: secret_key.to_owned(),
+        })
+    };
+    Ok(v1::StoreAccess {
+        name: store.name.to_string(),
+        url: store.url.clone(),
+        s3: store.s3.as_ref().map(convert::backup::s3_options),
+        keys: store
+            .s3
+            .as_ref()
+            .and_then(|s3| s3.keys.as_ref())
+            .map(decrypt)
+            .transpose()?,
+    })
+}
+
+/// Encrypts a bucket's keys, which hold no line break.
+pub(super) fn seal_keys(
+    authority: &Authority,
+    store: &Name,
+    url: &str,
+    keys: &v1::S3Keys,
+) -> Result<Sealed, Status> {
+    let plain = zeroize::Zeroizing::new(format!("{}\n{}", keys.access_key, keys.secret_key));
+    let sealed = authority.seal(&keys_aad(store, url), plain.as_bytes());
+    sealed.map_err(|error| status::internal("encrypting a store's keys", &error))
+}
+
+fn keys_aad(store: &Name, url: &str) -> String {
+    format!("backup_store/{store}/{url}")
+}

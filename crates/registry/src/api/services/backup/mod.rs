@@ -1,0 +1,471 @@
+//! BackupService: stores, policies, the catalog, and the operations that back up, restore and export a tenant.
+
+pub(super) mod access;
+mod new_store;
+pub(super) mod wal_archive;
+
+use std::collections::BTreeSet;
+
+use reeve_domain::backup::{Command, deleted, expire, export, relocate, restore, store, take, verify};
+use reeve_domain::operation::Task;
+use reeve_domain::request::Key;
+use reeve_domain::values::Slug;
+use reeve_domain::{OperationId, State, TenantId, backup};
+use reeve_proto::convert::{self, BadField};
+use reeve_proto::v1;
+use reeve_proto::v1::backup_service_server::BackupService;
+use tonic::{Request, Response, Status};
+
+use super::tenant::operation_of;
+use crate::api::context::{HandlerContext, ProposalOutcome};
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::pagination::{self, Page};
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::request::{lookup, parse};
+use crate::api::{generate, status};
+use crate::controllers;
+use crate::policy::{self, Intent, Permit};
+
+pub(crate) struct BackupHandler {
+    pub desk: HandlerContext,
+}
+
+#[tonic::async_trait]
+impl BackupService for BackupHandler {
+    async fn add_store(
+        &self,
+        request: Request<v1::AddStoreRequest>,
+    ) -> Result<Response<v1::AddStoreResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let order = new_store::parse(&self.desk.rooms.authority, &wire)?;
+        let (name, permit) = (order.name.clone(), self.fleet_permit(&call)?);
+        let intent = intent(Command::AddStore(order), key);
+        let ProposalOutcome { state, .. } = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        let store = state.backup_stores.get(&name);
+        Ok(Response::new(v1::AddStoreResponse {
+            store: store.map(|store| convert::backup::store(&state, store)),
+        }))
+    }
+
+    async fn list_stores(
+        &self,
+        request: Request<v1::ListStoresRequest>,
+    ) -> Result<Response<v1::ListStoresResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let reading = self.desk.read(&call, level).await?;
+        let state = &reading.state;
+        policy::standing(state, &call.caller, call.action())?;
+        let stores = state.backup_stores.values();
+        Ok(Response::new(v1::ListStoresResponse {
+            stores: stores.map(|store| convert::backup::store(state, store)).collect(),
+            default_policy: Some(convert::backup::policy(state.backup_policy.unwrap_or_default())),
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn remove_store(
+        &self,
+        request: Request<v1::RemoveStoreRequest>,
+    ) -> Result<Response<v1::RemoveStoreResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let command = Command::RemoveStore(store::Remove {
+            name: parse::name("store", &wire.store)?,
+            force: wire.force,
+        });
+        let (permit, intent) = (self.fleet_permit(&call)?, intent(command, key));
+        self.desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::RemoveStoreResponse {}))
+    }
+
+    async fn update_policy(
+        &self,
+        request: Request<v1::UpdatePolicyRequest>,
+    ) -> Result<Response<v1::UpdatePolicyResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let mut order = convert::backup::policy_update_from_wire(&wire)?;
+        if !wire.tenant.is_empty() {
+            order.tenant = Some(self.known_tenant(&call, &wire.tenant).await?);
+        }
+        let tenant = order.tenant.clone();
+        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), tenant.as_ref())?;
+        let intent = intent(Command::UpdatePolicy(order), key);
+        let ProposalOutcome { state, .. } = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        let policy = match &tenant {
+            Some(tenant) => backup::policy::of(&state, tenant),
+            None => state.backup_policy.unwrap_or_default(),
+        };
+        Ok(Response::new(v1::UpdatePolicyResponse {
+            policy: Some(convert::backup::policy(policy)),
+        }))
+    }
+
+    async fn set_legal_hold(
+        &self,
+        request: Request<v1::SetLegalHoldRequest>,
+    ) -> Result<Response<v1::SetLegalHoldResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let reason = parse::reason(wire.reason)?;
+        let tenant = self.known_tenant(&call, &wire.tenant).await?;
+        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), Some(&tenant))?;
+        let command = Command::SetHold(backup::policy::Hold {
+            tenant: tenant.clone(),
+            hold: wire.hold,
+        });
+        let intent = intent(command, key).because(reason);
+        let ProposalOutcome { state, .. } = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::SetLegalHoldResponse {
+            summary: Some(convert::backup::summary(
+                &state,
+                &tenant,
+                controllers::now(&state),
+            )),
+        }))
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<v1::ListBackupsRequest>,
+    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        lookup::check_word("tenant", &wire.tenant)?;
+        let reading = self.desk.read(&call, level).await?;
+        let (state, now) = (&reading.state, controllers::now(&reading.state));
+        let tenant = visible(state, &call, find(state, &wire.tenant), &wire.tenant)?;
+        Ok(Response::new(v1::ListBackupsResponse {
+            summary: Some(convert::backup::summary(state, &tenant, now)),
+            backups: convert::backup::backups(state, &tenant, now),
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn list_summaries(
+        &self,
+        request: Request<v1::ListSummariesRequest>,
+    ) -> Result<Response<v1::ListSummariesResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let page = Page::parse(wire.page_size, &wire.page_token, "backup summaries".to_owned())?;
+        let after = pagination::key(page.after.as_deref(), TenantId::parse)?;
+        let reading = self.desk.read(&call, level).await?;
+        let (state, now) = (&reading.state, controllers::now(&reading.state));
+        let grant = policy::standing(state, &call.caller, call.action())?;
+        let live = pagination::behind(&state.tenants, after.as_ref()).map(|(id, _)| id);
+        let with_backups = pagination::behind(&state.backups, after.as_ref()).map(|(id, _)| id);
+        let mut ids: BTreeSet<&TenantId> = live.filter(|id| grant.sees_id(id)).take(page.size + 1).collect();
+        ids.extend(with_backups.filter(|id| grant.sees_id(id)).take(page.size + 1));
+        let (shown, next_page_token) = page.cut(ids.into_iter(), ToString::to_string);
+        Ok(Response::new(v1::ListSummariesResponse {
+            summaries: shown
+                .into_iter()
+                .map(|id| convert::backup::summary(state, id, now))
+                .collect(),
+            next_page_token,
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn create_backup(
+        &self,
+        request: Request<v1::CreateBackupRequest>,
+    ) -> Result<Response<v1::CreateBackupResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let command = Command::Create(take::Create {
+            tenant,
+            operation: new_operation(),
+            scheduled: false,
+        });
+        let operation = self
+            .start(&call, permit, key, command, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::CreateBackupResponse { operation }))
+    }
+
+    async fn verify_backup(
+        &self,
+        request: Request<v1::VerifyBackupRequest>,
+    ) -> Result<Response<v1::VerifyBackupResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let backup = match wire.backup.as_str() {
+            "" => None,
+            id => convert::backup::backup_id_from_wire("backup", id)?,
+        };
+        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let command = Command::Verify(verify::Start {
+            tenant,
+            operation: new_operation(),
+            backup,
+            drill: wire.drill,
+            scheduled: false,
+        });
+        let operation = self
+            .start(&call, permit, key, command, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::VerifyBackupResponse { operation }))
+    }
+
+    async fn restore_tenant(
+        &self,
+        request: Request<v1::RestoreTenantRequest>,
+    ) -> Result<Response<v1::RestoreTenantResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let point = convert::backup::point_from_wire(wire.source.as_ref())?;
+        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let command = Command::Restore(restore::Replace {
+            tenant,
+            operation: new_operation(),
+            point,
+            confirm: wire.confirm,
+            turn,
+        });
+        let operation = self
+            .start(&call, permit, key, command, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::RestoreTenantResponse { operation }))
+    }
+
+    async fn undo_restore(
+        &self,
+        request: Request<v1::UndoRestoreRequest>,
+    ) -> Result<Response<v1::UndoRestoreResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let command = Command::UndoRestore(restore::Undo {
+            tenant,
+            operation: new_operation(),
+            confirm: wire.confirm,
+            turn,
+        });
+        let operation = self
+            .start(&call, permit, key, command, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::UndoRestoreResponse { operation }))
+    }
+
+    async fn discard_replaced(
+        &self,
+        request: Request<v1::DiscardReplacedRequest>,
+    ) -> Result<Response<v1::DiscardReplacedResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let command = Command::Discard(expire::Discard {
+            tenant,
+            operation: new_operation(),
+            confirm: wire.confirm,
+        });
+        let operation = self
+            .start(&call, permit, key, command, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::DiscardReplacedResponse { operation }))
+    }
+
+    async fn clone_tenant(
+        &self,
+        request: Request<v1::CloneTenantRequest>,
+    ) -> Result<Response<v1::CloneTenantResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let point = convert::backup::point_from_wire(wire.source.as_ref())?;
+        let slug = Slug::parse(&wire.slug).map_err(|error| BadField::new("slug", error))?;
+        let permit = self.fleet_permit(&call)?;
+        let command = Command::Clone(Box::new(restore::CloneTenant {
+            original: self.known_tenant(&call, &wire.tenant).await?,
+            point,
+            slug,
+            identity: generate::identity(&self.desk.rooms.authority)?,
+        }));
+        let operation = self
+            .start(&call, permit, key, command, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::CloneTenantResponse { operation }))
+    }
+
+    async fn undelete_tenant(
+        &self,
+        request: Request<v1::UndeleteTenantRequest>,
+    ) -> Result<Response<v1::UndeleteTenantResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        lookup::check_word("tenant", &wire.tenant)?;
+        let permit = self.fleet_permit(&call)?;
+        let state = self.desk.read(&call, ReadConsistency::Linearizable).await?.state;
+        // An existing tenant is passed on too: a repeated request then gets its first answer, and any other a refusal.
+        let found = deleted::find(&state, &wire.tenant).or_else(|| find(&state, &wire.tenant));
+        let missing = || {
+            status::no_tenant(&format!(
+                "{} that was deleted and still has a backup",
+                wire.tenant
+            ))
+        };
+        let command = Command::Undelete(Box::new(deleted::Undelete {
+            tenant: found.ok_or_else(missing)?.clone(),
+            identity: generate::identity(&self.desk.rooms.authority)?,
+        }));
+        let operation = self
+            .start(&call, permit, key, command, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::UndeleteTenantResponse { operation }))
+    }
+
+    async fn recover_tenant(
+        &self,
+        request: Request<v1::RecoverTenantRequest>,
+    ) -> Result<Response<v1::RecoverTenantResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let from = parse::name("from_group", &wire.from_group)?;
+        let to = parse::name("to_group", &wire.to_group)?;
+        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let command = Command::Recover(restore::Recover {
+            tenant,
+            operation: new_operation(),
+            from,
+            to,
+            from_backup: wire.from_backup,
+        });
+        let operation = self
+            .start(&call, permit, key, command, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::RecoverTenantResponse { operation }))
+    }
+
+    async fn move_tenant(
+        &self,
+        request: Request<v1::MoveTenantRequest>,
+    ) -> Result<Response<v1::MoveTenantResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let to = (!wire.to.is_empty())
+            .then(|| parse::name("to", &wire.to))
+            .transpose()?;
+        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let command = Command::Move(relocate::Start {
+            tenant,
+            operation: new_operation(),
+            to,
+            turn,
+        });
+        let intent = intent(command, key);
+        let outcome = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        let (id, _) = operation_of(&outcome)?;
+        let mut response = v1::MoveTenantResponse::default();
+        if let Some(operation) = self.desk.find_operation(&outcome.state, &id).await? {
+            if let Some(Task::Move(task)) = operation.task.as_deref() {
+                (response.from_group, response.to_group) = (task.from.to_string(), task.to.to_string());
+            }
+            response.operation = Some(self.desk.sight().await.operation(&operation));
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn export_tenant(
+        &self,
+        request: Request<v1::ExportTenantRequest>,
+    ) -> Result<Response<v1::ExportTenantResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let command = Command::Export(export::Start {
+            tenant,
+            operation: new_operation(),
+        });
+        let operation = self
+            .start(&call, permit, key, command, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::ExportTenantResponse { operation }))
+    }
+}
+
+impl BackupHandler {
+    /// Proposes a command that opens an operation, and returns that operation.
+    async fn start(
+        &self,
+        call: &AdmittedCall,
+        permit: Permit,
+        key: Key,
+        command: Command,
+        validate_only: bool,
+    ) -> Result<Option<v1::Operation>, Status> {
+        let outcome = self
+            .desk
+            .propose_or_rehearse(call, permit, intent(command, key), validate_only)
+            .await?;
+        let (id, _) = operation_of(&outcome)?;
+        let operation = self.desk.find_operation(&outcome.state, &id).await?;
+        let liveness = self.desk.sight().await;
+        Ok(operation.map(|operation| liveness.operation(&operation)))
+    }
+
+    fn fleet_permit(&self, call: &AdmittedCall) -> Result<Permit, Status> {
+        Ok(policy::decide(
+            &self.desk.state(),
+            &call.caller,
+            call.action(),
+            None,
+        )?)
+    }
+
+    /// The tenant, existing or deleted, that an id or a slug names.
+    async fn known_tenant(&self, call: &AdmittedCall, text: &str) -> Result<TenantId, Status> {
+        lookup::check_word("tenant", text)?;
+        let state = self
+            .desk
+            .state_with(call, |state| state.find_tenant(text).is_ok())
+            .await?;
+        visible(&state, call, find(&state, text), text)
+    }
+}
+
+/// A slug names an existing tenant before a deleted one.
+fn find<'a>(state: &'a State, text: &str) -> Option<&'a TenantId> {
+    let existing = state.find_tenant(text).ok().map(|tenant| &tenant.id);
+    existing.or_else(|| deleted::find(state, text))
+}
+
+fn visible(
+    state: &State,
+    call: &AdmittedCall,
+    id: Option<&TenantId>,
+    text: &str,
+) -> Result<TenantId, Status> {
+    let grant = policy::standing(state, &call.caller, call.action())?;
+    id.filter(|id| grant.sees_id(id))
+        .cloned()
+        .ok_or_else(|| status::no_tenant(text))
+}
+
+fn intent(command: Command, key: Key) -> Intent {
+    Intent::new(reeve_domain::Command::Backup(command)).once(key)
+}
+
+fn new_operation() -> OperationId {
+    OperationId::from_random(rand::random())
+}

@@ -1,0 +1,110 @@
+//! Tells a primary where to archive its WAL, records its reports, and opens an archive for a restore.
+
+use reeve_domain::backup::restore::{Restore, Source};
+use reeve_domain::backup::wal_archive::{self, ArchiveRef, Report};
+use reeve_domain::backup::{self, store};
+use reeve_domain::operation::{self, Task};
+use reeve_domain::{Command, Operation, Refusal, State, digest};
+use reeve_proto::convert::wal_archive as convert;
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use tonic::Status;
+
+use super::access::store_message;
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::read_level::ReadConsistency;
+use crate::authority::Authority;
+use crate::controllers;
+use crate::policy::{self, Intent};
+
+pub(crate) async fn sync(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::SyncWalArchiveRequest,
+) -> Result<v1::SyncWalArchiveResponse, Status> {
+    let agent = call
+        .caller
+        .agent()
+        .ok_or_else(|| denied("only an agent makes this call"))?;
+    let news = convert::news_from_wire(wire)?;
+    // An older State may lack the store, and the agent would then discard WAL.
+    let mut state = desk.read(call, ReadConsistency::Linearizable).await?.state;
+    policy::standing(&state, &call.caller, call.action())?;
+    let group = state
+        .group_of_agent(&agent)
+        .filter(|group| state.is_primary(group, &agent));
+    let not_primary = || error::refusal(&Refusal::Fenced(format!("agent {agent} is not a primary")));
+    let group = group.ok_or_else(not_primary)?.clone();
+    for (archive, news) in news {
+        let agent = agent.clone();
+        let report = Report { agent, archive, news };
+        if wal_archive::is_news(&state, &report, controllers::now(&state)) {
+            let permit = policy::decide(&state, &call.caller, call.action(), None)?;
+            let intent = Intent::new(Command::Backup(backup::Command::ReportWalArchive(report)));
+            state = desk.propose(call, permit, intent).await?.state;
+        }
+    }
+    let open = |archive: &ArchiveRef| repository(&desk.rooms.authority, &state, archive);
+    let wanted = wal_archive::wanted(&state, &group, wire.system_identifier);
+    let expired = wal_archive::expired(&state, &group, controllers::now(&state));
+    let expired = expired
+        .map(|archive| &archive.at)
+        .filter(|at| Some(*at) != wanted.as_ref());
+    Ok(v1::SyncWalArchiveResponse {
+        repository: wanted.as_ref().map(open).transpose()?,
+        expired: expired.map(open).transpose()?,
+    })
+}
+
+pub(crate) async fn get(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::GetWalRepositoryRequest,
+) -> Result<v1::GetWalRepositoryResponse, Status> {
+    let wanted = convert::archive_ref_from_wire("archive", wire.archive.as_ref())?;
+    let reads_it = |operation: &Operation| {
+        matches!(
+            operation.task.as_deref(),
+            Some(Task::Restore(Restore { source: Source::Archive { archive, .. }, .. })) if *archive == wanted
+        )
+    };
+    let agent = call.caller.agent();
+    let has_step = |state: &State| {
+        agent
+            .iter()
+            .any(|agent| operation::assigned_to(state, agent).any(reads_it))
+    };
+    let state = desk.state_with(call, has_step).await?;
+    policy::standing(&state, &call.caller, call.action())?;
+    if !has_step(&state) {
+        return Err(denied(
+            "no open step of this agent needs it; its operation may have ended",
+        ));
+    }
+    Ok(v1::GetWalRepositoryResponse {
+        repository: Some(repository(&desk.rooms.authority, &state, &wanted)?),
+    })
+}
+
+/// The passphrase is derived, so that the store and the root key are enough to read the archive.
+fn repository(
+    authority: &Authority,
+    state: &State,
+    archive: &ArchiveRef,
+) -> Result<v1::WalRepository, Status> {
+    let store = store::get(state, &archive.store).map_err(|refusal| error::refusal(&refusal))?;
+    let folder = archive.folder();
+    Ok(v1::WalRepository {
+        archive: Some(convert::archive_ref(archive)),
+        store: Some(store_message(authority, store)?),
+        password: digest::hex(&authority.root().derive(&format!("wal_archive/{folder}"))),
+        folder,
+        keep_days: store.pitr_days,
+        exists: wal_archive::find(state, archive).is_some_and(|known| known.contents.is_some()),
+    })
+}
+
+fn denied(message: &str) -> Status {
+    error::status(Reason::PermissionDenied, message, &[])
+}

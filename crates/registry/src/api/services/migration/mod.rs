@@ -1,0 +1,167 @@
+//! MigrationService: migrates and pins tenants, runs rollouts, and reports versions and drift.
+
+mod rollouts;
+mod schema_status;
+
+use reeve_domain::migration::migrate::{self, Migrate};
+use reeve_domain::migration::{Order, drift};
+use reeve_domain::request::Key;
+use reeve_domain::{Answer, Command, OperationId};
+use reeve_proto::convert::{self, BadField, migration};
+use reeve_proto::v1;
+use reeve_proto::v1::migration_service_server::MigrationService;
+use tonic::{Request, Response, Status};
+
+use crate::api::context::HandlerContext;
+use crate::api::request::{lookup, parse};
+use crate::api::status;
+use crate::policy::{self, Intent};
+
+pub(crate) struct MigrationHandler {
+    pub desk: HandlerContext,
+}
+
+#[tonic::async_trait]
+impl MigrationService for MigrationHandler {
+    async fn migrate_tenant(
+        &self,
+        request: Request<v1::MigrateTenantRequest>,
+    ) -> Result<Response<v1::MigrateTenantResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let version = migration::version_from_wire(&wire.version)?;
+        let locks = migration::locks_from_wire(wire.locks)?;
+        let repair = migration::repair_from_wire(wire.half_applied_action)?;
+        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let order = Order::Migrate(migrate::Request {
+            tenant,
+            operation: OperationId::from_random(rand::random()),
+            version,
+            locks,
+            repair,
+            turn,
+        });
+        let answered = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent(order, key), wire.validate_only)
+            .await?;
+        let Answer::Operation { operation, .. } = &answered.answer else {
+            return Err(status::odd_answer("an operation"));
+        };
+        let found = self.desk.find_operation(&answered.state, operation).await?;
+        let task = found.as_ref().and_then(|operation| Migrate::of(operation));
+        let (from_version, to_version) = task.map_or((0, 0), |task| (task.from, task.target));
+        let sight = self.desk.sight().await;
+        Ok(Response::new(v1::MigrateTenantResponse {
+            operation: found.map(|operation| sight.operation(&operation)),
+            from_version,
+            to_version,
+        }))
+    }
+
+    async fn pin_tenant(
+        &self,
+        request: Request<v1::PinTenantRequest>,
+    ) -> Result<Response<v1::PinTenantResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let version = migration::version_from_wire(&wire.version)?;
+        if wire.unpin && !version.is_empty() {
+            return Err(BadField::new("version", "must be empty when the pin is removed").into());
+        }
+        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let order = Order::Pin(migrate::Pin {
+            tenant: tenant.clone(),
+            version,
+            unpin: wire.unpin,
+        });
+        let answered = self
+            .desk
+            .propose_or_rehearse(&call, permit, intent(order, key), wire.validate_only)
+            .await?;
+        let state = &answered.state;
+        Ok(Response::new(v1::PinTenantResponse {
+            tenant: state
+                .tenants
+                .get(&tenant)
+                .map(|tenant| convert::tenant(state, tenant)),
+        }))
+    }
+
+    async fn get_schema_status(
+        &self,
+        request: Request<v1::GetSchemaStatusRequest>,
+    ) -> Result<Response<v1::GetSchemaStatusResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        schema_status::get(&self.desk, &call, wire)
+            .await
+            .map(Response::new)
+    }
+
+    async fn check_drift(
+        &self,
+        request: Request<v1::CheckDriftRequest>,
+    ) -> Result<Response<v1::CheckDriftResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let key = self.desk.key(&call, &wire)?;
+        let channel = parse::name("channel", &wire.channel)?;
+        let (request, permit) = if wire.tenant.is_empty() {
+            let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+            (drift::Request::Channel(channel), permit)
+        } else {
+            let (id, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+            if let Some(tenant) = self.desk.state().tenants.get(&id) {
+                schema_status::check_channel(tenant, &channel)?;
+            }
+            (drift::Request::Tenant(id), permit)
+        };
+        let intent = intent(Order::RequestDriftChecks(request), key);
+        self.desk
+            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::CheckDriftResponse {}))
+    }
+
+    async fn start_rollout(
+        &self,
+        request: Request<v1::StartRolloutRequest>,
+    ) -> Result<Response<v1::StartRolloutResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let rollout = rollouts::start(&self.desk, &call, wire).await?;
+        Ok(Response::new(v1::StartRolloutResponse {
+            rollout: Some(rollout),
+        }))
+    }
+
+    async fn manage_rollout(
+        &self,
+        request: Request<v1::ManageRolloutRequest>,
+    ) -> Result<Response<v1::ManageRolloutResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        let rollout = rollouts::manage(&self.desk, &call, wire).await?;
+        Ok(Response::new(v1::ManageRolloutResponse {
+            rollout: Some(rollout),
+        }))
+    }
+
+    async fn get_rollout(
+        &self,
+        request: Request<v1::GetRolloutRequest>,
+    ) -> Result<Response<v1::GetRolloutResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        rollouts::get(&self.desk, &call, wire).await.map(Response::new)
+    }
+
+    async fn list_rollouts(
+        &self,
+        request: Request<v1::ListRolloutsRequest>,
+    ) -> Result<Response<v1::ListRolloutsResponse>, Status> {
+        let (call, wire) = self.desk.admit(request)?;
+        rollouts::list(&self.desk, &call, wire).await.map(Response::new)
+    }
+}
+
+fn intent(order: Order, key: Key) -> Intent {
+    Intent::new(Command::Migration(order)).once(key)
+}

@@ -1,0 +1,281 @@
+//! Starts, manages and shows rollouts.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use reeve_domain::ids::RolloutId;
+use reeve_domain::migration::Order;
+use reeve_domain::migration::migrate::half_applied_advice;
+use reeve_domain::migration::rollout::{self, Action, Budget, Canary, Rollout, Selection, Stage};
+use reeve_domain::plan::AgentLiveness;
+use reeve_domain::plan::migrations::{self, Decision};
+use reeve_domain::request::Key;
+use reeve_domain::values::Name;
+use reeve_domain::{Answer, State, Tenant};
+use reeve_proto::convert::{self, BadField, migration};
+use reeve_proto::v1::manage_rollout_request::Action as WireAction;
+use reeve_proto::{error, v1};
+use tonic::Status;
+
+use super::intent;
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::request::{lookup, parse};
+use crate::api::status;
+use crate::{controllers, policy};
+
+const PER_INSTANCE_DEFAULT: u32 = 4;
+const SOAK_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
+/// Regions, and canaries, that one request may name.
+const NAMED_MAX: usize = 256;
+const TENANTS_SHOWN_MAX: usize = 200;
+
+pub(super) async fn start(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::StartRolloutRequest,
+) -> Result<v1::Rollout, Status> {
+    let key = desk.key(call, &wire)?;
+    for (field, count) in [
+        ("regions", wire.regions.len()),
+        ("canary_tenants", wire.canary_tenants.len()),
+    ] {
+        if count > NAMED_MAX {
+            return Err(BadField::new(field, format!("has {count}; at most {NAMED_MAX} are allowed")).into());
+        }
+    }
+    let per_instance = match wire.per_instance {
+        0 => PER_INSTANCE_DEFAULT,
+        given if rollout::PER_INSTANCE.contains(&given) => given,
+        _ => return Err(BadField::new("per_instance", "must be 1 to 64").into()),
+    };
+    let soak = wire
+        .soak
+        .as_ref()
+        .map_or(Some(Duration::ZERO), convert::time::length);
+    let soak = soak
+        .filter(|soak| *soak <= SOAK_MAX)
+        .ok_or_else(|| BadField::new("soak", "must be 0 to 30 days"))?;
+    let regions = wire
+        .regions
+        .iter()
+        .enumerate()
+        .map(|(at, name)| parse::name(&format!("regions[{at}]"), name));
+    let order = rollout::Start {
+        id: RolloutId::from_random(rand::random()),
+        channel: parse::name("channel", &wire.channel)?,
+        version: migration::version_from_wire(&wire.version)?,
+        selection: Selection {
+            regions: regions.collect::<Result<_, _>>()?,
+            labels: convert::labels_from_wire("labels", &wire.labels)?,
+        },
+        waves: migration::waves_from_wire(&wire.waves)?,
+        per_instance,
+        max_failures: migration::budget_from_wire(&wire.max_failures)?.unwrap_or(Budget::Count(0)),
+        soak_ms: soak.as_millis() as u64,
+        locks: migration::locks_from_wire(wire.locks)?,
+        canary: canary(desk, call, &wire).await?,
+    };
+    propose(
+        desk,
+        call,
+        Order::StartRollout(Box::new(order)),
+        key,
+        wire.validate_only,
+    )
+    .await
+}
+
+async fn canary(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::StartRolloutRequest,
+) -> Result<Canary, Status> {
+    let named = &wire.canary_tenants;
+    if named.is_empty() {
+        return Ok(Canary::Count(wire.canary_count.unwrap_or(1)));
+    }
+    if wire.canary_count.is_some() {
+        return Err(BadField::new(
+            "canary_count",
+            "must be unset when the canary's tenants are named",
+        )
+        .into());
+    }
+    let has_all = |state: &State| named.iter().all(|text| state.find_tenant(text).is_ok());
+    let state = desk.state_with(call, has_all).await?;
+    let standing = policy::standing(&state, &call.caller, call.action())?;
+    let mut ids = Vec::new();
+    for (at, text) in named.iter().enumerate() {
+        ids.push(
+            lookup::tenant(&state, &standing, &format!("canary_tenants[{at}]"), text)?
+                .id
+                .clone(),
+        );
+    }
+    Ok(Canary::Tenants(ids))
+}
+
+pub(super) async fn manage(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::ManageRolloutRequest,
+) -> Result<v1::Rollout, Status> {
+    let key = desk.key(call, &wire)?;
+    check_name(&wire.rollout)?;
+    let (skip_failed, max_failures) = (wire.skip_failed, migration::budget_from_wire(&wire.max_failures)?);
+    let action = match wire.action() {
+        WireAction::Unspecified => {
+            return Err(BadField::new("action", "is pause, resume, abort or rollback").into());
+        }
+        WireAction::Resume => Action::Resume {
+            skip_failed,
+            max_failures,
+        },
+        _ if skip_failed => return Err(BadField::new("skip_failed", "is only for a resume").into()),
+        _ if max_failures.is_some() => {
+            return Err(BadField::new("max_failures", "is only for a resume").into());
+        }
+        WireAction::Pause => Action::Pause,
+        WireAction::Abort => Action::Abort,
+        WireAction::Rollback => Action::Rollback,
+    };
+    let order = Order::ManageRollout(rollout::Manage {
+        rollout: wire.rollout,
+        action,
+    });
+    propose(desk, call, order, key, wire.validate_only).await
+}
+
+async fn propose(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    order: Order,
+    key: Key,
+    validate_only: bool,
+) -> Result<v1::Rollout, Status> {
+    let permit = policy::decide(&desk.state(), &call.caller, call.action(), None)?;
+    let answered = desk
+        .propose_or_rehearse(call, permit, intent(order, key), validate_only)
+        .await?;
+    let Answer::Rollout(id) = &answered.answer else {
+        return Err(status::odd_answer("a rollout"));
+    };
+    detailed(desk, call, &answered.state, id.as_str()).await
+}
+
+pub(super) async fn get(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::GetRolloutRequest,
+) -> Result<v1::GetRolloutResponse, Status> {
+    let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+    check_name(&wire.rollout)?;
+    let reading = desk.read(call, level).await?;
+    Ok(v1::GetRolloutResponse {
+        rollout: Some(detailed(desk, call, &reading.state, &wire.rollout).await?),
+        freshness: Some(reading.freshness),
+    })
+}
+
+pub(super) async fn list(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::ListRolloutsRequest,
+) -> Result<v1::ListRolloutsResponse, Status> {
+    let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+    let channel = parse::name_or_none("channel", &wire.channel)?;
+    let reading = desk.read(call, level).await?;
+    let state = &reading.state;
+    policy::decide(state, &call.caller, call.action(), None)?;
+    let is_wanted = |one: &&Rollout| channel.as_ref().is_none_or(|channel| one.channel == *channel);
+    let mut rollouts: Vec<&Rollout> = rollout::all(state).filter(is_wanted).collect();
+    rollouts.sort_by_key(|one| Reverse(one.started));
+    Ok(v1::ListRolloutsResponse {
+        rollouts: rollouts
+            .into_iter()
+            .map(|one| migration::rollout(state, one))
+            .collect(),
+        freshness: Some(reading.freshness),
+    })
+}
+
+fn check_name(text: &str) -> Result<(), BadField> {
+    match RolloutId::parse(text).is_ok() || Name::parse(text).is_ok() {
+        true => Ok(()),
+        false => Err(BadField::new("rollout", "is a rollout's id or a channel's name")),
+    }
+}
+
+/// A rollout with what it waits for, and its running and failed tenants. Only a caller who sees every tenant gets it.
+async fn detailed(
+    desk: &HandlerContext,
+    call: &AdmittedCall,
+    state: &State,
+    name: &str,
+) -> Result<v1::Rollout, Status> {
+    policy::decide(state, &call.caller, call.action(), None)?;
+    let found = rollout::find(state, name).map_err(|refusal| error::refusal(&refusal))?;
+    let liveness = desk.sight().await.sightings;
+    let mut shown = migration::rollout(state, found);
+    if found.status == rollout::Status::Running
+        && let Decision::Wait(reason) = migrations::plan(state, found, &liveness, controllers::now(state))
+    {
+        shown.detail = reason.to_string();
+    }
+    let running = found
+        .tenants(state)
+        .filter(|(.., stage)| *stage == Stage::Running);
+    let running = running.map(|(tenant, ..)| running_tenant(state, &liveness, tenant));
+    let failed = found.failures.iter().filter_map(|(id, failure)| {
+        let tenant = state.tenants.get(id)?;
+        let is_current = !found.is_open() || found.stage(state, tenant) == Some(Stage::Failed);
+        let half_applied = state
+            .migrations
+            .half_applied(id)
+            .filter(|_| failure.operation.is_some());
+        let advice = half_applied.map(|half| format!(". {}", half_applied_advice(tenant, half)));
+        is_current.then(|| v1::RolloutTenant {
+            operation_id: failure
+                .operation
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            failed: true,
+            code: failure.code.clone(),
+            detail: format!("{}{}", failure.detail, advice.unwrap_or_default()),
+            ..named(tenant)
+        })
+    });
+    shown.tenants = failed.chain(running).take(TENANTS_SHOWN_MAX).collect();
+    Ok(shown)
+}
+
+fn running_tenant(state: &State, liveness: &AgentLiveness, tenant: &Tenant) -> v1::RolloutTenant {
+    use reeve_domain::plan::operations::{OperationDecision, judge};
+    let Some(operation) = state.holder(&tenant.id) else {
+        return named(tenant);
+    };
+    let detail = match judge(state, operation, liveness, controllers::now(state)) {
+        Some(OperationDecision::Wait(reason)) => format!("waiting for {reason}"),
+        _ => liveness
+            .progress_of(operation)
+            .map(|progress| progress.note.clone())
+            .unwrap_or_default(),
+    };
+    v1::RolloutTenant {
+        operation_id: operation.id.to_string(),
+        detail,
+        ..named(tenant)
+    }
+}
+
+fn named(tenant: &Tenant) -> v1::RolloutTenant {
+    v1::RolloutTenant {
+        tenant_id: tenant.id.to_string(),
+        slug: tenant.slug.to_string(),
+        version: tenant.schema.applied,
+        ..Default::default()
+    }
+}

@@ -1,0 +1,284 @@
+//! BackupService with a fake agent: dry runs, what agents may open, and paging.
+
+use std::collections::BTreeSet;
+
+use reeve_domain::operation::Goal;
+use reeve_proto::v1::backup_service_client::BackupServiceClient;
+use reeve_proto::v1::group_service_client::GroupServiceClient;
+use reeve_proto::v1::step_report::{Outcome, Result as StepResult};
+use reeve_proto::v1::tenant_service_client::TenantServiceClient;
+
+use crate::api::tests::dry_run::{tried, try_and_mean};
+use crate::api::tests::fake_agent::{FakeAgent, ONBOARD, wait_for};
+use crate::api::tests::*;
+
+const SECRET: &str = "a-secret-that-the-state-must-not-hold";
+const NEW_TENANT_STEPS: usize = 8;
+
+/// A node with the tenants cho-ray and hue, and no store. Also returns its agent's channel.
+async fn start() -> (TestNode, FakeAgent, Channel) {
+    let world = TestNode::founded().await;
+    let channel = join_agent(&world, "vn-1").await;
+    let steps = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
+    let mut agent = FakeAgent::dial_with(
+        channel.clone(),
+        steps.map(|goal| goal.word().to_owned()).collect(),
+    )
+    .await;
+    wait_for(&world, |state| {
+        state
+            .groups
+            .values()
+            .any(|group| group.members[0].facts.postgres_up)
+    })
+    .await;
+    let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
+    for slug in ["cho-ray", "hue"] {
+        tenants.create_tenant(wanted(slug)).await.unwrap();
+        agent.carry_out(&ONBOARD).await;
+    }
+    (world, agent, channel)
+}
+
+fn bucket() -> v1::AddStoreRequest {
+    v1::AddStoreRequest {
+        request_id: id(),
+        region: "vn".into(),
+        url: "s3://backups/vn/".into(),
+        keys: Some(v1::S3Keys {
+            access_key: "id".into(),
+            secret_key: SECRET.into(),
+        }),
+        pitr_days: Some(0),
+        ..Default::default()
+    }
+}
+
+/// Reports the next steps as done, each with the result that it needs.
+async fn succeed(agent: &mut FakeAgent, steps: usize) {
+    for _ in 0..steps {
+        let order = agent.order().await;
+        let result = match order.name.as_str() {
+            "take_backup" => Some(StepResult::BackupTaken(v1::BackupTaken {
+                data_time: Some(Default::default()),
+                size_bytes: 1_000,
+                ..Default::default()
+            })),
+            "load_database" => Some(StepResult::DatabaseLoaded(Default::default())),
+            _ => None,
+        };
+        assert_eq!(
+            agent
+                .report_with(&order, Outcome::Done, order.epoch, result)
+                .await,
+            ""
+        );
+    }
+}
+
+/// A request with a tenant, and default values otherwise.
+macro_rules! request {
+    ($message:ident, $tenant:expr $(, $field:ident: $value:expr)*) => {
+        v1::$message { tenant: $tenant.into(), $($field: $value.into(),)* ..Default::default() }
+    };
+}
+
+#[tokio::test]
+async fn every_change_has_a_dry_run() {
+    let (world, mut agent, _) = start().await;
+    let mut seen = BTreeSet::new();
+    let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));
+    let latest = || v1::RestoreSource {
+        source: Some(v1::restore_source::Source::Backup("latest".into())),
+    };
+    let (would, _) = try_and_mean!(world, seen, backups.add_store(bucket()));
+    assert_eq!(would.store.unwrap().url, "s3://backups/vn");
+    let no_schedule = v1::BackupPolicy {
+        every: Some(Default::default()),
+        ..Default::default()
+    };
+    let (would, did) = try_and_mean!(
+        world,
+        seen,
+        backups.update_policy(request!(UpdatePolicyRequest, "", policy: no_schedule))
+    );
+    assert_eq!(would, did);
+    try_and_mean!(
+        world,
+        seen,
+        backups.create_backup(request!(CreateBackupRequest, "hue"))
+    );
+    succeed(&mut agent, 1).await;
+    try_and_mean!(
+        world,
+        seen,
+        backups.verify_backup(request!(VerifyBackupRequest, "hue"))
+    );
+    succeed(&mut agent, 1).await;
+    try_and_mean!(
+        world,
+        seen,
+        backups.export_tenant(request!(ExportTenantRequest, "hue"))
+    );
+    succeed(&mut agent, 1).await;
+    let restore = request!(RestoreTenantRequest, "hue", confirm: "hue", source: latest());
+    let (would, _) = try_and_mean!(world, seen, backups.restore_tenant(restore));
+    assert!(would.operation.unwrap().backup_id.starts_with("b_"));
+    succeed(&mut agent, 2).await;
+    try_and_mean!(
+        world,
+        seen,
+        backups.undo_restore(request!(UndoRestoreRequest, "hue", confirm: "hue"))
+    );
+    succeed(&mut agent, 1).await;
+    try_and_mean!(
+        world,
+        seen,
+        backups.discard_replaced(request!(DiscardReplacedRequest, "hue", confirm: "hue"))
+    );
+    succeed(&mut agent, 1).await;
+    try_and_mean!(
+        world,
+        seen,
+        backups.clone_tenant(request!(CloneTenantRequest, "hue", slug: "copy", source: latest()))
+    );
+    succeed(&mut agent, NEW_TENANT_STEPS).await;
+
+    let delete = request!(DeleteTenantRequest, "hue", confirm: "hue", request_id: id());
+    TenantServiceClient::new(world.channel_as(ADMIN))
+        .delete_tenant(delete)
+        .await
+        .unwrap();
+    succeed(&mut agent, 5).await;
+    try_and_mean!(
+        world,
+        seen,
+        backups.undelete_tenant(request!(UndeleteTenantRequest, "hue"))
+    );
+    succeed(&mut agent, NEW_TENANT_STEPS).await;
+    let (would, _) = try_and_mean!(
+        world,
+        seen,
+        backups.set_legal_hold(request!(SetLegalHoldRequest, "cho-ray", hold: true))
+    );
+    assert!(would.summary.unwrap().legal_hold);
+
+    // There is no second group. A dry run is refused for that too.
+    let to_nowhere = request!(MoveTenantRequest, "hue", request_id: id(), to: "vn-2", validate_only: true);
+    assert_eq!(
+        reason(&backups.move_tenant(to_nowhere).await.unwrap_err()),
+        "BAD_FIELD"
+    );
+    let fence = v1::FenceGroupRequest {
+        request_id: id(),
+        group: "vn-1".into(),
+        confirm: "vn-1".into(),
+        ..Default::default()
+    };
+    GroupServiceClient::new(world.channel_as(ADMIN))
+        .fence_group(fence)
+        .await
+        .unwrap();
+    let recover = request!(RecoverTenantRequest, "hue", request_id: id(), from_group: "vn-1", to_group: "vn-2", validate_only: true);
+    assert_eq!(
+        reason(&backups.recover_tenant(recover).await.unwrap_err()),
+        "BAD_FIELD"
+    );
+    seen.extend(["move_tenant", "recover_tenant"]);
+
+    let remove = v1::RemoveStoreRequest {
+        store: "vn".into(),
+        force: true,
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, backups.remove_store(remove));
+    let all = tried()
+        .into_iter()
+        .filter(|call| call.starts_with("BackupService/"));
+    assert_eq!(seen.len(), all.count(), "{seen:?}");
+}
+
+#[tokio::test]
+async fn an_agent_gets_a_store_and_a_key_only_for_its_open_step() {
+    let (world, mut agent, channel) = start().await;
+    let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));
+    backups.add_store(bucket()).await.unwrap();
+    let listed = backups
+        .list_stores(v1::ListStoresRequest::default())
+        .await
+        .unwrap();
+    let state = rmp_serde::to_vec_named(&world.state()).unwrap();
+    for bytes in [state, prost::Message::encode_to_vec(listed.get_ref())] {
+        assert!(
+            !bytes
+                .windows(SECRET.len())
+                .any(|window| window == SECRET.as_bytes())
+        );
+    }
+
+    let mut agents = AgentServiceClient::new(channel);
+    let store = || v1::GetBackupStoreRequest { store: "vn".into() };
+    let key = |slug: &str, wrapped_key: &[u8]| v1::GetBackupKeyRequest {
+        tenant_id: world.state().find_tenant(slug).unwrap().id.to_string(),
+        wrapped_key: wrapped_key.to_vec(),
+    };
+    assert_eq!(
+        reason(&agents.get_backup_store(store()).await.unwrap_err()),
+        "PERMISSION_DENIED"
+    );
+
+    backups
+        .create_backup(request!(CreateBackupRequest, "hue", request_id: id()))
+        .await
+        .unwrap();
+    let access = agents.get_backup_store(store()).await.unwrap().into_inner();
+    assert_eq!(access.store.unwrap().keys.unwrap().secret_key, SECRET);
+    let made = agents.get_backup_key(key("hue", &[])).await.unwrap().into_inner();
+    let opened = agents
+        .get_backup_key(key("hue", &made.wrapped_key))
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(
+        (opened.secret_key.len(), &opened.secret_key),
+        (32, &made.secret_key)
+    );
+    assert_eq!(
+        reason(&agents.get_backup_key(key("cho-ray", &[])).await.unwrap_err()),
+        "PERMISSION_DENIED"
+    );
+    succeed(&mut agent, 1).await;
+
+    backups
+        .create_backup(request!(CreateBackupRequest, "cho-ray", request_id: id()))
+        .await
+        .unwrap();
+    for (slug, expected) in [("hue", "PERMISSION_DENIED"), ("cho-ray", "BAD_FIELD")] {
+        let refused = agents
+            .get_backup_key(key(slug, &made.wrapped_key))
+            .await
+            .unwrap_err();
+        assert_eq!(reason(&refused), expected, "{slug}");
+    }
+}
+
+#[tokio::test]
+async fn summaries_come_in_pages() {
+    let (world, _agent, _) = start().await;
+    let mut admin = BackupServiceClient::new(world.channel_as(ADMIN));
+    let mut request = v1::ListSummariesRequest {
+        page_size: 1,
+        ..Default::default()
+    };
+    let mut slugs = BTreeSet::new();
+    for has_more in [true, false] {
+        let page = admin.list_summaries(request.clone()).await.unwrap().into_inner();
+        assert_eq!(
+            (page.summaries.len(), !page.next_page_token.is_empty()),
+            (1, has_more)
+        );
+        slugs.insert(page.summaries[0].slug.clone());
+        request.page_token = page.next_page_token;
+    }
+    assert_eq!(slugs.len(), 2);
+}

@@ -1,0 +1,59 @@
+//! Starts scheduled backups, drills and expiry, on the leader only.
+
+use std::time::Duration;
+
+use reeve_consensus::threads;
+use reeve_domain::backup::schedule;
+use reeve_domain::{Command, OperationId};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{NodeContext, controllers, policy};
+
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Planning reads every tenant's backups. The pause after it is this many times as long, so it uses 2 % of a core.
+const PAUSE_FACTOR: u32 = 50;
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
+    let mut pause = PAUSE_MIN;
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(pause) => {}
+        }
+        if !node.consensus.is_leader() {
+            continue;
+        }
+        let (published, agents, began) = (node.consensus.published(), node.sightings.own(), Instant::now());
+        let due = threads::in_background(move || {
+            schedule::plan(&published.state, &agents, controllers::now(&published.state))
+        });
+        let due = due.await.unwrap_or_default();
+        pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        if !due.is_empty() {
+            start(&node, due).await;
+        }
+    }
+}
+
+async fn start(node: &NodeContext, due: Vec<schedule::Due>) {
+    let permit = match policy::for_pilot(&node.consensus).await {
+        Ok(permit) => permit,
+        Err(error) => return warn!(%error, "leadership is not confirmed; no scheduled backup is started"),
+    };
+    for due in due {
+        let (tenant, kind) = (due.tenant.clone(), due.kind);
+        let command = Command::Backup(due.command(OperationId::from_random(rand::random())));
+        match policy::propose(node, permit.clone(), command, PROPOSE_TIMEOUT).await {
+            Ok(committed) => {
+                if let Err(refusal) = committed.outcome {
+                    warn!(%tenant, ?kind, %refusal, "a scheduled operation was refused");
+                }
+            }
+            Err(error) => return warn!(%tenant, ?kind, %error, "a scheduled operation was not started"),
+        }
+    }
+}

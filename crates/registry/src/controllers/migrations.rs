@@ -1,0 +1,137 @@
+//! Advances rollouts and starts drift checks, on the leader only.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use reeve_domain::migration::rollout::{self, Advance, Move, Status};
+use reeve_domain::migration::{Order, drift};
+use reeve_domain::plan::AgentLiveness;
+use reeve_domain::plan::migrations::{self, Decision};
+use reeve_domain::{Command, OperationId, State};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{NodeContext, controllers, policy};
+
+/// Between two rounds, unless an operation ends sooner.
+const EVERY: Duration = Duration::from_millis(250);
+const SCHEDULE_EVERY: Duration = Duration::from_secs(60);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn run(context: NodeContext, stop: CancellationToken) {
+    stop.run_until_cancelled(async {
+        let mut scheduled = Instant::now();
+        loop {
+            let revision = context.consensus.published().state.revision;
+            let with_schedule = scheduled.elapsed() >= SCHEDULE_EVERY;
+            if with_schedule {
+                scheduled = Instant::now();
+            }
+            match round(&context, with_schedule).await {
+                Round::Idle => sleep(EVERY).await,
+                Round::Waiting => {
+                    drop(tokio::time::timeout(EVERY, context.consensus.wait_for_work(revision)).await)
+                }
+                Round::Advanced => {}
+            }
+        }
+    })
+    .await;
+}
+
+enum Round {
+    Idle,
+    /// For operations to end.
+    Waiting,
+    Advanced,
+}
+
+async fn round(context: &NodeContext, with_schedule: bool) -> Round {
+    let published = context.consensus.published();
+    let state = &published.state;
+    let is_busy = !state.migrations.drift_requests.is_empty()
+        || rollout::all(state).any(|one| one.status == Status::Running);
+    if !context.consensus.is_leader() || !(is_busy || with_schedule) {
+        return Round::Idle;
+    }
+    // It may read every tenant.
+    let (seen, liveness) = (published.clone(), context.sightings.own());
+    let planning = tokio::task::spawn_blocking(move || plan(&seen.state, &liveness, with_schedule));
+    let orders = planning.await.unwrap_or_default();
+    if orders.is_empty() {
+        return Round::Waiting;
+    }
+    let permit = match policy::for_pilot(&context.consensus).await {
+        Ok(permit) => permit,
+        Err(error) => {
+            warn!(%error, "leadership is not confirmed; rollouts wait");
+            return Round::Idle;
+        }
+    };
+    let propose = |order| {
+        policy::propose(
+            context,
+            permit.clone(),
+            Command::Migration(order),
+            PROPOSE_TIMEOUT,
+        )
+    };
+    let mut round = Round::Advanced;
+    for committed in join_all(orders.into_iter().map(propose)).await {
+        let outcome = committed.map_err(|error| error.to_string());
+        if let Err(error) = outcome.and_then(|done| done.outcome.map_err(|refusal| refusal.to_string())) {
+            warn!(
+                error,
+                "a migration or drift check was not started; the next round tries again"
+            );
+            round = Round::Idle;
+        }
+    }
+    // An order that was no longer due changes nothing, and must not be repeated at once.
+    match context.consensus.published().state.revision > state.revision {
+        true => round,
+        false => Round::Idle,
+    }
+}
+
+fn plan(state: &State, liveness: &AgentLiveness, with_schedule: bool) -> Vec<Order> {
+    let now = controllers::now(state);
+    let new_id = || OperationId::from_random(rand::random());
+    let mut orders = Vec::new();
+    for running in rollout::all(state).filter(|one| one.status == Status::Running) {
+        let moves = match migrations::plan(state, running, liveness, now) {
+            Decision::Migrate(tenants) => {
+                let migrate = |tenant| Move::Migrate {
+                    tenant,
+                    operation: new_id(),
+                };
+                tenants.into_iter().map(migrate).collect()
+            }
+            Decision::EndWave => vec![Move::EndWave],
+            Decision::Wait(_) => Vec::new(),
+        };
+        let advance = |next| {
+            Order::AdvanceRollout(Advance {
+                rollout: running.id.clone(),
+                next,
+            })
+        };
+        orders.extend(moves.into_iter().map(advance));
+    }
+    let check = |tenant| {
+        Order::StartDriftCheck(drift::Start {
+            tenant,
+            operation: new_id(),
+        })
+    };
+    orders.extend(
+        migrations::drift_checks(state, liveness, now)
+            .into_iter()
+            .map(check),
+    );
+    let overdue = with_schedule.then(|| migrations::overdue_drift_checks(state, now));
+    let overdue = overdue.filter(|tenants| !tenants.is_empty());
+    orders.extend(overdue.map(|tenants| Order::RequestDriftChecks(drift::Request::Scheduled(tenants))));
+    orders
+}

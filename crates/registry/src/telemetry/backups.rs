@@ -1,0 +1,152 @@
+//! The metrics of tenants' backups, drills and WAL archives, summed by group.
+
+use std::collections::BTreeMap;
+
+use prometheus_client::registry::Registry;
+use reeve_domain::backup::{Catalog, schedule, wal_archive};
+use reeve_domain::values::Name;
+use reeve_domain::{Stamp, State};
+
+use super::gauge_table::{GaugeTable, Labels};
+use super::metrics::add;
+
+/// Part of a node's [`Metrics`](super::Metrics).
+pub struct BackupMetrics {
+    pub(super) missing: GaugeTable<1>,
+    pub(super) overdue: GaugeTable<1>,
+    pub(super) failing: GaugeTable<1>,
+    pub(super) oldest: GaugeTable<1>,
+    pub(super) stored_bytes: GaugeTable<1>,
+    pub(super) drills: GaugeTable<2>,
+    pub(super) longest_drill: GaugeTable<1>,
+    pub(super) wal_up_to_date: GaugeTable<1>,
+}
+
+/// The tenants of one group.
+#[derive(Default)]
+struct Totals {
+    missing: i64,
+    overdue: i64,
+    failing: i64,
+    oldest: Option<Stamp>,
+    drills_passed: i64,
+    drills_failed: i64,
+    longest_drill_ms: Option<u64>,
+}
+
+impl BackupMetrics {
+    pub(super) fn new(to: &mut Registry) -> BackupMetrics {
+        BackupMetrics {
+            missing: add(to, "backups_missing", "Tenants that have no verified backup"),
+            overdue: add(to, "backups_overdue", "Tenants whose scheduled backup is overdue"),
+            failing: add(to, "backups_failing", "Tenants whose last backup attempt failed"),
+            oldest: add(
+                to,
+                "backup_oldest_timestamp_seconds",
+                "The oldest of the tenants' last verified backups; absent if no tenant has one",
+            ),
+            stored_bytes: add(
+                to,
+                "backup_stored_bytes",
+                "Size of tenants' backups in a store, without base backups and WAL",
+            ),
+            drills: add(
+                to,
+                "restore_drills",
+                "Tenants, by the result of their last restore drill",
+            ),
+            longest_drill: add(
+                to,
+                "restore_drill_longest_seconds",
+                "The longest of the tenants' last restore drills, rounded up; absent if none passed",
+            ),
+            wal_up_to_date: add(
+                to,
+                "wal_archive_up_to_date",
+                "1 while a group can be restored up to the present; absent if its region archives no WAL",
+            ),
+        }
+    }
+
+    /// Reads every tenant.
+    pub(super) fn update(&self, state: &State, now: Stamp) {
+        let groups = totals(state, now);
+        let by_group = |value: fn(&Totals) -> Option<i64>| {
+            let rows = groups.iter();
+            rows.filter_map(|(group, totals)| Some((label("group", group), value(totals)?)))
+                .collect()
+        };
+        self.missing.show(by_group(|totals| Some(totals.missing)));
+        self.overdue.show(by_group(|totals| Some(totals.overdue)));
+        self.failing.show(by_group(|totals| Some(totals.failing)));
+        self.oldest
+            .show(by_group(|totals| Some((totals.oldest?.0 / 1_000) as i64)));
+        self.longest_drill.show(by_group(|totals| {
+            Some(totals.longest_drill_ms?.div_ceil(1_000) as i64)
+        }));
+        let drills = groups.iter().flat_map(|(group, totals)| {
+            [("passed", totals.drills_passed), ("failed", totals.drills_failed)].map(|(result, count)| {
+                (
+                    [("group", group.to_string()), ("result", result.to_owned())],
+                    count,
+                )
+            })
+        });
+        self.drills.show(drills.collect());
+        self.stored_bytes.show(stored_bytes(state));
+        self.wal_up_to_date.show(wal_archives(state, now));
+    }
+}
+
+fn totals(state: &State, now: Stamp) -> BTreeMap<&Name, Totals> {
+    let mut groups: BTreeMap<_, _> = state
+        .groups
+        .keys()
+        .map(|name| (name, Totals::default()))
+        .collect();
+    let empty = Catalog::default();
+    for tenant in state.tenants.values().filter(|tenant| tenant.has_database()) {
+        let totals = groups.entry(&tenant.placement.group).or_default();
+        let catalog = state.backups.get(&tenant.id).map_or(&empty, AsRef::as_ref);
+        let latest = catalog.latest().map(|backup| backup.data_time);
+        totals.missing += i64::from(latest.is_none());
+        totals.overdue += i64::from(schedule::is_overdue(state, tenant, now));
+        totals.failing += i64::from(catalog.backup_failure.is_some());
+        totals.oldest = totals.oldest.into_iter().chain(latest).min();
+        match &catalog.drill {
+            Some(drill) if drill.error.is_none() => {
+                totals.drills_passed += 1;
+                totals.longest_drill_ms = totals.longest_drill_ms.max(Some(drill.took_ms));
+            }
+            Some(_) => totals.drills_failed += 1,
+            None => {}
+        }
+    }
+    groups
+}
+
+/// Includes the backups of deleted tenants.
+fn stored_bytes(state: &State) -> BTreeMap<Labels<1>, i64> {
+    let mut stores: BTreeMap<&Name, u64> = state.backup_stores.keys().map(|name| (name, 0)).collect();
+    for backup in state.backups.values().flat_map(|catalog| &catalog.backups) {
+        *stores.entry(&backup.at.store).or_default() += backup.size_bytes;
+    }
+    let rows = stores.into_iter();
+    rows.map(|(store, bytes)| (label("store", store), bytes as i64))
+        .collect()
+}
+
+fn wal_archives(state: &State, now: Stamp) -> BTreeMap<Labels<1>, i64> {
+    let groups = state.groups.values();
+    let archiving = groups.filter(|group| wal_archive::wanted(state, group, 0).is_some());
+    let rows = archiving.map(|group| {
+        let newest = wal_archive::of(state, &group.name).last();
+        let is_up_to_date = newest.is_some_and(|archive| archive.is_up_to_date(state, now));
+        (label("group", &group.name), i64::from(is_up_to_date))
+    });
+    rows.collect()
+}
+
+fn label(name: &'static str, value: &Name) -> Labels<1> {
+    [(name, value.to_string())]
+}

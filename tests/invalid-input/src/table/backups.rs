@@ -1,0 +1,239 @@
+//! Table rows for the RPCs of `BackupService`, and for those with which agents open stores. The fleet has no store.
+
+use serde_json::json;
+
+use super::*;
+
+/// Any number is accepted here; the state machine checks it after the tenant.
+const COUNT: FieldKind = FieldKind::Number(|_| true);
+const INTERVAL: FieldKind = FieldKind::Length(is_length);
+const KEY: FieldKind = FieldKind::Text(|text| is_visible(text, 1, 1024));
+
+pub(super) fn specs() -> Vec<RpcSpec> {
+    let mut specs = vec![add_store()];
+    specs.extend(lists());
+    specs.extend(of_a_tenant());
+    specs.extend(of_agents());
+    specs.push(change(
+        "BackupService/RemoveStore",
+        json!({"store": "nowhere"}),
+        Reason::StoreNotFound,
+        vec![("store", NEVER), ("force", ANY)],
+    ));
+    specs
+}
+
+fn change(call: &'static str, mut base: Value, reason: Reason, fields: Fields) -> RpcSpec {
+    base["requestId"] = json!("bad-1");
+    RpcSpec {
+        call,
+        who: Caller::Admin,
+        base,
+        ends: BaselineOutcome::Refused(reason),
+        fields: all([vec![("request_id", REQUEST_ID), ("validate_only", ANY)], fields]),
+    }
+}
+
+fn add_store() -> RpcSpec {
+    let base = json!({
+        "region": "nowhere", "url": "s3://backups/tenants", "s3": {"endpoint": "https://s3.example"},
+        "keys": {"accessKey": "id", "secretKey": "secret"},
+    });
+    let fields = vec![
+        ("name", EMPTY_OR_NOT),
+        ("region", NEVER),
+        ("url", NEVER),
+        ("s3", FieldKind::Part(None)),
+        ("s3.endpoint", EMPTY_OR_NOT),
+        ("s3.region", FieldKind::Text(|text| ["", "ABC"].contains(&text))),
+        ("s3.virtual_hosted", ANY),
+        ("s3.ca_pem", EMPTY_OR_NOT),
+        ("s3.allow_plain_http", ANY),
+        ("s3.skip_checksum", ANY),
+        ("s3.instance_role", ANY),
+        ("keys", FieldKind::Part(Some("keys"))),
+        ("keys.access_key", KEY),
+        ("keys.secret_key", KEY),
+        ("pitr_days", COUNT),
+    ];
+    change("BackupService/AddStore", base, Reason::RegionUnknown, fields)
+}
+
+fn lists() -> [RpcSpec; 3] {
+    let list = |call, base, fields| RpcSpec {
+        call,
+        who: Caller::Admin,
+        base,
+        ends: BaselineOutcome::Done,
+        fields: all([fields, read()]),
+    };
+    [
+        list("BackupService/ListStores", json!({}), Vec::new()),
+        list("BackupService/ListSummaries", json!({}), page()),
+        list(
+            "BackupService/ListBackups",
+            json!({"tenant": "cho-ray"}),
+            vec![("tenant", NEVER)],
+        ),
+    ]
+}
+
+fn of_a_tenant() -> Vec<RpcSpec> {
+    let unknown = |call, mut base: Value, fields| {
+        base["tenant"] = json!("nobody");
+        change(
+            call,
+            base,
+            Reason::TenantNotFound,
+            all([vec![("tenant", NEVER)], fields]),
+        )
+    };
+    let confirmed = |call, mut base: Value, reason, fields| {
+        (base["tenant"], base["confirm"]) = (json!("cho-ray"), json!("cho-ray"));
+        change(
+            call,
+            base,
+            reason,
+            all([vec![("tenant", NEVER), CONFIRM], fields]),
+        )
+    };
+    let source = || {
+        vec![
+            ("source", FieldKind::Part(Some("source"))),
+            ("source.backup", NEVER),
+            ("source.time", FieldKind::OnlyBad(&FieldKind::Length(is_time))),
+        ]
+    };
+    let latest = json!({"backup": "latest"});
+    vec![
+        unknown("BackupService/CreateBackup", json!({}), Vec::new()),
+        unknown("BackupService/ExportTenant", json!({}), Vec::new()),
+        unknown("BackupService/UndeleteTenant", json!({}), Vec::new()),
+        unknown(
+            "BackupService/SetLegalHold",
+            json!({}),
+            vec![("hold", ANY), ("reason", REASON)],
+        ),
+        unknown(
+            "BackupService/VerifyBackup",
+            json!({}),
+            vec![("backup", EMPTY_OR_NOT), ("drill", ANY)],
+        ),
+        unknown(
+            "BackupService/MoveTenant",
+            json!({}),
+            all([vec![("to", EMPTY_OR_NOT)], turn()]),
+        ),
+        unknown(
+            "BackupService/CloneTenant",
+            json!({"source": latest, "slug": "copy"}),
+            all([source(), vec![("slug", NEVER)]]),
+        ),
+        unknown(
+            "BackupService/RecoverTenant",
+            json!({"fromGroup": "vn-1", "toGroup": "vn-2"}),
+            vec![("from_group", NEVER), ("to_group", NEVER), ("from_backup", ANY)],
+        ),
+        confirmed(
+            "BackupService/RestoreTenant",
+            json!({"source": latest}),
+            Reason::BackupNotFound,
+            all([source(), turn()]),
+        ),
+        confirmed("BackupService/UndoRestore", json!({}), Reason::WrongState, turn()),
+        confirmed(
+            "BackupService/DiscardReplaced",
+            json!({}),
+            Reason::WrongState,
+            Vec::new(),
+        ),
+        change(
+            "BackupService/UpdatePolicy",
+            json!({"tenant": "nobody", "policy": {"daily": 3}}),
+            Reason::TenantNotFound,
+            vec![
+                ("tenant", FieldKind::OnlyBad(&EMPTY_OR_NOT)),
+                ("policy", FieldKind::Part(Some("policy"))),
+                ("policy.every", INTERVAL),
+                ("policy.daily", COUNT),
+                ("policy.weekly", COUNT),
+                ("policy.monthly", COUNT),
+                ("policy.yearly", COUNT),
+                ("policy.drill_every", INTERVAL),
+                ("policy.keep_replaced", INTERVAL),
+                ("reset", ANY),
+            ],
+        ),
+    ]
+}
+
+/// From 1970 to 9999.
+fn is_time(seconds: i64, nanos: i32) -> bool {
+    is_length(seconds, nanos) && seconds < 253_402_300_800
+}
+
+/// The agent has no open step, and its group has no archive.
+fn of_agents() -> [RpcSpec; 4] {
+    let denied = |call, base, fields| RpcSpec {
+        call,
+        who: Caller::Agent,
+        base,
+        ends: BaselineOutcome::Refused(Reason::PermissionDenied),
+        fields,
+    };
+    let archive = json!({"store": "vn", "group": "vn-2"});
+    let archive_fields = |prefix: &str| {
+        let fields = [
+            ("store", NEVER),
+            ("group", NEVER),
+            ("system_identifier", ANY),
+            ("epoch", ANY),
+        ];
+        Vec::from(fields.map(|(field, kind)| (&*format!("{prefix}.{field}").leak(), kind)))
+    };
+    [
+        denied(
+            "AgentService/GetBackupStore",
+            json!({"store": "vn"}),
+            vec![("store", NEVER)],
+        ),
+        denied(
+            "AgentService/GetBackupKey",
+            json!({"tenantId": "t_0123456789ab"}),
+            vec![("tenant_id", NEVER), ("wrapped_key", ANY)],
+        ),
+        denied(
+            "AgentService/GetWalRepository",
+            json!({"archive": archive}),
+            all([
+                vec![("archive", FieldKind::Part(Some("archive")))],
+                archive_fields("archive"),
+            ]),
+        ),
+        RpcSpec {
+            call: "AgentService/SyncWalArchive",
+            who: Caller::Agent,
+            base: json!({"report": {"archive": archive}, "deleted": archive}),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                vec![
+                    ("system_identifier", ANY),
+                    ("report", FieldKind::Part(None)),
+                    ("report.archive", FieldKind::Part(Some("report.archive"))),
+                    ("report.contents", FieldKind::Part(None)),
+                    ("report.contents.ranges.*", ANY),
+                    ("report.contents.growing", ANY),
+                    (
+                        "report.contents.missing_segment",
+                        FieldKind::Text(|text| is_line(text, 24)),
+                    ),
+                    // Shortened and made printable, never refused.
+                    ("report.error", FieldKind::Text(|_| true)),
+                    ("deleted", FieldKind::Part(None)),
+                ],
+                archive_fields("report.archive"),
+                archive_fields("deleted"),
+            ]),
+        },
+    ]
+}

@@ -59,7 +59,7 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs until it is told to stop. PostgreSQL stops with it; after a SIGKILL the next life adopts it.
+/// Runs until it is told to stop. PostgreSQL stops with it; after SIGUSR1 or a crash, the next agent adopts it.
 pub async fn run(config: Config) -> anyhow::Result<()> {
     let files = IdentityFiles::of(&config.data_dir);
     if !files.are_there() {
@@ -96,6 +96,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         Arc::new(api.clone()),
         config.allowed(),
     )
+    .with_backups(crate::backup::Services {
+        api: api.clone(),
+        transfer_port: config.transfer.port,
+        pitr: crate::pitr::Pitr::start(host.clone(), api.clone()),
+    })
     .with_channels(api.clone())
     .context("the migration folders cannot be watched")?;
     let names = CertificateHostnames::of(&config);
@@ -177,9 +182,19 @@ async fn prune_logs(host: Instance) {
 async fn wait_for_stop() -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut restart = signal(SignalKind::user_defined1())?;
+    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        warn!(%error, "cannot tell systemd that the agent is ready");
+    }
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+        _ = restart.recv() => {
+            info!("the agent exits for a restart; PostgreSQL keeps running");
+            // At once, as in a crash: a primary's lease runs on, and steps resume from the journal.
+            #[allow(clippy::disallowed_methods, reason = "an orderly exit would stop PostgreSQL")]
+            std::process::exit(0);
+        }
     }
     Ok(())
 }

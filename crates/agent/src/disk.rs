@@ -54,6 +54,13 @@ pub fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
+/// The free bytes of a folder's disk, if they are under 1 GiB and under a twentieth of it. A full disk stops every tenant.
+pub fn low_space(folder: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(folder).ok()?;
+    let free = disk.f_bavail * disk.f_frsize;
+    (free < (disk.f_blocks * disk.f_frsize / 20).min(1 << 30)).then_some(free)
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};

@@ -13,6 +13,8 @@ pub enum Failpoint {
     WrittenDown,
     /// PostgreSQL has it, and nobody has come in with it.
     Set,
+    /// A backup is written and not committed, or a side database is loaded and not verified.
+    Midway,
     /// Its goal is true, and nothing of that is on disk here.
     After,
     /// The outcome is in the journal, and nobody has heard of it.
@@ -32,6 +34,7 @@ pub(crate) async fn at(step: &str, undo: bool, moment: Failpoint) {
         Failpoint::Before => "before",
         Failpoint::WrittenDown => "written_down",
         Failpoint::Set => "set",
+        Failpoint::Midway => "midway",
         Failpoint::After => "after",
         Failpoint::Journaled => "journaled",
     };

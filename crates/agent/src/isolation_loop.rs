@@ -44,7 +44,13 @@ pub struct HostedTenants {
 impl TenantSource for HostedTenants {
     fn known(&self) -> BTreeSet<TenantId> {
         let (mut known, mut gone) = (BTreeSet::new(), BTreeSet::new());
-        for (id, is_gone) in self.records.tenants().into_iter().chain(self.performer.ordered()) {
+        let departed = self.records.departed();
+        let placed = self
+            .records
+            .tenants()
+            .into_iter()
+            .filter(|(id, _)| !departed.contains(id));
+        for (id, is_gone) in placed.chain(self.performer.ordered()) {
             match is_gone {
                 true => gone.insert(id),
                 false => known.insert(id),
@@ -56,6 +62,10 @@ impl TenantSource for HostedTenants {
     fn gone(&self) -> BTreeSet<TenantId> {
         let all = self.records.tenants().into_iter();
         all.filter(|(_, is_gone)| *is_gone).map(|(id, _)| id).collect()
+    }
+
+    fn departed(&self) -> BTreeSet<TenantId> {
+        self.records.departed()
     }
 
     fn credential_version(&self, tenant: &TenantId) -> Option<u64> {

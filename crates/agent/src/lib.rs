@@ -10,6 +10,7 @@
 pub mod admission;
 pub mod agent;
 mod backoff;
+pub mod backup;
 pub mod checks;
 pub mod config;
 pub mod credentials;
@@ -22,6 +23,7 @@ pub mod identity;
 pub mod isolation_loop;
 pub mod link;
 mod mutant;
+pub mod pitr;
 pub mod postgres;
 pub mod records;
 pub mod repair;

@@ -34,6 +34,7 @@ use crate::postgres::Liveness;
 use crate::postgres::config::tuning::task::Tuner;
 use crate::records::RecordWriter;
 use crate::replication::Status;
+use crate::{backup, steps};
 
 const BEAT: Duration = Duration::from_secs(1);
 /// Without an acknowledged heartbeat for so long, the node is left.
@@ -297,6 +298,7 @@ impl Link {
                 }
                 if let Some(key) = &ack.key {
                     self.unsaid.lock().remove(&key_of(key));
+                    self.performer.progress.remove(key);
                 }
             }
         }
@@ -305,12 +307,16 @@ impl Link {
 
     /// Carries an order out beside the stream; one that is at work already is left alone.
     fn begin(&self, order: StepOrder) {
-        let Some(key) = order.key.as_ref().map(key_of) else {
+        let Some(step_key) = order.key.clone() else {
             return;
         };
+        let key = key_of(&step_key);
         let at_work = (key.clone(), order.epoch);
         if !self.at_work.lock().insert(at_work.clone()) {
             return;
+        }
+        if steps::is_long(&order.name) {
+            self.performer.progress.add(&step_key);
         }
         let link = self.clone();
         tokio::spawn(async move {
@@ -318,7 +324,10 @@ impl Link {
                 Ok(report) => {
                     link.unsaid.lock().insert(key.clone(), report);
                 }
-                Err(error) => warn!(%error, step = order.name, "a step was not run"),
+                Err(error) => {
+                    warn!(%error, step = order.name, "a step was not run");
+                    link.performer.progress.remove(&step_key);
+                }
             }
             link.at_work.lock().remove(&at_work);
             link.finished.notify_one();
@@ -326,10 +335,12 @@ impl Link {
     }
 
     async fn perform_as_primary(&self, order: &StepOrder) -> io::Result<StepReport> {
-        let promoted = tokio::time::timeout(PROMOTION_TIMEOUT, self.performer.host.wait_until_primary());
-        promoted
-            .await
-            .map_err(|_| io::Error::other("this member is not the primary"))?;
+        if !backup::runs_on_standby(&order.name) {
+            let promoted = tokio::time::timeout(PROMOTION_TIMEOUT, self.performer.host.wait_until_primary());
+            promoted
+                .await
+                .map_err(|_| io::Error::other("this member is not the primary"))?;
+        }
         // Another primary may have carried the operation further since.
         if order.epoch < self.replication.borrow().epoch {
             return Err(io::Error::other("the step is from before the last election"));
@@ -364,6 +375,7 @@ impl Link {
             config: Some(convert::config_status(&self.tuner.status())),
             icu_locales: true,
             replication: true,
+            steps: steps::announced(),
         };
         (facts, health.connections)
     }
@@ -386,6 +398,7 @@ impl Link {
             facts: Some(facts),
             lag_bytes: self.replication.borrow().lag_bytes,
             connections,
+            progress: self.performer.progress.list(),
             open_steps: self.load().0 as u32,
             last_audit: self
                 .auditor

@@ -41,6 +41,8 @@ enum AgentCommand {
         #[arg(long, value_name = "FILE")]
         token_file: PathBuf,
     },
+    /// Shut down a PostgreSQL that was left running by a crashed agent, and wait for it.
+    StopPostgres,
     /// Export the registry's signed records of this server's tenants.
     Records {
         #[command(subcommand)]
@@ -103,6 +105,14 @@ fn start() -> anyhow::Result<()> {
         match verb {
             ConfigCommand::Check => println!("{} is valid", cli.config.display()),
             ConfigCommand::Print { provenance } => print!("{}", layered.print(provenance)),
+        }
+        return Ok(());
+    }
+    if let Some(AgentCommand::StopPostgres) = cli.verb {
+        let stopped = reeve_agent::postgres::stop_orphan(&layered.config.postgres.data_dir);
+        match stopped.context("cannot stop PostgreSQL")? {
+            true => println!("PostgreSQL has stopped"),
+            false => println!("PostgreSQL was not running"),
         }
         return Ok(());
     }

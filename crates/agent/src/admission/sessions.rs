@@ -1,7 +1,7 @@
 //! Ends sessions that would no longer be admitted.
 //!
 //! On a primary these are the sessions of blocked tenants; steps end the others. A standby runs no steps, so there it
-//! is also those from a removed address, of a deleted tenant, and of a login that was retired or got a new password.
+//! is also those from a removed address, in a database that was dropped or replaced, and of a login that was retired or got a new password.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use crate::postgres::{Error, Instance, Mode, PROBE};
 
 /// Network sessions of tenants' logins and of dropped roles, except the agent's probes. `$1`: the probes' name.
 const SESSIONS: &str = "SELECT a.pid, left(r.rolname, 14), host(a.client_addr), \
-        CASE WHEN r.rolcanlogin THEN sha256(convert_to(r.rolpassword, 'UTF8')) END \
+        CASE WHEN r.rolcanlogin AND a.datname = left(r.rolname, 14) THEN sha256(convert_to(r.rolpassword, 'UTF8')) END \
     FROM pg_stat_activity a LEFT JOIN pg_authid r ON r.oid = a.usesysid LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type = 'client backend' AND a.client_addr IS NOT NULL AND a.usesysid IS NOT NULL \
       AND (r.oid IS NULL OR r.rolname ~ '^t_[0-9a-f]{12}_(a|b)$') \

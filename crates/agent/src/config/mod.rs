@@ -38,6 +38,8 @@ pub struct Config {
     pub health: Health,
     /// The listener for health probes and metrics.
     pub http: Http,
+    /// The listener for imports and exports.
+    pub transfer: Transfer,
     /// The agent's own log output.
     pub logs: Logs,
 }
@@ -152,6 +154,14 @@ pub struct Http {
     pub listen: SocketAddr,
 }
 
+/// Where `reeve tenant import` and `reeve tenant export` connect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Transfer {
+    /// Open on the addresses of `postgres.listen`, only while a transfer waits for its client. 0: any free port.
+    pub port: u16,
+}
+
 /// The agent's own log output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -244,6 +254,7 @@ impl Default for Config {
             isolation: Isolation::default(),
             health: Health::default(),
             http: Http::default(),
+            transfer: Transfer::default(),
             logs: Logs::default(),
         }
     }

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use prost::Message;
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::{StepKey, StepReport};
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,9 @@ struct JournalEntry {
     code: String,
     schema_version: u32,
     schema_checksum: String,
+    /// An encoded `StepReport` that holds only the step's result.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    result: Vec<u8>,
 }
 
 /// Operations kept; the oldest files go first.
@@ -146,6 +150,11 @@ impl JournalEntry {
             code: report.code.clone(),
             schema_version: report.schema_version,
             schema_checksum: report.schema_checksum.clone(),
+            result: StepReport {
+                result: report.result.clone(),
+                ..Default::default()
+            }
+            .encode_to_vec(),
         }
     }
 
@@ -159,6 +168,9 @@ impl JournalEntry {
             schema_version: self.schema_version,
             schema_checksum: self.schema_checksum.clone(),
             epoch: self.epoch,
+            result: StepReport::decode(self.result.as_slice())
+                .ok()
+                .and_then(|kept| kept.result),
         }
     }
 }

@@ -5,12 +5,13 @@
 pub(crate) mod attempts;
 pub mod fence;
 pub mod journal;
+pub mod progress;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
@@ -28,6 +29,8 @@ use tracing::{info, warn};
 use self::attempts::LatestAttempts;
 use self::fence::{EpochCheck, Fence};
 use self::journal::Journal;
+use self::progress::{Progress, ProgressBoard};
+use crate::backup;
 use crate::checks::isolation::AllowedObjects;
 use crate::credentials::{CredentialSelector, CredentialSource, Login, Slot};
 use crate::failpoint::{self, Failpoint};
@@ -56,6 +59,10 @@ pub struct StepExecutor {
     pub pushed: Option<PushedChannels>,
     pub credentials: Arc<dyn CredentialSource>,
     pub allowed: AllowedObjects,
+    pub progress: ProgressBoard,
+    backups: Option<backup::Services>,
+    /// For the steps that do not lock their tenant, by operation.
+    operations: Mutex<HashMap<String, Weak<TenantLock>>>,
     places: Semaphore,
     latest: LatestAttempts,
     tenants: Mutex<HashMap<TenantId, Arc<TenantLock>>>,
@@ -194,6 +201,9 @@ impl StepExecutor {
             pushed: None,
             credentials,
             allowed,
+            progress: ProgressBoard::default(),
+            backups: None,
+            operations: Mutex::default(),
             places,
             latest: LatestAttempts::default(),
             tenants: Mutex::default(),
@@ -207,6 +217,12 @@ impl StepExecutor {
         self.folder_status = folders::watch(self.schemas.clone())?;
         self.pushed = Some(PushedChannels::new(api));
         Ok(self)
+    }
+
+    /// Enables the steps that back up and restore.
+    pub fn with_backups(mut self, services: backup::Services) -> StepExecutor {
+        self.backups = Some(services);
+        self
     }
 
     /// Carries one order out, or answers from the journal. An error means that nothing may be reported. What is reported
@@ -243,7 +259,10 @@ impl StepExecutor {
                 "a newer step of this operation has superseded this one",
             ));
         }
-        let result = self.host.while_primary(self.carry_out(order, key)).await;
+        let result = match backup::runs_on_standby(&order.name) {
+            true => Some(self.carry_out(order, key).await),
+            false => self.host.while_primary(self.carry_out(order, key)).await,
+        };
         let result = result.unwrap_or_else(|| {
             let why = "this member is not the primary; the step is repeated on the one that is";
             Err(StepFailure::retry("NOT_PRIMARY", why))
@@ -296,7 +315,8 @@ impl StepExecutor {
             let fetched = self.credentials.fetch(tenant, CredentialSelector::InForce).await;
             let login = fetched.map_err(|error| postgres::Error::retry("CREDENTIAL", error))?;
             let tenant = unplaced(tenant, login.slot);
-            let context = self.context(&tenant, Some(&login));
+            let progress = Progress::default();
+            let context = self.context(&tenant, Some(&login), &progress);
             let probed = steps::forward("probe", &context).await.map(drop);
             // What a step had proved is older.
             self.proved.lock().remove(&tenant.id);
@@ -312,7 +332,8 @@ impl StepExecutor {
     /// is elsewhere, all stays: with the roles it would go, too.
     pub async fn reap(&self, tenant: &TenantId) -> Result<Vec<String>, postgres::Error> {
         let spec = unplaced(tenant, Slot::A);
-        let context = self.context(&spec, None);
+        let progress = Progress::default();
+        let context = self.context(&spec, None, &progress);
         let reaping = async {
             match self.credentials.is_gone(tenant).await {
                 Ok(true) => {}
@@ -368,8 +389,7 @@ impl StepExecutor {
         let undo = key.direction() == Direction::Undo;
         wait_until_due(order).await;
 
-        self.ordered.lock().insert(tenant.id.clone(), false);
-        let queue = self.tenants.lock().entry(tenant.id.clone()).or_default().clone();
+        let queue = self.lock_for(&order.name, key, &tenant.id);
         let _turn = queue.at_work.lock().await;
         let _noting = StepEndGuard(&queue);
         // It may have waited while the operation turned back, or came to another try.
@@ -379,10 +399,13 @@ impl StepExecutor {
         let Ok(_place) = self.places.acquire().await else {
             return Err(StepFailure::retry("STOPPING", "the agent is stopping"));
         };
-        let limit = limit_of(order);
+        let (limit, progress) = (limit_of(order), self.progress.of(key));
         failpoint::at(&order.name, undo, Failpoint::Before).await;
         let result = tokio::select! {
-            result = self.patiently(order, &tenant, undo, limit) => result,
+            result = self.patiently(order, &tenant, undo, limit, &progress) => result,
+            () = self.latest.overtaken(key, order.epoch), if backup::leaves_tenant_alone(&order.name) || order.name == "check_drift" => {
+                Err(StepFailure::overtaken())
+            }
             // Every other step is over within a minute: what follows waits for it.
             () = self.latest.overtaken(key, order.epoch), if steps::runs_files(&order.name, undo) => {
                 Err(self.give_up(&tenant.id).await)
@@ -395,11 +418,32 @@ impl StepExecutor {
         result
     }
 
+    /// A backup must not hold up a rotation or the isolation checks, so it only waits for its own operation.
+    fn lock_for(&self, step: &str, key: &StepKey, tenant: &TenantId) -> Arc<TenantLock> {
+        // A drift check only reads its tenant. It changes the shadow database, which the isolation check then skips.
+        if step == "check_drift" {
+            return self.tenants.lock().entry(steps::shadow_id()).or_default().clone();
+        }
+        if !backup::leaves_tenant_alone(step) {
+            self.ordered.lock().insert(tenant.clone(), false);
+            return self.tenants.lock().entry(tenant.clone()).or_default().clone();
+        }
+        let mut operations = self.operations.lock();
+        operations.retain(|_, lock| lock.strong_count() > 0);
+        let entry = operations.entry(key.operation_id.clone()).or_default();
+        let lock = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&lock);
+        lock
+    }
+
     /// What those who look must know of a step that reached its goal.
     fn note_reached(&self, step: &str, undo: bool, tenant: &TenantId) {
         match step {
             // Else it would be missed here until the registry says that it is gone.
             "prove_absence" => drop(self.ordered.lock().insert(tenant.clone(), true)),
+            // After a move, or a failed one, the tenant is on another group.
+            "drop_roles" => drop(self.ordered.lock().remove(tenant)),
+            "create_roles" if undo => drop(self.ordered.lock().remove(tenant)),
             "probe" if !undo => drop(self.proved.lock().insert(tenant.clone())),
             _ => {}
         }
@@ -421,16 +465,20 @@ impl StepExecutor {
         tenant: &TenantSpec,
         undo: bool,
         limit: Duration,
+        progress: &Progress,
     ) -> Result<Outcome, StepFailure> {
-        let until = Instant::now() + limit;
+        let began = Instant::now();
         // What was not reached is to be told before the registry takes the step for lost.
-        let patient_until = until - limit / 6;
+        let patient_until = began + limit - limit / 6;
         loop {
-            let tried = tokio::time::timeout_at(until, self.step(order, tenant, undo)).await;
-            let result = tried.unwrap_or_else(|_| {
-                let why = format!("timed out after {} s", limit.as_secs());
-                Err(StepFailure::retry("TIMEOUT", why))
-            });
+            let result = tokio::select! {
+                biased;
+                result = Box::pin(self.step(order, tenant, undo, progress)) => result,
+                () = progress.stalled(began, limit) => {
+                    let what = if steps::is_long(&order.name) { "made no progress" } else { "did not finish" };
+                    Err(StepFailure::retry("TIMEOUT", format!("{what} within {} s", limit.as_secs())))
+                }
+            };
             let pause = match &result {
                 Ok(_) => None,
                 Err(failure) => failure.pause(&order.name),
@@ -443,7 +491,12 @@ impl StepExecutor {
     }
 
     /// What a step works with that nobody has ordered.
-    fn context<'a>(&'a self, tenant: &'a TenantSpec, login: Option<&'a Login>) -> Context<'a> {
+    fn context<'a>(
+        &'a self,
+        tenant: &'a TenantSpec,
+        login: Option<&'a Login>,
+        progress: &'a Progress,
+    ) -> Context<'a> {
         Context {
             host: &self.host,
             tenant,
@@ -454,10 +507,18 @@ impl StepExecutor {
             patience: Duration::ZERO,
             leaked: false,
             ends_all: false,
+            input: None,
+            progress,
         }
     }
 
-    async fn step(&self, order: &StepOrder, tenant: &TenantSpec, undo: bool) -> Result<Outcome, StepFailure> {
+    async fn step(
+        &self,
+        order: &StepOrder,
+        tenant: &TenantSpec,
+        undo: bool,
+        progress: &Progress,
+    ) -> Result<Outcome, StepFailure> {
         let login = match steps::needs(&order.name, undo, tenant) {
             Some(wanted) => {
                 let fetched = self.credentials.fetch(&tenant.id, wanted).await;
@@ -471,14 +532,21 @@ impl StepExecutor {
             patience: limit_of(order) / 3,
             leaked: order.leaked,
             ends_all: order.ends_all,
-            ..self.context(tenant, login.as_ref())
+            input: order.input.as_ref(),
+            ..self.context(tenant, login.as_ref(), progress)
         };
-        let result = match undo {
-            true => steps::undo(&order.name, &context).await,
-            false => steps::forward(&order.name, &context).await,
+        let backups = self
+            .backups
+            .as_ref()
+            .filter(|_| backup::STEPS.contains(&order.name.as_str()));
+        let result = match (backups, undo) {
+            (Some(_), true) => backup::undo(&context).await,
+            (Some(services), false) => backup::forward(services, &context).await,
+            (None, true) => steps::undo(&order.name, &context).await,
+            (None, false) => steps::forward(&order.name, &context).await,
         };
         let outcome = result?;
-        if self.host.has_standbys() {
+        if self.host.has_standbys() && backup::needs_quorum(&order.name) {
             self.host.wait_for_quorum().await?;
         }
         Ok(outcome)
@@ -490,7 +558,9 @@ impl StepExecutor {
         order: &StepOrder,
         undo: bool,
     ) -> Result<Option<Arc<Channel>>, postgres::Error> {
-        let is_needed = steps::runs_files(&order.name, undo);
+        let is_needed = steps::runs_files(&order.name, undo)
+            || steps::SCHEMA_STEPS.contains(&order.name.as_str())
+            || (order.name == "load_database" && !undo);
         let tenant = order
             .tenant
             .as_ref()
@@ -612,6 +682,7 @@ fn report(order: &StepOrder, result: Result<Outcome, StepFailure>) -> StepReport
     };
     info!(step = order.name, "step completed");
     report.proof = proof.lines;
+    report.result = proof.result;
     if let Some((version, checksum)) = proof.schema {
         report.schema_version = version;
         report.schema_checksum = checksum;

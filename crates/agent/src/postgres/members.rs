@@ -136,7 +136,10 @@ impl Instance {
 
     /// Installs what `libpq` and the server need in the work folder, and removes the key from the data directory.
     pub(crate) fn place_member_tls(&self) -> Result<(), Error> {
-        let (settings, folder) = (&self.inner.settings, self.make_work_folder()?);
+        let (settings, folder) = (
+            &self.inner.settings,
+            self.make_work_folder("a group with standbys")?,
+        );
         for (from, to) in [
             (&settings.tls.agent_cert, "client.crt"),
             (&settings.tls.agent_key, "client.key"),
@@ -168,16 +171,18 @@ impl Instance {
         self.real_data_dir().with_added_extension("reeve")
     }
 
-    fn make_work_folder(&self) -> Result<PathBuf, Error> {
+    /// Whether the work folder exists, and is the agent's own.
+    pub(crate) fn has_work_folder(&self) -> bool {
+        self.work_folder().join(MARKER).exists()
+    }
+
+    pub(crate) fn make_work_folder(&self, purpose: &str) -> Result<PathBuf, Error> {
         let folder = self.work_folder();
-        if folder.join(MARKER).exists() {
+        if self.has_work_folder() {
             return Ok(folder);
         }
         let refuse = |why: String| {
-            let message = format!(
-                "a group with standbys needs the folder {}, {why}",
-                folder.display()
-            );
+            let message = format!("{purpose} needs the folder {}, {why}", folder.display());
             Error::retry("DATA_DIR", message)
         };
         if fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -198,6 +203,11 @@ impl Instance {
     /// Writes a file that PostgreSQL's user owns.
     pub(crate) fn write_owned(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.inner.owner.file(path, bytes)
+    }
+
+    /// Creates a folder that PostgreSQL's user owns.
+    pub(crate) fn make_owned_folder(&self, path: &Path, mode: u32) -> io::Result<()> {
+        self.inner.owner.folder(path, mode)
     }
 
     /// Waits until no generated file is being written, and keeps it so.

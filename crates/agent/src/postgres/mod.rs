@@ -31,7 +31,9 @@ pub use members::{REPLICATOR, SLOT_PREFIX};
 pub use mode::Mode;
 pub use process::liveness::{CheckResult, Liveness};
 pub use process::logs::LogRetention;
+pub use process::orphan::stop_orphan;
 pub use scram::{random_password, verifier};
+pub(crate) use sessions::connect;
 pub use sessions::{PROBE, Statement};
 pub use standby::{STANDBY, StandbyConfig, StandbyLag};
 

@@ -78,9 +78,10 @@ impl Instance {
 
     /// By signal, which also works when PostgreSQL accepts no connection.
     async fn end_tenant_sessions(&self) {
-        let is_tenants = |pid: &i32| ProcessTitle::of(*pid).is_some_and(|title| title.is_tenants());
+        // A dump on a standby can hold up its replay, and with it a failover.
+        let must_end = |pid: &i32| ProcessTitle::of(*pid).is_some_and(|t| t.is_tenants() || t.is_dump());
         let mut sessions = self.children().unwrap_or_default();
-        sessions.retain(is_tenants);
+        sessions.retain(must_end);
         for pid in &sessions {
             if let Err(error) = terminate::end(*pid) {
                 debug!(pid, %error, "a session could not be signalled");
@@ -89,7 +90,7 @@ impl Instance {
         let until = Instant::now() + CLOSE_TIMEOUT;
         while !sessions.is_empty() && Instant::now() < until {
             tokio::time::sleep(POLL).await;
-            sessions.retain(is_tenants);
+            sessions.retain(must_end);
         }
     }
 }

@@ -5,7 +5,7 @@
 //! ```
 //! One process keeps them at a time, and has the folder's lock. They are kept in the order in which they come: after one that was not kept, none is kept until the next session.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use reeve_domain::agent_record::{FORMAT, HostedTenant, Statement, StatementBody, Subject};
 use reeve_domain::tenant::Schema;
+use reeve_domain::values::Name;
 use reeve_domain::{Stamp, TenantId};
 use reeve_pki::signed_record::{self, RecordExport, RecordVerifier, SignedRecord};
 use reeve_proto::v1::{self, HeldRecord};
@@ -70,6 +71,8 @@ struct RecordSummary {
     gone: bool,
     /// None but of a tenant that is here.
     told: Option<TenantSummary>,
+    /// The group that it is about, or that its tenant is placed on.
+    group: Option<Name>,
 }
 
 impl RecordSummary {
@@ -80,6 +83,11 @@ impl RecordSummary {
             told: match &told.said {
                 StatementBody::Hosts(hosted) => Some(TenantSummary::of(hosted)),
                 StatementBody::Group(_) | StatementBody::Gone(_) => None,
+            },
+            group: match &told.said {
+                StatementBody::Hosts(hosted) => Some(hosted.placement.group.clone()),
+                StatementBody::Group(hosted) => Some(hosted.group.name.clone()),
+                StatementBody::Gone(_) => None,
             },
         }
     }
@@ -272,6 +280,21 @@ impl RecordWriter {
             Some((id, held.gone))
         });
         ids.collect()
+    }
+
+    /// Tenants whose record places them on another group than this agent's.
+    pub fn departed(&self) -> BTreeSet<TenantId> {
+        let held = self.store.held.lock();
+        let groups = held.iter().filter(|(subject, _)| subject.starts_with("group/"));
+        let Some((_, own)) = groups.max_by_key(|(_, held)| held.revision) else {
+            return BTreeSet::new();
+        };
+        let elsewhere = held
+            .iter()
+            .filter(|(_, held)| !held.gone && held.group != own.group);
+        elsewhere
+            .filter_map(|(subject, _)| TenantId::parse(subject.strip_prefix("tenant/")?).ok())
+            .collect()
     }
 
     /// What the record says that is kept of a tenant; none when it is not here.

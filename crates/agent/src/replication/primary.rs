@@ -284,6 +284,8 @@ impl Member {
             }
             if is_asked(&self.store.get()) {
                 info!("shutting down for a switchover");
+                // The shutdown would wait for the store. The next primary archives the last segment.
+                crate::pitr::stop_archiving(&self.host);
                 return self.persist("stop", async || self.host.begin_shutdown()).await;
             }
         }

@@ -21,9 +21,9 @@ const AVAILABLE: &str = "
 
 /// Whether the tenant has made anything that an extension's script could call or refer to.
 const HAS_OWN_OBJECTS: &str = "
-    SELECT EXISTS (SELECT FROM pg_proc WHERE starts_with(pg_get_userbyid(proowner), current_database()))
-        OR EXISTS (SELECT FROM pg_operator WHERE starts_with(pg_get_userbyid(oprowner), current_database()))
-        OR EXISTS (SELECT FROM pg_type WHERE starts_with(pg_get_userbyid(typowner), current_database())
+    SELECT EXISTS (SELECT FROM pg_proc WHERE starts_with(pg_get_userbyid(proowner), left(current_database(), 14)))
+        OR EXISTS (SELECT FROM pg_operator WHERE starts_with(pg_get_userbyid(oprowner), left(current_database(), 14)))
+        OR EXISTS (SELECT FROM pg_type WHERE starts_with(pg_get_userbyid(typowner), left(current_database(), 14))
             AND typnamespace <> '_reeve'::regnamespace)";
 
 /// What the agent created in advance, so that the files' own statements find it there.
@@ -75,12 +75,27 @@ pub(crate) async fn prepare(
         let Some(schema) = schema.map_err(|error| error.of(&location))? else {
             continue;
         };
-        let made = create(host, &mut session, tenant, extension, &schema).await;
+        let made = create(host, &mut session, tenant.as_str(), tenant, extension, &schema).await;
         made.map_err(|error| error.of(&location))?;
         created.extensions.insert(extension.name.clone());
         created.schemas.insert(schema);
     }
     Ok(created)
+}
+
+/// Like [`prepare`], for one extension of a dump that is loaded into a side database.
+pub(crate) async fn create_if_privileged(
+    host: &Instance,
+    database: &str,
+    tenant: &TenantId,
+    allowed: &[String],
+    extension: &Extension,
+) -> Result<(), Error> {
+    let mut session = host.control(database).await?;
+    match check(&mut session, extension, allowed).await? {
+        Some(schema) => create(host, &mut session, database, tenant, extension, &schema).await,
+        None => Ok(()),
+    }
 }
 
 /// Returns the extension's schema if the agent has to create it, and none if the file can.
@@ -113,6 +128,7 @@ async fn check(
 async fn create(
     host: &Instance,
     session: &mut PgConnection,
+    database: &str,
     tenant: &TenantId,
     extension: &Extension,
     schema: &str,
@@ -124,7 +140,7 @@ async fn create(
     if sqlx::query_scalar(HAS_OWN_OBJECTS).fetch_one(session).await? {
         return Err(refused(format!(
             "extension {} needs a superuser, and the agent creates such extensions only in an empty database; \
-             create the tenant again",
+             have a superuser create it in this one, or create the tenant again",
             extension.name
         )));
     }
@@ -151,7 +167,7 @@ async fn create(
         create.push_str(" CASCADE");
     }
     statements.push(create);
-    let created = host.in_one_transaction(tenant.as_str(), &statements).await;
+    let created = host.in_one_transaction(database, &statements).await;
     created.map_err(|error| error.of(format!("extension {}", extension.name)))
 }
 

@@ -31,6 +31,7 @@ pub fn read(path: &Path, channel: &str) -> Result<Channel, Error> {
         versions: folder.versions,
         repeatables: folder.repeatables,
         seeds: folder.seeds,
+        expected: Default::default(),
     })
 }
 

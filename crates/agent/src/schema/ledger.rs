@@ -87,11 +87,36 @@ pub(super) fn record_start(migration: &Migration) -> String {
 }
 
 /// SQL that records a file as applied.
-pub(super) fn record_applied(migration: &Migration) -> String {
+pub(crate) fn record_applied(migration: &Migration) -> String {
     format!(
         "DELETE FROM _reeve.schema_migrations WHERE kind = '{STARTED}'; {}",
         insert(word(migration.kind), &migration.name, migration)
     )
+}
+
+/// SQL that removes a version that was rolled back.
+pub(super) fn remove(version: u32) -> String {
+    format!("DELETE FROM _reeve.schema_migrations WHERE kind = 'version' AND number = {version}")
+}
+
+/// SQL that dates a version from the start of its file, as it is for a file that runs in one transaction.
+pub(super) fn backdate(version: u32) -> String {
+    format!(
+        "UPDATE _reeve.schema_migrations SET applied_at = p.started_at FROM _reeve.migration_progress p \
+         WHERE kind = 'version' AND number = {version}"
+    )
+}
+
+/// The highest version, and when its file started, in milliseconds since the Unix epoch.
+pub(crate) async fn newest(session: &mut PgConnection) -> Result<(u32, Option<i64>), Error> {
+    let newest = sqlx::raw_sql(
+        "SELECT number, floor(extract(epoch FROM applied_at) * 1000)::bigint FROM _reeve.schema_migrations \
+         WHERE kind = 'version' ORDER BY number DESC LIMIT 1",
+    );
+    match newest.fetch_all(session).await?.first() {
+        Some(row) => Ok((row.try_get::<i32, _>(0)? as u32, row.try_get(1)?)),
+        None => Ok((0, None)),
+    }
 }
 
 fn insert(kind: &str, name: &str, migration: &Migration) -> String {

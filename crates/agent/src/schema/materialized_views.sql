@@ -5,7 +5,7 @@
 -- needs (a view with a unique index), and row-level security applies to it. The function works for every view.
 DO $reeve$
 DECLARE
-    logins name := current_database();
+    logins name := left(current_database(), 14);
     matview record;
     has_row_security boolean := EXISTS (SELECT FROM pg_class WHERE relrowsecurity);
 BEGIN

@@ -2,7 +2,7 @@
 
 use reeve_domain::TenantId;
 use reeve_schema::Layout;
-use sqlx::PgConnection;
+use sqlx::{PgConnection, Row};
 
 use crate::postgres::identifiers::{Ident, literal, tenants_own};
 use crate::postgres::{Error, Instance};
@@ -25,10 +25,17 @@ pub(crate) async fn grant(
     tenant: &TenantId,
     layout: Layout,
 ) -> Result<(), Error> {
+    let sql = format!("BEGIN; {}; COMMIT", grant_statements(tenant, layout));
+    let granted = sqlx::raw_sql(tenants_own(sql)).execute(session).await;
+    granted.map_err(|error| Error::from(error).of("granting privileges to the tenant's login"))?;
+    Ok(())
+}
+
+/// The same as SQL, for a transaction that is open.
+pub(super) fn grant_statements(tenant: &TenantId, layout: Layout) -> String {
     let group = Ident::of(tenant);
-    let sql = format!(
-        "BEGIN;
-        SET LOCAL search_path = pg_catalog, pg_temp;
+    format!(
+        "SET LOCAL search_path = pg_catalog, pg_temp;
         DO $reeve$ DECLARE missing record; BEGIN
             IF {history} IS NOT NULL THEN
                 EXECUTE format('REVOKE INSERT, UPDATE, DELETE ON %s FROM {group}', {history});
@@ -39,15 +46,11 @@ pub(crate) async fn grant(
                 EXECUTE format('GRANT %s ON %s TO {group}', missing.privileges, missing.target);
             END LOOP;
         END $reeve$;
-        {MATERIALIZED_VIEWS};
-        COMMIT",
+        {MATERIALIZED_VIEWS}",
         history = history_table(layout),
         missing = missing(&group, layout),
         group = group.quoted(),
-    );
-    let granted = sqlx::raw_sql(tenants_own(sql)).execute(session).await;
-    granted.map_err(|error| Error::from(error).of("granting privileges to the tenant's login"))?;
-    Ok(())
+    )
 }
 
 /// Checks in the catalogs that `login` can use every schema, table, sequence, function and type.
@@ -71,8 +74,17 @@ pub(crate) async fn verify(
             and_more(&lacking)
         )));
     }
-    let hidden = sqlx::query_scalar(WITHOUT_POLICY).bind(login.as_str());
-    let hidden: Vec<String> = hidden.fetch_all(&mut session).await?;
+    check_policies(&mut session, login.as_str()).await
+}
+
+/// Refuses a table on which row-level security hides every row from `role`.
+pub(crate) async fn check_policies(session: &mut PgConnection, role: &str) -> Result<(), Error> {
+    let rows = sqlx::raw_sql(tenants_own(WITHOUT_POLICY.replace("$1", &literal(role))));
+    let rows = rows.fetch_all(session).await?;
+    let hidden = rows
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<Vec<String>, _>>()?;
     if let Some(first) = hidden.first() {
         return Err(unusable(format!(
             "row-level security is enabled without a policy for the tenant's login on {first}{}; the login does not \

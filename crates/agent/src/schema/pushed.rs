@@ -133,6 +133,7 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
         versions: parse_all(Kind::Version, &listing.versions)?,
         repeatables: parse_all(Kind::Repeatable, &listing.repeatables)?,
         seeds: parse_all(Kind::Seed, &listing.seeds)?,
+        expected: Mutex::default(),
     })
 }
 

@@ -17,18 +17,18 @@ use crate::postgres::{Error, sqlstate_of};
 
 /// Errors that the same statement does not raise outside a transaction block: it cannot run in one, it commits, it uses
 /// a new enum value, or its table has pending trigger events.
-const NEEDS_COMMIT: [&str; 4] = ["25001", "2D000", "55P04", "55006"];
+pub(super) const NEEDS_COMMIT: [&str; 4] = ["25001", "2D000", "55P04", "55006"];
 /// An undefined table, column, function, type or schema.
-const UNDEFINED: [&str; 5] = ["42P01", "42703", "42883", "42704", "3F000"];
+pub(super) const UNDEFINED: [&str; 5] = ["42P01", "42703", "42883", "42704", "3F000"];
 const COPY_MESSAGE_BYTES: usize = 1 << 20;
 
 /// Applies files in a session of the migration role.
 pub(crate) struct Runner<'a> {
-    session: &'a mut PgConnection,
-    layout: Layout,
-    created: Created,
+    pub(crate) session: &'a mut PgConnection,
+    pub(super) layout: Layout,
+    pub(crate) created: Created,
     /// Switches to the role that owns the tenant's objects.
-    set_role: String,
+    pub(super) set_role: String,
     /// Whether nothing of the current file has been committed.
     in_transaction: bool,
 }
@@ -114,7 +114,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Drops whatever a file left in the session: settings, role, temporary tables, prepared statements, locks.
-    async fn reset(&mut self) -> Result<(), Error> {
+    pub(super) async fn reset(&mut self) -> Result<(), Error> {
         self.execute("DISCARD ALL".to_owned()).await?;
         Ok(self.execute(self.set_role.clone()).await?)
     }
@@ -149,7 +149,7 @@ impl<'a> Runner<'a> {
         self.send(statement).await
     }
 
-    fn is_harmless(&self, statement: &Statement, error: &sqlx::Error) -> bool {
+    pub(super) fn is_harmless(&self, statement: &Statement, error: &sqlx::Error) -> bool {
         let Some(refusal) = error.as_database_error() else {
             return false;
         };
@@ -163,7 +163,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    async fn send(&mut self, statement: &Statement) -> sqlx::Result<()> {
+    pub(super) async fn send(&mut self, statement: &Statement) -> sqlx::Result<()> {
         let Action::CopyIn { data, .. } = &statement.action else {
             return self.execute(statement.sql.clone()).await;
         };
@@ -175,7 +175,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Uses the simple query protocol only: `DISCARD ALL` would invalidate cached prepared statements.
-    async fn execute(&mut self, sql: String) -> sqlx::Result<()> {
+    pub(super) async fn execute(&mut self, sql: String) -> sqlx::Result<()> {
         let query = sqlx::raw_sql(tenants_own(sql));
         query.execute(&mut *self.session).await.map(drop)
     }

@@ -3,15 +3,17 @@
 use reeve_domain::TenantId;
 
 use super::{Context, Outcome, Proof, StepResult, locale};
-use crate::postgres::identifiers::{Ident, RoleSuffix, literal};
+use crate::backup;
+use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::postgres::{Error, Instance, Statement};
 
-const READY: &str = "reeve database, closed to all but its tenant";
+/// The comment on a database that is complete.
+pub(crate) const READY: &str = "reeve database, closed to all but its tenant";
 
 /// Makes the database, takes everything from PUBLIC, and grants the tenant what it needs.
-pub(super) async fn create(context: &Context<'_>) -> StepResult {
+pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
-    if comment(host, &tenant.id).await?.as_deref() == Some(READY) {
+    if comment(host, tenant.id.as_str()).await?.as_deref() == Some(READY) {
         return Ok(Outcome::AlreadyTrue(Proof::of(
             "database: exists, closed to PUBLIC",
         )));
@@ -19,22 +21,21 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     let database = Ident::of(&tenant.id);
     let name = database.quoted();
     if !exists(host, &tenant.id).await? {
-        // A few more than both logins together, for migrations and for looking after it.
-        let limit = tenant.connection_limit * 2 + 5;
-        let locale = locale::options(host, &tenant.locale).await?;
-        host.alone(format!(
-            "CREATE DATABASE {name} OWNER ctl_owner TEMPLATE template0 ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}"
-        ))
-        .await
-        .map_err(|error| match error.code() {
-            // An abandoned try may still be making it: the next one finds it there.
-            "23505" => Error::retry("23505", "another session is creating the database"),
-            _ => error,
-        })?;
+        host.alone(create_statement(context, database.as_str()).await?)
+            .await
+            .map_err(|error| match error.code() {
+                // An abandoned try may still be making it: the next one finds it there.
+                "23505" => Error::retry("23505", "another session is creating the database"),
+                _ => error,
+            })?;
     }
     host.in_one_transaction("postgres", &outside(&tenant.id)).await?;
     host.in_one_transaction(database.as_str(), &inside(&tenant.id))
         .await?;
+    if host.has_standbys() {
+        // A standby cannot do this when it takes the first backup.
+        backup::roles::admit_dump(&mut host.control("postgres").await?, database.as_str()).await?;
+    }
     host.alone(format!("COMMENT ON DATABASE {name} IS {}", literal(READY)))
         .await?;
     Ok(Outcome::Done(Proof::of(
@@ -42,19 +43,35 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     )))
 }
 
+/// `CREATE DATABASE` with the tenant's locale and connection limit.
+pub(crate) async fn create_statement(context: &Context<'_>, name: &str) -> Result<Statement, Error> {
+    // A few more than both logins together, for migrations and for looking after it.
+    let limit = context.tenant.connection_limit * 2 + 5;
+    let locale = locale::options(context.host, &context.tenant.locale).await?;
+    Ok(format!(
+        "CREATE DATABASE {} OWNER ctl_owner TEMPLATE template0 ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}",
+        quoted(name)
+    ))
+}
+
 /// What is granted on the database itself.
 pub(crate) fn outside(tenant: &TenantId) -> Vec<Statement> {
-    let database = Ident::of(tenant).quoted();
+    grants_on(tenant.as_str(), tenant)
+}
+
+/// The same for a database of any name.
+pub(crate) fn grants_on(database: &str, tenant: &TenantId) -> Vec<Statement> {
+    let (database, group) = (quoted(database), Ident::of(tenant).quoted());
     let ddl = Ident::role(tenant, RoleSuffix::Ddl).quoted();
     vec![
         format!("REVOKE ALL ON DATABASE {database} FROM PUBLIC"),
-        format!("GRANT CONNECT ON DATABASE {database} TO {database}"),
+        format!("GRANT CONNECT ON DATABASE {database} TO {group}"),
         format!("GRANT CREATE, TEMPORARY ON DATABASE {database} TO {ddl}"),
     ]
 }
 
 /// What is granted inside, for objects to come.
-fn inside(tenant: &TenantId) -> Vec<Statement> {
+pub(crate) fn inside(tenant: &TenantId) -> Vec<Statement> {
     let group = Ident::of(tenant).quoted();
     let ddl = Ident::role(tenant, RoleSuffix::Ddl).quoted();
     let default = format!("ALTER DEFAULT PRIVILEGES FOR ROLE {ddl}");
@@ -78,9 +95,10 @@ fn inside(tenant: &TenantId) -> Vec<Statement> {
     ]
 }
 
-/// Drops the database, whoever is connected to it.
+/// Drops the database and its side databases, whoever is connected to them.
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
+    backup::SideDatabase::drop_all(host, &tenant.id).await?;
     if !exists(host, &tenant.id).await? {
         return Ok(Outcome::AlreadyTrue(Proof::of("database: does not exist")));
     }
@@ -105,11 +123,11 @@ pub(super) async fn exists(host: &Instance, tenant: &TenantId) -> Result<bool, E
     Ok(found == 1)
 }
 
-async fn comment(host: &Instance, tenant: &TenantId) -> Result<Option<String>, Error> {
+pub(crate) async fn comment(host: &Instance, database: &str) -> Result<Option<String>, Error> {
     let found: Option<Option<String>> = sqlx::query_scalar(
         "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = $1",
     )
-    .bind(tenant.to_string())
+    .bind(database)
     .fetch_optional(host)
     .await?;
     Ok(found.flatten())

@@ -4,8 +4,8 @@ use reeve_domain::TenantId;
 
 use super::sessions::{TerminationProgress, end_all_of, nobody_is_at_the_door};
 use super::{Context, Outcome, Proof, StepResult, TenantSpec};
-use crate::postgres::identifiers::{Ident, RoleSuffix};
-use crate::postgres::{Error, Instance, PROBE, Statement};
+use crate::postgres::identifiers::{Ident, RoleSuffix, literal};
+use crate::postgres::{Error, Instance, PROBE, Statement, verifier};
 
 /// Networks that a refusal names.
 const NAMED_MAX: usize = 4;
@@ -147,6 +147,17 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
             "HBA rules: removed, no sessions remain",
         ))),
     }
+}
+
+/// Takes back `close`: sets the login in force again, and writes the tenant's HBA rules.
+pub(super) async fn reopen(context: &Context<'_>) -> StepResult {
+    let (host, tenant, login) = (context.host, &context.tenant.id, context.login()?);
+    let (ending, verifier) = (login.slot.ending(), verifier(&login.password));
+    host.want_login(tenant, ending, &verifier)?;
+    let role = Ident::role(tenant, ending).quoted();
+    let enable = format!("ALTER ROLE {role} LOGIN PASSWORD {}", literal(&verifier));
+    host.in_one_transaction("postgres", &[enable]).await?;
+    open(context).await
 }
 
 /// All roles of a tenant's that ever log in.

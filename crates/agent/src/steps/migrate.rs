@@ -18,7 +18,7 @@ const SKIPPED_SHOWN_MAX: usize = 20;
 
 /// What one attempt did.
 #[derive(Default)]
-struct Progress {
+pub(super) struct Progress {
     applied: usize,
     /// One line for each file that needs a later version than the tenant's.
     skipped: Vec<String>,
@@ -86,7 +86,7 @@ pub(super) async fn seed(context: &Context<'_>) -> StepResult {
     Ok(progress.outcome(proof))
 }
 
-/// Returns none if an earlier attempt was interrupted inside a file that ran without a transaction.
+/// Returns none if an earlier attempt was interrupted inside a file that ran without a transaction, or went too far.
 async fn apply_versions(
     context: &Context<'_>,
     session: &mut PgConnection,
@@ -94,7 +94,8 @@ async fn apply_versions(
     target: usize,
 ) -> Result<Option<Progress>, Error> {
     let ledger = Ledger::read(session).await?;
-    if ledger.interrupted().is_some() {
+    // A rollback may have lowered the target since an earlier attempt.
+    if ledger.interrupted().is_some() || ledger.version(&channel.versions[..target])? > target {
         return Ok(None);
     }
     let wanted = &channel.versions[..target];
@@ -130,7 +131,7 @@ async fn apply_seeds(
 }
 
 /// Seeds and repeatable files are written for the newest version. At an earlier one, those that fit are applied.
-async fn apply_unversioned(
+pub(super) async fn apply_unversioned(
     runner: &mut Runner<'_>,
     ledger: &Ledger,
     files: &[Migration],
@@ -154,7 +155,7 @@ async fn apply_unversioned(
     Ok(progress)
 }
 
-async fn runner<'a>(
+pub(super) async fn runner<'a>(
     context: &Context<'_>,
     session: &'a mut PgConnection,
     channel: &Channel,
@@ -166,7 +167,7 @@ async fn runner<'a>(
 }
 
 /// The pushed channel, or else the agent's folder.
-async fn channel(context: &Context<'_>) -> Result<Arc<Channel>, Error> {
+pub(crate) async fn channel(context: &Context<'_>) -> Result<Arc<Channel>, Error> {
     if let Some(pushed) = &context.pushed {
         return Ok(pushed.clone());
     }
@@ -182,7 +183,7 @@ async fn channel(context: &Context<'_>) -> Result<Arc<Channel>, Error> {
     Ok(Arc::new(channel))
 }
 
-fn checksum(versions: &[Migration]) -> String {
+pub(super) fn checksum(versions: &[Migration]) -> String {
     let mut sum = Sha256::new();
     for version in versions {
         sum.update(version.file.checksum());

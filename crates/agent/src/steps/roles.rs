@@ -147,7 +147,8 @@ pub(crate) async fn own_nothing_elsewhere(host: &Instance, tenant: &TenantId) ->
          FROM pg_shdepend s LEFT JOIN pg_database d ON d.oid = s.dbid \
          WHERE s.refclassid = 'pg_authid'::regclass AND s.deptype = 'o' \
          AND s.classid <> 'pg_default_acl'::regclass AND s.refobjid IN (SELECT oid FROM pg_roles WHERE rolname::text = ANY ($1)) \
-         AND d.datname IS DISTINCT FROM $2 AND NOT (s.classid = 'pg_database'::regclass \
+         AND d.datname IS DISTINCT FROM $2 AND coalesce(d.datname, '') !~ ('^' || $2 || '_(new|old)_[0-9a-f]{16}$') \
+         AND NOT (s.classid = 'pg_database'::regclass \
             AND s.objid IN (SELECT oid FROM pg_database WHERE datname = $2)) ORDER BY 1",
     )
     .bind(existing(host, tenant).await?)

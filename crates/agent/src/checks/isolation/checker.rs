@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use reeve_domain::TenantId;
 use reeve_domain::health::check_schedule;
-use reeve_domain::isolation::{CheckCoverage, OPEN_MAX, ObservedFinding, Rule};
+use reeve_domain::isolation::{CheckCoverage, NOBODYS, OPEN_MAX, ObservedFinding, Rule};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -31,6 +31,11 @@ pub trait TenantSource: Send + Sync {
 
     /// Of whom the registry has signed that they are gone, and that nothing of them is to be here.
     fn gone(&self) -> BTreeSet<TenantId> {
+        BTreeSet::new()
+    }
+
+    /// Tenants that have moved to another group. Their former databases are kept here for a while.
+    fn departed(&self) -> BTreeSet<TenantId> {
         BTreeSet::new()
     }
 
@@ -162,6 +167,13 @@ impl IsolationChecker {
         let began = Instant::now();
         let known = self.tenants.known();
         let mut found = look(&self.host, &self.plan.allowed, CheckTarget::All(&known)).await?;
+        let kept = self
+            .tenants
+            .departed()
+            .into_iter()
+            .map(|id| format!("{NOBODYS}database {id}_old_"));
+        let kept: Vec<String> = kept.collect();
+        found.retain(|one| !kept.iter().any(|start| one.subject.starts_with(start)));
         let mut scope = CheckCoverage::default();
         // What a step is at work on is not judged, and may be locked: nobody waits for it.
         let still = &known - &self.tenants.touched_since(began);

@@ -29,18 +29,18 @@ const LOOK: &str = "
         CROSS JOIN LATERAL aclexplode(d.defaclacl) a WHERE a.grantee = 0 AND d.defaclobjtype IN ('r', 'S', 'n')
     UNION ALL SELECT format('function %s runs as %s', p.oid::regprocedure, r.rolname) FROM pg_proc p
         JOIN pg_roles r ON r.oid = p.proowner
-        WHERE p.prosecdef AND p.oid >= 16384 AND left(r.rolname, 14) <> current_database()
+        WHERE p.prosecdef AND p.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14)
     UNION ALL SELECT format('function %s is machine code', p.oid::regprocedure) FROM pg_proc p
         JOIN pg_language l ON l.oid = p.prolang
         WHERE l.lanname IN ('internal', 'c') AND p.oid >= 16384 AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e')
           -- An aggregate calls only functions that its owner may call.
-          AND NOT (p.prokind = 'a' AND left(pg_get_userbyid(p.proowner), 14) = current_database())
+          AND NOT (p.prokind = 'a' AND left(pg_get_userbyid(p.proowner), 14) = left(current_database(), 14))
           -- PostgreSQL makes the constructors of a range type itself.
           AND NOT (p.prosrc ~ '^(multi)?range_constructor[0-3]$' AND l.lanname = 'internal')
     UNION ALL SELECT format('relation %s is owned by %s', c.oid::regclass, r.rolname) FROM pg_class c
         JOIN pg_roles r ON r.oid = c.relowner
-        WHERE c.oid >= 16384 AND left(r.rolname, 14) <> current_database() AND c.relkind NOT IN ('t', 'i', 'I')
+        WHERE c.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14) AND c.relkind NOT IN ('t', 'i', 'I')
           AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
           -- Of an extension's composite type only the type is listed as a member, not its relation.
@@ -97,7 +97,17 @@ pub(super) async fn look(
     allowed: &AllowedObjects,
     tenant: &TenantId,
 ) -> Result<Vec<ObservedFinding>, Error> {
-    let mut session = host.control(Ident::of(tenant).as_str()).await?;
+    look_into(host, allowed, tenant, tenant.as_str()).await
+}
+
+/// The same for any of the tenant's databases.
+pub(super) async fn look_into(
+    host: &Instance,
+    allowed: &AllowedObjects,
+    tenant: &TenantId,
+    database: &str,
+) -> Result<Vec<ObservedFinding>, Error> {
+    let mut session = host.control(database).await?;
     // A tenant that makes its catalogs huge is not waited for: what could not be looked at is told.
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'")
         .execute(&mut session)

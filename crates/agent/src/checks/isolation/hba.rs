@@ -24,7 +24,8 @@ const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules)
             AND NOT (type = 'hostssl' AND user_name = ARRAY['ctl_standby']), 'lets replication in'), \
         (auth_method <> 'reject' AND 'all' = ANY (user_name), 'lets any role in'), \
         (type = 'local' AND auth_method <> 'reject' \
-            AND NOT (user_name = ARRAY['ctl_agent'] AND auth_method = 'peer') \
+            AND NOT (user_name <@ ARRAY['ctl_agent', 'ctl_dump'] AND auth_method = 'peer') \
+            AND NOT (user_name = ARRAY['+ctl_load'] AND database = ARRAY['sameuser'] AND auth_method = 'scram-sha-256') \
             AND NOT (array_to_string(user_name, ',') ~ '^t_[0-9a-f]{12}_mig$' AND auth_method = 'scram-sha-256'), \
             'lets in over the socket') \
     ) AS odd (broken, why) WHERE error IS NULL AND odd.broken \

@@ -24,6 +24,7 @@ use sqlx::PgConnection;
 pub use checker::{IsolationChecker, IsolationPlan, IsolationSchedule, RoundResult, TenantSource};
 pub(crate) use database::rights_to_revoke;
 
+use crate::backup::roles::{DUMP_ROLE, LOAD_ROLE};
 use crate::postgres::identifiers::{Ident, RoleSuffix};
 use crate::postgres::{Error, Instance, REPLICATOR};
 
@@ -37,7 +38,7 @@ pub struct AllowedObjects {
 }
 
 /// The roles that the agent creates.
-const CONTROL_ROLES: [&str; 3] = ["ctl_agent", "ctl_owner", REPLICATOR];
+const CONTROL_ROLES: [&str; 5] = ["ctl_agent", "ctl_owner", REPLICATOR, DUMP_ROLE, LOAD_ROLE];
 
 impl AllowedObjects {
     /// Whether anything that is named as this tenant's is of the house.
@@ -146,6 +147,21 @@ pub async fn look_at(
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut found = look(host, allowed, CheckTarget::One(tenant)).await?;
     found.extend(database::look(host, allowed, tenant).await?);
+    found.retain(|found| found.bars(tenant));
+    Ok(found)
+}
+
+/// What would keep the tenant from being let in if this side database became its own.
+pub(crate) async fn look_at_side(
+    host: &Instance,
+    allowed: &AllowedObjects,
+    tenant: &TenantId,
+    database: &str,
+) -> Result<Vec<ObservedFinding>, Error> {
+    let mut found = shared_catalogs::look(&mut begin(host).await?, allowed, CheckTarget::One(tenant)).await?;
+    // What is wrong elsewhere must not keep a tenant from being restored.
+    found.retain(|found| found.subject.contains(database));
+    found.extend(database::look_into(host, allowed, tenant, database).await?);
     found.retain(|found| found.bars(tenant));
     Ok(found)
 }

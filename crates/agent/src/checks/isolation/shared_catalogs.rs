@@ -12,14 +12,18 @@ macro_rules! tenant_of {
         concat!(
             "substring(",
             $role,
-            "::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig))?$')"
+            "::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|new_[0-9a-f]{16}))?$')"
         )
     };
 }
-/// The tenant that a database is of.
+/// The tenant that a database is of; side databases count.
 macro_rules! tenant_in {
     ($database:literal) => {
-        concat!("substring(", $database, "::text from '^t_[0-9a-f]{12}$')")
+        concat!(
+            "substring(",
+            $database,
+            "::text from '^(t_[0-9a-f]{12})(?:_(?:new|old)_[0-9a-f]{16})?$')"
+        )
     };
 }
 
@@ -51,12 +55,14 @@ const LOOKS: [(Rule, &str); 10] = [
             // Rights are told apart first: else the roles may be gone through for each database.
             "WITH a AS MATERIALIZED (
                 SELECT d.oid, d.datdba, g.grantee, g.privilege_type, g.is_grantable FROM pg_database d
-                CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) g)
+                CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) g
+                -- A side database is created closed, and gets its privileges when it is opened.
+                WHERE d.datallowconn OR d.datacl IS NOT NULL OR d.datname !~ '_new_[0-9a-f]{16}$')
              SELECT b.tenant, format('database %s: %s to %s', b.name, a.privilege_type,
                        CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE coalesce(r.name::text, 'a role that is gone') END)
              FROM a JOIN dbs b ON b.oid = a.oid LEFT JOIN roles r ON r.oid = a.grantee
              WHERE b.name <> 'template0' AND a.grantee <> a.datdba
-               AND (a.grantee = 0 OR a.is_grantable OR r.tenant IS DISTINCT FROM b.name::text)
+               AND (a.grantee = 0 OR a.is_grantable OR r.tenant IS DISTINCT FROM coalesce(b.tenant, b.name::text))
                AND (r.name IS NULL OR r.name <> ALL ($1))
              UNION ALL
              SELECT coalesce(b.tenant, o.tenant), format('database %s: owned by %s', b.name, o.name)
@@ -73,8 +79,10 @@ const LOOKS: [(Rule, &str); 10] = [
                 UNION SELECT c.m, a.roleid FROM c JOIN pg_auth_members a ON a.member = c.g)
              SELECT coalesce(g.tenant, m.tenant), format('role %s: member of %s', m.name, g.name)
              FROM c JOIN roles m ON m.oid = c.m JOIN roles g ON g.oid = c.g
-             WHERE m.tenant IS DISTINCT FROM g.tenant AND (m.name <> ALL ($1) OR m.name = 'ctl_replicator')
-                OR g.name = 'ctl_replicator'"
+             WHERE m.tenant IS DISTINCT FROM g.tenant AND (m.name <> ALL ($1) OR m.name IN ('ctl_replicator', 'ctl_dump', 'ctl_load'))
+                    AND (m.name, g.name) <> ('ctl_dump', 'pg_read_all_data')
+                    AND NOT (g.name = 'ctl_load' AND m.name ~ '^t_[0-9a-f]{12}_new_[0-9a-f]{16}$')
+                OR g.name IN ('ctl_replicator', 'ctl_dump')"
         ),
     ),
     (
@@ -87,7 +95,8 @@ const LOOKS: [(Rule, &str); 10] = [
                     CASE WHEN rolbypassrls THEN 'BYPASSRLS' END))
              FROM pg_authid
              WHERE (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication OR rolbypassrls)
-               AND (rolname <> ALL ($1) OR rolname = 'ctl_owner'
+               AND (rolname <> ALL ($1) OR rolname IN ('ctl_owner', 'ctl_load')
+                    OR rolname = 'ctl_dump' AND (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication)
                     OR rolname IN ('ctl_standby', 'ctl_replicator')
                         AND (rolsuper OR rolcreaterole OR rolcreatedb OR rolbypassrls))"
         ),
@@ -103,7 +112,7 @@ const LOOKS: [(Rule, &str); 10] = [
                     OR dbid = ANY (ARRAY(SELECT oid FROM dbs WHERE tenant = $3))
                     OR refobjid = ANY (ARRAY(SELECT oid FROM roles WHERE tenant = $3)))) s
              JOIN roles r ON r.oid = s.refobjid JOIN dbs b ON b.oid = s.dbid
-             WHERE r.tenant <> b.name::text AND r.name <> ALL ($1)"
+             WHERE r.tenant <> coalesce(b.tenant, b.name::text) AND r.name <> ALL ($1)"
         ),
     ),
     (
@@ -127,6 +136,7 @@ const LOOKS: [(Rule, &str); 10] = [
              FROM pg_stat_activity
              WHERE backend_type IN ('client backend', 'walsender') AND coalesce(usename::text, '') <> ALL ($1)
                AND state IS DISTINCT FROM 'starting'
+               AND NOT coalesce(usename = datname AND datname ~ '_new_[0-9a-f]{16}$', false)
                AND (", tenant_of!("usename"), " IS NOT NULL OR ", tenant_in!("datname"), " IS NOT NULL
                     OR datname = 'ctl_canary' OR usename IS NULL OR backend_type = 'walsender')
                AND (datname IS NULL OR ", tenant_of!("usename"), " IS DISTINCT FROM datname::text)"
@@ -153,6 +163,9 @@ const LOOKS: [(Rule, &str); 10] = [
              CROSS JOIN LATERAL unnest(s.setconfig) v
              WHERE NOT (s.setdatabase = 0 AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_mig$', false)
                         AND v = 'role=' || left(r.rolname, 14) || '_ddl')
+               AND NOT (coalesce(r.rolname ~ '_new_[0-9a-f]{16}$', false) AND v = 'temp_file_limit=-1')
+               AND NOT (v = 'default_transaction_read_only=on'
+                        AND shobj_description(s.setrole, 'pg_authid') IS NOT DISTINCT FROM 'reeve: read-only for a move')
                AND (r.rolname IS NULL OR r.rolname <> ALL ($1) OR r.rolname = 'ctl_agent')
              UNION ALL
              SELECT ", tenant_of!("m.rolname"), ", format('role %s: does not act as its owner of objects', m.rolname)

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::backup::roles::DUMP_ROLE;
 use crate::postgres::{Error, Instance};
 
 const SUPERUSER: &str = "ctl_agent";
@@ -66,9 +67,9 @@ impl Instance {
         }
     }
 
-    /// Which OS users may come in over the socket as the superuser, and which agents may replicate.
+    /// Which OS users may come in over the socket as the superuser or to dump, and which agents may replicate.
     pub(crate) fn idents(&self) -> Result<String, Error> {
-        let line = |user: &String| format!("ctl {user} {SUPERUSER}\n");
+        let line = |user: &String| format!("ctl {user} {SUPERUSER}\nctl {user} {DUMP_ROLE}\n");
         let users: String = self.inner.owner.peers()?.iter().map(line).collect();
         Ok(users + &self.replication_ident_lines())
     }
@@ -95,6 +96,9 @@ impl Instance {
     /// The text of postgresql.conf. Where a setting appears twice, PostgreSQL takes the later line.
     pub(crate) fn conf(&self) -> String {
         let mut conf = self.base_conf() + &self.replication_conf();
+        for (name, value) in crate::pitr::archive_settings(self) {
+            conf += &format!("{name} = {}\n", quote_setting(&value));
+        }
         conf += "# Sized from memory, or set with `reeve group config set`.\n";
         for (name, value) in self.inner.tuning.values() {
             conf += &format!("{name} = {}\n", quote_setting(&value));
@@ -153,7 +157,7 @@ pub(in crate::postgres) fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
 }
 
 /// Quotes a value. Unlike in SQL, a backslash in a configuration file is always an escape.
-pub(in crate::postgres) fn quote_setting(value: &str) -> String {
+pub(crate) fn quote_setting(value: &str) -> String {
     let escaped = value
         .replace('\\', r"\\")
         .replace('\'', "''")

@@ -1,5 +1,5 @@
 //! PostgreSQL's configuration files and settings.
 
-pub(super) mod files;
+pub(crate) mod files;
 pub mod listen;
 pub(crate) mod tuning;

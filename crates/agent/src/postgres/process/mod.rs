@@ -5,6 +5,7 @@ mod control_file;
 pub(super) mod data_dir;
 pub(super) mod liveness;
 pub(super) mod logs;
+pub(super) mod orphan;
 pub(super) mod os_user;
 pub(super) mod postmaster;
 mod standby;

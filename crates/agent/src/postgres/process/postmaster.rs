@@ -66,6 +66,7 @@ impl Instance {
         command
             .current_dir("/")
             .stdin(Stdio::null())
+            .env_remove("NOTIFY_SOCKET")
             .env("LC_ALL", "C.UTF-8");
         command
     }

@@ -215,7 +215,7 @@ async fn say(session: &mut PgConnection, script: String) -> Result<(), Error> {
     Ok(())
 }
 
-async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
+pub(crate) async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     let options = options.clone().disable_statement_logging();
     match tokio::time::timeout(PATIENCE, options.connect()).await {
         Ok(session) => session,

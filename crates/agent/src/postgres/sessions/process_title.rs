@@ -43,8 +43,15 @@ impl ProcessTitle {
         })
     }
 
+    pub(crate) fn is_dump(&self) -> bool {
+        self.role == crate::backup::roles::DUMP_ROLE
+    }
+
     pub(crate) fn is_tenants(&self) -> bool {
-        let tenant = self.role.rsplit_once('_');
+        let tenant = self
+            .role
+            .rsplit_once("_new_")
+            .or_else(|| self.role.rsplit_once('_'));
         tenant.is_some_and(|(tenant, _)| TenantId::parse(tenant).is_ok())
     }
 

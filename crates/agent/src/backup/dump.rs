@@ -1,0 +1,233 @@
+//! Reads a database as of one snapshot: its dump, its row counts and its schema version.
+//!
+//! Tenants' tables are read with `COPY` only. Planning a query could run a function from one of their indexes.
+
+use std::path::PathBuf;
+
+use futures::TryStreamExt;
+use reeve_storage::backup::Table;
+use sha2::{Digest, Sha256};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{AssertSqlSafe, PgConnection};
+use tokio::process::{ChildStdout, Command};
+
+use super::program::{self, Failure, Program};
+use super::roles::DUMP_ROLE;
+use crate::executor::progress::Progress;
+use crate::postgres::{Error, Instance, connect};
+
+const LOCK_TIMEOUT: &str = "30s";
+const LEDGER: &str = "_reeve.schema_migrations";
+
+/// The tables that a dump holds: name, the narrowest column, and all columns by name.
+const TABLES: &str = "
+    SELECT format('%I.%I', n.nspname, c.relname) COLLATE \"C\",
+        (SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
+            AND attgenerated = '' ORDER BY attlen < 0, attlen, attnum LIMIT 1),
+        (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attname) FROM pg_attribute
+            WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+    WHERE c.relkind = 'r' AND n.nspname <> 'information_schema' AND NOT starts_with(n.nspname, 'pg_')
+      AND NOT EXISTS (
+        SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
+    ORDER BY 1";
+
+const FACTS: &str = "SELECT pg_export_snapshot(), split_part(current_setting('server_version'), ' ', 1), \
+    pg_database_size(current_database()), EXISTS (SELECT FROM pg_class WHERE relpersistence = 'u')";
+
+/// Since PostgreSQL 17, a group's settings may limit how long a transaction lasts.
+pub(super) const NO_TRANSACTION_TIMEOUT: &str =
+    "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
+
+/// A server on this host: the agent's own, or one that was recovered to a point in time.
+#[derive(Clone, Debug)]
+pub(crate) struct Server {
+    pub(crate) socket_dir: PathBuf,
+    pub(crate) port: u16,
+}
+
+impl Server {
+    pub(crate) fn live(host: &Instance) -> Server {
+        Server {
+            socket_dir: host.settings().socket_dir.clone(),
+            port: host.settings().port,
+        }
+    }
+
+    /// For a session that a group's timeouts do not end, and whose notices do not reach the agent's log.
+    pub(crate) fn options(&self, role: &str, database: &str) -> PgConnectOptions {
+        PgConnectOptions::new_without_pgpass()
+            .socket(&self.socket_dir)
+            .port(self.port)
+            .username(role)
+            .database(database)
+            .application_name("reeve-backup")
+            .options([
+                ("statement_timeout", "0"),
+                ("lock_timeout", LOCK_TIMEOUT),
+                ("idle_session_timeout", "0"),
+                ("idle_in_transaction_session_timeout", "0"),
+                ("client_connection_check_interval", "1s"),
+                ("client_min_messages", "error"),
+                ("search_path", "pg_catalog,pg_temp"),
+                ("jit", "off"),
+                // A standby refuses serializable transactions.
+                ("default_transaction_isolation", "read committed"),
+                // Rows hash alike on every server.
+                ("IntervalStyle", "postgres"),
+                ("bytea_output", "hex"),
+            ])
+            .ssl_mode(PgSslMode::Disable)
+    }
+
+    /// `pg_dump` or `pg_restore`, connected to a database.
+    pub(super) fn command(&self, host: &Instance, name: &str, role: &str, database: &str) -> Command {
+        let mut command = program::command(host, name);
+        command.arg("--host").arg(&self.socket_dir);
+        command.args([
+            "--port",
+            &self.port.to_string(),
+            "--username",
+            role,
+            "--dbname",
+            database,
+            "--no-password",
+        ]);
+        command
+    }
+
+    /// Starts `pg_dump`, which writes an archive in the custom format to the returned pipe.
+    pub(super) fn dump(
+        &self,
+        host: &Instance,
+        database: &str,
+        args: &[&str],
+    ) -> Result<(Program, ChildStdout), Error> {
+        let mut command = self.command(host, "pg_dump", DUMP_ROLE, database);
+        command
+            .args([
+                "--format=custom",
+                "--encoding=UTF8",
+                "--lock-wait-timeout",
+                LOCK_TIMEOUT,
+            ])
+            .args(args);
+        command.env(
+            "PGOPTIONS",
+            r"-c idle_session_timeout=0 -c default_transaction_isolation=read\ committed",
+        );
+        let (program, _, stdout) = Program::spawn(&mut command)?;
+        Ok((program, stdout))
+    }
+}
+
+pub(super) fn dump_failed(failure: Failure) -> Error {
+    Error::retry("DUMP_FAILED", format!("pg_dump failed: {failure}"))
+}
+
+/// An open transaction of the dump role, in which no table can be dropped or rewritten.
+pub(super) struct Snapshot {
+    session: PgConnection,
+    tables: Vec<(String, Option<String>, Option<String>)>,
+    /// For `pg_dump --snapshot`.
+    pub(super) id: String,
+    pub(super) postgres_version: String,
+    pub(super) database_bytes: u64,
+    pub(super) has_unlogged_tables: bool,
+}
+
+impl Snapshot {
+    pub(super) async fn open(server: &Server, database: &str) -> Result<Snapshot, Error> {
+        let mut session = connect(&server.options(DUMP_ROLE, database)).await?;
+        sqlx::raw_sql(NO_TRANSACTION_TIMEOUT)
+            .execute(&mut session)
+            .await?;
+        let names: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut session).await?;
+        // Before the snapshot, which would see a table as empty that is truncated or rewritten after it.
+        let locks = names
+            .iter()
+            .map(|name| format!("; LOCK TABLE ONLY {name} IN ACCESS SHARE MODE"));
+        let begin = format!(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY{}",
+            locks.collect::<String>()
+        );
+        let locked = sqlx::raw_sql(AssertSqlSafe(begin)).execute(&mut session).await;
+        locked.map_err(|error| {
+            let why = format!(
+                "cannot lock the tables for reading within {LOCK_TIMEOUT}: {}",
+                Error::from(error)
+            );
+            Error::retry("DUMP_FAILED", why)
+        })?;
+        let (id, postgres_version, bytes, has_unlogged_tables): (_, _, i64, _) =
+            sqlx::query_as(FACTS).fetch_one(&mut session).await?;
+        Ok(Snapshot {
+            tables: sqlx::query_as(TABLES).fetch_all(&mut session).await?,
+            session,
+            id,
+            postgres_version,
+            database_bytes: bytes.unsigned_abs(),
+            has_unlogged_tables,
+        })
+    }
+
+    /// Counts each table's rows. With `hash_rows` it reads all columns, and adds up the rows' hashes.
+    pub(super) async fn tables(&mut self, hash_rows: bool, progress: &Progress) -> Result<Vec<Table>, Error> {
+        let mut tables = Vec::new();
+        for (name, narrowest, all) in &self.tables {
+            let columns = if hash_rows { all } else { narrowest };
+            let columns = columns
+                .as_ref()
+                .map(|list| format!("({list})"))
+                .unwrap_or_default();
+            let mut copy = self
+                .session
+                .copy_out_raw(&format!("COPY {name} {columns} TO STDOUT"))
+                .await?;
+            let (mut rows, mut sum) = (0u64, 0u128);
+            // PostgreSQL sends one message for each row.
+            while let Some(row) = copy.try_next().await? {
+                if hash_rows {
+                    let hash = Sha256::digest(&row);
+                    sum = sum.wrapping_add(hash.first_chunk().copied().map_or(0, u128::from_be_bytes));
+                }
+                if rows.is_multiple_of(1_024) {
+                    progress.keep_alive();
+                }
+                rows += 1;
+            }
+            tables.push(Table {
+                name: name.clone(),
+                rows,
+                hash: hash_rows.then(|| format!("{sum:032x}")),
+            });
+        }
+        Ok(tables)
+    }
+
+    /// The number of applied migrations, and the checksum of their files.
+    pub(super) async fn schema(&mut self) -> Result<(u32, String), Error> {
+        let mut versions: Vec<(u32, String)> = Vec::new();
+        if self.tables.iter().any(|(name, ..)| name == LEDGER) {
+            let copy = format!("COPY {LEDGER} (kind, number, checksum) TO STDOUT");
+            let mut rows = self.session.copy_out_raw(&copy).await?;
+            while let Some(row) = rows.try_next().await? {
+                let row = String::from_utf8_lossy(&row);
+                let fields = row
+                    .trim_end()
+                    .strip_prefix("version\t")
+                    .and_then(|rest| rest.split_once('\t'));
+                versions
+                    .extend(fields.and_then(|(number, sum)| Some((number.parse().ok()?, sum.to_owned()))));
+            }
+        }
+        versions.sort();
+        let sum = versions
+            .iter()
+            .fold(Sha256::new(), |sum, (_, file)| sum.chain_update(file));
+        Ok((
+            versions.last().map_or(0, |(number, _)| *number),
+            hex::encode(sum.finalize()),
+        ))
+    }
+}

@@ -1,0 +1,124 @@
+//! The steps that back up, restore, import and export a tenant's database.
+//!
+//! ```text
+//! take:  snapshot ─► pg_dump ─► parts in the store ─► read back ─► manifest
+//! load:  parts or an upload ─► pg_restore into a side database ─► verify
+//! swap:  two renames in one transaction
+//! ```
+//! Neither `pg_dump` nor `pg_restore` runs as a superuser; see [`roles`].
+
+pub(crate) mod access;
+mod archive;
+pub(crate) mod dump;
+mod load;
+mod program;
+pub(crate) mod roles;
+mod side;
+mod swap;
+mod take;
+mod transfer;
+mod verify;
+
+use reeve_client::grpc::Api;
+use reeve_proto::v1::step_order::Input;
+use reeve_proto::v1::{BackupRef, DeleteBackups};
+
+pub(crate) use self::side::SideDatabase;
+use crate::postgres::Error;
+use crate::steps::{Context, Outcome, Proof, StepResult};
+
+pub const STEPS: [&str; 7] = [
+    "take_backup",
+    "verify_backup",
+    "delete_backups",
+    "load_database",
+    "swap_database",
+    "drop_side_database",
+    "export_database",
+];
+
+/// What these steps need in addition to a step's context.
+pub struct Services {
+    pub api: Api,
+    /// 0: any free port.
+    pub transfer_port: u16,
+    pub pitr: crate::pitr::Pitr,
+}
+
+pub(crate) fn runs_on_standby(step: &str) -> bool {
+    step == "take_backup"
+}
+
+/// Whether the step changes neither the tenant's roles nor its database, so that other steps may run meanwhile.
+pub(crate) fn leaves_tenant_alone(step: &str) -> bool {
+    STEPS.contains(&step) && step != "swap_database"
+}
+
+/// Whether what the step did must survive a failover before it is reported. True of all steps that are not these.
+pub(crate) fn needs_quorum(step: &str) -> bool {
+    !matches!(
+        step,
+        "take_backup" | "verify_backup" | "delete_backups" | "export_database"
+    )
+}
+
+pub(crate) async fn forward(services: &Services, context: &Context<'_>) -> StepResult {
+    match context.input {
+        Some(Input::TakeBackup(order)) => take::take(services, context, order).await,
+        Some(Input::VerifyBackup(backup)) => read_back(services, context, backup).await,
+        Some(Input::DeleteBackups(order)) => delete(services, context, order).await,
+        Some(Input::LoadDatabase(order)) => load::load(services, context, order).await,
+        Some(Input::SwapDatabase(order)) => swap::swap(context, order).await,
+        Some(Input::DropSideDatabase(order)) => drop_side(context, &order.databases).await,
+        Some(Input::ExportDatabase(order)) => transfer::export(services, context, order).await,
+        _ => Err(bad_order("it lacks the step's input")),
+    }
+}
+
+/// The executor has stopped the forward attempt by now.
+pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
+    match context.input {
+        Some(Input::LoadDatabase(order)) => drop_side(context, std::slice::from_ref(&order.database)).await,
+        _ => Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped"))),
+    }
+}
+
+async fn read_back(services: &Services, context: &Context<'_>, backup: &BackupRef) -> StepResult {
+    let (repository, id) = (access::existing(&services.api, backup).await?, &backup.backup_id);
+    let parts = repository.manifest(id).await?.parts;
+    context
+        .progress
+        .begin("reading the backup", parts.dump_bytes, "bytes");
+    repository
+        .verify(id, &parts, |bytes| context.progress.advance(bytes))
+        .await?;
+    Ok(Outcome::Done(Proof::of(format!(
+        "the manifest and {} parts are intact",
+        parts.count
+    ))))
+}
+
+async fn delete(services: &Services, context: &Context<'_>, order: &DeleteBackups) -> StepResult {
+    let count = order.backups.len();
+    context.progress.begin("deleting", count as u64, "backups");
+    for backup in &order.backups {
+        let store = access::store_of(&services.api, backup).await?;
+        reeve_storage::backup::delete(&store, &backup.tenant_id, &backup.backup_id).await?;
+        context.progress.advance(1);
+    }
+    Ok(Outcome::Done(Proof::of(format!("{count} backups deleted"))))
+}
+
+async fn drop_side(context: &Context<'_>, names: &[String]) -> StepResult {
+    for name in names {
+        SideDatabase::new(context.host, &context.tenant.id, name)?
+            .remove()
+            .await?;
+        context.progress.keep_alive();
+    }
+    Ok(Outcome::Done(Proof::of(format!("dropped {}", names.join(", ")))))
+}
+
+fn bad_order(why: impl ToString) -> Error {
+    Error::permanent("BAD_ORDER", why)
+}

@@ -1,0 +1,182 @@
+//! Runs PostgreSQL's client programs, and keeps the end of what they print to stderr.
+
+use std::process::Stdio;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::task::JoinHandle;
+
+use crate::postgres::{Error, Instance};
+
+const LINE_BYTES_MAX: u64 = 1_024;
+const SHOWN_CHARS_MAX: usize = 200;
+/// A message from the server that has one of these names objects. Any other may quote a row.
+const ABOUT_OBJECTS: [&str; 12] = [
+    "does not exist",
+    "already exists",
+    "permission denied",
+    "must be superuser",
+    "must be owner",
+    "violates",
+    "could not create unique index",
+    "unrecognized configuration parameter",
+    "canceling statement",
+    "terminating connection",
+    "out of shared memory",
+    "No space left on device",
+];
+
+/// A running program. Dropping it kills the program.
+pub(super) struct Program {
+    child: Child,
+    stderr: JoinHandle<Failure>,
+}
+
+/// Why a program failed, without row data.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Failure {
+    /// Its last message before the error; with `--verbose`, the object that it worked on.
+    activity: String,
+    message: String,
+    /// The server rejected a statement. Otherwise the connection, the input or the program failed.
+    pub(super) is_rejection: bool,
+}
+
+/// One of PostgreSQL's programs, which the agent's environment does not configure.
+pub(super) fn command(host: &Instance, program: &str) -> Command {
+    let mut command = host.command(program);
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
+        command.env_remove(name);
+    }
+    command
+        .env_remove("LANGUAGE")
+        .env("PGAPPNAME", "reeve-backup")
+        .kill_on_drop(true);
+    command
+}
+
+impl Program {
+    pub(super) fn spawn(command: &mut Command) -> Result<(Program, ChildStdin, ChildStdout), Error> {
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let path = command.as_std().get_program().display().to_string();
+        let unusable = |why: String| {
+            let message = format!("cannot run {path}: {why}. Install PostgreSQL's client programs");
+            Error::permanent("NO_POSTGRES", message)
+        };
+        let mut child = command.spawn().map_err(|error| unusable(error.to_string()))?;
+        let (Some(stdin), Some(stdout), Some(stderr)) =
+            (child.stdin.take(), child.stdout.take(), child.stderr.take())
+        else {
+            return Err(unusable("it has no pipes".to_owned()));
+        };
+        let stderr = tokio::spawn(async move {
+            let (mut lines, mut line) = (BufReader::new(stderr), Vec::new());
+            let mut failure = Failure::default();
+            while let Ok(1..) = (&mut lines)
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut line)
+                .await
+            {
+                failure.observe(&String::from_utf8_lossy(&line));
+                line.clear();
+            }
+            failure
+        });
+        Ok((Program { child, stderr }, stdin, stdout))
+    }
+
+    pub(super) async fn wait(mut self) -> Result<(), Failure> {
+        let ended = match self.child.wait().await {
+            Ok(status) if status.success() => return Ok(()),
+            Ok(status) => status.to_string(),
+            Err(error) => error.to_string(),
+        };
+        let mut failure = self.stderr.await.unwrap_or_default();
+        if failure.message.is_empty() {
+            failure.message = ended;
+        }
+        Err(failure)
+    }
+}
+
+impl Failure {
+    fn observe(&mut self, line: &str) {
+        let Some((_, text)) = line.trim_end().split_once(": ") else {
+            return;
+        };
+        let shown = |text: &str| {
+            text.chars()
+                .filter(|c| !c.is_control())
+                .take(SHOWN_CHARS_MAX)
+                .collect()
+        };
+        let from_server = text.split_once("ERROR:  ").map(|(_, message)| message);
+        if let Some(message) = from_server.filter(|_| !self.is_rejection) {
+            self.is_rejection = true;
+            self.message = shown(without_values(message));
+        } else if !self.message.is_empty() {
+            // What follows the first error may quote rows.
+        } else if let Some(message) = text.strip_prefix("error: ") {
+            self.message = shown(message);
+        } else if text.starts_with("creating ") || text.starts_with("processing data for ") {
+            self.activity = shown(text);
+        }
+    }
+
+    pub(super) fn mentions(&self, text: &str) -> bool {
+        self.message.contains(text)
+    }
+}
+
+/// A message from the server, if it is of a kind that quotes no row.
+pub(super) fn without_values(message: &str) -> &str {
+    let before_value = message.split_once(": \"").map_or(message, |(start, _)| start);
+    match ABOUT_OBJECTS.iter().any(|words| before_value.contains(words)) {
+        true => before_value,
+        false => "PostgreSQL rejected it; the reason may quote a row, and is in PostgreSQL's log",
+    }
+}
+
+impl std::fmt::Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.activity.is_empty() {
+            true => f.write_str(&self.message),
+            false => write!(f, "{}: {}", self.activity, self.message),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failure(stderr: &str) -> Failure {
+        let mut failure = Failure::default();
+        stderr.lines().for_each(|line| failure.observe(line));
+        failure
+    }
+
+    #[test]
+    fn a_failure_names_the_object_and_quotes_no_row() {
+        let value = failure(
+            "pg_restore: processing data for table \"public.patient\"\n\
+             pg_restore: error: COPY failed for table \"patient\": ERROR:  invalid input syntax for type integer: \"Lan does not exist\"\n\
+             CONTEXT:  COPY patient, line 1: \"ERROR:  Lan does not exist\"",
+        );
+        let shown = value.to_string();
+        assert!(
+            value.is_rejection && shown.contains("public.patient") && !shown.contains("Lan"),
+            "{shown}"
+        );
+
+        let object =
+            failure("pg_restore: error: could not execute query: ERROR:  role \"app\" does not exist");
+        assert_eq!(object.to_string(), "role \"app\" does not exist");
+
+        let input = failure("pg_restore: error: could not read from input file: end of file");
+        assert!(!input.is_rejection && input.mentions("end of file"));
+    }
+}

@@ -1,0 +1,190 @@
+//! Passes a dump directly between the agent and the client that asked for an import or an export.
+//!
+//! The framing is described at `Transfer` in `backup_step.proto`.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::select_all;
+use futures::stream::{self, FuturesUnordered};
+use reeve_pki::Certificate;
+use reeve_proto::v1::Transfer;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use super::archive::Chunks;
+use super::dump::{Server, dump_failed};
+use super::{Services, roles};
+use crate::postgres::config::listen;
+use crate::postgres::{Error, TlsFiles};
+use crate::steps::{Context, Outcome, Proof, StepResult};
+
+const FRAME_BYTES_MAX: usize = 1 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKES_MAX: usize = 32;
+
+/// A fixed port serves one waiting transfer at a time.
+static FIXED_PORT: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+/// The step `export_database`. The client receives only once, so every failure is final.
+pub(super) async fn export(services: &Services, context: &Context<'_>, order: &Transfer) -> StepResult {
+    let bytes = send(services, context, order).await.map_err(Error::for_good)?;
+    Ok(Outcome::Done(Proof::of(format!("sent a dump of {bytes} bytes"))))
+}
+
+async fn send(services: &Services, context: &Context<'_>, order: &Transfer) -> Result<u64, Error> {
+    let (host, database) = (context.host, context.tenant.id.as_str());
+    roles::admit_dump(&mut host.control("postgres").await?, database).await?;
+    let mut client = accept(services, context, order).await?;
+    context.progress.begin("sending", 0, "bytes");
+    // Privileges name Reeve's roles, which another server lacks.
+    let (pg_dump, mut archive) = Server::live(host).dump(host, database, &["--no-privileges"])?;
+    let (mut frame, mut sent) = (vec![0; FRAME_BYTES_MAX], 0);
+    while let length @ 1.. = archive.read(&mut frame).await? {
+        client.write_u32(length as u32).await.map_err(cut)?;
+        client.write_all(&frame[..length]).await.map_err(cut)?;
+        context.progress.advance(length as u64);
+        sent += length as u64;
+    }
+    pg_dump.wait().await.map_err(dump_failed)?;
+    client.write_u32(0).await.map_err(cut)?;
+    client.shutdown().await.map_err(cut)?;
+    Ok(sent)
+}
+
+/// Waits for the client, and yields what it uploads.
+pub(super) async fn receive(
+    services: &Services,
+    context: &Context<'_>,
+    order: &Transfer,
+) -> Result<Chunks<'static>, Error> {
+    let frames = stream::try_unfold(accept(services, context, order).await?, next_frame);
+    Ok(frames.fuse().boxed())
+}
+
+async fn next_frame(
+    mut client: TlsStream<TcpStream>,
+) -> Result<Option<(Bytes, TlsStream<TcpStream>)>, Error> {
+    let length = client.read_u32().await.map_err(cut)? as usize;
+    if length > FRAME_BYTES_MAX {
+        return Err(failed(format!("the client sent a frame of {length} bytes")));
+    }
+    if length == 0 {
+        // The dump is complete, whether or not the client still listens.
+        let _ = client.shutdown().await;
+        return Ok(None);
+    }
+    let mut frame = vec![0; length];
+    client.read_exact(&mut frame).await.map_err(cut)?;
+    Ok(Some((frame.into(), client)))
+}
+
+async fn accept(
+    services: &Services,
+    context: &Context<'_>,
+    order: &Transfer,
+) -> Result<TlsStream<TcpStream>, Error> {
+    let settings = context.host.settings();
+    let acceptor = acceptor(&settings.tls).map_err(|error| failed(format!("cannot set up TLS: {error}")))?;
+    context.progress.note("waiting for the client");
+    let _port = match services.transfer_port {
+        0 => None,
+        _ => Some(FIXED_PORT.lock().await),
+    };
+    let listeners = bind(&settings.listen, services.transfer_port).await;
+    let (listeners, port) =
+        listeners.map_err(|error| failed(format!("cannot listen on transfer.port: {error}")))?;
+    context.progress.set_transfer_port(port);
+    let client = tokio::time::timeout(CONNECT_TIMEOUT, wait_for(&order.client, &listeners, &acceptor)).await;
+    context.progress.set_transfer_port(0);
+    client.map_err(|_| {
+        failed(format!(
+            "the client did not connect to port {port} within a minute; if a firewall is in between, set transfer.port \
+             in the agent's configuration and open that port"
+        ))
+    })
+}
+
+/// Listens on one port of every address that PostgreSQL listens on.
+async fn bind(addresses: &str, mut port: u16) -> io::Result<(Vec<TcpListener>, u16)> {
+    let addresses = listen::addresses(addresses).replace('*', "::,0.0.0.0");
+    let mut listeners = Vec::new();
+    let mut failure = io::Error::other("postgres.listen is empty");
+    for address in addresses.split(',') {
+        // "::" may cover the IPv4 addresses already, and a host may lack IPv6.
+        match TcpListener::bind((address, port)).await {
+            Ok(listener) => {
+                port = listener.local_addr()?.port();
+                listeners.push(listener);
+            }
+            Err(error) => failure = error,
+        }
+    }
+    if listeners.is_empty() {
+        Err(failure)
+    } else {
+        Ok((listeners, port))
+    }
+}
+
+/// Ignores every connection that does not prove to be `client`.
+async fn wait_for(client: &str, listeners: &[TcpListener], acceptor: &TlsAcceptor) -> TlsStream<TcpStream> {
+    let mut handshakes = FuturesUnordered::new();
+    loop {
+        let next = select_all(listeners.iter().map(|listener| Box::pin(listener.accept())));
+        tokio::select! {
+            (accepted, ..) = next, if handshakes.len() < HANDSHAKES_MAX => match accepted {
+                Ok((socket, _)) => handshakes.push(tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket))),
+                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            },
+            Some(handshake) = handshakes.next() => {
+                if let Ok(Ok(stream)) = handshake
+                    && identity(&stream).as_deref() == Some(client)
+                {
+                    return stream;
+                }
+            }
+        }
+    }
+}
+
+fn identity(stream: &TlsStream<TcpStream>) -> Option<String> {
+    let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+    Some(Certificate::read(certificate).ok()?.spiffe().ok()?.to_string())
+}
+
+/// Presents PostgreSQL's certificate, and requires a client certificate of the cluster.
+fn acceptor(files: &TlsFiles) -> anyhow::Result<TlsAcceptor> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_file_iter(&files.ca)?.flatten());
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build()?;
+    let chain = CertificateDer::pem_file_iter(&files.cert)?.collect::<Result<_, _>>()?;
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain, PrivateKeyDer::from_pem_file(&files.key)?)?;
+    // A client that only sends would never read them, and closing its socket would then reset the connection.
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config).into())
+}
+
+fn cut(error: io::Error) -> Error {
+    failed(format!(
+        "the connection to the client ended before the dump did: {error}"
+    ))
+}
+
+fn failed(why: String) -> Error {
+    Error::permanent("TRANSFER", why)
+}

@@ -1,0 +1,103 @@
+//! On the primary: asks the registry where to archive, reports what is there, and deletes expired repositories.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use reeve_proto::v1::{SyncWalArchiveRequest, SyncWalArchiveResponse, WalArchiveRef, WalRepository};
+use tokio::task::JoinSet;
+use tracing::{debug, info, warn};
+
+use super::writer::Writer;
+use super::{Pitr, config, wal};
+use crate::backup::access;
+use crate::postgres::{Error, Mode};
+
+const SYNC_EVERY: Duration = Duration::from_secs(3);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+const DELETE_PAUSE: Duration = Duration::from_secs(3_600);
+
+pub(super) async fn run(pitr: Pitr) {
+    let host = &pitr.host;
+    let mut mode = host.watch_mode();
+    loop {
+        // An agent that restarts is closed for a moment, while PostgreSQL archives on.
+        let has_ended = host.mode() == Mode::Primary && host.while_primary(term(&pitr)).await.is_none();
+        // If this member is promoted later, the group may have another repository by then.
+        if has_ended || host.mode() == Mode::Standby {
+            wal::stop_archiving(host);
+        }
+        if *mode.borrow_and_update() != Mode::Primary {
+            let _ = mode.changed().await;
+        }
+    }
+}
+
+/// Without the registry, it goes on with the repository that it has.
+async fn term(pitr: &Pitr) {
+    let mut request = SyncWalArchiveRequest::default();
+    while request.system_identifier == 0 {
+        match pitr.host.health().await.system_identifier.parse() {
+            Ok(identifier) => request.system_identifier = identifier,
+            Err(_) => tokio::time::sleep(SYNC_EVERY).await,
+        }
+    }
+    let mut writer: Option<Writer> = None;
+    let mut deleting = JoinSet::new();
+    loop {
+        request.report = writer.as_ref().map(Writer::report);
+        if let Some(Ok(deleted)) = deleting.try_join_next() {
+            request.deleted = deleted;
+        }
+        if let Some(response) = sync(pitr, request.clone()).await {
+            request.deleted = None;
+            follow(pitr, &mut writer, response.repository);
+            if let Some(expired) = response.expired.filter(|_| deleting.is_empty()) {
+                deleting.spawn(delete(expired));
+            }
+        }
+        if let Some(writer) = &mut writer {
+            if pitr.is_listing_due.swap(false, Ordering::Relaxed) {
+                writer.list_soon();
+            }
+            writer.tick().await;
+        }
+        tokio::time::sleep(SYNC_EVERY).await;
+    }
+}
+
+async fn sync(pitr: &Pitr, request: SyncWalArchiveRequest) -> Option<SyncWalArchiveResponse> {
+    let mut agents = pitr.api.agents();
+    let response = tokio::time::timeout(SYNC_TIMEOUT, agents.sync_wal_archive(request))
+        .await
+        .ok()?;
+    let response = response.inspect_err(|status| debug!(error = status.message(), "SyncWalArchive failed"));
+    Some(response.ok()?.into_inner())
+}
+
+fn follow(pitr: &Pitr, writer: &mut Option<Writer>, wanted: Option<WalRepository>) {
+    let Some(wanted) = wanted else {
+        *writer = None;
+        return wal::stop_archiving(&pitr.host);
+    };
+    if let Some(known) = writer.as_mut().map(|writer| &mut writer.repository) {
+        known.exists = wanted.exists;
+        if *known == wanted {
+            return;
+        }
+    }
+    *writer = Some(Writer::new(pitr.host.clone(), wanted));
+}
+
+async fn delete(expired: WalRepository) -> Option<WalArchiveRef> {
+    let deleting = async {
+        let store = access::store(&expired.store.clone().unwrap_or_default())?;
+        Ok::<(), Error>(reeve_storage::backup::delete_folder(&store, &config::folder_of(&expired)?).await?)
+    };
+    if let Err(error) = deleting.await {
+        warn!(%error, folder = expired.folder, "cannot delete an expired WAL archive");
+        tokio::time::sleep(DELETE_PAUSE).await;
+        return None;
+    }
+    info!(folder = expired.folder, "deleted an expired WAL archive");
+    expired.archive
+}

@@ -1,0 +1,246 @@
+//! Lists a repository: its base backups, its WAL segments, and the last commit before a gap.
+
+use std::collections::BTreeSet;
+use std::process::Stdio;
+
+use serde::Deserialize;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tracing::info;
+
+use super::archive_error;
+use super::config::{self, STANZA};
+use super::continuity::{self, Base, Continuity, History, Run, Segment, parse_lsn};
+use super::pgbackrest::{PgBackRest, summary};
+use crate::postgres::Error;
+
+/// Status codes of `pgbackrest info`.
+const OK: u32 = 0;
+const NO_BACKUP: u32 = 2;
+const NO_STANZA: [u32; 2] = [1, 3];
+/// Segments before a gap that are searched for a commit.
+const SEARCHED_MAX: usize = 16;
+
+/// A repository's contents along its newest timeline.
+pub(super) struct Listing {
+    /// The major version.
+    pub(super) postgres: String,
+    pub(super) history: History,
+    pub(super) continuity: Continuity,
+    /// Also those that cannot be recovered from.
+    pub(super) bases: Vec<Base>,
+}
+
+#[derive(Deserialize)]
+struct Info {
+    backup: Vec<InfoBackup>,
+    db: Vec<InfoServer>,
+    repo: [InfoRepository; 1],
+}
+
+#[derive(Deserialize)]
+struct InfoServer {
+    version: String,
+}
+
+#[derive(Deserialize)]
+struct InfoRepository {
+    status: InfoStatus,
+}
+
+#[derive(Deserialize)]
+struct InfoStatus {
+    code: u32,
+    message: String,
+}
+
+#[derive(Deserialize)]
+struct InfoBackup {
+    label: String,
+    r#type: String,
+    archive: Span<String>,
+    lsn: Span<String>,
+    timestamp: Span<i64>,
+    #[serde(default, rename = "database-ref")]
+    databases: Vec<InfoDatabase>,
+}
+
+#[derive(Deserialize)]
+struct Span<T> {
+    start: T,
+    stop: T,
+}
+
+#[derive(Deserialize)]
+struct InfoDatabase {
+    name: String,
+}
+
+impl InfoBackup {
+    fn base(&self) -> Option<Base> {
+        Some(Base {
+            label: self.label.clone(),
+            is_full: self.r#type == "full",
+            start: Segment::parse(&self.archive.start)?,
+            stop_lsn: parse_lsn(&self.lsn.stop)?,
+            // It is rounded down to the second.
+            usable_from: (self.timestamp.stop + 1) * 1_000_000,
+        })
+    }
+}
+
+impl PgBackRest {
+    /// Fails unless the repository exists and can be read.
+    pub(super) async fn check(&self) -> Result<(), Error> {
+        self.info(&[]).await.map(drop)
+    }
+
+    /// The databases in a base backup.
+    pub(super) async fn databases(&self, base: &Base) -> Result<Vec<String>, Error> {
+        let backups = self.info(&["--set", &base.label]).await?.backup;
+        Ok(backups
+            .into_iter()
+            .flat_map(|backup| backup.databases)
+            .map(|database| database.name)
+            .collect())
+    }
+
+    /// Lists the repository that this server writes, in which `archived` and all before it should be.
+    ///
+    /// What is missing and still in `pg_wal` is archived first. After a failover, that is what the former primary had
+    /// not archived yet.
+    pub(super) async fn list_own(&self, archived: Segment) -> Result<Listing, Error> {
+        let wal = self.host.settings().data_dir.join("pg_wal");
+        let history_file = History::file_name(archived.timeline);
+        let text = history_file
+            .as_ref()
+            .map(|name| std::fs::read_to_string(wal.join(name)))
+            .transpose()?;
+        let history = History::parse(archived.timeline, &text.unwrap_or_default());
+        let info = self.info(&[]).await?;
+        let (mut segments, timelines) = self.files().await?;
+        if let Some(name) = history_file.filter(|_| !timelines.contains(&archived.timeline)) {
+            self.run(&["archive-push", &config::path(&wal.join(name))?])
+                .await?;
+        }
+        let listing = Listing::new(&info, &segments, history, Some(archived));
+        for segment in &listing.continuity.missing {
+            let path = wal.join(segment.to_string());
+            if path.exists() {
+                self.run(&["archive-push", &config::path(&path)?]).await?;
+                info!(%segment, "archived a WAL segment that was missing");
+                segments.insert(*segment);
+            }
+        }
+        Ok(Listing::new(&info, &segments, listing.history, Some(archived)))
+    }
+
+    /// Lists a repository that this server does not write.
+    pub(super) async fn list(&self) -> Result<Listing, Error> {
+        let info = self.info(&[]).await?;
+        let (segments, timelines) = self.files().await?;
+        let timeline = timelines.last().copied().unwrap_or(1);
+        let mut text = String::new();
+        if let Some(name) = History::file_name(timeline) {
+            let path = self.fetch(&name).await?;
+            text = std::fs::read_to_string(&path)?;
+            std::fs::remove_file(path)?;
+        }
+        Ok(Listing::new(
+            &info,
+            &segments,
+            History::parse(timeline, &text),
+            None,
+        ))
+    }
+
+    /// The time of a run's last commit, in microseconds since the Unix epoch. Recovery cannot stop later than that.
+    pub(super) async fn last_commit(&self, run: &Run, history: &History) -> Result<Option<i64>, Error> {
+        for segment in run.tail(history).take(SEARCHED_MAX) {
+            let path = self.fetch(&segment.to_string()).await?;
+            let mut waldump = self.host.command("pg_waldump");
+            waldump
+                .arg("--rmgr=Transaction")
+                .arg(config::path(&path)?)
+                .env("TZ", "UTC")
+                .kill_on_drop(true);
+            // It ends with an error where the next segment would begin.
+            let mut child = waldump.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+            let mut last = None;
+            if let Some(output) = child.stdout.take() {
+                let mut lines = BufReader::new(output).split(b'\n');
+                while let Some(line) = lines.next_segment().await? {
+                    last = commit_time(&String::from_utf8_lossy(&line)).or(last);
+                }
+            }
+            std::fs::remove_file(path)?;
+            if last.is_some() {
+                return Ok(last);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Its exit code is 0 also when it cannot read the repository.
+    async fn info(&self, args: &[&str]) -> Result<Info, Error> {
+        let output = self.run(&[&["info", "--output=json"], args].concat()).await?;
+        let [info]: [Info; 1] = serde_json::from_str(&output)
+            .map_err(|error| archive_error(format!("cannot read the output of pgbackrest info: {error}")))?;
+        let [InfoRepository { status }] = &info.repo;
+        match status.code {
+            OK | NO_BACKUP => Ok(info),
+            code if NO_STANZA.contains(&code) => Err(archive_error(
+                "the WAL archive is not in the store. Mount its folder or put it back; if it is lost, add a new store",
+            )),
+            _ => Err(archive_error(format!(
+                "cannot read the WAL archive: {}",
+                summary(&status.message)
+            ))),
+        }
+    }
+
+    /// The segments, and the timelines that have a history file.
+    async fn files(&self) -> Result<(BTreeSet<Segment>, BTreeSet<u32>), Error> {
+        let output = self
+            .run(&["repo-ls", "--recurse", &format!("archive/{STANZA}")])
+            .await?;
+        let names = || output.lines().filter_map(|path| path.rsplit('/').next());
+        // NAME-CHECKSUM.zst; an unfinished one has another ending.
+        let segments =
+            names().filter_map(|name| Segment::parse(name.strip_suffix(".zst")?.split_once('-')?.0));
+        let timelines =
+            names().filter_map(|name| u32::from_str_radix(name.strip_suffix(".history")?, 16).ok());
+        Ok((segments.collect(), timelines.collect()))
+    }
+}
+
+impl Listing {
+    fn new(
+        info: &Info,
+        segments: &BTreeSet<Segment>,
+        history: History,
+        archived: Option<Segment>,
+    ) -> Listing {
+        let bases: Vec<Base> = info.backup.iter().filter_map(InfoBackup::base).collect();
+        Listing {
+            postgres: info
+                .db
+                .last()
+                .map(|server| server.version.clone())
+                .unwrap_or_default(),
+            continuity: continuity::check(&bases, segments, &history, archived),
+            history,
+            bases,
+        }
+    }
+}
+
+/// Of a line such as "… desc: COMMIT 2026-03-01 07:30:05.207900 UTC; inval msgs: …".
+fn commit_time(line: &str) -> Option<i64> {
+    let (time, _) = line.split_once("desc: COMMIT ")?.1.split_once(" UTC")?;
+    Some(
+        format!("{time}Z")
+            .parse::<jiff::Timestamp>()
+            .ok()?
+            .as_microsecond(),
+    )
+}

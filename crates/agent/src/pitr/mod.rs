@@ -1,0 +1,58 @@
+//! Point-in-time recovery: drives pgBackRest to archive base backups and WAL, and recovers them on a scratch server.
+//!
+//! ```text
+//! primary:  archive_command ─► repository ◄─ base backups      listing ─► continuity ─► report to the registry
+//! restore:  base backup + WAL ─► scratch server ─► an ordinary backup of one tenant
+//! ```
+
+mod archiver;
+mod config;
+mod continuity;
+mod listing;
+mod pgbackrest;
+mod recover;
+mod scratch;
+mod wal;
+mod writer;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use reeve_client::grpc::Api;
+
+pub(crate) use self::wal::{archive_settings, stop_archiving};
+use crate::postgres::{Error, Instance};
+
+/// A handle to the archiving tasks and the scratch server. Cheap to clone.
+#[derive(Clone)]
+pub struct Pitr {
+    host: Instance,
+    api: Api,
+    scratch: Arc<tokio::sync::Mutex<scratch::Slot>>,
+    /// A recovery has failed, so the archive may not be as it was last listed.
+    is_listing_due: Arc<AtomicBool>,
+}
+
+impl Pitr {
+    /// Starts the tasks, which run as long as the agent does.
+    pub fn start(host: Instance, api: Api) -> Pitr {
+        let pitr = Pitr {
+            host,
+            api,
+            scratch: Arc::default(),
+            is_listing_due: Arc::default(),
+        };
+        tokio::spawn(archiver::run(pitr.clone()));
+        tokio::spawn(wal::protect_disk(pitr.host.clone()));
+        tokio::spawn(scratch::clean_up(pitr.host.clone(), pitr.scratch.clone()));
+        pitr
+    }
+}
+
+fn archive_error(why: impl ToString) -> Error {
+    Error::retry("WAL_ARCHIVE", why)
+}
+
+fn unsupported(why: impl ToString) -> Error {
+    Error::permanent("PITR_UNSUPPORTED", why)
+}

@@ -1,0 +1,173 @@
+//! Runs pgBackRest on one repository, as PostgreSQL's user.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use reeve_proto::v1::WalRepository;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::Command;
+
+use super::config::{self, STANZA};
+use super::{archive_error, unsupported};
+use crate::postgres::{Error, Instance};
+
+pub(super) const CONFIG_FILE: &str = "pgbackrest.conf";
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+/// A backup or a restore prints a line for each file, and a file has at most 1 GiB.
+const FILE_TIMEOUT: Duration = Duration::from_secs(1_800);
+const ERROR_CHARS_MAX: usize = 300;
+
+/// A repository, and the private folder that holds its configuration.
+#[derive(Clone)]
+pub(super) struct PgBackRest {
+    pub(super) host: Instance,
+    pub(super) folder: PathBuf,
+}
+
+impl PgBackRest {
+    /// Checks the program's version, and writes the configuration. Sends no request to the store.
+    pub(super) async fn configure(
+        host: &Instance,
+        repository: &WalRepository,
+        folder: PathBuf,
+    ) -> Result<PgBackRest, Error> {
+        let output = program(host).arg("version").output().await?;
+        if !output.status.success() {
+            return Err(unsupported(
+                "pgbackrest is not on the agent's PATH; install the package pgbackrest. Per-tenant backups go on",
+            ));
+        }
+        let postgres = host.major_version().await?.parse().unwrap_or(0);
+        let version = config::check_version(&String::from_utf8_lossy(&output.stdout), postgres)?;
+        let text = config::render(repository, host.settings(), &folder, version)?;
+        host.make_work_folder("point-in-time recovery")?;
+        host.make_owned_folder(&folder, 0o700)?;
+        if let Some(options) = repository.store.as_ref().and_then(|store| store.s3.as_ref()) {
+            host.write_owned(&folder.join("ca.crt"), options.ca_pem.as_bytes())?;
+        }
+        host.write_owned(&folder.join(CONFIG_FILE), text.as_bytes())?;
+        let host = host.clone();
+        Ok(PgBackRest { host, folder })
+    }
+
+    /// Runs a short command, and returns its output.
+    pub(super) async fn run(&self, args: &[&str]) -> Result<String, Error> {
+        let mut output = String::new();
+        self.execute(args, "off", COMMAND_TIMEOUT, |line| output += line)
+            .await?;
+        Ok(output)
+    }
+
+    /// Runs a backup or a restore, and calls `progress` for each file.
+    pub(super) async fn copy(&self, args: &[&str], mut progress: impl FnMut()) -> Result<(), Error> {
+        // It shares the host with every tenant.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let processes = format!("--process-max={}", (cores / 4).clamp(1, 8));
+        let args = [args, &[&processes]].concat();
+        self.execute(&args, "detail", FILE_TIMEOUT, |_| progress()).await
+    }
+
+    /// Fetches a WAL segment or a history file into the private folder. The caller removes it.
+    pub(super) async fn fetch(&self, name: &str) -> Result<PathBuf, Error> {
+        let path = self.folder.join(name);
+        self.run(&["archive-get", name, &config::path(&path)?]).await?;
+        Ok(path)
+    }
+
+    async fn execute(
+        &self,
+        args: &[&str],
+        log: &str,
+        timeout: Duration,
+        mut on_line: impl FnMut(&str),
+    ) -> Result<(), Error> {
+        let name = args.first().unwrap_or(&"");
+        let mut command = program(&self.host);
+        command.arg(format!(
+            "--config={}",
+            config::path(&self.folder.join(CONFIG_FILE))?
+        ));
+        command.args([format!("--stanza={STANZA}"), format!("--log-level-console={log}")]);
+        command.arg("--log-level-stderr=error").args(args);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let (Some(stdout), Some(mut stderr)) = (child.stdout.take(), child.stderr.take()) else {
+            return Err(archive_error("pgbackrest has no pipes"));
+        };
+        let output = async {
+            let (mut lines, mut line) = (BufReader::new(stdout), Vec::new());
+            let stalled = |_| {
+                archive_error(format!(
+                    "pgbackrest {name} made no progress for {} s",
+                    timeout.as_secs()
+                ))
+            };
+            while tokio::time::timeout(timeout, lines.read_until(b'\n', &mut line))
+                .await
+                .map_err(stalled)??
+                > 0
+            {
+                on_line(&String::from_utf8_lossy(&line));
+                line.clear();
+            }
+            Ok::<(), Error>(())
+        };
+        let mut errors = Vec::new();
+        tokio::try_join!(output, async { Ok(stderr.read_to_end(&mut errors).await?) })?;
+        let status = child.wait().await?;
+        if status.success() {
+            return Ok(());
+        }
+        let why = summary(&String::from_utf8_lossy(&errors));
+        Err(archive_error(format!(
+            "pgbackrest {name} failed ({status}): {why}"
+        )))
+    }
+}
+
+/// The start of one of pgBackRest's errors, in one line. What follows `***` is a dump of an HTTP exchange.
+pub(super) fn summary(error: &str) -> String {
+    let start = error.split("***").next().unwrap_or_default();
+    let words = start.split_whitespace().collect::<Vec<_>>().join(" ");
+    words
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(ERROR_CHARS_MAX)
+        .collect()
+}
+
+/// The start of a shell command for PostgreSQL's settings, in which `%` is special.
+pub(super) fn shell_command(folder: &Path) -> String {
+    format!(
+        "pgbackrest --config={} --stanza={STANZA}",
+        shell_word(&folder.join(CONFIG_FILE))
+    )
+}
+
+pub(super) fn shell_word(path: &Path) -> String {
+    let path = config::path(path).unwrap_or_default();
+    format!("'{}'", path.replace('\'', r"'\''").replace('%', "%%"))
+}
+
+/// Found on PATH, as PostgreSQL finds it. The agent's environment does not configure it.
+fn program(host: &Instance) -> Command {
+    let mut command = host.command("/usr/bin/env");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
+        command.env_remove(name);
+    }
+    command.arg("pgbackrest").kill_on_drop(true);
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_stays_one_word_in_a_command() {
+        assert_eq!(
+            shell_word(Path::new("/srv/it's 100%p//")),
+            r"'/srv/it'\''s 100%%p'"
+        );
+    }
+}

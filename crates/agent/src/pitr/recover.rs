@@ -1,0 +1,300 @@
+//! Recovers a tenant's database on the scratch server, as it was at a time or at the end of an archive.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use reeve_proto::convert::time;
+use reeve_proto::v1::{GetWalRepositoryRequest, PointInTime, WalRepository};
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::continuity::{Base, Run};
+use super::listing::Listing;
+use super::pgbackrest::PgBackRest;
+use super::scratch::{self, Failure, Slot};
+use super::wal::{self, Mark};
+use super::writer::name_of;
+use super::{Pitr, archive_error, config, unsupported};
+use crate::backup::access;
+use crate::backup::dump::Server;
+use crate::disk;
+use crate::executor::progress::Progress;
+use crate::postgres::{CANARY, Error, Instance, connect};
+
+const WATCH_EVERY: Duration = Duration::from_millis(250);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
+/// How far the registry's clock may be ahead of this host's.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+
+/// Whether the database `$1` exists, and when the last replayed transaction ended.
+const RECOVERED: &str = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1), \
+    (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000000)::int8";
+
+/// A scratch server that holds the database. It is removed after this is dropped.
+pub(crate) struct Recovered {
+    pub(crate) server: Server,
+    /// It holds what was committed by then.
+    pub(crate) data_time_micros: i64,
+    slot: OwnedMutexGuard<Slot>,
+}
+
+impl Drop for Recovered {
+    fn drop(&mut self) {
+        if let Some((.., used)) = &mut self.slot.complete {
+            *used = Instant::now();
+        }
+    }
+}
+
+struct Recovery<'a> {
+    host: &'a Instance,
+    pgbackrest: PgBackRest,
+    database: &'a str,
+    target: Option<Timestamp>,
+    progress: &'a Progress,
+}
+
+impl Pitr {
+    pub(crate) async fn recover(
+        &self,
+        point: &PointInTime,
+        database: &str,
+        progress: &Progress,
+    ) -> Result<Recovered, Error> {
+        let host = &self.host;
+        let target = point.time.as_ref().map(|wire| {
+            let time = time::micros(wire).and_then(|micros| Timestamp::from_microsecond(micros).ok());
+            time.ok_or_else(|| Error::permanent("BAD_ORDER", "its time is not valid"))
+        });
+        let target = target.transpose()?;
+        // Replay creates a tablespace where the original is.
+        if std::fs::read_dir(host.settings().data_dir.join("pg_tblspc"))?
+            .next()
+            .is_some()
+        {
+            return Err(unsupported(
+                "this server has a tablespace, which a scratch server could overwrite",
+            ));
+        }
+        let mut slot = self.wait_for_slot(progress).await;
+        let repository = self.repository(point).await?;
+        slot.occupy();
+        let recovery = Recovery {
+            host,
+            pgbackrest: PgBackRest::configure(host, &repository, scratch::folder(host)).await?,
+            database,
+            target,
+            progress,
+        };
+        let recovered = tokio::select! {
+            recovered = recovery.run(&mut slot, name_of(&repository)) => recovered,
+            error = watch_disk(host) => Err(error),
+        };
+        let data_time_micros =
+            recovered.inspect_err(|_| self.is_listing_due.store(true, Ordering::Relaxed))?;
+        Ok(Recovered {
+            server: scratch::server(host),
+            data_time_micros,
+            slot,
+        })
+    }
+
+    async fn wait_for_slot(&self, progress: &Progress) -> OwnedMutexGuard<Slot> {
+        let mut slot = pin!(self.scratch.clone().lock_owned());
+        loop {
+            match tokio::time::timeout(WATCH_EVERY, &mut slot).await {
+                Ok(slot) => return slot,
+                Err(_) => progress.begin("waiting for another recovery on this host", 0, ""),
+            }
+        }
+    }
+
+    async fn repository(&self, point: &PointInTime) -> Result<WalRepository, Error> {
+        let request = GetWalRepositoryRequest {
+            archive: point.archive.clone(),
+        };
+        let response = self
+            .api
+            .agents()
+            .get_wal_repository(request)
+            .await
+            .map_err(|status| {
+                Error::retry(
+                    "CREDENTIAL",
+                    format!(
+                        "cannot get the WAL archive from the registry: {}",
+                        status.message()
+                    ),
+                )
+            })?;
+        let repository = response.into_inner().repository.unwrap_or_default();
+        access::store(&repository.store.clone().unwrap_or_default())?;
+        Ok(repository)
+    }
+}
+
+impl Recovery<'_> {
+    /// Returns the time of the recovered data.
+    async fn run(&self, slot: &mut Slot, repository: String) -> Result<i64, Error> {
+        self.progress.begin("reading the WAL archive", 0, "");
+        let listing = self.list(&repository).await?;
+        let own = self.host.major_version().await?;
+        if listing.postgres != own {
+            return Err(unsupported(format!(
+                "the WAL archive is of PostgreSQL {}, and this host has {own}; restore a backup instead",
+                listing.postgres
+            )));
+        }
+        let (run, base) = self.choose(&listing)?;
+        let is_there = slot
+            .complete
+            .as_ref()
+            .is_some_and(|(of, last, _)| (of, *last) == (&repository, run.last));
+        if !(is_there && self.target.is_none() && slot.is_running()) {
+            self.restore_and_replay(slot, &listing, run, base).await?;
+            slot.complete = self
+                .target
+                .is_none()
+                .then(|| (repository, run.last, Instant::now()));
+        }
+        let mut session = connect(&scratch::server(self.host).options("ctl_agent", "postgres")).await?;
+        let (exists, last_commit): (bool, Option<i64>) = sqlx::query_as(RECOVERED)
+            .bind(self.database)
+            .fetch_one(&mut session)
+            .await?;
+        if !exists {
+            return Err(Error::permanent(
+                "RECOVERY_FAILED",
+                "the tenant had no database on this group at that time",
+            ));
+        }
+        Ok(self
+            .target
+            .map(Timestamp::as_microsecond)
+            .or(last_commit)
+            .unwrap_or(base.usable_from))
+    }
+
+    /// If this server writes the archive, it first sends a commit there that is later than the target.
+    async fn list(&self, repository: &str) -> Result<Listing, Error> {
+        if !wal::is_archiving(self.host, repository) {
+            return self.pgbackrest.list().await;
+        }
+        let ahead = self.target.map(|target| target.duration_since(Timestamp::now()));
+        let ahead = ahead
+            .and_then(|ahead| Duration::try_from(ahead).ok())
+            .unwrap_or_default();
+        if ahead > CLOCK_SKEW_MAX {
+            return Err(Error::permanent(
+                "RECOVERY_FAILED",
+                "by this host's clock, that time is in the future",
+            ));
+        }
+        tokio::time::sleep(ahead).await;
+        let mark = Mark::write(self.host).await?;
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        while !mark.wait(self.host, WATCH_EVERY).await {
+            if Instant::now() >= deadline || mark.is_stalled(self.host).await? {
+                // What is there may reach the target all the same.
+                return self.pgbackrest.list().await;
+            }
+        }
+        self.pgbackrest.list_own(mark.segment).await
+    }
+
+    /// The newest base backup that ended before the target.
+    fn choose<'a>(&self, listing: &'a Listing) -> Result<(&'a Run, &'a Base), Error> {
+        let runs = listing.continuity.runs.iter();
+        let mut bases = runs.flat_map(|run| run.bases.iter().map(move |base| (run, base)));
+        let found = bases.rfind(|(_, base)| {
+            self.target
+                .is_none_or(|target| base.usable_from <= target.as_microsecond())
+        });
+        found.ok_or_else(|| wal_missing("no base backup from before that time is in the store with its WAL"))
+    }
+
+    /// For a time, only the tenant's databases are restored. A lost group's tenants share one recovery of all.
+    async fn restore_and_replay(
+        &self,
+        slot: &mut Slot,
+        listing: &Listing,
+        run: &Run,
+        base: &Base,
+    ) -> Result<(), Error> {
+        let mut only = Vec::new();
+        if self.target.is_some() {
+            only = self.pgbackrest.databases(base).await?;
+            // A side database may have been renamed since. The canary keeps the list from being empty, which means all.
+            only.retain(|name| name.starts_with(self.database) || name == CANARY);
+        }
+        loop {
+            slot.stop(self.host).await?;
+            self.restore(base, &only).await?;
+            self.progress.begin("replaying WAL", 0, "");
+            match slot
+                .replay(self.host, listing.history.timeline, self.target, self.progress)
+                .await
+            {
+                Ok(()) => return Ok(()),
+                Err(Failure::Panic(why)) if !only.is_empty() => {
+                    warn!(
+                        why,
+                        "replay failed without the other databases; restoring all of them"
+                    );
+                    only.clear();
+                }
+                Err(Failure::Panic(why)) => {
+                    return Err(Error::permanent(
+                        "RECOVERY_FAILED",
+                        format!("replay failed: {why}"),
+                    ));
+                }
+                Err(Failure::Other(error)) => return Err(error),
+                Err(Failure::TargetNotReached) => {
+                    return Err(match run.gap {
+                        Some(gap) => wal_missing(&format!("WAL segment {gap} is not in the store")),
+                        None => archive_error(format!(
+                            "the WAL up to segment {} has no commit after that time",
+                            run.last
+                        ))
+                        .for_good(),
+                    });
+                }
+            }
+        }
+    }
+
+    async fn restore(&self, base: &Base, only: &[String]) -> Result<(), Error> {
+        self.progress.begin("restoring a base backup", 0, "files");
+        let data_dir = config::path(&scratch::data_dir(self.host))?;
+        let tablespaces = config::path(&scratch::folder(self.host).join("tablespaces"))?;
+        let mut args = vec!["restore", "--set", &base.label, "--pg1-path", &data_dir];
+        args.extend(["--tablespace-map-all", &tablespaces]);
+        args.extend(only.iter().flat_map(|name| ["--db-include", name.as_str()]));
+        self.pgbackrest.copy(&args, || self.progress.advance(1)).await
+    }
+}
+
+fn wal_missing(why: &str) -> Error {
+    Error::permanent(
+        "WAL_MISSING",
+        format!("{why}; `reeve backup ls` shows what can be restored"),
+    )
+}
+
+/// Returns if the disk is about to fill.
+async fn watch_disk(host: &Instance) -> Error {
+    loop {
+        if let Some(free) = disk::low_space(&scratch::folder(host)) {
+            let why = format!(
+                "the recovery was stopped with {} MiB free on PostgreSQL's disk; it needs space for a scratch server",
+                free >> 20
+            );
+            return Error::permanent("NO_SPACE", why);
+        }
+        tokio::time::sleep(WATCH_EVERY).await;
+    }
+}

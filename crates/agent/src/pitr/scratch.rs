@@ -1,0 +1,252 @@
+//! The scratch server: a second PostgreSQL that replays an archive, has no network listener and archives nothing.
+
+use std::io::{Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use tokio::process::{Child, ChildStdin};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::continuity::Segment;
+use super::pgbackrest::{shell_command, summary};
+use crate::backup::dump::Server;
+use crate::executor::progress::Progress;
+use crate::guard;
+use crate::postgres::config::files::quote_setting;
+use crate::postgres::{Error, Instance};
+
+const POLL: Duration = Duration::from_millis(100);
+const CLEAN_EVERY: Duration = Duration::from_secs(1);
+/// How long a lost group's recovered instance waits for the next of its tenants.
+const KEEP_FOR: Duration = Duration::from_secs(300);
+const LOG_TAIL_BYTES: u64 = 64 << 10;
+/// It only names the socket.
+const PORT: u16 = 1;
+
+/// Stops the server when the agent's end of its standard input closes, also if the agent is killed.
+const WATCHED: &str = r#"exec 3<&0; (read -r _ <&3; kill -QUIT 0) & exec "$0" -D "$1" 3<&- </dev/null"#;
+
+/// Without hot standby, recovery needs none of the original's limits and lets no session in before its end.
+const SETTINGS: &str = "listen_addresses = ''\n\
+    hot_standby = off\n\
+    archive_mode = off\n\
+    autovacuum = off\n\
+    fsync = off\n\
+    max_connections = 20\n\
+    max_locks_per_transaction = 512\n\
+    max_prepared_transactions = 200\n\
+    max_logical_replication_workers = 0\n\
+    log_min_error_statement = panic\n\
+    timezone = 'UTC'\n\
+    recovery_target_action = promote\n";
+
+/// A host runs one scratch server at a time.
+#[derive(Default)]
+pub(super) struct Slot {
+    /// False at first: an earlier agent may have left files.
+    is_clean: bool,
+    process: Option<(Child, Option<ChildStdin>)>,
+    /// The server holds every database of this repository up to this segment, and was last wanted then.
+    pub(super) complete: Option<(String, Segment, Instant)>,
+}
+
+/// Why a recovery did not end in a running server.
+pub(super) enum Failure {
+    /// The WAL ends before the target.
+    TargetNotReached,
+    /// Replay crashed, as it can when databases were left out.
+    Panic(String),
+    Other(Error),
+}
+
+pub(super) fn folder(host: &Instance) -> PathBuf {
+    host.work_folder().join("scratch")
+}
+
+pub(super) fn data_dir(host: &Instance) -> PathBuf {
+    folder(host).join("data")
+}
+
+/// Its socket is not in its own folder, whose path may be too long for one.
+pub(super) fn server(host: &Instance) -> Server {
+    let live = host.settings();
+    Server {
+        socket_dir: live.socket_dir.join(format!("pitr-{}", live.port)),
+        port: PORT,
+    }
+}
+
+/// Removes the scratch server once no step uses it. It holds other tenants' data too.
+pub(super) async fn clean_up(host: Instance, slot: Arc<tokio::sync::Mutex<Slot>>) {
+    let mut is_failing = false;
+    loop {
+        let mut slot = slot.lock().await;
+        if slot
+            .complete
+            .as_ref()
+            .is_none_or(|(.., used)| used.elapsed() >= KEEP_FOR)
+        {
+            let cleared = slot.clear(&host).await;
+            if let (Err(error), false) = (&cleared, is_failing) {
+                warn!(%error, "cannot remove the scratch server; the agent keeps trying");
+            }
+            is_failing = cleared.is_err();
+        }
+        drop(slot);
+        tokio::time::sleep(CLEAN_EVERY).await;
+    }
+}
+
+impl Slot {
+    /// Call before anything is written to the scratch folder.
+    pub(super) fn occupy(&mut self) {
+        self.is_clean = false;
+    }
+
+    async fn clear(&mut self, host: &Instance) -> io::Result<()> {
+        if !self.is_clean && host.has_work_folder() {
+            self.stop(host).await?;
+            remove(&folder(host)).await?;
+        }
+        self.is_clean = true;
+        Ok(())
+    }
+
+    /// Stops the server, and removes its data directory.
+    pub(super) async fn stop(&mut self, host: &Instance) -> io::Result<()> {
+        (self.process, self.complete) = (None, None);
+        guard::kill_postgres(&data_dir(host)).await?;
+        remove(&server(host).socket_dir).await?;
+        remove(&folder(host).join("tablespaces")).await?;
+        remove(&data_dir(host)).await
+    }
+
+    pub(super) fn is_running(&mut self) -> bool {
+        self.process
+            .as_mut()
+            .is_some_and(|(child, _)| matches!(child.try_wait(), Ok(None)))
+    }
+
+    /// Starts the restored data directory, and waits until it has replayed a timeline up to a time, or to its end.
+    pub(super) async fn replay(
+        &mut self,
+        host: &Instance,
+        timeline: u32,
+        target: Option<jiff::Timestamp>,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let log = folder(host).join("postgres.log");
+        let started = configure(host, timeline, target).and_then(|()| self.spawn(host, &log));
+        started.map_err(Failure::Other)?;
+        let (pid_file, mut log_bytes) = (data_dir(host).join("postmaster.pid"), 0);
+        while self.is_running() {
+            let status = fs::read_to_string(&pid_file).unwrap_or_default();
+            if status.lines().nth(7).is_some_and(|line| line.trim() == "ready") {
+                return Ok(());
+            }
+            // It logs each segment.
+            let bytes = fs::metadata(&log).map_or(0, |log| log.len());
+            if std::mem::replace(&mut log_bytes, bytes) != bytes {
+                progress.keep_alive();
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Err(failure(&tail(&log).unwrap_or_default()))
+    }
+
+    fn spawn(&mut self, host: &Instance, log: &Path) -> Result<(), Error> {
+        let log = fs::File::create(log)?;
+        let mut command = host.command("/bin/sh");
+        command
+            .args(["-c", WATCHED])
+            .arg(host.command("postgres").as_std().get_program());
+        command
+            .arg(std::path::absolute(data_dir(host))?)
+            .env_remove("LANGUAGE")
+            .process_group(0);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()?;
+        let input = child.stdin.take();
+        self.process = Some((child, input));
+        Ok(())
+    }
+}
+
+/// Replaces every configuration file that came with the backup.
+fn configure(host: &Instance, timeline: u32, target: Option<jiff::Timestamp>) -> Result<(), Error> {
+    let socket_dir = server(host).socket_dir;
+    host.make_owned_folder(&socket_dir, 0o700)?;
+    // PostgreSQL would take a store that is down for the end of the archive. Only exit code 1 means that.
+    let fetch = format!(
+        "{} --log-level-console=warn --pg1-path=\"$(pwd -P)\" archive-get %f %p || exit $(($? == 1 ? 1 : 255))",
+        shell_command(&folder(host))
+    );
+    let mut settings = vec![
+        ("port", PORT.to_string()),
+        ("unix_socket_directories", socket_dir.display().to_string()),
+        ("restore_command", fetch),
+        ("recovery_target_timeline", timeline.to_string()),
+    ];
+    settings.extend(target.map(|time| ("recovery_target_time", time.strftime("%F %T%.6f+00").to_string())));
+    let lines = settings
+        .iter()
+        .map(|(name, value)| format!("{name} = {}\n", quote_setting(value)));
+    for (name, text) in [
+        (
+            "postgresql.conf",
+            SETTINGS.to_owned() + &lines.collect::<String>(),
+        ),
+        ("postgresql.auto.conf", String::new()),
+        (
+            "pg_hba.conf",
+            "local all ctl_agent,ctl_dump peer map=ctl\n".to_owned(),
+        ),
+        ("pg_ident.conf", host.idents()?),
+        ("recovery.signal", String::new()),
+    ] {
+        host.write_owned(&data_dir(host).join(name), text.as_bytes())?;
+    }
+    Ok(())
+}
+
+fn failure(log: &str) -> Failure {
+    let first = |level: &str| {
+        log.lines()
+            .find_map(|line| Some(summary(line.split_once(level)?.1)))
+    };
+    if log.contains("recovery ended before configured recovery target was reached") {
+        return Failure::TargetNotReached;
+    }
+    if let Some(why) = first("PANIC: ") {
+        return Failure::Panic(why);
+    }
+    let why = [first("ERROR: "), first("FATAL: ")].into_iter().flatten();
+    let why = why.collect::<Vec<_>>().join("; ");
+    Failure::Other(Error::retry(
+        "RECOVERY_FAILED",
+        format!("the scratch server stopped: {why}"),
+    ))
+}
+
+fn tail(path: &Path) -> io::Result<String> {
+    let (mut file, mut bytes) = (fs::File::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(
+        file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES),
+    ))?;
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+async fn remove(folder: &Path) -> io::Result<()> {
+    match tokio::fs::remove_dir_all(folder).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,147 @@
+//! PostgreSQL's side of archiving: its settings, the file that turns it on, and sending the newest commits on demand.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use tokio::time::Instant;
+use tracing::{error, warn};
+
+use super::archive_error;
+use super::continuity::Segment;
+use super::pgbackrest::{shell_command, shell_word};
+use crate::disk;
+use crate::postgres::{Error, Instance};
+
+/// While this file exists PostgreSQL archives its WAL. It names the repository.
+const SWITCH: &str = "archiving";
+const POLL: Duration = Duration::from_millis(50);
+const DISK_CHECK_EVERY: Duration = Duration::from_secs(2);
+/// Fewer waiting segments than this are not what fills a disk.
+const BACKLOG_MIN: usize = 16;
+
+/// Taking a transaction id is enough for a commit record, and waits for no standby.
+const COMMIT: &str =
+    "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 FROM pg_current_xact_id()";
+/// It changes whenever a transaction that has written ends.
+const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text";
+/// Whether archiving has failed, or done nothing for two minutes, since its last success and the time `$1`.
+const IS_STALLED: &str = "SELECT coalesce(last_failed_time > since, false) OR since < now() - interval '2 min' \
+    FROM pg_stat_archiver, greatest(last_archived_time, to_timestamp($1::int8 / 1e6)) AS since";
+
+/// The folder of the configuration with which this server archives.
+pub(super) fn folder(host: &Instance) -> PathBuf {
+    host.work_folder().join("archive")
+}
+
+/// `archive_mode` is always on, because changing it needs a restart.
+pub(crate) fn archive_settings(host: &Instance) -> [(&'static str, String); 2] {
+    let folder = folder(host);
+    let (switch, pgbackrest) = (shell_word(&folder.join(SWITCH)), shell_command(&folder));
+    [
+        ("archive_mode", "on".to_owned()),
+        (
+            "archive_command",
+            format!("test ! -e {switch} || {pgbackrest} archive-push %p"),
+        ),
+    ]
+}
+
+pub(super) fn start_archiving(host: &Instance, repository: &str) -> io::Result<()> {
+    host.write_owned(&folder(host).join(SWITCH), repository.as_bytes())
+}
+
+pub(super) fn is_archiving(host: &Instance, repository: &str) -> bool {
+    fs::read(folder(host).join(SWITCH)).is_ok_and(|name| name == repository.as_bytes())
+}
+
+/// From now on PostgreSQL discards finished WAL segments as if it had archived them.
+pub(crate) fn stop_archiving(host: &Instance) {
+    match fs::remove_file(folder(host).join(SWITCH)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            warn!(%error, "cannot turn off WAL archiving")
+        }
+        _ => {}
+    }
+}
+
+/// Gives up the WAL that waits for a store, before it fills the disk and so stops every tenant.
+pub(super) async fn protect_disk(host: Instance) {
+    let wal = host.settings().data_dir.join("pg_wal");
+    loop {
+        tokio::time::sleep(DISK_CHECK_EVERY).await;
+        if folder(&host).join(SWITCH).exists()
+            && disk::low_space(&wal).is_some()
+            && backlog(&wal) >= BACKLOG_MIN
+        {
+            error!(
+                "the disk is nearly full; WAL that could not be archived is discarded, which leaves a gap"
+            );
+            stop_archiving(&host);
+            // It wakes PostgreSQL's archiver.
+            let _ = host.signal_reload();
+        }
+    }
+}
+
+fn backlog(wal: &Path) -> usize {
+    let files = fs::read_dir(wal.join("archive_status"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    files
+        .filter(|file| file.file_name().as_encoded_bytes().ends_with(b".ready"))
+        .count()
+}
+
+/// A commit at the end of a finished segment. Recovery can stop at a time only if a later commit is in the archive.
+#[derive(Clone, Debug)]
+pub(super) struct Mark {
+    /// Just before the commit, in microseconds since the Unix epoch.
+    pub(super) time: i64,
+    pub(super) segment: Segment,
+    snapshot: String,
+}
+
+impl Mark {
+    pub(super) async fn write(host: &Instance) -> Result<Mark, Error> {
+        let time = sqlx::query_scalar(COMMIT).fetch_one(host).await?;
+        let snapshot = sqlx::query_scalar(SNAPSHOT).fetch_one(host).await?;
+        let name: String = sqlx::query_scalar("SELECT pg_walfile_name(pg_switch_wal() - 1)")
+            .fetch_one(host)
+            .await?;
+        let segment =
+            Segment::parse(&name).ok_or_else(|| archive_error(format!("{name} is not a WAL segment")))?;
+        Ok(Mark {
+            time,
+            segment,
+            snapshot,
+        })
+    }
+
+    pub(super) async fn has_later_commits(&self, host: &Instance) -> Result<bool, Error> {
+        let snapshot: String = sqlx::query_scalar(SNAPSHOT).fetch_one(host).await?;
+        Ok(snapshot != self.snapshot)
+    }
+
+    /// Whether PostgreSQL has archived it within this time.
+    pub(super) async fn wait(&self, host: &Instance, timeout: Duration) -> bool {
+        let ready = host
+            .settings()
+            .data_dir
+            .join(format!("pg_wal/archive_status/{}.ready", self.segment));
+        let deadline = Instant::now() + timeout;
+        while ready.exists() && Instant::now() < deadline {
+            tokio::time::sleep(POLL).await;
+        }
+        !ready.exists()
+    }
+
+    /// Whether waiting for it is more than working off a backlog.
+    pub(super) async fn is_stalled(&self, host: &Instance) -> Result<bool, Error> {
+        Ok(sqlx::query_scalar(IS_STALLED)
+            .bind(self.time)
+            .fetch_one(host)
+            .await?)
+    }
+}

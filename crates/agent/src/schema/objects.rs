@@ -1,0 +1,80 @@
+//! Lists the objects of a database from its catalogs, and compares two such lists.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use reeve_domain::TenantId;
+use reeve_schema::Layout;
+
+use crate::postgres::{Error, Instance};
+
+const OBJECTS: &str = include_str!("objects.sql");
+/// A dump and restore moves these casts, and parentheses, around in an expression.
+const NOISE: [&str; 5] = ["::character varying", "::text[]", "::text", "(", ")"];
+
+/// What the files of one version build.
+#[derive(Debug)]
+pub(crate) struct Expected {
+    pub(crate) objects: Objects,
+    /// The objects that repeatable files make or change.
+    pub(crate) of_repeatables: BTreeSet<String>,
+    /// The same of seeds, which a tenant gets only once.
+    pub(crate) of_seeds: BTreeSet<String>,
+}
+
+/// By kind and name, such as `column public.visits.note`.
+#[derive(Debug, Default)]
+pub(crate) struct Objects(BTreeMap<String, Object>);
+
+#[derive(Debug, PartialEq, Eq)]
+struct Object {
+    /// The table or schema that it belongs to.
+    parent: String,
+    definition: String,
+}
+
+impl Objects {
+    /// Reads a tenant's database. The query calls none of the tenant's code.
+    pub(crate) async fn read(host: &Instance, tenant: &TenantId, layout: Layout) -> Result<Objects, Error> {
+        let mut session = host.control(tenant.as_str()).await?;
+        let history = layout.history_table().map(|table| format!("public.{table}"));
+        let rows: Vec<(String, String, String)> = sqlx::query_as(OBJECTS)
+            .bind(history)
+            .fetch_all(&mut session)
+            .await?;
+        let objects = rows.into_iter().map(|(name, parent, definition)| {
+            let noise = [tenant.as_str()].into_iter().chain(NOISE);
+            let definition = noise.fold(definition, |text, noise| text.replace(noise, ""));
+            (name, Object { parent, definition })
+        });
+        Ok(Objects(objects.collect()))
+    }
+
+    /// The names of the objects that are not the same in both.
+    pub(crate) fn unequal(&self, other: &Objects) -> BTreeSet<String> {
+        let names = self.0.keys().chain(other.0.keys());
+        names
+            .filter(|name| self.0.get(*name) != other.0.get(*name))
+            .cloned()
+            .collect()
+    }
+
+    /// One line for each difference from `expected`. A missing or unexpected table stands for its columns and indexes.
+    pub(crate) fn differences(&self, expected: &Objects, ignored: &BTreeSet<String>) -> Vec<String> {
+        let line = |name: &String| match (self.0.get(name), expected.0.get(name)) {
+            (Some(_), Some(_)) => Some(format!("changed {name}")),
+            (Some(found), None) => expected
+                .has_parent_of(found)
+                .then(|| format!("unexpected {name}")),
+            (None, Some(wanted)) => self.has_parent_of(wanted).then(|| format!("missing {name}")),
+            (None, None) => None,
+        };
+        self.unequal(expected)
+            .difference(ignored)
+            .filter_map(line)
+            .collect()
+    }
+
+    fn has_parent_of(&self, object: &Object) -> bool {
+        object.parent.is_empty() || self.0.contains_key(&object.parent)
+    }
+}

@@ -1,0 +1,341 @@
+//! The step `change_schema`: takes a database that is in use one version closer to its target.
+//!
+//! The database's ledger decides what has been applied, and commits with each file. So an attempt can be repeated after
+//! any crash, and on another primary.
+
+use std::time::Duration;
+
+use reeve_domain::Stamp;
+use reeve_proto::convert::time::{self, length};
+use reeve_proto::v1::step_order::Input;
+use reeve_proto::v1::{self, ChangeSchema, HalfAppliedAction};
+use reeve_schema::{Migration, Script};
+use sqlx::PgConnection;
+
+use super::migrate::{channel, checksum};
+use super::{Context, Outcome, Proof, StepResult, migration_role};
+use crate::postgres::Error;
+use crate::schema::checkpoint::Checkpoint;
+use crate::schema::ledger::{self, Ledger};
+use crate::schema::live::{Change, LiveRunner};
+use crate::schema::lock_retry::{LockLimits, LockRetry};
+use crate::schema::runner::Runner;
+use crate::schema::{Channel, extensions};
+
+const HALF_APPLIED: &str = "HALF_APPLIED";
+/// How long the undo waits to drop an invalid index. What it cannot drop, the next migration drops.
+const CLEANUP_WAIT: Duration = Duration::from_secs(5);
+
+pub(super) async fn forward(context: &Context<'_>) -> StepResult {
+    run(context, false).await
+}
+
+/// Ends the file that was running, cleans up after it, and reports where the database is. No version is taken back.
+pub(super) async fn undo(context: &Context<'_>) -> StepResult {
+    match run(context, true).await {
+        // The attempt failed for the same reason, and ran nothing.
+        Err(error) if error.is_permanent() => Ok(Outcome::AlreadyTrue(Proof::of(format!(
+            "nothing was read: {error}"
+        )))),
+        result => result,
+    }
+}
+
+async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
+    let Some(Input::ChangeSchema(order)) = context.input else {
+        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+    };
+    let channel = channel(context).await?;
+    let (host, tenant) = (context.host, &context.tenant.id);
+    let mut limits = LockLimits {
+        timeout: order.lock_timeout.as_ref().and_then(length).unwrap_or_default(),
+        retry_for: order.retry_for.as_ref().and_then(length).unwrap_or_default(),
+    };
+    if is_undo {
+        limits.retry_for = CLEANUP_WAIT;
+    }
+    let report = |note: &str| context.progress.note(note);
+    let mut session = migration_role::open(host, tenant).await?;
+    let mut migrator = Migrator {
+        context,
+        order,
+        channel: &channel,
+        live: LiveRunner {
+            runner: Runner::new(
+                &mut session,
+                tenant,
+                channel.layout,
+                extensions::Created::default(),
+            ),
+            tenant,
+            locks: LockRetry::new(host, tenant, limits, &report),
+        },
+        lines: Vec::new(),
+    };
+    let result = if is_undo {
+        migrator.clean_up().await
+    } else {
+        migrator.advance().await
+    };
+    migration_role::close(host, tenant, session, result).await
+}
+
+struct Migrator<'a> {
+    context: &'a Context<'a>,
+    order: &'a ChangeSchema,
+    channel: &'a Channel,
+    live: LiveRunner<'a>,
+    /// What it has done.
+    lines: Vec<String>,
+}
+
+impl Migrator<'_> {
+    async fn advance(&mut self) -> StepResult {
+        match self.next().await {
+            Ok(complete) => self.report(complete).await,
+            Err(error) if error.is_permanent() => Err(self.mark_half_applied(error).await),
+            // Under its own code a lost connection costs no try, and a file that crashes the server would run for ever.
+            Err(error) => Err(Error::retry("STEP_FAILED", error)),
+        }
+    }
+
+    async fn clean_up(&mut self) -> StepResult {
+        match self.live.recover().await {
+            Err(error) if error.is_permanent() => self.lines.push(format!("not cleaned up yet: {error}")),
+            result => drop(result?),
+        }
+        self.report(false).await
+    }
+
+    /// Does the next thing, and returns whether the target is reached. An attempt that changes the version does nothing
+    /// more that could fail, so a failure never hides a version from the registry.
+    async fn next(&mut self) -> Result<bool, Error> {
+        let ledger = Ledger::read(self.session()).await?;
+        let (version, target) = (
+            ledger.version(&self.channel.versions)? as u32,
+            self.order.target_version,
+        );
+        if version != self.order.current_version {
+            return Ok(false);
+        }
+        let checkpoint = self.repair().await?;
+        if self.order.half_applied_action() == HalfAppliedAction::MarkApplied && !self.lines.is_empty() {
+            return Ok(false);
+        }
+        if version > target && !self.order.down {
+            let why = format!("the database has version {version}, which is later than {target}");
+            return Err(Error::permanent("SCHEMA_DRIFT", why));
+        }
+        let repeatables = self.channel.repeatables.iter().filter(|_| !self.order.down);
+        let pending: Vec<&Migration> = repeatables
+            .filter(|one| matches!(ledger.is_pending(one), Ok(true)))
+            .collect();
+        if version == target {
+            if checkpoint.is_some_and(|left| left.is_half_applied()) {
+                return Err(Error::permanent(
+                    HALF_APPLIED,
+                    "another version's file has to be dealt with first",
+                ));
+            }
+            self.apply_repeatables(&pending).await?;
+            return Ok(true);
+        }
+        let (number, down) = if version < target {
+            (version + 1, false)
+        } else {
+            (version, true)
+        };
+        let down_script = self.down_script(number, down)?;
+        let change = change(
+            self.channel,
+            number,
+            down_script.as_ref(),
+            version.abs_diff(target) == 1,
+        )?;
+        self.apply(&change, checkpoint).await?;
+        Ok(change.is_last && pending.is_empty())
+    }
+
+    /// Cleans up after an earlier attempt and carries out the operator's decision. Returns what is left of that attempt.
+    async fn repair(&mut self) -> Result<Option<Checkpoint>, Error> {
+        let Some(checkpoint) = self.live.recover().await? else {
+            return Ok(None);
+        };
+        let path = &checkpoint.path;
+        match self.order.half_applied_action() {
+            HalfAppliedAction::MarkApplied => {
+                let down_script = self.down_script(checkpoint.version, checkpoint.down)?;
+                let change = change(self.channel, checkpoint.version, down_script.as_ref(), false)?;
+                self.live.finish(&change, Duration::ZERO).await?;
+                self.lines.push(format!("marked {path} as applied"));
+            }
+            HalfAppliedAction::MarkUndone => {
+                self.live.forget_checkpoint().await?;
+                self.lines.push(format!("marked {path} as undone"));
+            }
+            HalfAppliedAction::Retry | HalfAppliedAction::Unspecified => return Ok(Some(checkpoint)),
+        }
+        Ok(None)
+    }
+
+    async fn apply(&mut self, change: &Change<'_>, checkpoint: Option<Checkpoint>) -> Result<(), Error> {
+        let is_retry = self.order.half_applied_action() == HalfAppliedAction::Retry;
+        let may_resume =
+            |left: &Checkpoint| change.is_of(left) && (is_retry || LiveRunner::can_resume(change, left));
+        if change.down.is_none() {
+            self.prepare_extensions(&[change.migration]).await?;
+        }
+        match checkpoint {
+            Some(left) if may_resume(&left) => self.live.resume(change, left).await?,
+            Some(left) if left.is_half_applied() => {
+                return Err(Error::permanent(
+                    HALF_APPLIED,
+                    "it was interrupted, and cannot be resumed safely",
+                ));
+            }
+            Some(_) => {
+                self.live.forget_checkpoint().await?;
+                self.live.apply(change).await?;
+            }
+            None => self.live.apply(change).await?,
+        }
+        let verb = if change.down.is_some() {
+            "rolled back"
+        } else {
+            "applied"
+        };
+        let retries = match self.live.locks.retries {
+            0 => String::new(),
+            count => format!(", after {count} lock timeouts"),
+        };
+        self.lines.push(format!(
+            "{verb} version {}, {}{retries}",
+            change.version, change.migration.name
+        ));
+        Ok(())
+    }
+
+    /// They are written for the newest version. At an earlier one, those that fit are applied.
+    async fn apply_repeatables(&mut self, pending: &[&Migration]) -> Result<(), Error> {
+        self.prepare_extensions(pending).await?;
+        let is_newest = self.order.target_version as usize == self.channel.versions.len();
+        for migration in pending {
+            let change = Change {
+                migration,
+                version: 0,
+                down: None,
+                is_last: false,
+            };
+            let skipped = match is_newest {
+                true => self.live.apply(&change).await.map(|()| None)?,
+                false => self.live.apply_if_possible(&change).await?,
+            };
+            self.lines.push(match skipped {
+                Some(why) => format!("skipped, it needs a later version: {why}"),
+                None => format!("applied {}", migration.name),
+            });
+        }
+        Ok(())
+    }
+
+    async fn prepare_extensions(&mut self, migrations: &[&Migration]) -> Result<(), Error> {
+        let Context {
+            host,
+            tenant,
+            allowed,
+            ..
+        } = self.context;
+        let created = extensions::prepare(host, &tenant.id, &allowed.extensions, migrations).await?;
+        self.live.runner.created = created;
+        Ok(())
+    }
+
+    fn down_script(&self, number: u32, is_needed: bool) -> Result<Option<Script>, Error> {
+        if !is_needed {
+            return Ok(None);
+        }
+        let migration = version(self.channel, number)?;
+        let script = migration
+            .down(self.channel.layout)
+            .map_err(|error| Error::permanent("SCHEMA_FOLDER", error))?;
+        let missing = || Error::permanent("SCHEMA_FOLDER", format!("{} has no down script", migration.name));
+        script.ok_or_else(missing).map(Some)
+    }
+
+    async fn mark_half_applied(&mut self, error: Error) -> Error {
+        match self.live.checkpoint().await {
+            Ok(Some(left)) if left.is_half_applied() => Error::permanent(
+                HALF_APPLIED,
+                format!(
+                    "{error}; {} runs without a transaction, and is half-applied",
+                    left.path
+                ),
+            ),
+            // A repeatable file runs again from its start.
+            _ if error.code() == HALF_APPLIED => Error::permanent("STEP_FAILED", error),
+            _ => error,
+        }
+    }
+
+    async fn report(&mut self, complete: bool) -> StepResult {
+        let timestamp = |ms: i64| time::timestamp(Stamp(ms.unsigned_abs()));
+        let (version, started_ms) = ledger::newest(self.session()).await?;
+        let half_applied = self.live.checkpoint().await?.filter(Checkpoint::is_half_applied);
+        let mut proof = Proof {
+            lines: std::mem::take(&mut self.lines),
+            ..Proof::default()
+        };
+        let has_acted = !proof.lines.is_empty();
+        match &half_applied {
+            Some(left) => proof
+                .lines
+                .push(format!("at version {version}; {} is half-applied", left.path)),
+            None if !has_acted => proof.lines.push(format!("at version {version}")),
+            None => {}
+        }
+        let applied = self.channel.versions.get(..version as usize);
+        proof.result = Some(v1::step_report::Result::SchemaChanged(v1::SchemaChanged {
+            version,
+            checksum: applied.map(checksum).unwrap_or_default(),
+            start_time: started_ms.map(timestamp),
+            complete,
+            half_applied: half_applied.map(|left| v1::HalfApplied {
+                version: left.version,
+                down: left.down,
+                start_time: Some(timestamp(left.started_ms)),
+                path: left.path,
+            }),
+        }));
+        Ok(if has_acted {
+            Outcome::Done(proof)
+        } else {
+            Outcome::AlreadyTrue(proof)
+        })
+    }
+
+    fn session(&mut self) -> &mut PgConnection {
+        self.live.runner.session
+    }
+}
+
+fn change<'a>(
+    channel: &'a Channel,
+    number: u32,
+    down: Option<&'a Script>,
+    is_last: bool,
+) -> Result<Change<'a>, Error> {
+    let migration = version(channel, number)?;
+    Ok(Change {
+        migration,
+        version: number,
+        down: down.map(|script| (script, version(channel, number - 1).ok())),
+        is_last,
+    })
+}
+
+fn version(channel: &Channel, number: u32) -> Result<&Migration, Error> {
+    let found = (number as usize)
+        .checked_sub(1)
+        .and_then(|index| channel.versions.get(index));
+    found.ok_or_else(|| Error::permanent("SCHEMA_FOLDER", format!("the channel has no version {number}")))
+}

@@ -1,0 +1,164 @@
+//! The step `check_drift`: compares a tenant's database with a shadow database built from the channel's files.
+//!
+//! The shadow is onboarded like a tenant, under a reserved id, and dropped at once. Only its list of objects is kept.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use reeve_domain::TenantId;
+use reeve_domain::migration::drift::DIFFERENCES_MAX;
+use reeve_proto::v1;
+use reeve_proto::v1::step_order::Input;
+use reeve_schema::{Migration, Statement};
+use sqlx::PgConnection;
+
+use super::migrate::{apply_unversioned, channel, runner};
+use super::{Context, Outcome, Proof, StepResult, TenantSpec, database, hba, migration_role, roles};
+use crate::credentials::{Login, Slot};
+use crate::postgres::{Error, random_password};
+use crate::schema::Channel;
+use crate::schema::ledger::Ledger;
+use crate::schema::objects::{Expected, Objects};
+
+/// Versions of one channel whose objects are kept in memory.
+const CACHED_MAX: usize = 16;
+
+/// The id of the shadow database and its roles. The caller holds its lock during the step.
+pub(crate) fn shadow_id() -> TenantId {
+    TenantId::from_random(0)
+}
+
+pub(super) async fn forward(context: &Context<'_>) -> StepResult {
+    let Some(Input::CheckDrift(order)) = context.input else {
+        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+    };
+    let (channel, version) = (channel(context).await?, order.version);
+    let expected = expected(context, &channel, version).await?;
+    let found = Objects::read(context.host, &context.tenant.id, channel.layout).await?;
+    let mut ignored = expected.of_seeds.clone();
+    if order.skip_repeatables {
+        ignored.extend(expected.of_repeatables.iter().cloned());
+    }
+    let mut differences = found.differences(&expected.objects, &ignored);
+    let difference_count = differences.len() as u32;
+    differences.truncate(DIFFERENCES_MAX);
+    Ok(Outcome::Done(Proof {
+        result: Some(v1::step_report::Result::DriftChecked(v1::DriftChecked {
+            version,
+            differences,
+            difference_count,
+        })),
+        ..Proof::of(format!(
+            "{difference_count} objects differ from version {version}"
+        ))
+    }))
+}
+
+pub(super) async fn undo(context: &Context<'_>) -> StepResult {
+    let spec = shadow_spec(context.tenant);
+    drop_shadow(&of_shadow(context, &spec, None)).await?;
+    Ok(Outcome::Done(Proof::of("no shadow database is left")))
+}
+
+async fn expected(context: &Context<'_>, channel: &Channel, version: u32) -> Result<Arc<Expected>, Error> {
+    if let Some(cached) = channel.expected.lock().get(&version) {
+        return Ok(cached.clone());
+    }
+    let spec = shadow_spec(context.tenant);
+    let login = Login {
+        slot: Slot::A,
+        password: random_password(),
+    };
+    let shadow = of_shadow(context, &spec, Some(&login));
+    // A crash may have left one.
+    drop_shadow(&shadow).await?;
+    let built = build(&shadow, channel, version as usize).await;
+    drop_shadow(&shadow).await?;
+    let built = Arc::new(built.map_err(|error| error.of("building the shadow database"))?);
+    let mut cache = channel.expected.lock();
+    if cache.len() >= CACHED_MAX {
+        cache.pop_first();
+    }
+    cache.insert(version, built.clone());
+    Ok(built)
+}
+
+async fn build(shadow: &Context<'_>, channel: &Channel, version: usize) -> Result<Expected, Error> {
+    roles::create(shadow).await?;
+    database::create(shadow).await?;
+    hba::open(shadow).await?;
+    // In a group with standbys, a change of the registry's allowlists removes the shadow's HBA rule.
+    let opened = migration_role::open(shadow.host, &shadow.tenant.id).await;
+    let mut session = opened.map_err(|error| Error::retry(error.code(), &error))?;
+    let result = apply(shadow, &mut session, channel, version).await;
+    migration_role::close(shadow.host, &shadow.tenant.id, session, result).await
+}
+
+async fn apply(
+    shadow: &Context<'_>,
+    session: &mut PgConnection,
+    channel: &Channel,
+    version: usize,
+) -> Result<Expected, Error> {
+    let Some(versions) = channel.versions.get(..version) else {
+        return Err(Error::permanent(
+            "SCHEMA_FOLDER",
+            format!("the channel has no version {version}"),
+        ));
+    };
+    let defines = |seed: &&Migration| seed.up.statements.iter().any(Statement::is_definition);
+    let seeds = match channel.seeds.iter().any(|seed| defines(&seed)) {
+        true => channel.seeds.as_slice(),
+        false => &[],
+    };
+    let ledger = Ledger::read(session).await?;
+    let files = versions.iter().chain(&channel.repeatables).chain(seeds);
+    let mut runner = runner(shadow, session, channel, files.collect()).await?;
+    runner.create_history_table().await?;
+    for version in versions {
+        runner.apply(version).await?;
+        shadow.progress.keep_alive();
+    }
+    let mut objects = Objects::read(shadow.host, &shadow.tenant.id, channel.layout).await?;
+    let mut changed = [BTreeSet::new(), BTreeSet::new()];
+    for (files, changed) in [channel.repeatables.as_slice(), seeds]
+        .into_iter()
+        .zip(&mut changed)
+    {
+        apply_unversioned(&mut runner, &ledger, files, false).await?;
+        let after = Objects::read(shadow.host, &shadow.tenant.id, channel.layout).await?;
+        *changed = after.unequal(&objects);
+        objects = after;
+    }
+    let [of_repeatables, of_seeds] = changed;
+    Ok(Expected {
+        objects,
+        of_repeatables,
+        of_seeds,
+    })
+}
+
+async fn drop_shadow(shadow: &Context<'_>) -> Result<(), Error> {
+    hba::close(shadow).await?;
+    database::drop(shadow).await?;
+    roles::drop(shadow).await.map(drop)
+}
+
+fn shadow_spec(tenant: &TenantSpec) -> TenantSpec {
+    TenantSpec {
+        id: shadow_id(),
+        allowlist: Vec::new(),
+        active_slot: Slot::A,
+        credential_version: 1,
+        ..tenant.clone()
+    }
+}
+
+fn of_shadow<'a>(context: &Context<'a>, tenant: &'a TenantSpec, login: Option<&'a Login>) -> Context<'a> {
+    Context {
+        tenant,
+        login,
+        pushed: None,
+        ..*context
+    }
+}

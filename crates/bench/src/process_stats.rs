@@ -4,13 +4,22 @@ use anyhow::{Context, Result};
 
 /// The resident set of a process, in bytes.
 pub fn resident(pid: i32) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
-        .with_context(|| format!("reading the memory of {pid}"))?;
-    parse(&status).with_context(|| format!("no VmRSS in {status:?}"))
+    memory(pid, "VmRSS:")
 }
 
-fn parse(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+/// The largest that its resident set has been, in bytes.
+pub fn peak_resident(pid: i32) -> Result<u64> {
+    memory(pid, "VmHWM:")
+}
+
+fn memory(pid: i32, field: &str) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
+        .with_context(|| format!("reading the memory of {pid}"))?;
+    parse(&status, field).with_context(|| format!("no {field} in {status:?}"))
+}
+
+fn parse(status: &str, field: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib * 1_024)
 }
@@ -44,10 +53,10 @@ mod tests {
     #[test]
     fn memory_is_read_in_bytes_and_a_process_that_is_not_there_has_none() {
         assert_eq!(
-            parse("Name:\ta\nVmRSS:\t     12 kB\nVmData: 1 kB\n"),
+            parse("Name:\ta\nVmRSS:\t     12 kB\nVmData: 1 kB\n", "VmRSS:"),
             Some(12_288)
         );
-        assert_eq!(parse("Name:\ta\n"), None);
+        assert_eq!(parse("Name:\ta\n", "VmRSS:"), None);
         assert!(resident(i32::try_from(std::process::id()).unwrap()).unwrap() > 0);
         assert!(resident(-1).is_err());
     }

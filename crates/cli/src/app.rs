@@ -10,8 +10,9 @@ use crate::failure::{Exit, Failure};
 use crate::output::format;
 use crate::session::{Colour, GlobalArgs, NodesArgs, Session};
 use crate::{
-    alert, audit, bench, cluster, completion, config_export, connect, context, debug, demo, dev, doctor,
-    explain, group, isolation, op, principal, region, resolve, schema, secret, tenant, version,
+    alert, audit, backup, bench, cluster, completion, config_export, connect, context, debug, demo, dev,
+    doctor, explain, group, host, isolation, op, principal, region, resolve, rollout, schema, secret, tenant,
+    version,
 };
 
 const AFTER_HELP: &str = "Examples:
@@ -45,6 +46,10 @@ enum TopCommand {
     Tenant(tenant::Tenant),
     /// Push and list the migrations that new tenants get
     Schema(schema::Schema),
+    Rollout(rollout::Rollout),
+    /// Back up tenants, and manage stores, schedules and retention
+    Backup(backup::Backup),
+    Restore(backup::restore::Restore),
     Resolve(resolve::Resolve),
     Psql(connect::Psql),
     Url(connect::Url),
@@ -68,6 +73,8 @@ enum TopCommand {
     WhoAmI(principal::WhoAmI),
     /// Set up, check and back up the registry cluster, and issue join tokens
     Cluster(cluster::Cluster),
+    /// Set up registry nodes and database hosts
+    Host(host::Host),
     /// Read, export and verify the audit log
     Audit(audit::Audit),
     /// Collect diagnostics for support
@@ -97,9 +104,10 @@ enum TopCommand {
 }
 
 /// `dev` has a `--nodes` of its own (how many), so this one is given to the nouns that ask a registry.
-const ASKING: [&str; 20] = [
+const ASKING: [&str; 24] = [
     "tenant",
     "schema",
+    "rollout",
     "resolve",
     "psql",
     "url",
@@ -114,10 +122,13 @@ const ASKING: [&str; 20] = [
     "principal",
     "whoami",
     "cluster",
+    "host",
     "audit",
     "debug",
     "bench",
     "doctor",
+    "backup",
+    "restore",
 ];
 
 /// The whole command line.
@@ -207,6 +218,9 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
     match noun {
         TopCommand::Tenant(tenant) => tenant::run(tenant, session).await,
         TopCommand::Schema(schema) => schema::run(schema, session).await,
+        TopCommand::Rollout(rollout) => rollout::run(rollout, session).await,
+        TopCommand::Backup(args) => backup::run(args, session).await,
+        TopCommand::Restore(args) => backup::restore::run(args, session).await,
         TopCommand::Resolve(resolve) => resolve::run(resolve, session).await,
         TopCommand::Psql(args) => connect::psql(args, session).await,
         TopCommand::Url(args) => connect::url(args, session).await,
@@ -221,6 +235,7 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Alert(alert) => alert::run(alert, session).await,
         TopCommand::Secret(secret) => secret::run(secret, session).await,
         TopCommand::Cluster(cluster) => cluster::run(cluster, session).await,
+        TopCommand::Host(host) => host::run(host, session).await,
         TopCommand::Audit(audit) => audit::run(audit, session).await,
         TopCommand::Debug(verb) => debug::run(verb, session).await,
         TopCommand::Bench(bench) => bench::run(bench, session).await,
@@ -254,7 +269,7 @@ mod tests {
     fn every_verb_is_there_and_has_an_example() {
         let mut verbs = Vec::new();
         walk(&command(), "reeve", &mut |path, verb| {
-            if verb.get_subcommands().next().is_none() {
+            if !verb.is_subcommand_required_set() {
                 let help = verb.clone().render_long_help().to_string();
                 assert!(help.contains("Examples:\n  reeve "), "{path} has no example");
                 assert!(verb.get_about().is_some(), "{path} does not say what it does");
@@ -269,12 +284,42 @@ mod tests {
             "tenant status",
             "tenant set",
             "tenant allowlist",
+            "tenant migrate",
+            "tenant pin",
+            "tenant unpin",
             "tenant suspend",
             "tenant resume",
             "tenant delete",
+            "tenant undelete",
+            "tenant move",
+            "tenant hold",
+            "tenant unhold",
+            "tenant export",
+            "tenant import",
             "schema push",
             "schema ls",
             "schema show",
+            "schema status",
+            "schema drift",
+            "rollout start",
+            "rollout ls",
+            "rollout status",
+            "rollout pause",
+            "rollout resume",
+            "rollout abort",
+            "rollout rollback",
+            "backup create",
+            "backup ls",
+            "backup show",
+            "backup verify",
+            "backup extract",
+            "backup policy",
+            "backup store add",
+            "backup store ls",
+            "backup store rm",
+            "restore",
+            "restore undo",
+            "restore discard",
             "resolve",
             "psql",
             "url",
@@ -303,6 +348,8 @@ mod tests {
             "group durability",
             "group remove-member",
             "group reinit",
+            "group drain",
+            "group recover",
             "region ls",
             "region create",
             "isolation report",
@@ -329,6 +376,9 @@ mod tests {
             "cluster snapshot verify",
             "cluster snapshot restore",
             "cluster recover",
+            "host invite node",
+            "host invite agent",
+            "host join",
             "audit tail",
             "audit export",
             "audit verify",
@@ -365,6 +415,14 @@ mod tests {
                 "tenant status",
                 "schema ls",
                 "schema show",
+                "schema status",
+                "schema drift",
+                "rollout ls",
+                "rollout status",
+                "backup ls",
+                "backup show",
+                "backup extract",
+                "backup store ls",
                 "resolve",
                 "op ls",
                 "op get",
@@ -414,7 +472,7 @@ mod tests {
         ),
         (
             "uses up a join token; `cluster join-token` has a dry run",
-            &["cluster enroll"],
+            &["cluster enroll", "host join"],
         ),
         (
             "scan and look; `isolation scan` can be tried",
@@ -442,7 +500,7 @@ mod tests {
             let can_be = verb
                 .get_arguments()
                 .any(|argument| argument.get_long() == Some("dry-run"));
-            if verb.get_subcommands().next().is_none() {
+            if !verb.is_subcommand_required_set() {
                 all.push((path.trim_start().to_owned(), can_be));
             }
         });

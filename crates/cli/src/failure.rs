@@ -249,6 +249,12 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         }
         R::AlertNotFound => "`reeve alert ls --all` lists open and recently resolved alerts",
         R::SchemaNotFound => "`reeve schema ls` shows the channels",
+        R::RolloutNotFound => "`reeve rollout ls` lists them",
+        R::StoreNotFound => "`reeve backup store ls` shows the stores, and `reeve backup store add` adds one",
+        R::BackupNotFound => {
+            "choose a backup that `reeve backup ls TENANT` shows, or run `reeve backup create TENANT`"
+        }
+        R::AgentTooOld => "install the current reeve-agent on that host, and restart it",
         R::OperationNotFound => "`reeve op ls` shows the operations",
         R::OperationInProgress => {
             "wait for it with `reeve op wait`, queue after it with --queue, or cancel it with `reeve op cancel`"

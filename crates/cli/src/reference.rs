@@ -94,7 +94,7 @@ fn the_command_reference_lists_every_command_and_option() {
     let common = option_table(root.get_arguments());
     let mut page = format!("{INTRODUCTION}\n## Common options{common}");
     app::walk(&root, "reeve", &mut |path, command| {
-        if !command.has_subcommands() && !command.is_hide_set() {
+        if !command.is_subcommand_required_set() && !command.is_hide_set() {
             page += &section(path, command, &root);
         }
     });

@@ -11,9 +11,11 @@ use clap::Args;
 use reeve_client::grpc::Api;
 use reeve_client::v1::operation::State;
 use reeve_client::v1::{self, WatchOperationRequest, step};
+use tokio::sync::Notify;
 
 use crate::failure::{Exit, Failure};
 use crate::output::format::OutputFormat;
+use crate::output::meter::Meter;
 use crate::output::page::folded;
 use crate::output::views::operation::{FinishedOperation, Operation};
 use crate::output::{Show, plain, took};
@@ -54,10 +56,7 @@ pub async fn answer(
     wait: &WaitArgs,
     goal: ExpectedOutcome,
 ) -> Result<(), Failure> {
-    let operation = operation.ok_or_else(|| {
-        Failure::error("the registry returned no operation", "its answer is incomplete")
-            .fix("check `reeve op ls`")
-    })?;
+    let operation = started(operation)?;
     if wait.no_wait {
         return match session.form() {
             OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name => session.out(&operation.id),
@@ -71,6 +70,23 @@ pub async fn answer(
     let ended = until_ended(session, &id).await?;
     session.print(&FinishedOperation(ended.clone().into()))?;
     verdict(&ended, goal)
+}
+
+/// The operation of a response that must have one.
+pub fn started(operation: Option<v1::Operation>) -> Result<v1::Operation, Failure> {
+    operation.ok_or_else(|| {
+        Failure::error("the registry returned no operation", "its answer is incomplete")
+            .fix("check `reeve op ls`")
+    })
+}
+
+/// Follows an operation until it has ended, and shows nothing.
+pub async fn quietly(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
+    let progress = Progress {
+        is_quiet: true,
+        ..Progress::default()
+    };
+    follow(session, id, progress).await
 }
 
 /// Follows an operation, showing its steps, until it has ended.
@@ -89,10 +105,23 @@ pub async fn lines_until_ended(session: &Session, id: &str) -> Result<v1::Operat
 
 async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v1::Operation, Failure> {
     let api = session.api()?;
+    let advanced = Notify::new();
+    // Without --timeout, the wait lasts as long as a long step advances.
+    let stalled = async {
+        match session.flags().timeout {
+            Some(timeout) => tokio::time::sleep(timeout).await,
+            None => {
+                while tokio::time::timeout(session.patience(), advanced.notified())
+                    .await
+                    .is_ok()
+                {}
+            }
+        }
+    };
     let following = async {
         let mut is_told = false;
         loop {
-            match stream(api, session, id, &mut progress).await {
+            match stream(api, session, id, &mut progress, &advanced).await {
                 Ok(Some(ended)) => return Ok(ended),
                 Ok(None) => is_told = false,
                 Err(error) if error.is_transient() => {
@@ -108,7 +137,7 @@ async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v
     let back = format!("follow it with `reeve op watch {id}`");
     tokio::select! {
         ended = following => ended,
-        () = tokio::time::sleep(session.patience()) => {
+        () = stalled => {
             let why = format!("it did not finish within {:?} and continues in the background", session.patience());
             Err(Failure::new(Exit::TimedOut, format!("stopped waiting for {id}"), why).fix(back))
         }
@@ -125,6 +154,7 @@ async fn stream(
     session: &Session,
     id: &str,
     progress: &mut Progress,
+    advanced: &Notify,
 ) -> Result<Option<v1::Operation>, reeve_client::Error> {
     let asked = WatchOperationRequest {
         operation: id.to_owned(),
@@ -139,12 +169,21 @@ async fn stream(
             let told = session.out(&Operation::from(operation.clone()).lines().join("\n"));
             told.map_err(|failure| reeve_client::Error::Answer(failure.what))?;
         }
-        for line in changes {
+        if progress.meter.advance(operation.progress.as_ref()) {
+            advanced.notify_one();
+        }
+        if !changes.is_empty() {
+            progress.meter.hide();
+        }
+        for line in changes.into_iter().filter(|_| !progress.is_quiet) {
             let text = fitted(&line.text, session.look().width);
             session.say(&format!(" {} {text}", session.paint(line.colour, line.mark)));
         }
         if has_ended(&operation) {
             return Ok(Some(operation));
+        }
+        if !progress.is_quiet {
+            progress.meter.show(session);
         }
     }
     Ok(None)
@@ -194,6 +233,8 @@ struct Progress {
     turn: String,
     /// Whether each change is a result.
     tells_all: bool,
+    is_quiet: bool,
+    meter: Meter,
 }
 
 struct ProgressLine {
@@ -247,13 +288,15 @@ fn change(step: &v1::Step) -> ProgressLine {
         step::State::Done => took(step.start_time, step.end_time),
         state => plain(state.as_str_name(), "STATE_"),
     };
-    if step.attempt > 1 {
+    // This step runs once for each version.
+    let repeats = step.name == "change_schema" && step.error.is_empty();
+    if step.attempt > 1 && !repeats {
         told.push_str(&format!(", attempt {}", step.attempt));
     }
     if !step.error.is_empty() {
         told.push_str(&format!(": {}", step.error));
     }
-    let is_over = matches!(state, step::State::Done | step::State::Undone);
+    let is_over = repeats || matches!(state, step::State::Done | step::State::Undone);
     if let Some(proof) = step.proof.last().filter(|_| is_over && step.error.is_empty()) {
         told = format!("{told:<6}  {proof}");
     }

@@ -149,6 +149,10 @@ impl Agent {
         self.process.resume();
     }
 
+    pub fn pid(&self) -> Option<i32> {
+        self.process.pid()
+    }
+
     pub fn is_running(&self) -> bool {
         self.process.is_running()
     }

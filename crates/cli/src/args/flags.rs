@@ -8,7 +8,7 @@ use clap::{Arg, ArgMatches, Command};
 use crate::failure::Failure;
 
 /// Arguments whose valid values are all lower case.
-const LOWER_CASE: [&str; 16] = [
+const LOWER_CASE: [&str; 19] = [
     "admin",
     "alert",
     "allow_region",
@@ -20,17 +20,20 @@ const LOWER_CASE: [&str; 16] = [
     "principal",
     "region",
     "regions",
+    "rollout",
     "shard",
     "slug",
     "tenant",
     "tenants",
     "to",
+    "backup",
+    "store",
 ];
 /// Commands whose `name` is such an argument. Elsewhere it names a context, where case matters.
 const LOWER_CASE_NAME: [&str; 3] = ["create", "init", "join-token"];
 
 /// Fields of the API, and the arguments that fill them. Other fields are matched by the last part of their name.
-const ARGUMENTS: [(&str, &[&str]); 11] = [
+const ARGUMENTS: [(&str, &[&str]); 18] = [
     ("region_policy", &["region", "allow_region"]),
     ("region_policy.home", &["region"]),
     ("region_policy.allowed", &["allow_region"]),
@@ -39,9 +42,16 @@ const ARGUMENTS: [(&str, &[&str]); 11] = [
     ("schema.target_version", &["schema_version"]),
     ("allowlist_cidrs", &["allow", "cidrs"]),
     ("labels", &["label"]),
+    ("version", &["target", "version"]),
+    ("canary_tenants", &["canary"]),
     ("tenant.labels", &["label"]),
     ("settings", &["setting"]),
     ("tenant.settings", &["setting"]),
+    ("s3.region", &["s3_region"]),
+    ("s3.ca_pem", &["ca_file"]),
+    ("keys.access_key", &["access_key_file"]),
+    ("keys.secret_key", &["secret_key_file"]),
+    ("to_group", &["to"]),
 ];
 
 /// Makes a command and all below it ignore case in names and choices, and spaces in lists.

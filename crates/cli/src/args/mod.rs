@@ -4,4 +4,6 @@ pub(crate) mod claim;
 pub(crate) mod confirm;
 pub(crate) mod dry_run;
 pub(crate) mod flags;
+pub(crate) mod locks;
 pub(crate) mod scheduling;
+pub(crate) mod timestamp;

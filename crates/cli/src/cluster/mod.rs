@@ -6,7 +6,7 @@ pub(crate) mod check;
 mod enroll;
 mod expiry;
 mod groups;
-mod init;
+pub(crate) mod init;
 mod join_token;
 mod membership;
 pub(crate) mod node_status;

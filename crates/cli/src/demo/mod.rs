@@ -1,9 +1,10 @@
 //! `reeve demo`: starts a fleet, onboards eight hospitals, injects failures and reports the results.
 //!
 //! ```text
-//! fleet ─► hospitals ─► patients ─► clinic ─► leader_kill ─► onboarding_faults ─► isolation ─► failover ─► audit_log
+//! fleet ─► hospitals ─► patients ─► clinic ─► leader_kill ─► onboarding_faults ─► isolation
+//!       ─► rollout ─► restore ─► failover ─► audit_log
 //! ```
-//! With `--schema`, a list of its tables replaces patients and clinic.
+//! With `--schema`, a list of its tables replaces patients and clinic, and there is no rollout.
 //! The demo needs no input. Each stage checks one property and fails with a message; no process is left running.
 
 mod audit_log;
@@ -16,6 +17,8 @@ mod onboarding_faults;
 mod patients;
 pub mod progress;
 mod report;
+mod restore;
+mod rollout;
 mod tables;
 
 use std::path::PathBuf;
@@ -26,8 +29,8 @@ use reeve_local::{Clinic, Fleet, RestartPolicy, tenants};
 use self::hospitals::Hospital;
 use self::progress::ProgressDisplay;
 use self::report::DemoReport;
-use crate::dev::asked_to_end;
 use crate::dev::schemas::{self, FolderArgs, SchemaArg, UserSchema};
+use crate::dev::{PITR_DAYS, asked_to_end};
 use crate::failure::Failure;
 
 /// Options of the demonstration.
@@ -112,6 +115,7 @@ impl Demo {
             .on_stage(|stage, took| report::say(format!("{stage} after {:.1} s", took.as_secs_f64())))
             .start()
             .await?;
+        fleet.add_backup_stores(PITR_DAYS).await?;
         show.row("fleet ready", "3 nodes, 2 agents, 2 PostgreSQL");
         let service = fleet.service_client("ehr", &[]).await?;
         let hospitals = hospitals::draw(HOSPITALS, &regions);
@@ -138,6 +142,10 @@ impl Demo {
         self.storm().await.context("killing the leader")?;
         self.trouble().await.context("injecting failures")?;
         self.walls().await.context("testing tenant isolation")?;
+        if self.schema.is_none() {
+            self.rollout().await.context("rolling out a migration")?;
+            self.restore().await.context("restoring a hospital")?;
+        }
         self.failover().await.context("the loss of a primary's host")?;
         self.chain().await.context("the audit chain")
     }

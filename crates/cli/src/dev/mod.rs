@@ -20,6 +20,8 @@ use crate::failure::Failure;
 
 /// The context that `reeve` uses from another terminal.
 const CONTEXT: &str = "dev";
+/// For how many days any second can be restored.
+pub(crate) const PITR_DAYS: u32 = 7;
 
 /// Options of the fleet.
 #[derive(Clone, Debug, clap::Args)]
@@ -104,6 +106,7 @@ async fn start(args: &Args) -> Result<Fleet> {
 
 /// Prepares the fleet for use, and returns only if that fails.
 async fn serve(fleet: &Fleet, args: &Args, schemas: &[UserSchema]) -> Result<()> {
+    fleet.add_backup_stores(PITR_DAYS).await?;
     for schema in schemas {
         let begun = Instant::now();
         schema.push(fleet).await?;
@@ -191,6 +194,7 @@ fn banner(fleet: &Fleet, channel: &str, sample: Option<&str>) {
         say!("    reeve group get {}", standby.group());
         say!("    reeve group switchover {}", standby.group());
     }
+    say!("    reeve backup create {tenant}");
     say!("    reeve op ls");
     say!("    reeve audit tail");
     say!("    reeve url {tenant}");

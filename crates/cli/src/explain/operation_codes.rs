@@ -5,6 +5,39 @@ use super::operation::Row;
 /// In the order that `reeve explain list` prints them.
 pub(super) const CODES: &[Row] = &[
     (
+        "PREEMPTED",
+        "A scheduled backup, drill or expiry was stopped because another operation needed the tenant's database.",
+        "Nothing: the schedule starts it again.",
+    ),
+    (
+        "ABANDONED",
+        "The operation was ended without being finished or undone, because its group was lost or the registry was \
+         restored from a backup in which it was open.",
+        "Check the tenant with `reeve tenant status`, and repeat the command if it is still needed.",
+    ),
+    (
+        "WAL_ARCHIVE",
+        "pgBackRest could not read the group's base backups or WAL from the store.",
+        "The message has its error. Check the store, and the alert WalArchiveStalled. `reeve restore --backup` does \
+         not need the WAL archive.",
+    ),
+    (
+        "WAL_MISSING",
+        "The time cannot be reached, because a WAL segment or a base backup is missing from the store.",
+        "Choose a time that `reeve backup ls TENANT` shows, or restore a backup.",
+    ),
+    (
+        "RECOVERY_FAILED",
+        "The scratch server could not replay the WAL archive, or the tenant had no database at that time.",
+        "Try another time, or restore a backup. For a lost group, add --from-backups.",
+    ),
+    (
+        "PITR_UNSUPPORTED",
+        "This host cannot use the WAL archive: pgBackRest is missing or too old, PostgreSQL has another major \
+         version, or the server has a tablespace.",
+        "Install what the message names, or restore a backup.",
+    ),
+    (
         "SCHEMA_FOLDER",
         "The agent has no usable migrations for the channel: the folder is missing or unreadable, a file \
          cannot be run, or the requested version does not exist.",
@@ -23,11 +56,86 @@ pub(super) const CODES: &[Row] = &[
         "Restore the original file and put the change into a new migration.",
     ),
     (
+        "LOCK_TIMEOUT",
+        "A migration did not get its locks within `--retry-for`, because other transactions held them. \
+         The message names the oldest transaction in the database.",
+        "End that transaction or wait for it, then migrate the tenant or resume the rollout.",
+    ),
+    (
+        "HALF_APPLIED",
+        "A migration file that runs without a transaction stopped after some of its statements had \
+         committed. The tenant is between two versions.",
+        "Remove the cause and run `reeve tenant migrate TENANT --retry`. Use `--mark-applied` if you \
+         finished the file by hand, or `--mark-undone` if you undid it.",
+    ),
+    (
         "EXTENSION",
         "A migration needs an extension that is not on the agent's allowlist, is not installed on the \
          server, or cannot be created safely.",
         "Install the extension and allow it under `[isolation]` in the agent's configuration, or remove \
          it from the migration.",
+    ),
+    (
+        "BACKUP_DAMAGED",
+        "An object of the backup, or the tenant's key in the store, is missing or was changed. Nothing was \
+         restored from it.",
+        "Put the object back from a copy and run `reeve backup verify TENANT --backup ID`, or use another \
+         backup. Take a new one with `reeve backup create TENANT`.",
+    ),
+    (
+        "BACKUP_STORE",
+        "The agent cannot read or write the backup store: it is down, full or not mounted, or it refuses \
+         the keys. Existing backups are unchanged.",
+        "Repair the store, or correct its settings by running `reeve backup store add` again. Then repeat \
+         the command.",
+    ),
+    (
+        "DUMP_FAILED",
+        "`pg_dump` failed, or could not lock the tables for reading within 30 s.",
+        "End the transaction that holds an exclusive lock, or read PostgreSQL's log. Then repeat the \
+         command.",
+    ),
+    (
+        "LOAD_FAILED",
+        "The dump cannot be read, or PostgreSQL rejected one of its statements. A dump runs with the \
+         privileges of the tenant's migration role. No database was replaced.",
+        "The message names the object, and PostgreSQL's log has the details. For an import, leave that \
+         object out of the dump.",
+    ),
+    (
+        "VERIFY_FAILED",
+        "The loaded database failed a check of its row counts, indexes, schema version or isolation, and \
+         was dropped. No database was replaced.",
+        "Use another backup, or remove what the message names from the dump.",
+    ),
+    (
+        "NEEDS_PRIMARY",
+        "A standby could not take the backup.",
+        "Nothing: the primary takes it.",
+    ),
+    (
+        "NO_SPACE",
+        "PostgreSQL's disk has no space for a second copy of the database, so the load was stopped and \
+         dropped.",
+        "Free space on that host, for example with `reeve restore discard TENANT`, and repeat the command.",
+    ),
+    (
+        "TRANSFER",
+        "The connection between `reeve` and the agent for an import or an export was not made, or ended \
+         early.",
+        "Set `transfer.port` in the agent's configuration and open that port to your machine. Then repeat \
+         the command.",
+    ),
+    (
+        "SWAP_FAILED",
+        "The database that should replace the tenant's is gone or incomplete on this server. Nothing was \
+         renamed.",
+        "Restore a backup with `reeve restore TENANT --backup latest`.",
+    ),
+    (
+        "SCHEMA_UNKNOWN",
+        "The imported database has no migration history that matches its channel.",
+        "Push the migrations that it has, or import it again with `--schema-version N`.",
     ),
     (
         "DATA_DIR",

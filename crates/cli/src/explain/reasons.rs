@@ -165,6 +165,26 @@ const TENANTS: &[(R, &str)] = &[
          a folder on agents has no files here. `reeve schema ls` shows the channels; `reeve schema push` \
          stores one.",
     ),
+    (
+        R::RolloutNotFound,
+        "No rollout has this id, or the channel has had none. The registry keeps the open rollouts and the \
+         last 100 that ended; `reeve rollout ls` lists them.",
+    ),
+    (
+        R::StoreNotFound,
+        "There is no backup store of this name, or none in any region that the tenant allows. `reeve backup \
+         store ls` shows the stores; `reeve backup store add` adds one.",
+    ),
+    (
+        R::BackupNotFound,
+        "The tenant has no backup with this id, the backup is being deleted, or `latest` was asked for and no \
+         backup is verified. `reeve backup ls TENANT` shows its backups.",
+    ),
+    (
+        R::AgentTooOld,
+        "The operation needs a step that the agent named in the message does not support. Nothing was started. \
+         Upgrade that agent. To delete a tenant before that, use `reeve tenant delete --no-backup`.",
+    ),
 ];
 
 const OPERATIONS: &[(R, &str)] = &[

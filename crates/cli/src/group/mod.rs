@@ -55,6 +55,8 @@ enum Verb {
     Durability(manage::Durability),
     RemoveMember(manage::RemoveMember),
     Reinit(manage::Reinit),
+    Drain(crate::backup::relocate::Drain),
+    Recover(crate::backup::recover::Recover),
 }
 
 /// Disconnect and refuse all clients of a group, regardless of its state
@@ -104,6 +106,8 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
         Verb::Durability(args) => manage::durability(args, session).await,
         Verb::RemoveMember(args) => manage::remove_member(args, session).await,
         Verb::Reinit(args) => manage::reinit(args, session).await,
+        Verb::Drain(args) => crate::backup::relocate::drain(args, session).await,
+        Verb::Recover(args) => crate::backup::recover::run(args, session).await,
     }
 }
 

@@ -21,9 +21,10 @@ pub enum OutputFormat {
 }
 
 /// What lists things that have names.
-const NAMING: [&str; 11] = [
+const NAMING: [&str; 14] = [
     "tenant ls",
     "schema ls",
+    "rollout ls",
     "op ls",
     "group ls",
     "region ls",
@@ -33,10 +34,12 @@ const NAMING: [&str; 11] = [
     "cluster members",
     "context ls",
     "explain",
+    "backup ls",
+    "backup store ls",
 ];
 
 /// What lists without names, or goes on and on.
-const LISTING: [&str; 8] = [
+const LISTING: [&str; 9] = [
     "group history",
     "tenant apply",
     "schema show",
@@ -45,10 +48,11 @@ const LISTING: [&str; 8] = [
     "audit tail",
     "cluster status",
     "op watch",
+    "group recover",
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 47] = [
+const SHOWING: [&str; 73] = [
     "tenant create",
     "tenant get",
     "tenant status",
@@ -58,6 +62,17 @@ const SHOWING: [&str; 47] = [
     "tenant resume",
     "tenant delete",
     "schema push",
+    "schema status",
+    "schema drift",
+    "tenant migrate",
+    "tenant pin",
+    "tenant unpin",
+    "rollout start",
+    "rollout status",
+    "rollout pause",
+    "rollout resume",
+    "rollout abort",
+    "rollout rollback",
     "group get",
     "group fence",
     "group unfence",
@@ -96,13 +111,31 @@ const SHOWING: [&str; 47] = [
     "bench resolve",
     "bench write",
     "bench watch",
+    "backup create",
+    "backup show",
+    "backup verify",
+    "backup policy",
+    "backup store add",
+    "backup store rm",
+    "restore",
+    "restore undo",
+    "restore discard",
+    "tenant undelete",
+    "tenant hold",
+    "tenant unhold",
+    "tenant export",
+    "tenant import",
+    "tenant move",
 ];
 
 /// What prints no result of its own.
-const SILENT: [&str; 9] = [
+const SILENT: [&str; 12] = [
     "psql",
     "service-file",
     "pgbouncer-ini",
+    "host invite node",
+    "host invite agent",
+    "host join",
     "context use",
     "context refresh",
     "dev",
@@ -224,7 +257,7 @@ mod tests {
     fn every_verb_that_is_named_here_is_there() {
         let mut verbs = Vec::new();
         crate::app::walk(&crate::app::command(), "", &mut |path, verb| {
-            if verb.get_subcommands().next().is_none() {
+            if !verb.is_subcommand_required_set() {
                 verbs.push(path.trim_start().to_owned());
             }
         });

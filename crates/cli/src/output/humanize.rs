@@ -40,6 +40,16 @@ pub fn ago_ms(span: prost_types::Duration) -> u64 {
     u64::try_from(ms).unwrap_or_default()
 }
 
+/// Milliseconds in the largest unit that says enough, rounded up.
+pub fn rough(ms: u64) -> String {
+    match ms.div_ceil(1000) {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds.div_ceil(60)),
+        seconds @ ..172_800 => format!("{} h", seconds.div_ceil(3_600)),
+        seconds => format!("{} days", seconds.div_ceil(86_400)),
+    }
+}
+
 /// A size in the largest unit that keeps it above one.
 pub fn bytes(size: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];

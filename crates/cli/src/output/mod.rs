@@ -5,6 +5,7 @@ pub mod env;
 pub(crate) mod format;
 mod humanize;
 pub(crate) mod junit;
+pub(crate) mod meter;
 pub mod page;
 #[cfg(test)]
 mod tests;
@@ -15,7 +16,7 @@ use serde::Serialize;
 
 use crate::failure::Failure;
 
-pub use humanize::{ago_ms, bytes, plain, time, to_the_second, took};
+pub use humanize::{ago_ms, bytes, plain, rough, time, to_the_second, took};
 pub use page::{Page, PageOptions, col, cut, pairs, spare, table, wide, wrap};
 
 /// A result.

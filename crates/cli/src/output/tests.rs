@@ -183,7 +183,7 @@ fn a_tenants_page_begins_with_its_state() {
         freshness: Freshness::of(freshness()),
     };
     let text = status.table();
-    let first = "cho-ray  ACTIVE  region vn  schema ehr at 6 (wanted: newest)  revision 88";
+    let first = "cho-ray  ACTIVE  region vn  schema ehr at 6  revision 88";
     assert_eq!(text.lines().next(), Some(first));
     assert!(
         text.contains("\nonboard op_0123456789abcdef  undone  STEP_FAILED\nSTEP "),

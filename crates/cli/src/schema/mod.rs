@@ -1,9 +1,12 @@
 //! `reeve schema`: pushes migration folders to the registry, and shows what it stores.
 
+mod drift;
 mod push;
 mod show;
+mod status;
 mod upload;
 mod views;
+mod warnings;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
@@ -13,6 +16,7 @@ use crate::output::Freshness;
 use crate::session::Session;
 pub(crate) use push::{layout_parser, read};
 pub(crate) use show::version_number;
+pub(crate) use status::of_tenant;
 pub(crate) use upload::{PushOptions, push_folder};
 use views::{Channels, Summary};
 
@@ -29,6 +33,8 @@ enum Verb {
     #[command(after_help = "Examples:\n  reeve schema ls\n  reeve schema ls -o json")]
     Ls,
     Show(show::Show),
+    Status(status::Status),
+    Drift(drift::Drift),
 }
 
 pub async fn run(schema: Schema, session: &Session) -> Result<(), Failure> {
@@ -36,6 +42,8 @@ pub async fn run(schema: Schema, session: &Session) -> Result<(), Failure> {
         Verb::Push(args) => push::run(args, session).await,
         Verb::Ls => ls(session).await,
         Verb::Show(args) => show::run(args, session).await,
+        Verb::Status(args) => status::run(args, session).await,
+        Verb::Drift(args) => drift::run(args, session).await,
     }
 }
 
@@ -62,8 +70,17 @@ async fn ls(session: &Session) -> Result<(), Failure> {
     }
 }
 
+/// A refused migration or rollout. The registry's message already says what to do.
+pub(crate) fn refused(status: tonic::Status, what: &str) -> Failure {
+    let failure = Failure::from(status).doing(what);
+    match failure.reason {
+        Some(v1::ErrorReason::BadField | v1::ErrorReason::WrongState) => failure.fix(""),
+        _ => failure,
+    }
+}
+
 /// A pushed channel with its list of files.
-async fn get(session: &Session, channel: &str) -> Result<v1::SchemaChannel, Failure> {
+pub(crate) async fn get(session: &Session, channel: &str) -> Result<v1::SchemaChannel, Failure> {
     let request = v1::GetSchemaRequest {
         channel: channel.to_owned(),
         ..Default::default()

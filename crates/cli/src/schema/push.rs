@@ -16,7 +16,7 @@ use crate::session::Session;
 /// Store a migration folder in the registry, or add its new versions
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve schema push shop prisma/migrations\n  reeve schema push shop db/migrations --seed db/seed.sql\n  reeve schema push shop db/migrations --dry-run\n  reeve schema push legacy schema.sql\n\nNew tenants of the channel get the pushed versions. Existing tenants are not changed."
+    after_help = "Examples:\n  reeve schema push shop prisma/migrations\n  reeve schema push shop db/migrations --seed db/seed.sql\n  reeve schema push shop db/migrations --dry-run\n  reeve schema push legacy schema.sql\n\nNew tenants of the channel get the pushed versions. Existing tenants get them from `reeve rollout start`."
 )]
 pub struct Push {
     /// The channel's name: a-z, 0-9 and '-'
@@ -88,7 +88,8 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     };
     let pushed = push_folder(session.api()?, channel, &folder, &options).await;
     let (response, uploaded_bytes) = pushed.map_err(not_pushed)?;
-    let result = PushResult::new(response, uploaded_bytes, args.trial.dry_run);
+    let warnings = super::warnings::report(session, &folder, &response.added_versions);
+    let result = PushResult::new(response, warnings, uploaded_bytes, args.trial.dry_run);
     for name in &result.out_of_order_versions {
         session.say(&format!(
             "note: {name} sorts before a version that was pushed earlier, and is applied after it"

@@ -3,6 +3,7 @@
 use reeve_client::v1;
 use serde::Serialize;
 
+use super::warnings::Warning;
 use crate::output::{Freshness, Page, Show, bytes, col, cut, lines, pairs, table, time, to_the_second, wide};
 
 /// Added versions that a table names; JSON has all.
@@ -105,12 +106,18 @@ pub struct PushResult {
     seeds_changed: bool,
     /// Compressed.
     upload_bytes: u64,
+    warnings: Vec<Warning>,
     #[serde(skip)]
     dry_run: bool,
 }
 
 impl PushResult {
-    pub fn new(wire: v1::PushSchemaResponse, upload_bytes: u64, dry_run: bool) -> PushResult {
+    pub fn new(
+        wire: v1::PushSchemaResponse,
+        warnings: Vec<Warning>,
+        upload_bytes: u64,
+        dry_run: bool,
+    ) -> PushResult {
         let out_of_order = wire.added_versions.iter().take(wire.out_of_order_count as usize);
         PushResult {
             schema: wire.schema.unwrap_or_default().into(),
@@ -122,6 +129,7 @@ impl PushResult {
             repeatables_changed: wire.repeatables_changed,
             seeds_changed: wire.seeds_changed,
             upload_bytes,
+            warnings,
             dry_run,
         }
     }
@@ -158,6 +166,15 @@ impl Show for PushResult {
         ]);
         match (self.dry_run, self.changed) {
             (true, _) => details,
+            (false, true)
+                if schema.tenants > 0 && (!self.added_versions.is_empty() || self.repeatables_changed) =>
+            {
+                let next = format!(
+                    "Existing tenants get it from `reeve rollout start {}`.",
+                    schema.name
+                );
+                details.under(format!("pushed {}", schema.name)).and(next)
+            }
             (false, true) => details.under(format!("pushed {}", schema.name)),
             (false, false) => details.under(format!("{} is up to date; nothing was changed", schema.name)),
         }

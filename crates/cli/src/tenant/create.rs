@@ -23,7 +23,7 @@ pub(super) const DEFAULT_CHANNEL: &str = "ehr";
 )]
 pub struct Create {
     /// a-z, 0-9 and '-', 1 to 40 characters
-    slug: String,
+    pub slug: String,
     /// Home region, where its data is stored
     #[arg(long, value_name = "REGION")]
     region: String,
@@ -43,8 +43,8 @@ pub struct Create {
     #[arg(long, visible_alias = "schema", default_value = DEFAULT_CHANNEL, value_name = "NAME")]
     channel: String,
     /// Schema version, by number or by its name in a pushed channel; the newest by default
-    #[arg(long, default_value = "0", hide_default_value = true, value_name = "VERSION")]
-    schema_version: String,
+    #[arg(long, value_name = "VERSION")]
+    schema_version: Option<String>,
     /// ICU locale by which its database sorts text, such as vi-VN; by code point by default. Cannot be changed later
     #[arg(long, value_name = "LOCALE")]
     locale: Option<String>,
@@ -71,7 +71,7 @@ pub struct Create {
     #[command(flatten)]
     order: PriorityArgs,
     #[command(flatten)]
-    wait: WaitArgs,
+    pub wait: WaitArgs,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -80,9 +80,37 @@ enum Class {
     Dedicated,
 }
 
+impl Create {
+    /// The number of `--schema-version`.
+    pub async fn version(&self, session: &Session) -> Result<Option<u32>, Failure> {
+        match &self.schema_version {
+            Some(version) => Ok(Some(
+                crate::schema::version_number(session, &self.channel, version).await?,
+            )),
+            None => Ok(None),
+        }
+    }
+}
+
 pub async fn run(args: Create, session: &Session) -> Result<(), Failure> {
-    let version = crate::schema::version_number(session, &args.channel, &args.schema_version).await?;
-    let order = order(&args, version, session.request_id())?;
+    let version = args.version(session).await?.unwrap_or(0);
+    match start(&args, version, None, session).await? {
+        Some(operation) => wait::answer(session, Some(operation), &args.wait, ExpectedOutcome::Done).await,
+        None => Ok(()),
+    }
+}
+
+/// Starts the onboarding. A dry run prints its result, and returns `None`.
+pub async fn start(
+    args: &Create,
+    version: u32,
+    import: Option<v1::Import>,
+    session: &Session,
+) -> Result<Option<v1::Operation>, Failure> {
+    let order = v1::CreateTenantRequest {
+        import,
+        ..order(args, version, session.request_id())?
+    };
     let answer = session.api()?.tenants().create_tenant(session.ask(order)).await;
     let answer = answer
         .map_err(|status| not_created(status, &args.slug))?
@@ -90,9 +118,10 @@ pub async fn run(args: Create, session: &Session) -> Result<(), Failure> {
     match answer.tenant.filter(|_| args.trial.dry_run) {
         Some(tenant) => {
             let would = format!("{} would be created", args.slug);
-            args.trial.print(session, would, Shown::from(unborn(tenant)))
+            args.trial.print(session, would, Shown::from(unborn(tenant)))?;
+            Ok(None)
         }
-        None => wait::answer(session, answer.operation, &args.wait, ExpectedOutcome::Done).await,
+        None => wait::started(answer.operation).map(Some),
     }
 }
 
@@ -157,6 +186,7 @@ fn order(args: &Create, schema_version: u32, request_id: String) -> Result<v1::C
         validate_only: args.trial.dry_run,
         turn: args.order.wire(),
         locale: args.locale.clone().unwrap_or_default(),
+        import: None,
     })
 }
 

@@ -7,14 +7,14 @@ use super::get;
 use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::wait::{ExpectedOutcome, WaitArgs};
 
-/// Delete a tenant and destroy its data
+/// Delete a tenant and its database, after a final backup
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run"
+    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run\n\n`reeve tenant undelete` brings it back while its backups are kept. If none of its regions has a backup store, its data is gone for good."
 )]
 pub struct Delete {
     /// The tenant's id or slug
@@ -22,6 +22,9 @@ pub struct Delete {
     /// The tenant's slug, to confirm; prompted for on a terminal
     #[arg(long, value_name = "SLUG")]
     confirm: Option<String>,
+    /// Take no final backup: what was written since its last backup is lost
+    #[arg(long)]
+    no_backup: bool,
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
@@ -32,10 +35,30 @@ pub struct Delete {
 
 pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let (tenant, _) = get(session, &args.tenant).await?;
+    let (slug, id) = (&tenant.slug, &tenant.id);
+    let store = crate::backup::store_of(session, id).await?;
+    let takes_backup = store.is_some() && !args.no_backup;
+    let (warning, how) = match &store {
+        Some(store) if takes_backup => (
+            format!(
+                "this deletes {slug} ({id}) after a final backup to store {store}, which `reeve tenant undelete` restores"
+            ),
+            "after a final backup",
+        ),
+        Some(_) => (
+            format!("this deletes {slug} ({id}) without a final backup"),
+            "without a final backup",
+        ),
+        None => (
+            format!("this destroys all data of {slug} ({id}) for good: it has no backup store"),
+            "with all its data",
+        ),
+    };
+    let is_prompted = args.confirm.is_none();
     let stake = Confirmation {
         word: &tenant.slug,
         stays: format!("{} was not deleted", tenant.slug),
-        warning: format!("this destroys all data of {} ({})", tenant.slug, tenant.id),
+        warning,
     };
     let confirm = confirmed(args.confirm, &stake, args.trial)?;
     let asked = v1::DeleteTenantRequest {
@@ -45,12 +68,22 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
         confirm,
         validate_only: args.trial.dry_run,
         turn: args.turn.wire(),
+        skip_backup: args.no_backup,
     };
     let answer = session.api()?.tenants().delete_tenant(session.ask(asked)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
-    let would = format!("{} would be deleted, with all its data", tenant.slug);
+    if !is_prompted && !args.trial.dry_run {
+        session.say(&stake.warning);
+    }
+    let would = format!("{slug} would be deleted, {how}");
     let operation = answer.into_inner().operation;
-    args.trial
-        .answer(session, would, operation, &args.wait, ExpectedOutcome::Done)
-        .await
+    let ended = args
+        .trial
+        .answer(session, would, operation, &args.wait, ExpectedOutcome::Done);
+    ended.await.map_err(|failure| match failure.exit {
+        Exit::RolledBack if takes_backup => {
+            failure.fix("the tenant is as it was; correct that and try again, or delete it with --no-backup")
+        }
+        _ => failure,
+    })
 }

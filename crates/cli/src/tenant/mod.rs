@@ -2,9 +2,10 @@
 
 mod allowlist;
 mod apply;
-mod create;
+pub(crate) mod create;
 mod delete;
 mod edit;
+mod migrate;
 mod set;
 pub(crate) mod setting;
 mod suspend;
@@ -19,7 +20,7 @@ use crate::output::views::health::Health;
 use crate::output::views::operation::Operation;
 use crate::output::views::tenant::{Status, Tenant as Shown, Tenants};
 use crate::session::Session;
-use crate::{group, op};
+use crate::{backup, group, op};
 
 #[derive(Debug, Args)]
 pub struct Tenant {
@@ -46,9 +47,22 @@ enum Verb {
     Status(TenantArg),
     Set(set::Set),
     Allowlist(allowlist::Allowlist),
+    Migrate(migrate::Migrate),
+    Pin(migrate::Pin),
+    Unpin(migrate::Unpin),
     Suspend(suspend::Suspend),
     Resume(suspend::Resume),
     Delete(delete::Delete),
+    Undelete(backup::restore::Undelete),
+    Move(backup::relocate::Move),
+    /// Put a tenant under a legal hold: it cannot be deleted, and none of its backups expires
+    #[command(after_help = "Examples:\n  reeve tenant hold cho-ray --reason 'case 2026/114'")]
+    Hold(backup::hold::Hold),
+    /// Lift a tenant's legal hold; backups that are past their retention then expire
+    #[command(after_help = "Examples:\n  reeve tenant unhold cho-ray --reason 'case closed'")]
+    Unhold(backup::hold::Hold),
+    Export(backup::export::Export),
+    Import(backup::import::Import),
 }
 
 #[derive(Debug, Args)]
@@ -100,9 +114,18 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Status(named) => status(&named.tenant, session).await,
         Verb::Set(args) => set::run(args, session).await,
         Verb::Allowlist(args) => allowlist::run(args, session).await,
+        Verb::Migrate(args) => migrate::migrate(args, session).await,
+        Verb::Pin(args) => migrate::pin(args, session).await,
+        Verb::Unpin(args) => migrate::unpin(args, session).await,
         Verb::Suspend(args) => suspend::suspend(args, session).await,
         Verb::Resume(args) => suspend::resume(args, session).await,
         Verb::Delete(args) => delete::run(args, session).await,
+        Verb::Move(args) => backup::relocate::run(args, session).await,
+        Verb::Undelete(args) => backup::restore::undelete(args, session).await,
+        Verb::Hold(args) => backup::hold::run(args, true, session).await,
+        Verb::Unhold(args) => backup::hold::run(args, false, session).await,
+        Verb::Export(args) => backup::export::run(args, session).await,
+        Verb::Import(args) => backup::import::run(args, session).await,
     }
 }
 

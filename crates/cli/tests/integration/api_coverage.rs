@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 /// What programs call, and people never do by hand: each with who does.
-const OF_PROGRAMS: [(&str, &str); 12] = [
+const OF_PROGRAMS: [(&str, &str); 16] = [
     ("Join", "the agent"),
     ("Session", "the agent"),
     ("Renew", "the agent"),
@@ -22,6 +22,10 @@ const OF_PROGRAMS: [(&str, &str); 12] = [
     ("BatchResolve", "the client, when it warms up"),
     ("WaitOperation", "clients that cannot read a stream"),
     ("Empty", "`reeve bench`"),
+    ("GetBackupStore", "the agent"),
+    ("GetBackupKey", "the agent"),
+    ("SyncWalArchive", "the agent"),
+    ("GetWalRepository", "the agent"),
 ];
 
 fn sources(folder: &Path, into: &mut Vec<PathBuf>) -> Result<()> {

@@ -1,9 +1,11 @@
 //! Integration tests of the `reeve` command, against real fleets.
 
+mod backups;
 mod cluster;
 mod credentials;
 mod fixtures;
 mod fleet;
+mod migrations;
 mod recovery;
 #[path = "../../../agent/tests/integration/violations/mod.rs"]
 #[allow(dead_code, reason = "these tests do not revert what they seed")]

@@ -95,10 +95,15 @@ impl Shell {
         ];
         for (pattern, name) in [
             (r#"((?i:etag)"?[:= ]\s*"?)[\w.]+"#, "${1}<etag>"),
+            (
+                r#"((?i:commit)"?[:= ] ?"?)([0-9a-f]{12}|unknown)\b"#,
+                "${1}<commit>",
+            ),
             (r"\b15\.\d+\b", "<postgres>"),
             (r"\bt_[0-9a-f]{12}", "<tenant>"),
             (r"\bop_[0-9a-f]{16}", "<operation>"),
             (r"\ba_[0-9a-f]{16}", "<alert>"),
+            (r"\bb_[0-9a-f]{16}", "<backup>"),
             (r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b", "<uuid>"),
             (r"\b[0-9a-f]{64}\b", "<sum>"),
             (r"\d{4}-\d\d-\d\dT[0-9:.]+Z", "<time>"),

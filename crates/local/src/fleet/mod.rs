@@ -1,6 +1,7 @@
 //! A running fleet and the handles to its parts.
 
 mod agent_template;
+mod backup_stores;
 mod builder;
 mod groups;
 mod host_faults;
@@ -103,6 +104,15 @@ impl Fleet {
     /// The PostgreSQL beside an agent.
     pub fn postgres(&self, name: &str) -> Result<&Postgres> {
         Ok(self.agent(name)?.postgres())
+    }
+
+    /// The folder that the agents have for a channel.
+    pub fn schema_dir(&self, channel: &str) -> Result<&Path> {
+        let mut folders = self.agent_template.schemas.iter();
+        let found = folders.find(|(name, _)| name == channel);
+        Ok(&found
+            .with_context(|| format!("no folder for channel {channel}"))?
+            .1)
     }
 
     /// The API of every node, through hops.

@@ -41,6 +41,9 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
     );
     ensure!(told.trim_end().ends_with("demo: ok"), "{told}");
     ensure!(told.contains("visits through the web service"), "{told}");
+    ensure!(told.contains("patients are back"), "{told}");
+    ensure!(told.contains("paused, 0 hospitals changed"), "{told}");
+    ensure!(told.contains(" migrated, 0 failed"), "{told}");
     ensure!(
         told.contains("the write gap") && told.contains(": 0 acknowledged rows lost"),
         "{told}"

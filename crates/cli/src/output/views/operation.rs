@@ -3,6 +3,7 @@
 use reeve_client::v1;
 use serde::Serialize;
 
+use crate::output::meter::StepProgress;
 use crate::output::{
     Freshness, Page, Show, col, cut, lines, pairs, plain, spare, table, time, to_the_second, took, wide, wrap,
 };
@@ -22,6 +23,15 @@ pub struct Operation {
     pub priority: String,
     pub create_time: String,
     pub end_time: String,
+    /// The backup that it takes or reads.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub backup_id: String,
+    /// That backup, or the restored database, holds what was committed by then.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub data_time: String,
+    /// How far its running step has come.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<StepProgress>,
     /// How long it took; empty while it has not ended.
     #[serde(skip)]
     pub took: String,
@@ -50,6 +60,9 @@ impl From<v1::Operation> for Operation {
             took: took(operation.create_time, operation.end_time),
             create_time: time(operation.create_time),
             end_time: time(operation.end_time),
+            backup_id: operation.backup_id,
+            data_time: time(operation.data_time),
+            progress: operation.progress.as_ref().map(StepProgress::from),
             id: operation.id,
             tenant_id: operation.tenant_id,
             tenant_slug: operation.tenant_slug,
@@ -94,6 +107,15 @@ impl Operation {
             ("reason", self.reason.clone()),
             ("detail", self.detail.clone()),
             ("waits for", self.waits_for.clone()),
+            (
+                "progress",
+                self.progress
+                    .as_ref()
+                    .map(ToString::to_string)
+                    .unwrap_or_default(),
+            ),
+            ("backup", self.backup_id.clone()),
+            ("data as of", self.data_time.clone()),
             ("priority", told_priority(&self.priority)),
             ("by", self.actor.clone()),
             ("created", self.create_time.clone()),

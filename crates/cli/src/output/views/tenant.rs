@@ -97,15 +97,11 @@ impl From<v1::Tenant> for Tenant {
 
 impl Tenant {
     fn schema(&self) -> String {
-        let target = if self.schema_target == 0 {
-            "newest".to_owned()
-        } else {
-            self.schema_target.to_string()
-        };
-        format!(
-            "{} at {} (wanted: {target})",
-            self.schema_channel, self.schema_applied
-        )
+        let at = format!("{} at {}", self.schema_channel, self.schema_applied);
+        match self.schema_target {
+            0 => at,
+            pinned => format!("{at} (pinned at {pinned})"),
+        }
     }
 
     fn domains(&self) -> String {

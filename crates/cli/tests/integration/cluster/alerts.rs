@@ -43,13 +43,15 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
             "[isolation]\nevery_s = 1\nrepair = []\n[health]\nevery_s = 1",
         )?);
     let fleet = fleet.start().await?;
+    fleet.add_backup_stores(0).await?;
     let admin = Admin::of(&fleet)?;
     let made = onboard(&fleet, "cho-ray").await?;
     ensure!(made.state() == State::Done, "{made:?}");
-    ensure!(
-        admin.json("alert ls", 0)?["alerts"] == Value::Array(Vec::new()),
-        "all is well"
-    );
+    // BackupStoreMissing may have been raised before the store was added.
+    until("no alert is open", PATIENCE, async || {
+        Ok((admin.json("alert ls", 0)?["alerts"] == Value::Array(Vec::new())).then_some(()))
+    })
+    .await?;
     let (_, table) = admin.said("alert ls")?;
     ensure!(table.contains("no alerts"), "{table}");
 

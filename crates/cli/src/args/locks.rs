@@ -1,0 +1,28 @@
+//! `--lock-timeout` and `--retry-for`: how long a migration waits for locks.
+
+use std::time::Duration;
+
+use clap::Args;
+use reeve_client::v1;
+use reeve_proto::convert::time;
+
+use crate::session::duration;
+
+#[derive(Clone, Copy, Debug, Args)]
+pub struct LockArgs {
+    /// How long one try waits for a lock, and so the longest that the tenant's queries queue behind it [default: 500ms]
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    lock_timeout: Option<Duration>,
+    /// How long to keep trying for locks before the migration fails [default: 10m]
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    retry_for: Option<Duration>,
+}
+
+impl LockArgs {
+    pub fn wire(self) -> Option<v1::LockLimits> {
+        Some(v1::LockLimits {
+            lock_timeout: self.lock_timeout.map(time::duration),
+            retry_for: self.retry_for.map(time::duration),
+        })
+    }
+}

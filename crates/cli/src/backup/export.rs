@@ -1,0 +1,138 @@
+//! `reeve tenant export`: writes a dump of a tenant's database that plain `pg_restore` reads.
+
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use reeve_client::v1;
+use serde::Serialize;
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use super::refused;
+use super::transfer::{self, Connection, FRAME_BYTES_MAX, Stopped};
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::failure::{Exit, Failure};
+use crate::output::{Page, Show, bytes};
+use crate::session::Session;
+
+/// Write a dump of a tenant's database that pg_restore reads
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve tenant export cho-ray cho-ray.dump\n  reeve tenant export cho-ray - | pg_restore --no-owner --dbname scratch\n\nThe dump is in pg_dump's custom format, and is NOT encrypted. It comes directly from the tenant's database host. Only admins may export, and the audit log records it."
+)]
+pub struct Export {
+    /// The tenant's id or slug
+    tenant: String,
+    /// A file that does not exist yet, or - for standard output
+    file: PathBuf,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+#[derive(Serialize)]
+struct Exported {
+    tenant: String,
+    file: String,
+    size_bytes: u64,
+    operation: String,
+}
+
+impl Show for Exported {
+    fn page(&self) -> Page {
+        let size = bytes(self.size_bytes);
+        format!(
+            "wrote {} ({size}); load it with `pg_restore --no-owner --dbname NAME {0}`",
+            self.file
+        )
+        .into()
+    }
+}
+
+pub async fn run(args: Export, session: &Session) -> Result<(), Failure> {
+    let not_exported = format!("{} was not exported", args.tenant);
+    let to_stdout = args.file == Path::new("-");
+    if to_stdout && io::stdout().is_terminal() {
+        let failure = Failure::usage(
+            not_exported,
+            "a dump is binary, and standard output is a terminal",
+        );
+        return Err(failure.fix("name a file, or pipe it into a program"));
+    }
+    let partial = (!to_stdout).then(|| create(&args.file)).transpose();
+    let partial = partial.map_err(|failure| failure.doing(&not_exported))?;
+    let request = v1::ExportTenantRequest {
+        request_id: session.request_id(),
+        tenant: args.tenant.clone(),
+        validate_only: args.trial.dry_run,
+    };
+    let response = session.api()?.backups().export_tenant(session.ask(request)).await;
+    let operation = response
+        .map_err(refused(&not_exported))?
+        .into_inner()
+        .operation
+        .unwrap_or_default();
+    if args.trial.dry_run {
+        let would = format!("{} would be exported to {}", args.tenant, args.file.display());
+        return dry_run::tell(session, would, dry_run::unborn(operation));
+    }
+    let Some(partial) = partial else {
+        let to_stdout = async |agent| receive(session, agent, tokio::io::stdout()).await.map(drop);
+        return transfer::run(session, &operation.id, to_stdout).await;
+    };
+    let file = partial.as_file().try_clone().map_err(cannot_write)?;
+    let mut size_bytes = 0;
+    let to_file = async |agent| {
+        size_bytes = receive(session, agent, tokio::fs::File::from(file)).await?;
+        Ok(())
+    };
+    transfer::run(session, &operation.id, to_file).await?;
+    partial.as_file().sync_all().map_err(cannot_write)?;
+    partial
+        .persist_noclobber(&args.file)
+        .map_err(|error| cannot_write(error.error))?;
+    session.print(&Exported {
+        tenant: operation.tenant_slug,
+        file: args.file.display().to_string(),
+        size_bytes,
+        operation: operation.id,
+    })
+}
+
+/// A private file next to `path`, which is removed unless it is persisted.
+pub(super) fn create(path: &Path) -> Result<tempfile::NamedTempFile, Failure> {
+    if path.symlink_metadata().is_ok() {
+        let failure = Failure::new(Exit::Conflict, format!("{} exists", path.display()), "");
+        return Err(failure.fix("name another file, or move it away"));
+    }
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let mut builder = tempfile::Builder::new();
+    let builder = builder.prefix("reeve-export-").suffix(".part");
+    builder
+        .tempfile_in(folder.unwrap_or(Path::new(".")))
+        .map_err(cannot_write)
+}
+
+/// Returns the dump's size. Only the frame of length 0 proves that it is complete.
+async fn receive(
+    session: &Session,
+    mut agent: Connection,
+    mut to: impl AsyncWrite + Unpin,
+) -> Result<u64, Stopped> {
+    let bar = transfer::bar(session, "received", None);
+    let local = |error| Stopped::Here(cannot_write(error));
+    let (mut buffer, mut size) = (vec![0; FRAME_BYTES_MAX], 0);
+    while let length @ 1.. = agent.read_u32().await.map_err(Stopped::Agent)? {
+        let too_long = || Stopped::Agent(io::Error::other(format!("it sent a frame of {length} bytes")));
+        let frame = buffer.get_mut(..length as usize).ok_or_else(too_long)?;
+        agent.read_exact(frame).await.map_err(Stopped::Agent)?;
+        to.write_all(frame).await.map_err(local)?;
+        size += u64::from(length);
+        bar.set_position(size);
+    }
+    to.flush().await.map_err(local)?;
+    Ok(size)
+}
+
+pub(super) fn cannot_write(error: io::Error) -> Failure {
+    Failure::error("the dump cannot be written", error.to_string())
+}

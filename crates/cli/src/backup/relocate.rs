@@ -1,0 +1,254 @@
+//! `reeve tenant move` and `reeve group drain`: take tenants to another group, and show the pause in their writes first.
+
+use std::time::Duration;
+
+use clap::Args;
+use reeve_client::v1;
+use serde::Serialize;
+
+use super::{finish, list, refused};
+use crate::args::dry_run::DryRunArgs;
+use crate::args::scheduling::SchedulingArgs;
+use crate::failure::{Exit, Failure};
+use crate::output::{Page, Show, bytes, col, lines, rough, table, wide, wrap};
+use crate::session::Session;
+use crate::wait::{self, ExpectedOutcome, WaitArgs};
+use crate::{group, tenant};
+
+/// For the steps whose duration does not depend on the size.
+const FIXED_PAUSE: Duration = Duration::from_secs(5);
+/// A cautious rate for dumping, loading and comparing, if no drill has measured one.
+const BYTES_PER_MS: u64 = 10_000;
+
+/// Move a tenant to another group; its writes are refused while it is copied
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu\n\nIt is copied by way of a backup, so it needs a store. Reads go on, every row is compared, and clients follow by themselves. If a step fails, it stays where it was. The former database is kept, for 7 days by default."
+)]
+pub struct Move {
+    /// The tenant's id or slug
+    tenant: String,
+    /// A group, or a region, in which the group with the fewest tenants is chosen
+    #[arg(long, value_name = "GROUP|REGION")]
+    to: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    turn: SchedulingArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Move all tenants of a group to other groups, one after the other
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve group drain vn-1 --dry-run\n  reeve group drain vn-1 --to vn-3\n\nEach tenant's writes are refused while it is copied; see `reeve tenant move`. Run the command again to continue after a failure or an interruption. New tenants are still placed on the group until it is fenced."
+)]
+pub struct Drain {
+    /// The group's name
+    group: String,
+    /// A group or a region; by default the group's own region
+    #[arg(long, value_name = "GROUP|REGION")]
+    to: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+#[derive(Serialize)]
+struct Report {
+    group: String,
+    tenants: Vec<Outcome>,
+}
+
+#[derive(Default, Serialize)]
+struct Outcome {
+    tenant: String,
+    to: String,
+    /// `None` until its database has been measured.
+    database_bytes: Option<u64>,
+    expected_pause_ms: Option<u64>,
+    moved: bool,
+    operation: String,
+    error: String,
+}
+
+pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
+    let (found, _) = tenant::get(session, &args.tenant).await?;
+    let mut plan = estimate(session, &found).await?;
+    let request = v1::MoveTenantRequest {
+        request_id: session.request_id(),
+        tenant: found.id,
+        to: args.to,
+        turn: args.turn.wire(),
+        validate_only: args.trial.dry_run,
+    };
+    if !args.trial.dry_run {
+        session.say(&format!("{}: {}", plan.tenant, plan.pause()));
+    }
+    let response = start(session, request, &mut plan).await?;
+    let would = format!(
+        "{} would move from {} to {}; {}",
+        plan.tenant,
+        response.from_group,
+        plan.to,
+        plan.pause()
+    );
+    finish(session, would, response.operation, args.trial, &args.wait).await
+}
+
+pub async fn drain(args: Drain, session: &Session) -> Result<(), Failure> {
+    group::get(&args.group, session).await?;
+    let (all, _) = tenant::list(session, "", v1::tenant::State::Unspecified).await?;
+    let mut report = Report {
+        group: args.group.clone(),
+        tenants: Vec::new(),
+    };
+    for found in all.iter().filter(|one| {
+        one.placement
+            .as_ref()
+            .is_some_and(|place| place.group == args.group)
+    }) {
+        report.tenants.push(estimate(session, found).await?);
+    }
+    report.tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
+    for plan in report.tenants.iter().filter(|_| !args.trial.dry_run) {
+        session.say(&format!("{}: {}", plan.tenant, plan.pause()));
+    }
+    let mut failed = Vec::new();
+    for outcome in &mut report.tenants {
+        let Err(failure) = move_one(session, &args, outcome).await else {
+            continue;
+        };
+        // That move goes on, and another one must not start beside it.
+        if matches!(failure.exit, Exit::Interrupted | Exit::TimedOut) {
+            return Err(failure);
+        }
+        outcome.error = failure.why;
+        failed.push(failure.exit);
+    }
+    let what = format!(
+        "{} of {} tenants stay on {}",
+        failed.len(),
+        report.tenants.len(),
+        args.group
+    );
+    args.trial
+        .print(session, format!("{} would be drained", args.group), report)?;
+    match failed.first() {
+        None => Ok(()),
+        Some(exit) => {
+            Err(Failure::new(*exit, what, "the report says why")
+                .fix("correct that, and run the command again"))
+        }
+    }
+}
+
+async fn move_one(session: &Session, args: &Drain, outcome: &mut Outcome) -> Result<(), Failure> {
+    let request = v1::MoveTenantRequest {
+        request_id: reeve_client::request_id(),
+        tenant: outcome.tenant.clone(),
+        to: args.to.clone().unwrap_or_default(),
+        turn: SchedulingArgs::queued().wire(),
+        validate_only: args.trial.dry_run,
+    };
+    let operation = start(session, request, outcome)
+        .await?
+        .operation
+        .unwrap_or_default();
+    if args.trial.dry_run {
+        return Ok(());
+    }
+    session.say(&format!(
+        "{}: moving to {} (reeve op watch {})",
+        outcome.tenant, outcome.to, operation.id
+    ));
+    outcome.operation = operation.id;
+    wait::verdict(
+        &wait::quietly(session, &outcome.operation).await?,
+        ExpectedOutcome::Done,
+    )?;
+    outcome.moved = true;
+    Ok(())
+}
+
+async fn start(
+    session: &Session,
+    request: v1::MoveTenantRequest,
+    plan: &mut Outcome,
+) -> Result<v1::MoveTenantResponse, Failure> {
+    let response = session.api()?.backups().move_tenant(session.ask(request)).await;
+    let response = response
+        .map_err(refused(format!("{} was not moved", plan.tenant)))?
+        .into_inner();
+    plan.to.clone_from(&response.to_group);
+    Ok(response)
+}
+
+/// From the tenant's last drill, which loads and checks as a move does, or else from its size.
+async fn estimate(session: &Session, found: &v1::Tenant) -> Result<Outcome, Failure> {
+    let summary = list(session, &found.id).await?.summary.unwrap_or_default();
+    let request = v1::GetHealthRequest {
+        tenant: found.id.clone(),
+        ..Default::default()
+    };
+    let health = session
+        .api()?
+        .databases()
+        .get_health(session.ask(request))
+        .await?
+        .into_inner();
+    let measured = health.vitals.and_then(|vitals| vitals.size_bytes);
+    let database_bytes = measured.max(summary.latest.map(|backup| backup.database_bytes));
+    let drill = summary.last_drill.filter(|drill| drill.error.is_empty());
+    let drill = drill.and_then(|drill| Duration::try_from(drill.took?).ok());
+    let copy = drill
+        .map(|took| took * 2)
+        .or(database_bytes.map(|size| Duration::from_millis(size / BYTES_PER_MS)));
+    Ok(Outcome {
+        tenant: found.slug.clone(),
+        database_bytes,
+        expected_pause_ms: copy.map(|copy| (FIXED_PAUSE + copy).as_millis() as u64),
+        ..Outcome::default()
+    })
+}
+
+impl Outcome {
+    fn pause(&self) -> String {
+        match self.expected_pause_ms {
+            Some(ms) => format!("a move refuses its writes for about {}", rough(ms)),
+            None => {
+                "a move refuses its writes for about 2 min for each GiB; its size is not known yet".to_owned()
+            }
+        }
+    }
+}
+
+impl Show for Report {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.tenants)
+    }
+
+    fn page(&self) -> Page {
+        let row = |outcome: &Outcome| {
+            vec![
+                outcome.tenant.clone(),
+                outcome.to.clone(),
+                outcome.database_bytes.map(bytes).unwrap_or_default(),
+                outcome.expected_pause_ms.map(rough).unwrap_or_default(),
+                if outcome.moved { "yes" } else { "no" }.to_owned(),
+                outcome.error.clone(),
+                outcome.operation.clone(),
+            ]
+        };
+        let head = [
+            col("TENANT"),
+            col("TO"),
+            col("SIZE"),
+            col("EXPECTED PAUSE"),
+            col("MOVED"),
+            wrap("ERROR"),
+            wide("OPERATION"),
+        ];
+        table(head, self.tenants.iter().map(row)).or(&format!("{} has no tenants", self.group))
+    }
+}

@@ -1,0 +1,281 @@
+//! `reeve restore` and `reeve tenant undelete`: bring a tenant's data back from a backup or a point in time.
+
+use clap::{ArgGroup, Args, Subcommand};
+use reeve_client::v1::{self, restore_source::Source};
+
+use super::{LATEST, find, finish, list, refused};
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::DryRunArgs;
+use crate::args::scheduling::SchedulingArgs;
+use crate::args::timestamp::Timestamp;
+use crate::failure::{Exit, Failure};
+use crate::output::{time, to_the_second};
+use crate::session::Session;
+use crate::wait::WaitArgs;
+
+/// Restore a tenant from a backup, or to a point in time
+#[derive(Debug, Args)]
+#[command(
+    subcommand_negates_reqs = true,
+    group = ArgGroup::new("source").required(true).args(["backup", "time"]),
+    after_help = "Examples:\n  reeve restore cho-ray --backup latest\n  reeve restore cho-ray --time 2026-03-14T09:26:53+07:00 --confirm cho-ray\n  reeve restore cho-ray --backup b_0123456789abcdef --as cho-ray-march\n  reeve restore undo cho-ray\n\nThe data is loaded under another name and verified while the tenant stays in use. Then its sessions are ended and the databases are swapped. The replaced database is kept, for 7 days by default."
+)]
+pub struct Restore {
+    /// The tenant's id or slug
+    #[arg(required = true)]
+    tenant: Option<String>,
+    /// A backup's id, or `latest`
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// A time with an offset or a zone; `reeve backup ls TENANT` shows which times can be restored
+    #[arg(long, value_name = "TIMESTAMP")]
+    time: Option<Timestamp>,
+    /// Restore into a new tenant with this slug, and leave the original as it is
+    #[arg(long = "as", value_name = "NEW_TENANT")]
+    slug: Option<String>,
+    /// The tenant's slug, to confirm; prompted for on a terminal. Not needed with --as
+    #[arg(long, value_name = "SLUG")]
+    confirm: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    turn: SchedulingArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+    #[command(subcommand)]
+    verb: Option<Verb>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Bring back the database that the last restore replaced
+    #[command(
+        after_help = "Examples:\n  reeve restore undo cho-ray --confirm cho-ray\n\nThe present database is kept in its place, so a second undo returns to it."
+    )]
+    Undo {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        turn: SchedulingArgs,
+    },
+    /// Drop a tenant's replaced databases now, to free their disk space
+    #[command(after_help = "Examples:\n  reeve restore discard cho-ray --confirm cho-ray")]
+    Discard(Target),
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// The tenant's id or slug
+    tenant: String,
+    /// The tenant's slug, to confirm; prompted for on a terminal
+    #[arg(long, value_name = "SLUG")]
+    confirm: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Bring a deleted tenant back from its final backup
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve tenant undelete cho-ray\n\nIt gets its slug, domains and settings back, with a new id and new passwords. `reeve backup ls` lists the deleted tenants that still have backups."
+)]
+pub struct Undelete {
+    /// Its slug, or its former id
+    tenant: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
+    let Some(verb) = args.verb.take() else {
+        return restore(args, session).await;
+    };
+    // Ignoring a --dry-run that stands before the word would make the change.
+    let has_own = [&args.tenant, &args.backup, &args.slug, &args.confirm]
+        .iter()
+        .any(|given| given.is_some());
+    if has_own || args.time.is_some() || args.trial.dry_run || args.wait.no_wait || args.turn.wire().is_some()
+    {
+        let failure = Failure::usage(
+            "nothing was changed",
+            "arguments stand before `undo` or `discard`",
+        );
+        return Err(failure.fix("put them after it, as in `reeve restore undo TENANT --dry-run`"));
+    }
+    match verb {
+        Verb::Undo { target, turn } => undo(target, turn, session).await,
+        Verb::Discard(target) => discard(target, session).await,
+    }
+}
+
+async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
+    let listed = list(session, &args.tenant.unwrap_or_default()).await?;
+    let summary = listed.summary.clone().unwrap_or_default();
+    let (id, slug) = (summary.tenant_id, summary.slug);
+    let (source, point) = match (args.time, args.backup) {
+        (Some(time), _) => (Source::Time(time.to_wire()), time.to_string()),
+        // The id is sent, so that a backup that finishes after the confirmation is not the one restored.
+        (None, backup) => {
+            let backup = find(listed, backup.as_deref().unwrap_or(LATEST))?;
+            let point = format!(
+                "{} (backup {})",
+                to_the_second(&time(backup.data_time)),
+                backup.id
+            );
+            (Source::Backup(backup.id), point)
+        }
+    };
+    let source = Some(v1::RestoreSource { source: Some(source) });
+    let not_restored = format!("{slug} was not restored");
+    let (operation, plan) = if let Some(new) = args.slug {
+        let plan = format!("{slug} as of {point} into the new tenant {new}");
+        let request = v1::CloneTenantRequest {
+            request_id: session.request_id(),
+            tenant: id,
+            source,
+            slug: new,
+            validate_only: args.trial.dry_run,
+        };
+        let response = session.api()?.backups().clone_tenant(session.ask(request)).await;
+        (
+            response.map_err(refused(not_restored))?.into_inner().operation,
+            plan,
+        )
+    } else if summary.delete_time.is_some() {
+        let fix = format!("run `reeve tenant undelete {slug}`, or restore it with --as NEW_TENANT");
+        return Err(Failure::new(Exit::Conflict, not_restored, "it has been deleted").fix(fix));
+    } else {
+        let confirmation = Confirmation {
+            word: &slug,
+            stays: not_restored.clone(),
+            warning: format!("this replaces the database of {slug} with its data as of {point}"),
+        };
+        let request = v1::RestoreTenantRequest {
+            confirm: confirmed(args.confirm, &confirmation, args.trial)?,
+            request_id: session.request_id(),
+            tenant: id,
+            source,
+            turn: args.turn.wire(),
+            validate_only: args.trial.dry_run,
+        };
+        let response = session
+            .api()?
+            .backups()
+            .restore_tenant(session.ask(request))
+            .await;
+        let operation = response.map_err(refused(not_restored))?.into_inner().operation;
+        (operation, format!("{slug} to {point}"))
+    };
+    if !args.trial.dry_run {
+        session.say(&format!("restoring {plan}"));
+    }
+    finish(
+        session,
+        format!("this would restore {plan}"),
+        operation,
+        args.trial,
+        &args.wait,
+    )
+    .await
+}
+
+async fn undo(args: Target, turn: SchedulingArgs, session: &Session) -> Result<(), Failure> {
+    let summary = list(session, &args.tenant).await?.summary.unwrap_or_default();
+    let slug = summary.slug;
+    let replaced = summary
+        .replaced
+        .first()
+        .map(|kept| to_the_second(&time(kept.replace_time)));
+    let which = replaced.map_or_else(
+        || "the one that was replaced".to_owned(),
+        |at| format!("the one replaced at {at}"),
+    );
+    let confirmation = Confirmation {
+        word: &slug,
+        stays: format!("the restore of {slug} was not undone"),
+        warning: format!("this swaps the database of {slug} for {which}"),
+    };
+    let request = v1::UndoRestoreRequest {
+        confirm: confirmed(args.confirm, &confirmation, args.trial)?,
+        request_id: session.request_id(),
+        tenant: summary.tenant_id,
+        turn: turn.wire(),
+        validate_only: args.trial.dry_run,
+    };
+    let response = session.api()?.backups().undo_restore(session.ask(request)).await;
+    let operation = response
+        .map_err(refused(confirmation.stays))?
+        .into_inner()
+        .operation;
+    let would = format!("the database of {slug} would be swapped for {which}");
+    finish(session, would, operation, args.trial, &args.wait).await
+}
+
+async fn discard(args: Target, session: &Session) -> Result<(), Failure> {
+    let summary = list(session, &args.tenant).await?.summary.unwrap_or_default();
+    let slug = summary.slug;
+    let databases = format!("the replaced databases of {slug} ({})", summary.replaced.len());
+    let confirmation = Confirmation {
+        word: &slug,
+        stays: "nothing was discarded".to_owned(),
+        warning: format!("this destroys {databases}, so its restores can no longer be undone"),
+    };
+    let request = v1::DiscardReplacedRequest {
+        confirm: confirmed(args.confirm, &confirmation, args.trial)?,
+        request_id: session.request_id(),
+        tenant: summary.tenant_id,
+        validate_only: args.trial.dry_run,
+    };
+    let response = session
+        .api()?
+        .backups()
+        .discard_replaced(session.ask(request))
+        .await;
+    let operation = response
+        .map_err(refused(confirmation.stays))?
+        .into_inner()
+        .operation;
+    finish(
+        session,
+        format!("{databases} would be dropped"),
+        operation,
+        args.trial,
+        &args.wait,
+    )
+    .await
+}
+
+pub async fn undelete(args: Undelete, session: &Session) -> Result<(), Failure> {
+    let tenant = args.tenant;
+    let request = v1::UndeleteTenantRequest {
+        request_id: session.request_id(),
+        tenant: tenant.clone(),
+        validate_only: args.trial.dry_run,
+    };
+    let response = session
+        .api()?
+        .backups()
+        .undelete_tenant(session.ask(request))
+        .await;
+    let response = response.map_err(refused(format!("{tenant} was not undeleted")));
+    let response = response.map_err(|failure| match failure.reason {
+        Some(v1::ErrorReason::TenantNotFound) => failure.fix("`reeve backup ls` lists the deleted tenants that have backups"),
+        Some(v1::ErrorReason::ClaimTaken) => failure.fix(
+            "free that claim, or run `reeve restore ID --backup latest --as NEW_TENANT` with its former id from `reeve backup ls`",
+        ),
+        _ => failure,
+    })?;
+    let would = format!("{tenant} would be undeleted");
+    finish(
+        session,
+        would,
+        response.into_inner().operation,
+        args.trial,
+        &args.wait,
+    )
+    .await
+}

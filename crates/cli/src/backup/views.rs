@@ -1,0 +1,546 @@
+//! Output for backup stores, policies and backups.
+
+use reeve_client::v1;
+use serde::Serialize;
+
+use super::window;
+use crate::output::{
+    Freshness, Page, Show, ago_ms, bytes, col, cut, lines, pairs, plain, spare, table, time, to_the_second,
+    wide, wrap,
+};
+
+#[derive(Serialize)]
+pub struct Store {
+    name: String,
+    region: String,
+    url: String,
+    endpoint: String,
+    pitr_days: u32,
+    /// It receives its region's new backups.
+    current: bool,
+    backups: u64,
+    size_bytes: u64,
+    create_time: String,
+}
+
+impl From<v1::Store> for Store {
+    fn from(store: v1::Store) -> Store {
+        Store {
+            name: store.name,
+            region: store.region,
+            url: store.url,
+            endpoint: store.s3.unwrap_or_default().endpoint,
+            pitr_days: store.pitr_days,
+            current: store.current,
+            backups: store.backups,
+            size_bytes: store.size_bytes,
+            create_time: time(store.create_time),
+        }
+    }
+}
+
+impl Store {
+    fn wal(&self) -> String {
+        match self.pitr_days {
+            0 => "off".to_owned(),
+            days => format!("{days} d"),
+        }
+    }
+}
+
+impl Show for Store {
+    fn page(&self) -> Page {
+        pairs([
+            ("store", self.name.clone()),
+            ("region", self.region.clone()),
+            ("url", self.url.clone()),
+            ("endpoint", self.endpoint.clone()),
+            ("gets new backups", yes_or_no(self.current)),
+            ("WAL archive", self.wal()),
+        ])
+    }
+}
+
+#[derive(Serialize)]
+pub struct Stores {
+    pub stores: Vec<Store>,
+    pub freshness: Freshness,
+}
+
+impl Show for Stores {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.stores)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.stores.iter().map(|store| store.name.clone()).collect()
+    }
+
+    fn page(&self) -> Page {
+        let row = |store: &Store| {
+            vec![
+                store.name.clone(),
+                store.region.clone(),
+                yes_or_no(store.current),
+                store.backups.to_string(),
+                bytes(store.size_bytes),
+                store.wal(),
+                store.url.clone(),
+                store.endpoint.clone(),
+                store.create_time.clone(),
+            ]
+        };
+        let head = [
+            col("STORE"),
+            col("REGION"),
+            col("CURRENT"),
+            col("BACKUPS"),
+            col("SIZE"),
+            spare("WAL"),
+            cut("URL"),
+            wide("ENDPOINT"),
+            wide("ADDED"),
+        ];
+        table(head, self.stores.iter().map(row)).or(
+            "no stores, so no tenant is backed up; add one with `reeve backup store add URL --region REGION`",
+        )
+    }
+}
+
+#[derive(Serialize)]
+pub struct RemovedStore {
+    pub removed: String,
+}
+
+impl Show for RemovedStore {
+    fn page(&self) -> Page {
+        format!("store {} was removed; nothing in it was deleted", self.removed).into()
+    }
+}
+
+#[derive(Serialize)]
+pub struct Policy {
+    /// 0: off.
+    every_ms: u64,
+    daily: u32,
+    weekly: u32,
+    monthly: u32,
+    yearly: u32,
+    /// 0: off.
+    drill_every_ms: u64,
+    keep_replaced_ms: u64,
+}
+
+impl From<v1::BackupPolicy> for Policy {
+    fn from(policy: v1::BackupPolicy) -> Policy {
+        Policy {
+            every_ms: policy.every.map_or(0, ago_ms),
+            daily: policy.daily(),
+            weekly: policy.weekly(),
+            monthly: policy.monthly(),
+            yearly: policy.yearly(),
+            drill_every_ms: policy.drill_every.map_or(0, ago_ms),
+            keep_replaced_ms: policy.keep_replaced.map_or(0, ago_ms),
+        }
+    }
+}
+
+impl Policy {
+    fn retention(&self) -> String {
+        let Policy {
+            daily,
+            weekly,
+            monthly,
+            yearly,
+            ..
+        } = self;
+        format!("{daily} daily, {weekly} weekly, {monthly} monthly, {yearly} yearly")
+    }
+}
+
+impl Show for Policy {
+    fn page(&self) -> Page {
+        pairs([
+            ("backups", every(self.every_ms)),
+            ("retention", self.retention()),
+            ("drills", every(self.drill_every_ms)),
+            (
+                "replaced databases",
+                format!("kept for {}", exact(self.keep_replaced_ms)),
+            ),
+        ])
+    }
+}
+
+#[derive(Serialize)]
+pub struct Backup {
+    id: String,
+    kind: String,
+    state: String,
+    store: String,
+    /// The tenant id under which the store holds it.
+    owner_id: String,
+    data_time: String,
+    verify_time: String,
+    size_bytes: u64,
+    database_bytes: u64,
+    rows: u64,
+    schema_version: u32,
+    /// Empty: it is about to expire.
+    kept_as: String,
+}
+
+impl From<v1::Backup> for Backup {
+    fn from(backup: v1::Backup) -> Backup {
+        Backup {
+            kind: plain(backup.kind().as_str_name(), "KIND_"),
+            state: plain(backup.state().as_str_name(), "STATE_"),
+            id: backup.id,
+            store: backup.store,
+            owner_id: backup.owner_id,
+            data_time: time(backup.data_time),
+            verify_time: time(backup.verify_time),
+            size_bytes: backup.size_bytes,
+            database_bytes: backup.database_bytes,
+            rows: backup.rows,
+            schema_version: backup.schema_version,
+            kept_as: backup.kept_as,
+        }
+    }
+}
+
+impl Show for Backup {
+    fn page(&self) -> Page {
+        pairs([
+            ("backup", self.id.clone()),
+            ("kind", self.kind.clone()),
+            ("state", self.state.clone()),
+            ("data as of", self.data_time.clone()),
+            ("last read back", self.verify_time.clone()),
+            ("store", self.store.clone()),
+            ("stored under", self.owner_id.clone()),
+            ("size", bytes(self.size_bytes)),
+            ("database size", bytes(self.database_bytes)),
+            ("rows", self.rows.to_string()),
+            ("schema version", self.schema_version.to_string()),
+            ("kept as", self.kept_as.clone()),
+        ])
+    }
+}
+
+#[derive(Serialize)]
+pub struct Summary {
+    tenant_id: String,
+    pub slug: String,
+    policy: Policy,
+    /// False: it follows the fleet's default.
+    own_policy: bool,
+    legal_hold: bool,
+    /// Empty: none of its regions has one.
+    store: String,
+    backup_count: u32,
+    size_bytes: u64,
+    latest: Option<Backup>,
+    next_time: String,
+    overdue: bool,
+    backup_error: String,
+    expiry_error: String,
+    last_drill: Option<Drill>,
+    replaced: Vec<Replaced>,
+    delete_time: String,
+    undelete_until: String,
+    /// The times that can be restored.
+    window: Option<Window>,
+}
+
+#[derive(Serialize)]
+struct Window {
+    ranges: Vec<Range>,
+    /// Why the last range does not reach the present. Empty: it does.
+    closed_reason: String,
+    #[serde(skip)]
+    text: String,
+}
+
+#[derive(Serialize)]
+struct Range {
+    start_time: String,
+    end_time: String,
+}
+
+impl From<v1::RestoreWindow> for Window {
+    fn from(wire: v1::RestoreWindow) -> Window {
+        let range = |range: &v1::TimeRange| Range {
+            start_time: time(range.start_time),
+            end_time: time(range.end_time),
+        };
+        Window {
+            text: window::describe(&wire),
+            ranges: wire.ranges.iter().map(range).collect(),
+            closed_reason: wire.closed_reason,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Drill {
+    backup_id: String,
+    time: String,
+    took_ms: Option<u64>,
+    /// Empty: it passed.
+    error: String,
+}
+
+#[derive(Serialize)]
+struct Replaced {
+    name: String,
+    group: String,
+    replace_time: String,
+    keep_until: String,
+}
+
+impl From<v1::BackupSummary> for Summary {
+    fn from(summary: v1::BackupSummary) -> Summary {
+        let drill = |drill: v1::Drill| Drill {
+            backup_id: drill.backup_id,
+            time: time(drill.time),
+            took_ms: drill.took.map(ago_ms),
+            error: drill.error,
+        };
+        let replaced = |kept: v1::ReplacedDatabase| Replaced {
+            name: kept.name,
+            group: kept.group,
+            replace_time: time(kept.replace_time),
+            keep_until: time(kept.keep_until),
+        };
+        Summary {
+            tenant_id: summary.tenant_id,
+            slug: summary.slug,
+            policy: summary.policy.unwrap_or_default().into(),
+            own_policy: summary.own_policy,
+            legal_hold: summary.legal_hold,
+            store: summary.store,
+            backup_count: summary.backups,
+            size_bytes: summary.size_bytes,
+            latest: summary.latest.map(Into::into),
+            next_time: time(summary.next_time),
+            overdue: summary.overdue,
+            backup_error: summary.backup_error,
+            expiry_error: summary.expiry_error,
+            last_drill: summary.last_drill.map(drill),
+            replaced: summary.replaced.into_iter().map(replaced).collect(),
+            delete_time: time(summary.delete_time),
+            undelete_until: time(summary.undelete_until),
+            window: summary.window.map(Into::into),
+        }
+    }
+}
+
+impl Summary {
+    fn is_deleted(&self) -> bool {
+        !self.delete_time.is_empty()
+    }
+
+    /// What needs attention, or is unusual.
+    fn notes(&self) -> String {
+        let notes = [
+            (self.is_deleted(), "deleted"),
+            (!self.is_deleted() && self.store.is_empty(), "no store"),
+            (self.overdue, "overdue"),
+            (!self.backup_error.is_empty(), "last backup failed"),
+            (
+                self.last_drill
+                    .as_ref()
+                    .is_some_and(|drill| !drill.error.is_empty()),
+                "drill failed",
+            ),
+            (!self.expiry_error.is_empty(), "expiry failed"),
+            (self.legal_hold, "legal hold"),
+        ];
+        let notes = notes
+            .into_iter()
+            .filter_map(|(applies, note)| applies.then_some(note));
+        notes.collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl Show for Summary {
+    fn page(&self) -> Page {
+        let drill = |drill: &Drill| match drill.took_ms {
+            Some(ms) => format!(
+                "{}, passed in {:.1} s",
+                to_the_second(&drill.time),
+                ms as f64 / 1000.0
+            ),
+            None => format!("{}, failed: {}", to_the_second(&drill.time), drill.error),
+        };
+        let replaced = self.replaced.iter().map(|kept| {
+            let (from, until) = (to_the_second(&kept.replace_time), to_the_second(&kept.keep_until));
+            format!("{from}, kept on {} until {until}", kept.group)
+        });
+        let origin = if self.own_policy {
+            ""
+        } else {
+            " (the fleet's default)"
+        };
+        let policy = format!(
+            "{}; keeps {}{origin}",
+            every(self.policy.every_ms),
+            self.policy.retention()
+        );
+        pairs([
+            ("tenant", format!("{} ({})", self.slug, self.tenant_id)),
+            ("status", self.notes()),
+            ("deleted", to_the_second(&self.delete_time)),
+            ("undelete until", to_the_second(&self.undelete_until)),
+            ("store", self.store.clone()),
+            ("policy", policy),
+            ("next backup", to_the_second(&self.next_time)),
+            (
+                "any second",
+                self.window
+                    .as_ref()
+                    .map(|window| window.text.clone())
+                    .unwrap_or_default(),
+            ),
+            (
+                "last drill",
+                self.last_drill.as_ref().map(drill).unwrap_or_default(),
+            ),
+            ("replaced", replaced.collect::<Vec<_>>().join("\n")),
+            ("backup error", self.backup_error.clone()),
+            ("expiry error", self.expiry_error.clone()),
+        ])
+    }
+}
+
+/// One tenant's backups, newest first.
+#[derive(Serialize)]
+pub struct Backups {
+    summary: Summary,
+    backups: Vec<Backup>,
+    freshness: Freshness,
+}
+
+impl From<v1::ListBackupsResponse> for Backups {
+    fn from(listed: v1::ListBackupsResponse) -> Backups {
+        Backups {
+            summary: listed.summary.unwrap_or_default().into(),
+            backups: listed.backups.into_iter().map(Into::into).collect(),
+            freshness: Freshness::of(listed.freshness),
+        }
+    }
+}
+
+impl Show for Backups {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.backups)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.backups.iter().map(|backup| backup.id.clone()).collect()
+    }
+
+    fn page(&self) -> Page {
+        let row = |backup: &Backup| {
+            vec![
+                backup.id.clone(),
+                to_the_second(&backup.data_time),
+                backup.kind.clone(),
+                backup.state.clone(),
+                bytes(backup.size_bytes),
+                backup.rows.to_string(),
+                backup.schema_version.to_string(),
+                backup.kept_as.clone(),
+                backup.store.clone(),
+                backup.verify_time.clone(),
+            ]
+        };
+        let head = [
+            col("BACKUP"),
+            col("DATA AS OF"),
+            spare("KIND"),
+            col("STATE"),
+            col("SIZE"),
+            spare("ROWS"),
+            spare("SCHEMA"),
+            spare("KEPT AS"),
+            wide("STORE"),
+            wide("READ BACK"),
+        ];
+        self.summary
+            .page()
+            .and(table(head, self.backups.iter().map(row)).or("no backups"))
+    }
+}
+
+/// How well each tenant is protected.
+#[derive(Serialize)]
+pub struct Summaries {
+    pub tenants: Vec<Summary>,
+    pub freshness: Freshness,
+}
+
+impl Show for Summaries {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.tenants)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.tenants.iter().map(|tenant| tenant.slug.clone()).collect()
+    }
+
+    fn page(&self) -> Page {
+        let row = |tenant: &Summary| {
+            let latest = tenant
+                .latest
+                .as_ref()
+                .map(|backup| to_the_second(&backup.data_time));
+            let drill = tenant.last_drill.as_ref().map(|drill| to_the_second(&drill.time));
+            vec![
+                tenant.slug.clone(),
+                tenant.tenant_id.clone(),
+                tenant.backup_count.to_string(),
+                bytes(tenant.size_bytes),
+                latest.unwrap_or_else(|| "never".to_owned()),
+                tenant.notes(),
+                to_the_second(&tenant.next_time),
+                drill.unwrap_or_default(),
+                tenant.store.clone(),
+            ]
+        };
+        let head = [
+            col("TENANT"),
+            spare("ID"),
+            col("BACKUPS"),
+            spare("SIZE"),
+            col("LAST"),
+            wrap("STATUS"),
+            wide("NEXT"),
+            wide("LAST DRILL"),
+            wide("STORE"),
+        ];
+        table(head, self.tenants.iter().map(row))
+    }
+}
+
+fn yes_or_no(flag: bool) -> String {
+    if flag { "yes" } else { "no" }.to_owned()
+}
+
+fn every(ms: u64) -> String {
+    match ms {
+        0 => "off".to_owned(),
+        ms => format!("every {}", exact(ms)),
+    }
+}
+
+/// A duration as its flag takes it, in the largest unit that divides it.
+fn exact(ms: u64) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+    let (size, unit) = units
+        .into_iter()
+        .find(|(size, _)| ms.is_multiple_of(*size))
+        .unwrap_or((1, "ms"));
+    format!("{}{unit}", ms / size)
+}

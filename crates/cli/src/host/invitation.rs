@@ -1,0 +1,101 @@
+//! The invitation file: everything that a host needs to become a registry node or an agent.
+
+use serde::{Deserialize, Serialize};
+
+use crate::failure::Failure;
+
+const FORMAT: u64 = 1;
+
+/// It holds secrets, so it has no `Debug`.
+#[derive(Serialize, Deserialize)]
+pub struct Invitation {
+    /// The format's version.
+    reeve_invitation: u64,
+    /// The program's configuration, without paths: the host chooses those.
+    pub settings: toml::Table,
+    pub role: Role,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// The node that creates the cluster, with the files that `reeve cluster init` wrote for it.
+    FirstNode {
+        root_key: String,
+        cert: String,
+        key: String,
+        ca: String,
+        bootstrap: String,
+    },
+    Node {
+        root_key: String,
+        token: String,
+    },
+    Agent {
+        token: String,
+        /// It is its group's primary, so it must not come back with an empty data directory.
+        is_primary: bool,
+    },
+}
+
+impl Invitation {
+    pub fn new(settings: toml::Table, role: Role) -> Invitation {
+        Invitation {
+            reeve_invitation: FORMAT,
+            settings,
+            role,
+        }
+    }
+
+    /// Errors quote nothing of the content.
+    pub fn parse(bytes: &[u8]) -> Result<Invitation, Failure> {
+        let unusable = |why: &str, fix| Failure::usage("the invitation cannot be used", why).fix(fix);
+        let again = "create it with `reeve host invite`, and copy all of it";
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+        if bytes.trim_ascii().is_empty() {
+            return Err(unusable("it is empty", again));
+        }
+        let value: serde_json::Value = serde_json::from_slice(bytes).unwrap_or_default();
+        match value["reeve_invitation"].as_u64() {
+            Some(FORMAT) => serde_json::from_value(value).map_err(|_| unusable("it is damaged", again)),
+            Some(other) => Err(unusable(
+                &format!("it has format {other}, and this program reads format {FORMAT}"),
+                "install the same version of Reeve on both machines",
+            )),
+            None => Err(unusable("it is incomplete, or is not an invitation", again)),
+        }
+    }
+
+    pub fn text(&self) -> anyhow::Result<String> {
+        Ok(serde_json::to_string_pretty(self)? + "\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_invitation_is_explained_without_its_content() {
+        let role = Role::Node {
+            root_key: "secret".into(),
+            token: "secret".into(),
+        };
+        let text = Invitation::new(toml::toml! { cluster = "hospital" }, role)
+            .text()
+            .unwrap();
+        let saved_on_windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let read = Invitation::parse(saved_on_windows.as_bytes()).unwrap();
+        assert_eq!(read.text().unwrap(), text);
+        for (bad, why) in [
+            ("\n", "it is empty"),
+            (&text[..text.len() / 2], "incomplete"),
+            ("secret", "not an invitation"),
+            (&text.replace("\"node\"", "\"secret\""), "damaged"),
+            (&text.replace(": 1,", ": 2,"), "format 2"),
+        ] {
+            let error = Invitation::parse(bad.as_bytes()).err().unwrap().to_string();
+            assert!(error.contains(why) && !error.contains("secret"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! `reeve host join`: writes this host's configuration from an invitation, gets its certificate and starts its service.
+//!
+//! Every step is skipped if it is already done, so the command can be repeated after a failure.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, IsTerminal, Read, Write};
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::Context;
+use clap::Args;
+use reeve_bootstrap::IdentityFiles;
+use reeve_bootstrap::tables::merge;
+use reeve_client::{JoinToken, join};
+use reeve_storage::files::AtomicWrite;
+use toml::{Table, Value};
+
+use super::invitation::{Invitation, Role};
+use super::layout::{Layout, Service};
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+
+const INVITATION_BYTES_MAX: u64 = 1 << 20;
+const CONFIG_HEADER: &str = "# Written by `reeve host join`. You may edit it; it is never overwritten.\n";
+/// An existing configuration is kept if it agrees with the invitation in these.
+const IDENTIFYING: [&str; 4] = ["cluster", "advertise.api", "advertise.peer", "name"];
+
+/// Set up this machine from an invitation, and start its service
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve host invite node n2.example --dir hospital | ssh n2.example sudo reeve host join\n  sudo reeve host join db2.invitation\n  reeve host join db2.invitation --dir ~/reeve-db2"
+)]
+pub struct Join {
+    /// The invitation; standard input by default
+    file: Option<PathBuf>,
+    /// Keep the configuration and the data in this folder, as the current user, and start nothing
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Nodes: where to keep the root key, instead of next to the configuration
+    #[arg(long, value_name = "FILE")]
+    root_key: Option<PathBuf>,
+    /// Do not enable and start the systemd service
+    #[arg(long)]
+    no_start: bool,
+}
+
+pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
+    let invitation = read_invitation(args.file.as_deref())?;
+    let service = match invitation.role {
+        Role::Agent { .. } => Service::Agent,
+        Role::FirstNode { .. } | Role::Node { .. } => Service::Registry,
+    };
+    let absolute = |path: &PathBuf| std::path::absolute(path).map_err(anyhow::Error::from);
+    let mut layout = match &args.dir {
+        Some(dir) => Layout::in_folder(service, absolute(dir)?),
+        None => Layout::system(service)?,
+    };
+    if let Some(path) = &args.root_key {
+        layout.root_key = absolute(path)?;
+    }
+    let program = reeve_local::program(service.name()).map_err(|error| {
+        Failure::error(
+            format!("{} is not installed", service.name()),
+            format!("{error:#}"),
+        )
+        .fix(format!("install the package {}", service.name()))
+    })?;
+
+    let existing = existing_config(&layout.config, &invitation.settings)?;
+    let is_new = existing.is_none();
+    let config = existing.unwrap_or_else(|| {
+        let mut config = invitation.settings.clone();
+        merge(&mut config, &layout.paths());
+        config
+    });
+    let host = Host {
+        layout,
+        program,
+        config,
+    };
+    let is_member = host.is_member(&invitation.role)?;
+    if !is_member {
+        host.check_postgres(&invitation.role)?;
+    }
+    host.layout.make_state_dir()?;
+    if let Role::FirstNode { root_key, .. } | Role::Node { root_key, .. } = &invitation.role {
+        host.keep_root_key(root_key)?;
+    }
+    if is_new {
+        host.write_config()?;
+    }
+    match is_member {
+        true => session.say("this host has already joined; the invitation was not used"),
+        false => session.say(&host.layout.as_owner(|| host.join(&invitation))?),
+    }
+
+    let (name, config) = (service.name(), host.layout.config.display());
+    if args.dir.is_some() {
+        session.say(&format!("start it with: {name} --config {config}"));
+    } else if args.no_start {
+        session.say(&format!("start it with: systemctl enable --now {name}"));
+    } else {
+        systemctl("enable", name)?;
+        // An agent that runs with an expired certificate must read the new one.
+        systemctl(if is_member { "start" } else { "restart" }, name)?;
+        session.say(&format!("{name} is running; its settings are in {config}"));
+    }
+    Ok(())
+}
+
+fn read_invitation(file: Option<&Path>) -> Result<Invitation, Failure> {
+    let source: Box<dyn Read> = match file.filter(|file| file.as_os_str() != "-") {
+        Some(file) => Box::new(File::open(file).with_context(|| format!("cannot read {}", file.display()))?),
+        None if io::stdin().is_terminal() => {
+            let failure = Failure::usage("no invitation was given", "");
+            return Err(failure.fix("name the file that `reeve host invite` wrote, or pipe it in"));
+        }
+        None => Box::new(io::stdin()),
+    };
+    let mut bytes = Vec::new();
+    let read = source.take(INVITATION_BYTES_MAX).read_to_end(&mut bytes);
+    read.context("cannot read the invitation")?;
+    Invitation::parse(&bytes)
+}
+
+fn existing_config(path: &Path, invited: &Table) -> Result<Option<Table>, Failure> {
+    let Some(text) = read_if_exists(path)? else {
+        return Ok(None);
+    };
+    let config: Table = toml::from_str(&text).with_context(|| format!("cannot read {}", path.display()))?;
+    match IDENTIFYING
+        .iter()
+        .find(|key| get(&config, key) != get(invited, key))
+    {
+        Some(key) => Err(conflict(
+            format!(
+                "{} exists, and its `{key}` differs from the invitation's",
+                path.display()
+            ),
+            "check that this is the right host; if the file is no longer needed, move it away",
+        )),
+        None => Ok(Some(config)),
+    }
+}
+
+/// This machine, with the configuration that it has or is about to get.
+struct Host {
+    layout: Layout,
+    program: PathBuf,
+    config: Table,
+}
+
+impl Host {
+    /// Whether it has an identity that it can start with.
+    fn is_member(&self, role: &Role) -> Result<bool, Failure> {
+        let data_dir = self.path("data_dir")?;
+        let Role::Agent { token, .. } = role else {
+            let has = |name: &str| data_dir.join(name).exists();
+            // A join that was interrupted leaves its key, and a node from `cluster init` has no file `node_id`.
+            return Ok(has("node_id") || has("owner.json") && !has("join.key"));
+        };
+        let [cert, key, ca] =
+            ["agent.crt", "agent.key", "root.crt"].map(|name| data_dir.join("identity").join(name));
+        let token = JoinToken::parse(token).context("the invitation's token")?;
+        if read_if_exists(&ca)?.is_some_and(|root| join::pin_of(&root).ok() != Some(token.pin())) {
+            return Err(conflict(
+                format!("the agent in {} belongs to another cluster", data_dir.display()),
+                "check that this is the right host and the right context",
+            ));
+        }
+        let identity = IdentityFiles { cert, key, ca };
+        Ok(identity.load().is_ok() && !identity.has_expired())
+    }
+
+    /// Refuses, before the token is spent, an agent whose new PostgreSQL would be a mistake or could not start.
+    fn check_postgres(&self, role: &Role) -> Result<(), Failure> {
+        let Role::Agent { is_primary, .. } = role else {
+            return Ok(());
+        };
+        let data_dir = self.path("postgres.data_dir")?;
+        if data_dir.join("PG_VERSION").exists() {
+            return Ok(());
+        }
+        if *is_primary {
+            return Err(conflict(
+                format!(
+                    "this agent is its group's primary, but {} holds no data",
+                    data_dir.display()
+                ),
+                "mount its disk; or wait for a standby to take over (`reeve group get`), and invite it again",
+            ));
+        }
+        let port = get(&self.config, "postgres.port").and_then(Value::as_integer);
+        let port = port.and_then(|port| u16::try_from(port).ok()).unwrap_or(5432);
+        let listen = get(&self.config, "postgres.listen").and_then(Value::as_str);
+        let listen = listen.filter(|listen| *listen != "*").unwrap_or("0.0.0.0");
+        match TcpListener::bind((listen, port)).map_err(|error| error.kind()) {
+            Err(ErrorKind::AddrInUse) => Err(conflict(
+                format!("another program listens on port {port}"),
+                "stop it (`pg_lsclusters` lists Debian's PostgreSQL servers), or invite this host with another --port",
+            )),
+            Err(ErrorKind::AddrNotAvailable) => Err(conflict(
+                format!("{listen} is not an address of this machine"),
+                "check that this is the right host; behind NAT, invite it with --bind 0.0.0.0",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn keep_root_key(&self, key: &str) -> Result<(), Failure> {
+        let path = self.path("keys.path")?;
+        match read_if_exists(&path)? {
+            Some(kept) if kept.trim() == key.trim() => Ok(()),
+            Some(_) => Err(conflict(
+                format!("{} holds another key", path.display()),
+                "check that this is the right host; if the key is no longer needed, move it away",
+            )),
+            None => write(&path, key, self.layout.owner),
+        }
+    }
+
+    fn write_config(&self) -> Result<(), Failure> {
+        let path = &self.layout.config;
+        let text = toml::to_string_pretty(&self.config).context("the invitation's settings")?;
+        write(path, &format!("{CONFIG_HEADER}{text}"), None)?;
+        // Whatever the umask is, the service's user must be able to read it.
+        let readable = fs::set_permissions(path, Permissions::from_mode(0o644));
+        Ok(readable.with_context(|| format!("cannot write {}", path.display()))?)
+    }
+
+    /// Returns a line for the user.
+    fn join(&self, invitation: &Invitation) -> Result<String, Failure> {
+        let data_dir = self.path("data_dir")?;
+        fs::create_dir_all(&data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;
+        let (token, nodes_key) = match &invitation.role {
+            Role::FirstNode {
+                cert,
+                key,
+                ca,
+                bootstrap,
+                ..
+            } => {
+                for (setting, text) in [
+                    ("identity.cert", cert),
+                    ("identity.key", key),
+                    ("identity.ca", ca),
+                ] {
+                    write(&self.path(setting)?, text, None)?;
+                }
+                write(&data_dir.join("bootstrap.json"), bootstrap, None)?;
+                write(&data_dir.join("node_id"), "1", None)?;
+                return Ok("this is node 1; it creates the cluster when it starts".to_owned());
+            }
+            Role::Node { token, .. } => (token, "seeds.api"),
+            Role::Agent { token, .. } => (token, "registry.nodes"),
+        };
+        // A configuration that was kept may list nodes that are gone, or none.
+        let nodes = get(&invitation.settings, nodes_key).context("the invitation names no node")?;
+        let run = || {
+            let mut child = Command::new(&self.program)
+                .arg("--config")
+                .arg(&self.layout.config)
+                .args(["--set", &format!("{nodes_key}={nodes}")])
+                .args(["join", "--token-file", "/dev/stdin"])
+                .current_dir("/")
+                .env_remove("RUST_BACKTRACE")
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()?;
+            // If it exits before it has read the token, its own error is the one to show.
+            let _ = child
+                .stdin
+                .take()
+                .map(|mut stdin| stdin.write_all(token.as_bytes()));
+            child.wait_with_output()
+        };
+        let output = run().with_context(|| format!("cannot run {}", self.program.display()))?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+        }
+        let why = String::from_utf8_lossy(&output.stderr);
+        let failure = Failure::error(
+            "this host has not joined",
+            why.trim().trim_start_matches("Error: "),
+        );
+        Err(failure.fix("run the command again, with a new invitation if this one is used or has expired"))
+    }
+
+    fn path(&self, key: &str) -> Result<PathBuf, Failure> {
+        let path = get(&self.config, key).and_then(Value::as_str).map(PathBuf::from);
+        Ok(path.with_context(|| format!("{} does not set {key}", self.layout.config.display()))?)
+    }
+}
+
+fn systemctl(verb: &str, unit: &str) -> Result<(), Failure> {
+    let why = match Command::new("systemctl").args([verb, unit]).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => format!("cannot run systemctl: {error}"),
+    };
+    let failure = Failure::error(format!("this host has joined, but {unit} is not running"), why);
+    Err(failure.fix(format!(
+        "read `journalctl -u {unit}`, then run `systemctl enable --now {unit}`"
+    )))
+}
+
+fn conflict(why: String, fix: &str) -> Failure {
+    Failure::new(Exit::Conflict, "this host was not set up", why).fix(fix)
+}
+
+fn get<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
+    match key.split_once('.') {
+        Some((section, key)) => table.get(section)?.get(key),
+        None => table.get(key),
+    }
+}
+
+fn read_if_exists(path: &Path) -> anyhow::Result<Option<String>> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read
+            .map(Some)
+            .with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+fn write(path: &Path, text: &str, owner: Option<(u32, u32)>) -> Result<(), Failure> {
+    let written = AtomicWrite::new(path)
+        .owner(owner)
+        .create_folder()
+        .write(text.as_bytes());
+    Ok(written.with_context(|| format!("cannot write {}", path.display()))?)
+}

@@ -1,0 +1,155 @@
+//! Where a node or an agent keeps its files, and the user that it runs as.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Context;
+use reeve_bootstrap::tables::text;
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use toml::{Table, toml};
+
+use crate::failure::Failure;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Service {
+    Registry,
+    Agent,
+}
+
+impl Service {
+    /// Of the program and of its systemd unit.
+    pub fn name(self) -> &'static str {
+        match self {
+            Service::Registry => "reeve-registry",
+            Service::Agent => "reeve-agent",
+        }
+    }
+
+    fn config_name(self) -> &'static str {
+        match self {
+            Service::Registry => "registry.toml",
+            Service::Agent => "agent.toml",
+        }
+    }
+
+    fn user(self) -> &'static str {
+        match self {
+            Service::Registry => "reeve",
+            Service::Agent => "postgres",
+        }
+    }
+}
+
+pub struct Layout {
+    pub service: Service,
+    pub config: PathBuf,
+    pub root_key: PathBuf,
+    state_dir: PathBuf,
+    socket_dir: PathBuf,
+    /// The service's user and group id, unless it runs as this process's.
+    pub owner: Option<(u32, u32)>,
+}
+
+impl Layout {
+    /// The paths and users of the units in `deploy/systemd`.
+    pub fn system(service: Service) -> Result<Layout, Failure> {
+        let (name, user) = (service.name(), service.user());
+        if !geteuid().is_root() {
+            let failure = Failure::usage(format!("{name} was not set up"), "that needs root");
+            return Err(failure.fix("run it with sudo, or choose a folder of your own with --dir"));
+        }
+        let owner = id("-u", user).zip(id("-g", user)).ok_or_else(|| {
+            Failure::error(
+                format!("{name} was not set up"),
+                format!("there is no user {user}"),
+            )
+            .fix(format!("install the package {name}; see docs/guides/install.md"))
+        })?;
+        Ok(Layout {
+            service,
+            config: Path::new("/etc/reeve").join(service.config_name()),
+            root_key: "/etc/reeve/root.key".into(),
+            state_dir: Path::new("/var/lib").join(name),
+            socket_dir: Path::new("/run").join(name),
+            owner: Some(owner),
+        })
+    }
+
+    /// Everything in one folder, as the current user.
+    pub fn in_folder(service: Service, dir: PathBuf) -> Layout {
+        Layout {
+            service,
+            config: dir.join(service.config_name()),
+            root_key: dir.join("root.key"),
+            socket_dir: dir.join("run"),
+            state_dir: dir,
+            owner: None,
+        }
+    }
+
+    /// The settings that name paths.
+    pub fn paths(&self) -> Table {
+        let state = |name: &str| text(&self.state_dir.join(name));
+        match self.service {
+            Service::Registry => toml! {
+                data_dir = (state("data"))
+                [identity]
+                cert = (state("node.crt"))
+                key = (state("node.key.pem"))
+                ca = (state("root.crt"))
+                [keys]
+                path = (text(&self.root_key))
+            },
+            Service::Agent => toml! {
+                data_dir = (state("agent"))
+                [postgres]
+                data_dir = (state("postgres"))
+                socket_dir = (text(&self.socket_dir))
+            },
+        }
+    }
+
+    /// Creates the state folder. An existing one is given to the service only if it is empty, like a new volume.
+    pub fn make_state_dir(&self) -> anyhow::Result<()> {
+        let dir = &self.state_dir;
+        let make = || {
+            // An agent that runs as root starts PostgreSQL as another user, who must get to its data directory.
+            let mode = if self.owner.is_some() { 0o700 } else { 0o711 };
+            DirBuilder::new().recursive(true).mode(mode).create(dir)?;
+            let is_empty = fs::read_dir(dir)?
+                .flatten()
+                .all(|entry| entry.file_name() == "lost+found");
+            match self.owner {
+                Some((uid, gid)) if is_empty => chown(dir, Some(uid), Some(gid)),
+                _ => io::Result::Ok(()),
+            }
+        };
+        make().with_context(|| format!("cannot create {}", dir.display()))
+    }
+
+    /// Runs `work`, and the programs that it starts, as the service's user. Root never writes into that user's folders.
+    pub fn as_owner<T: Send>(&self, work: impl FnOnce() -> Result<T, Failure> + Send) -> Result<T, Failure> {
+        let Some((uid, gid)) = self.owner else {
+            return work();
+        };
+        let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+        let switched = move || {
+            set_thread_groups(&[gid])
+                .and_then(|()| set_thread_res_gid(gid, gid, gid))
+                .and_then(|()| set_thread_res_uid(uid, uid, uid))
+                .with_context(|| format!("cannot become the user {}", self.service.user()))?;
+            work()
+        };
+        std::thread::scope(|scope| scope.spawn(switched).join())
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+}
+
+fn id(kind: &str, user: &str) -> Option<u32> {
+    let output = Command::new("id").args([kind, user]).output().ok()?;
+    String::from_utf8_lossy(&output.stdout).trim().parse().ok()
+}

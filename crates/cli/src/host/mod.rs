@@ -1,0 +1,36 @@
+//! `reeve host`: sets up a machine as a registry node or a database host, from one invitation.
+//!
+//! ```text
+//! an admin's machine: invite ── invitation (settings, token, keys) ─► the new host: join ─► files, certificate, service
+//! ```
+
+mod invitation;
+mod invite;
+mod join;
+mod layout;
+
+use clap::{Args, Subcommand};
+
+use crate::failure::Failure;
+use crate::session::Session;
+
+#[derive(Debug, Args)]
+pub struct Host {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Write the invitation that a new host joins with
+    #[command(subcommand)]
+    Invite(invite::Invite),
+    Join(join::Join),
+}
+
+pub async fn run(host: Host, session: &Session) -> Result<(), Failure> {
+    match host.verb {
+        Verb::Invite(args) => invite::run(args, session).await,
+        Verb::Join(args) => join::run(&args, session),
+    }
+}

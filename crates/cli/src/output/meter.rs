@@ -1,0 +1,125 @@
+//! Shows how far a long step has come: in one changing line on a terminal, and in a line now and then elsewhere.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use reeve_client::v1;
+use serde::Serialize;
+
+use super::bytes;
+use crate::session::Session;
+
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct StepProgress {
+    pub done: u64,
+    /// 0: not known.
+    pub total: u64,
+    pub unit: String,
+    pub note: String,
+}
+
+impl From<&v1::Progress> for StepProgress {
+    fn from(progress: &v1::Progress) -> StepProgress {
+        StepProgress {
+            done: progress.done,
+            total: progress.total,
+            unit: progress.unit.clone(),
+            note: progress.note.clone(),
+        }
+    }
+}
+
+impl fmt::Display for StepProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let StepProgress {
+            done,
+            total,
+            unit,
+            note,
+        } = self;
+        match (unit.as_str(), *total) {
+            ("", _) => f.write_str(note),
+            ("bytes", 0) => write!(f, "{note}: {}", bytes(*done)),
+            ("bytes", total) => {
+                let percent = (done.saturating_mul(100) / total).min(100);
+                write!(f, "{note}: {} of {} ({percent} %)", bytes(*done), bytes(total))
+            }
+            (unit, 0) => write!(f, "{note}: {done} {unit}"),
+            (unit, total) => write!(f, "{note}: {done} of {total} {unit}"),
+        }
+    }
+}
+
+/// The progress of the operation that a command waits for.
+#[derive(Default)]
+pub struct Meter {
+    last: Option<StepProgress>,
+    line: Option<ProgressBar>,
+    logged: Option<Instant>,
+}
+
+impl Meter {
+    /// Records the latest progress, and returns whether it has changed.
+    pub fn advance(&mut self, progress: Option<&v1::Progress>) -> bool {
+        let now = progress.map(StepProgress::from);
+        std::mem::replace(&mut self.last, now) != self.last
+    }
+
+    /// Makes room for other lines.
+    pub fn hide(&mut self) {
+        self.line = None;
+    }
+
+    pub fn show(&mut self, session: &Session) {
+        let Some(text) = self
+            .last
+            .as_ref()
+            .map(ToString::to_string)
+            .filter(|text| !text.is_empty())
+        else {
+            return self.hide();
+        };
+        if session.is_watched() {
+            self.line.get_or_insert_with(spinner).set_message(text);
+        } else if self.logged.get_or_insert_with(Instant::now).elapsed() >= LOG_INTERVAL {
+            self.logged = None;
+            session.say(&format!("   {text}"));
+        }
+    }
+}
+
+fn spinner() -> ProgressBar {
+    let style = ProgressStyle::with_template(" {spinner} {wide_msg}");
+    let line = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+    line.with_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_is_shown_in_its_unit() {
+        for (done, total, unit, expected) in [
+            (7, 0, "", "loading"),
+            (1536, 0, "bytes", "loading: 1.5 KiB"),
+            (512, 2048, "bytes", "loading: 512 B of 2.0 KiB (25 %)"),
+            (3, 0, "tables", "loading: 3 tables"),
+            (3, 4, "tables", "loading: 3 of 4 tables"),
+        ] {
+            let progress = v1::Progress {
+                done,
+                total,
+                unit: unit.to_owned(),
+                note: "loading".to_owned(),
+                transfer_endpoints: Vec::new(),
+            };
+            assert_eq!(StepProgress::from(&progress).to_string(), expected);
+            let mut meter = Meter::default();
+            assert!(meter.advance(Some(&progress)) && !meter.advance(Some(&progress)));
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Waits for a rollout, prints its progress, and maps how it stopped to an exit code.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use reeve_client::v1;
+use reeve_client::v1::rollout::State;
+use tokio::time::Instant;
+
+use super::View;
+use crate::failure::{Exit, Failure};
+use crate::session::{Colour, Session};
+
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// Within a wave, progress is printed no more often.
+const PRINT_EVERY: Duration = Duration::from_secs(2);
+
+/// Returns the rollout once it has ended, or is paused and none of its migrations is running.
+pub(super) async fn until_stopped(session: &Session, rollout: v1::Rollout) -> Result<v1::Rollout, Failure> {
+    let id = rollout.id.clone();
+    let left = |exit, why: &str| {
+        let failure = Failure::new(exit, format!("stopped waiting for {id}"), why);
+        Err(failure.fix(format!("come back with `reeve rollout status {id} --wait`")))
+    };
+    tokio::select! {
+        stopped = follow(session, rollout) => stopped,
+        // A rollout may take days, so there is no default limit.
+        () = tokio::time::sleep(session.flags().timeout.unwrap_or(Duration::MAX)) => {
+            left(Exit::TimedOut, "the time is up; the rollout goes on")
+        }
+        _ = tokio::signal::ctrl_c() => left(Exit::Interrupted, "you interrupted the command; the rollout goes on"),
+    }
+}
+
+async fn follow(session: &Session, mut rollout: v1::Rollout) -> Result<v1::Rollout, Failure> {
+    let (mut printed, mut printed_at, mut printed_wave) = (String::new(), Instant::now(), None);
+    let mut failed = BTreeSet::new();
+    loop {
+        for tenant in rollout.tenants.iter().filter(|tenant| tenant.failed) {
+            if failed.insert(tenant.tenant_id.clone()) {
+                session.say(&format!(
+                    " {} {} failed",
+                    session.paint(Colour::Red, "✗"),
+                    tenant.slug
+                ));
+            }
+        }
+        let is_migrating = rollout.waves.iter().any(|wave| wave.running_count > 0);
+        if rollout.state() != State::Running && !is_migrating {
+            return Ok(rollout);
+        }
+        let line = View::from(rollout.clone()).progress();
+        let is_due = printed_wave != Some(rollout.current_wave) || printed_at.elapsed() >= PRINT_EVERY;
+        if is_due && line != printed {
+            session.say(&format!(" {} {line}", session.paint(Colour::Yellow, "▸")));
+            (printed, printed_at, printed_wave) = (line, Instant::now(), Some(rollout.current_wave));
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+        match super::get(session, &rollout.id).await {
+            Ok(now) => rollout = now,
+            Err(failure) if failure.exit == Exit::Unavailable => {
+                session.say(" the registry does not answer; still trying");
+                tokio::time::sleep(PRINT_EVERY).await;
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+}
+
+pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
+    let (id, channel) = (&rollout.id, &rollout.channel);
+    let failed: u32 = rollout.waves.iter().map(|wave| wave.failed_count).sum();
+    let failure = match rollout.state() {
+        State::Done | State::RolledBack if failed == 0 => return Ok(()),
+        State::Done | State::RolledBack => Failure::new(
+            Exit::NeedsPerson,
+            format!("{id} has ended without {failed} of its tenants"),
+            "",
+        )
+        .fix("remove the cause, then run `reeve tenant migrate` for each"),
+        State::Aborted => Failure::new(Exit::Conflict, format!("{id} was aborted"), &rollout.detail),
+        _ => Failure::new(Exit::NeedsPerson, format!("{id} is paused"), &rollout.detail).fix(format!(
+            "remove the cause, or correct the file with `reeve schema push {channel} DIR --replace`; \
+             then `reeve rollout resume {id}`. It can also be aborted or rolled back"
+        )),
+    };
+    Err(failure)
+}

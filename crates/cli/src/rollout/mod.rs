@@ -1,0 +1,198 @@
+//! `reeve rollout`: migrates a channel's tenants in waves.
+
+mod follow;
+mod start;
+mod views;
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+use reeve_client::v1::manage_rollout_request::Action;
+
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::Failure;
+use crate::output::Freshness;
+use crate::schema;
+use crate::session::Session;
+pub(crate) use views::Rollout as View;
+use views::Rollouts;
+
+/// Migrate a channel's tenants in waves
+#[derive(Debug, Args)]
+pub struct Rollout {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    Start(start::Start),
+    /// List the open rollouts and the last 100 that ended
+    #[command(after_help = "Examples:\n  reeve rollout ls\n  reeve rollout ls shop -o json")]
+    Ls {
+        /// Only those of this channel
+        channel: Option<String>,
+    },
+    /// Show a rollout's waves, its running tenants, and each failed tenant's error
+    #[command(
+        after_help = "Examples:\n  reeve rollout status shop\n  reeve rollout status ro_0123456789ab --wait"
+    )]
+    Status {
+        /// Its id, or a channel's name for its latest rollout
+        rollout: String,
+        /// Show its progress until it ends or pauses
+        #[arg(long, visible_alias = "watch")]
+        wait: bool,
+    },
+    /// Start no further migration; those that are running go on
+    #[command(after_help = "Examples:\n  reeve rollout pause shop")]
+    Pause(Target),
+    /// Go on with a paused rollout, and try its failed tenants again
+    #[command(
+        after_help = "Examples:\n  reeve rollout resume shop --wait\n  reeve rollout resume shop --skip-failed --max-failures 5\n\nIt also ends the soak time after a wave."
+    )]
+    Resume {
+        #[command(flatten)]
+        target: Target,
+        /// Leave the failed tenants behind instead of trying them again
+        #[arg(long)]
+        skip_failed: bool,
+        /// A new failure budget: a number of tenants, or a percentage
+        #[arg(long, value_name = "N")]
+        max_failures: Option<String>,
+        /// Show its progress until it ends or pauses
+        #[arg(long)]
+        wait: bool,
+    },
+    /// End a rollout, and leave every tenant where it is
+    #[command(after_help = "Examples:\n  reeve rollout abort shop")]
+    Abort(Target),
+    /// Take a rollout's tenants back to where they were, by the down scripts
+    #[command(
+        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nDown scripts may drop data. New tenants then get the earlier version, until the next push or rollout."
+    )]
+    Rollback {
+        #[command(flatten)]
+        target: Target,
+        /// Show its progress until it ends or pauses
+        #[arg(long)]
+        wait: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// Its id, or a channel's name for its latest rollout
+    rollout: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
+    let only = |action: Action| v1::ManageRolloutRequest {
+        action: action.into(),
+        ..Default::default()
+    };
+    match args.verb {
+        Verb::Start(args) => start::run(args, session).await,
+        Verb::Ls { channel } => ls(channel.unwrap_or_default(), session).await,
+        Verb::Status { rollout, wait } => {
+            let found = get(session, &rollout).await?;
+            answer(session, found, DryRunArgs::default(), "", wait).await
+        }
+        Verb::Pause(target) => manage(session, target, only(Action::Pause), "paused", false).await,
+        Verb::Resume {
+            target,
+            skip_failed,
+            max_failures,
+            wait,
+        } => {
+            let request = v1::ManageRolloutRequest {
+                skip_failed,
+                max_failures: max_failures.unwrap_or_default(),
+                ..only(Action::Resume)
+            };
+            manage(session, target, request, "resumed", wait).await
+        }
+        Verb::Abort(target) => manage(session, target, only(Action::Abort), "aborted", false).await,
+        Verb::Rollback { target, wait } => {
+            manage(session, target, only(Action::Rollback), "rolled back", wait).await
+        }
+    }
+}
+
+async fn manage(
+    session: &Session,
+    target: Target,
+    request: v1::ManageRolloutRequest,
+    verb: &str,
+    wait: bool,
+) -> Result<(), Failure> {
+    let request = v1::ManageRolloutRequest {
+        request_id: session.request_id(),
+        rollout: target.rollout,
+        validate_only: target.trial.dry_run,
+        ..request
+    };
+    let response = session
+        .api()?
+        .migrations()
+        .manage_rollout(session.ask(request))
+        .await;
+    let response =
+        response.map_err(|status| schema::refused(status, &format!("the rollout was not {verb}")))?;
+    answer(
+        session,
+        response.into_inner().rollout.unwrap_or_default(),
+        target.trial,
+        verb,
+        wait,
+    )
+    .await
+}
+
+/// Shows a rollout: as it would be, as it is, or as it ends.
+async fn answer(
+    session: &Session,
+    rollout: v1::Rollout,
+    trial: DryRunArgs,
+    verb: &str,
+    wait: bool,
+) -> Result<(), Failure> {
+    if trial.dry_run || !wait {
+        let would = format!("the rollout of {} would be {verb}", rollout.channel);
+        return trial.print(session, would, View::from(rollout));
+    }
+    let stopped = follow::until_stopped(session, rollout).await?;
+    session.print(&View::from(stopped.clone()))?;
+    follow::verdict(&stopped)
+}
+
+async fn get(session: &Session, rollout: &str) -> Result<v1::Rollout, Failure> {
+    let request = v1::GetRolloutRequest {
+        rollout: rollout.to_owned(),
+        ..Default::default()
+    };
+    let response = session
+        .api()?
+        .migrations()
+        .get_rollout(session.ask(request))
+        .await?;
+    Ok(response.into_inner().rollout.unwrap_or_default())
+}
+
+async fn ls(channel: String, session: &Session) -> Result<(), Failure> {
+    let request = v1::ListRolloutsRequest {
+        channel,
+        ..Default::default()
+    };
+    let response = session
+        .api()?
+        .migrations()
+        .list_rollouts(session.ask(request))
+        .await?
+        .into_inner();
+    session.print(&Rollouts {
+        rollouts: response.rollouts.into_iter().map(View::from).collect(),
+        freshness: Freshness::of(response.freshness),
+    })
+}

@@ -1,0 +1,96 @@
+//! `reeve rollout start`: chooses a rollout's tenants, waves and limits.
+
+use std::time::Duration;
+
+use clap::Args;
+use reeve_client::v1;
+use reeve_proto::convert::time;
+
+use crate::args::dry_run::DryRunArgs;
+use crate::args::locks::LockArgs;
+use crate::failure::Failure;
+use crate::schema;
+use crate::session::{Session, duration};
+
+/// Migrate a channel's tenants: first a canary, then waves
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to 12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nPinned tenants are skipped, and tenants that are ahead of the version stay where they are."
+)]
+pub struct Start {
+    /// The channel's name
+    channel: String,
+    /// A version's number or name; by default the newest
+    #[arg(id = "target", long = "to", value_name = "VERSION")]
+    version: Option<String>,
+    /// Only tenants in these regions
+    #[arg(long = "region", value_delimiter = ',', value_name = "REGION")]
+    regions: Vec<String>,
+    /// Only tenants with this label; may be repeated
+    #[arg(long, value_parser = label, value_name = "KEY=VALUE")]
+    label: Vec<(String, String)>,
+    /// The first wave: these tenants, or this many [default: 1]
+    #[arg(long, value_delimiter = ',', value_name = "TENANTS|N")]
+    canary: Vec<String>,
+    /// The next waves, each one of: 25%, region=NAME, KEY=VALUE, region (one per region), label:KEY (one per value).
+    /// The remaining tenants make a last wave [default: 10%,50%]
+    #[arg(long, value_delimiter = ',', value_name = "WAVES")]
+    waves: Vec<String>,
+    /// Tenants migrated at once on one PostgreSQL instance
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=64), value_name = "N")]
+    per_instance: u32,
+    /// Pause when more tenants have failed: a number or a percentage. A failed canary always pauses
+    #[arg(long, default_value = "0", value_name = "N")]
+    max_failures: String,
+    /// How long to wait after each wave
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    soak: Option<Duration>,
+    #[command(flatten)]
+    locks: LockArgs,
+    /// Show its progress until it ends or pauses
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("write a label as KEY=VALUE")?;
+    Ok((key.trim().to_owned(), value.trim().to_owned()))
+}
+
+pub async fn run(args: Start, session: &Session) -> Result<(), Failure> {
+    let canary_count = match args.canary.as_slice() {
+        [one] => one.parse().ok(),
+        _ => None,
+    };
+    let named = args.canary.iter().filter(|_| canary_count.is_none());
+    let request = v1::StartRolloutRequest {
+        request_id: session.request_id(),
+        channel: args.channel,
+        version: args.version.unwrap_or_default(),
+        regions: args.regions,
+        labels: args.label.into_iter().collect(),
+        canary_tenants: named.map(|tenant| tenant.to_ascii_lowercase()).collect(),
+        canary_count,
+        waves: args.waves,
+        per_instance: args.per_instance,
+        max_failures: args.max_failures,
+        soak: args.soak.map(time::duration),
+        locks: args.locks.wire(),
+        validate_only: args.trial.dry_run,
+    };
+    let response = session
+        .api()?
+        .migrations()
+        .start_rollout(session.ask(request))
+        .await;
+    let response = response.map_err(|status| schema::refused(status, "no rollout was started"))?;
+    let mut rollout = response.into_inner().rollout.unwrap_or_default();
+    if args.trial.dry_run {
+        (rollout.id, rollout.create_time, rollout.end_time) = (String::new(), None, None);
+    } else if rollout.state() == v1::rollout::State::Running {
+        session.say(&format!("{0}  (reeve rollout status {0} --wait)", rollout.id));
+    }
+    super::answer(session, rollout, args.trial, "started", args.wait).await
+}

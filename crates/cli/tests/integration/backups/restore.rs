@@ -1,0 +1,117 @@
+//! A restore replaces one tenant's database or makes a new tenant, and a deletion can be undone.
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1::backup::Kind;
+
+use super::fixture::Hospitals;
+
+const PUBLIC_CAN_CONNECT: &str = "SELECT has_database_privilege('public', current_database(), 'CONNECT')";
+
+pub async fn needs_a_store(app: &Hospitals<'_>) -> Result<()> {
+    app.expect("backup create hue", 3, &["reeve backup store add"])?;
+    app.eventually("alert ls", |alerts| {
+        alerts.to_string().contains("BackupStoreMissing")
+    })
+    .await
+}
+
+pub async fn replaces_and_undoes(app: &Hospitals<'_>) -> Result<()> {
+    let (before, neighbour) = (app.digest("hue").await?, app.digest("vinh").await?);
+    app.expect("backup create hue", 0, &[])?;
+    let backup = app.list("hue").await?.backups.pop().context("no backup")?;
+    // Patients, their visits, two notes of which a policy hides one, and the migration's record.
+    ensure!((backup.rows, backup.schema_version) == (203, 1), "{backup:?}");
+    app.expect("backup ls hue", 0, &[&backup.id])?;
+    app.expect("backup verify hue", 0, &[])?;
+    app.expect("backup verify hue --drill", 0, &[])?;
+    app.expect("tenant status hue", 0, &["drill", "passed in"])?;
+    app.expect_side_databases(0, 0).await?;
+
+    app.sql("hue", "DELETE FROM patient WHERE id > 10").await?;
+    let after = app.digest("hue").await?;
+    app.expect("restore hue --backup latest", 2, &["--confirm"])?;
+    app.expect(
+        &format!("restore vinh --backup {} --confirm vinh", backup.id),
+        3,
+        &["BACKUP_NOT_FOUND"],
+    )?;
+
+    let (own, other) = (
+        app.long_transaction("hue").await?,
+        app.long_transaction("vinh").await?,
+    );
+    app.expect("restore hue --backup latest --confirm hue", 0, &[])?;
+    ensure!(
+        own.commit().await.is_err(),
+        "a transaction in the replaced database committed"
+    );
+    other.rollback().await.context("the neighbour's session")?;
+    app.expect_digest("hue", &before).await?;
+    app.expect_digest("vinh", &neighbour).await?;
+    app.expect_side_databases(0, 1).await?;
+    is_usable_and_isolated(app, "hue").await?;
+
+    app.expect("restore undo hue --confirm hue", 0, &[])?;
+    app.expect_digest("hue", &after).await?;
+    app.admit("hue", 1).await?;
+    app.expect("restore discard hue --confirm hue", 0, &[])?;
+    app.expect("restore undo hue --confirm hue", 4, &["no replaced database"])?;
+    app.expect_side_databases(0, 0).await
+}
+
+pub async fn makes_a_copy(app: &Hospitals<'_>) -> Result<()> {
+    let policy = "CREATE POLICY own ON ward.visit TO \"$tenant\" USING (true)";
+    let original = app.sql("hue", "SELECT current_database()").await?;
+    app.sql("hue", &policy.replace("$tenant", &original)).await?;
+    let before = app.digest("hue").await?;
+    app.back_up("hue").await?;
+    app.admit("hue", 1).await?;
+    let after = app.digest("hue").await?;
+
+    app.expect("restore hue --backup latest --as hue-copy", 0, &[])?;
+    app.expect_digest("hue-copy", &before).await?;
+    app.expect_digest("hue", &after).await?;
+    let names_itself = "SELECT roles = ARRAY[current_database()] FROM pg_policies WHERE policyname = 'own'";
+    app.expect_sql("hue-copy", names_itself, "t").await?;
+    app.expect("isolation scan hue hue-copy", 0, &[])?;
+    app.expect_side_databases(0, 0).await
+}
+
+pub async fn undeletes(app: &Hospitals<'_>) -> Result<()> {
+    app.expect("tenant hold vinh --reason lawsuit", 0, &[])?;
+    app.expect("tenant delete vinh --confirm vinh", 4, &["hold"])?;
+    app.expect("tenant unhold vinh", 0, &[])?;
+
+    // Without its final backup, the tenant stays.
+    let store = app.fleet.backup_dir("vn");
+    std::fs::rename(&store, store.with_extension("away"))?;
+    app.expect("tenant delete vinh --confirm vinh", 8, &["BACKUP_STORE"])?;
+    std::fs::rename(store.with_extension("away"), &store)?;
+    app.admit("vinh", 1).await?;
+
+    let before = app.digest("vinh").await?;
+    app.expect("tenant delete vinh --confirm vinh", 0, &["undelete"])?;
+    app.expect("tenant get vinh", 3, &[])?;
+    let backups = app.list("vinh").await?.backups;
+    ensure!(backups[0].kind() == Kind::Final, "{backups:?}");
+    app.expect("tenant undelete vinh", 0, &[])?;
+    app.expect_digest("vinh", &before).await?;
+    is_usable_and_isolated(app, "vinh").await?;
+
+    // The backup is under the tenant's former id.
+    app.expect("restore vinh --backup latest --confirm vinh", 0, &[])?;
+    app.expect_digest("vinh", &before).await?;
+    app.expect("tenant delete vinh --confirm vinh", 0, &[])?;
+    app.expect_side_databases(0, 0).await
+}
+
+pub async fn is_usable_and_isolated(app: &Hospitals<'_>, slug: &str) -> Result<()> {
+    app.expect_sql(slug, PUBLIC_CAN_CONNECT, "f").await?;
+    app.expect(&format!("isolation scan {slug}"), 0, &[])?;
+    // This would collide with a restored row if a sequence had lost its value.
+    app.admit(slug, 1).await?;
+    let sealed = sqlx::query_scalar(r#"SELECT count(*) FROM "Ghi chú; ""x""" WHERE is_sealed"#);
+    let sealed: i64 = sealed.fetch_one(&app.pool(slug).await?).await?;
+    ensure!(sealed == 0, "row-level security is off");
+    Ok(())
+}

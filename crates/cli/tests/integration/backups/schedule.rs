@@ -1,0 +1,59 @@
+//! Backups, drills and expiry run by themselves.
+
+use anyhow::{Context, Result, ensure};
+use reeve_local::until;
+
+use super::fixture::{Hospitals, TIMEOUT, small_fleet};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
+    let fleet = small_fleet().start().await?;
+    fleet.add_backup_stores(0).await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    let first = app.back_up("hue").await?;
+    app.done(app.start_restore("hue", "latest").await?).await?;
+
+    app.expect("tenant hold hue --reason lawsuit", 0, &[])?;
+    app.expect(
+        "backup policy hue --every 2s --drill-every 2s --daily 0 --weekly 0 --monthly 0",
+        0,
+        &[],
+    )?;
+    until("scheduled backups and a drill", TIMEOUT, async || {
+        let list = app.list("hue").await?;
+        let drill = list
+            .summary
+            .and_then(|summary| summary.last_drill)
+            .context("no drill")?;
+        ensure!(drill.error.is_empty() && drill.took.is_some(), "{drill:?}");
+        Ok((list.backups.len() >= 3).then_some(()))
+    })
+    .await?;
+    ensure!(app.objects(&first)?.len() == 2, "a backup expired under a hold");
+
+    app.expect("backup policy hue --every off --drill-every off", 0, &[])?;
+    app.expect("tenant unhold hue", 0, &[])?;
+    let last = until("expiry of all but the last", TIMEOUT, async || {
+        let backups = app.list("hue").await?.backups;
+        Ok(<[_; 1]>::try_from(backups).ok())
+    })
+    .await?;
+    ensure!(
+        app.objects(&first).is_err(),
+        "an expired backup is still in the store"
+    );
+    ensure!(last[0].kept_as == "latest", "{last:?}");
+
+    // A row that breaks a constraint, as after a bug or on a bad disk, is backed up. Only a drill finds it.
+    let corrupt = "SET session_replication_role = replica; INSERT INTO ward.visit VALUES (-1, current_date)";
+    app.sql("hue", corrupt).await?;
+    app.back_up("hue").await?;
+    app.expect("backup verify hue --drill", 8, &["LOAD_FAILED", "foreign key"])?;
+    app.eventually("alert ls", |alerts| {
+        alerts.to_string().contains("RestoreDrillFailed")
+    })
+    .await?;
+    app.expect_side_databases(0, 1).await?;
+    drop(app);
+    fleet.shutdown().await
+}

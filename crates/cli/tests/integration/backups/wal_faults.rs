@@ -1,0 +1,221 @@
+//! Point-in-time recovery across a failover, and with a store, a segment or a pgBackRest that fails.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use reeve_local::{Fleet, until};
+use reeve_support::s3::{Options, Server};
+
+use super::disk_full::SmallDisk;
+use super::fixture::{Failpoints, GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
+use super::point_in_time::restore;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn times_on_both_sides_of_a_failover_are_restored() -> Result<()> {
+    let fleet = Fleet::builder().nodes(1).members(3).start().await?;
+    fleet.add_backup_stores(7).await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    let start = app.open_window("hue").await?.ranges[0].start_time;
+    let primary = fleet.wait_replicated(GROUP).await?;
+
+    // The primary is lost with segments that it has not archived.
+    let store = Outage::begin(&fleet)?;
+    let mut moments = vec![moment(&app).await?];
+    switch_wal(&app).await?;
+    switch_wal(&app).await?;
+    fleet.lose_host(primary.name())?;
+    store.end()?;
+    moments.push(moment(&app).await?);
+    fleet.restore_host(primary.name())?;
+    until("a switchover", TIMEOUT, async || {
+        fleet.wait_replicated(GROUP).await?;
+        app.expect(&format!("group switchover {GROUP}"), 0, &[]).map(Some)
+    })
+    .await?;
+    moments.push(moment(&app).await?);
+
+    for (time, digest) in moments {
+        app.open_window("hue").await?;
+        app.expect(&restore("hue", &time), 0, &[])?;
+        app.expect_digest("hue", &digest).await?;
+    }
+    let window = app.open_window("hue").await?;
+    ensure!(
+        window.ranges.len() == 1 && window.ranges[0].start_time == start,
+        "{window:?}"
+    );
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_is_down_loses_nothing_and_a_missing_segment_is_noticed() -> Result<()> {
+    let failpoints = Failpoints::new()?;
+    let fleet = failpoints.enable(small_fleet()).start().await?;
+    fleet.add_backup_stores(7).await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    app.open_window("hue").await?;
+
+    let store = Outage::begin(&fleet)?;
+    let (time, digest) = moment(&app).await?;
+    alert(&app, "WalArchiveStalled").await?;
+    app.expect("backup ls hue", 0, &["cannot archive WAL"])?;
+    store.end()?;
+    switch_wal(&app).await?;
+    app.open_window("hue").await?;
+
+    // The agent dies while its scratch server runs.
+    failpoints.set("take_backup forward midway")?;
+    let operation = app.start_restore_to("hue", &time).await?;
+    failpoints.reached().await?;
+    restart_agent(&fleet)?;
+    failpoints.release()?;
+    app.done(operation).await?;
+    app.expect_digest("hue", &digest).await?;
+    app.no_scratch_server(GROUP).await?;
+
+    let (before_gap, digest) = moment(&app).await?;
+    switch_wal(&app).await?;
+    let (in_gap, live) = moment(&app).await?;
+    let segment = switch_wal(&app).await?;
+    app.wait_archived(&segment).await?;
+    let own_copy = fleet.postgres(GROUP)?.data_dir().join("pg_wal").join(&segment);
+    until("the segment to be recycled", TIMEOUT, async || {
+        switch_wal(&app).await?;
+        app.as_superuser("postgres", "CHECKPOINT").await?;
+        Ok((!own_copy.exists()).then_some(()))
+    })
+    .await?;
+    let files = files_below(&repository(&fleet)?)?;
+    let stored = files
+        .iter()
+        .find(|file| file.to_string_lossy().contains(&format!("{segment}-")));
+    fs::remove_file(stored.context("the segment is not in the store")?)?;
+    app.undone(
+        app.start_restore_to("hue", &in_gap).await?,
+        "WAL_MISSING",
+        &segment,
+    )
+    .await?;
+    app.expect_digest("hue", &live).await?;
+
+    alert(&app, "WalSegmentMissing").await?;
+    until("a new base backup", TIMEOUT, async || {
+        Ok((app.open_window("hue").await?.ranges.len() == 2).then_some(()))
+    })
+    .await?;
+    app.expect(&restore("hue", &in_gap), 2, &["outside the window", ", and from"])?;
+    let (after_gap, later) = moment(&app).await?;
+    for (time, digest) in [(before_gap, digest), (after_gap, later)] {
+        app.expect(&restore("hue", &time), 0, &[])?;
+        app.expect_digest("hue", &digest).await?;
+    }
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_wal_is_given_up_before_it_fills_the_disk() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
+    let disk = SmallDisk::mount(dir.path().join(GROUP), 1_000)?;
+    let fleet = small_fleet().dir(dir.path()).start().await?;
+    fleet.add_backup_stores(7).await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    app.open_window("hue").await?;
+    let _store = Outage::begin(&fleet)?;
+    let mut segment = String::new();
+    for _ in 0..20 {
+        segment = switch_wal(&app).await?;
+    }
+    disk.fill(48)?;
+    app.wait_archived(&segment).await?;
+    app.admit("hue", 1).await?;
+    alert(&app, "WalArchiveStalled").await?;
+    disk.clear()?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_pgbackrest_is_reported_and_a_bucket_holds_the_archive() -> Result<()> {
+    let bin = tempfile::tempdir()?;
+    let old = bin.path().join("pgbackrest");
+    fs::write(&old, "#!/bin/sh\necho pgBackRest 2.33\n")?;
+    for path in [bin.path(), &old] {
+        fs::set_permissions(path, Permissions::from_mode(0o755))?;
+    }
+    let path = format!("{}:{}", bin.path().display(), std::env::var("PATH")?);
+    let fleet = small_fleet().agent_env("PATH", &path).start().await?;
+    let server = Server::start(Options::default()).await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    // Before 2.53, pgBackRest cannot verify a certificate for an address.
+    let flags = super::s3::flags(&app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
+    let ca = server.ca_file();
+    app.expect(
+        &format!(
+            "backup store add s3://backups/vn --region vn {flags} --ca-file {}",
+            ca.display()
+        ),
+        0,
+        &[],
+    )?;
+    alert(&app, "WalArchiveStalled").await?;
+    app.expect("backup ls hue", 0, &["pgBackRest 2.33 is too old for PostgreSQL"])?;
+    app.back_up("hue").await?;
+
+    fs::remove_file(old)?;
+    app.open_window("hue").await?;
+    let (time, digest) = moment(&app).await?;
+    app.admit("hue", 1).await?;
+    app.expect(&restore("hue", &time), 0, &[])?;
+    app.expect_digest("hue", &digest).await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+/// The group's repository is out of reach, as on a mount that is gone.
+struct Outage(PathBuf);
+
+impl Outage {
+    fn begin(fleet: &Fleet) -> Result<Outage> {
+        let folder = repository(fleet)?;
+        fs::set_permissions(&folder, Permissions::from_mode(0o000))?;
+        Ok(Outage(folder))
+    }
+
+    fn end(self) -> Result<()> {
+        Ok(fs::set_permissions(&self.0, Permissions::from_mode(0o750))?)
+    }
+}
+
+fn repository(fleet: &Fleet) -> Result<PathBuf> {
+    let mut folders = fs::read_dir(fleet.backup_dir("vn").join("instances"))?;
+    Ok(folders.next().context("no repository")??.path())
+}
+
+/// Writes to the tenant, and returns a time after that with its digest.
+async fn moment(app: &Hospitals<'_>) -> Result<(String, String)> {
+    app.admit("hue", 3).await?;
+    Ok((app.now().await?, app.digest("hue").await?))
+}
+
+/// Ends the current segment after a commit, and returns its name.
+async fn switch_wal(app: &Hospitals<'_>) -> Result<String> {
+    app.as_superuser("postgres", "SELECT pg_sleep(0.01), pg_current_xact_id()")
+        .await?;
+    app.as_superuser("postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)")
+        .await
+}
+
+async fn alert(app: &Hospitals<'_>, name: &str) -> Result<()> {
+    app.eventually("alert ls", |alerts| alerts.to_string().contains(name))
+        .await
+}
+
+fn restart_agent(fleet: &Fleet) -> Result<()> {
+    fleet.agent(GROUP)?.kill9_and_keep_down()?;
+    fleet.restore_host(GROUP)
+}

@@ -1,0 +1,156 @@
+//! A channel of its own for each case: its migration folder, its tenants, and the commands on them.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use futures::future::try_join_all;
+use reeve_client::v1::operation::State;
+use reeve_client::{Access, Selector};
+use reeve_local::{Fleet, tenants, until};
+use serde_json::Value;
+use sqlx::{PgPool, Postgres, Transaction};
+use tempfile::TempDir;
+
+use crate::fixtures::admin::Admin;
+
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+/// The first version of most channels.
+pub const PATIENT: &str = "CREATE TABLE patient (id serial PRIMARY KEY, name text NOT NULL);";
+
+pub struct Channel<'a> {
+    pub fleet: &'a Fleet,
+    pub admin: Admin<'a>,
+    name: &'static str,
+    dir: TempDir,
+    pub service: reeve_client::Fleet,
+}
+
+impl<'a> Channel<'a> {
+    /// Pushes these files.
+    pub async fn new(fleet: &'a Fleet, name: &'static str, files: &[(&str, &str)]) -> Result<Channel<'a>> {
+        let channel = Channel {
+            fleet,
+            admin: Admin::of(fleet)?,
+            name,
+            dir: tempfile::tempdir()?,
+            service: fleet.service_client(name, &[]).await?,
+        };
+        channel.push(files)?;
+        Ok(channel)
+    }
+
+    /// Adds or replaces files, pushes the folder, and returns the output.
+    pub fn push(&self, files: &[(&str, &str)]) -> Result<String> {
+        self.push_expecting(files, 0, &[])
+    }
+
+    pub fn push_expecting(&self, files: &[(&str, &str)], code: i32, texts: &[&str]) -> Result<String> {
+        for (name, sql) in files {
+            let path = self.dir.path().join(name);
+            fs::create_dir_all(path.parent().unwrap())?;
+            fs::write(path, sql)?;
+        }
+        let push = format!(
+            "schema push {} {} --replace",
+            self.name,
+            self.dir.path().display()
+        );
+        self.expect(&push, code, texts)
+    }
+
+    pub async fn onboard(&self, region: &str, slugs: &[&str]) -> Result<()> {
+        let api = self.fleet.api();
+        let onboard = async |slug: &&str| {
+            let order = tenants::order(slug, &domain(slug), region, self.name);
+            let ended = tenants::ended(api, &tenants::create(api, order).await?.id, TIMEOUT).await?;
+            ensure!(ended.state() == State::Done, "{ended:?}");
+            Ok(())
+        };
+        try_join_all(slugs.iter().map(onboard)).await.map(drop)
+    }
+
+    /// Runs a command, and checks its exit code and parts of its output. Lines that were wrapped are joined.
+    pub fn expect(&self, command: &str, code: i32, texts: &[&str]) -> Result<String> {
+        let (got, output) = self.admin.said(&format!("{command} --timeout 120s"))?;
+        println!("$ reeve {command}\n{output}");
+        let joined = output.split_whitespace().collect::<Vec<_>>().join(" ");
+        ensure!(
+            got == Some(code) && texts.iter().all(|text| joined.contains(text)),
+            "{command} exited with {got:?}; expected {code} and {texts:?}:\n{output}"
+        );
+        Ok(joined)
+    }
+
+    /// Repeats a command that changes nothing until its JSON output passes the check.
+    pub async fn eventually(&self, command: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+        until(command, TIMEOUT, async || {
+            let output = self.admin.run(&format!("{command} -o json"))?;
+            let found: Value = serde_json::from_slice(&output.stdout)?;
+            ensure!(holds(&found), "{found}");
+            Ok(Some(()))
+        })
+        .await
+    }
+
+    /// The registry's version of each tenant, as `slug=version`.
+    pub fn expect_versions(&self, expected: &str) -> Result<()> {
+        let status = self
+            .admin
+            .json(&format!("schema status {} --tenants", self.name), 0)?;
+        let pair = |one: &Value| format!("{}={}", one["slug"].as_str().unwrap(), one["version"]);
+        let found: Vec<String> = status["tenants"].as_array().unwrap().iter().map(pair).collect();
+        ensure!(found.join(" ") == expected, "{found:?}, expected {expected}");
+        Ok(())
+    }
+
+    /// A pool of the tenant's own login.
+    pub async fn pool(&self, slug: &str) -> Result<PgPool> {
+        tenants::heard(&self.service, &domain(slug)).await?;
+        pool(&self.service, slug).await
+    }
+
+    /// Runs SQL as superuser, as somebody on the database host would.
+    pub async fn sql(&self, slug: &str, sql: &str) -> Result<String> {
+        let tenant = self.admin.json(&format!("tenant get {slug}"), 0)?;
+        let primary = self.fleet.primary(tenant["group"].as_str().unwrap()).await?;
+        primary.postgres().ask(tenant["id"].as_str().unwrap(), sql).await
+    }
+
+    pub async fn expect_sql(&self, slug: &str, sql: &str, expected: &str) -> Result<()> {
+        let found = self.sql(slug, sql).await?;
+        ensure!(
+            found == expected,
+            "{slug}: {sql} returned {found:?}, expected {expected:?}"
+        );
+        Ok(())
+    }
+
+    /// An open transaction of the tenant's that has written to `patient`.
+    pub async fn long_transaction(&self, slug: &str) -> Result<Transaction<'static, Postgres>> {
+        let mut transaction = self.pool(slug).await?.begin().await?;
+        let insert = sqlx::query("INSERT INTO patient (name) VALUES ('slow')");
+        insert.execute(&mut *transaction).await?;
+        Ok(transaction)
+    }
+
+    /// Returns when the tenant's migration waits for a lock.
+    pub async fn wait_blocked(&self, slug: &str) -> Result<()> {
+        let blocked = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
+                       AND application_name = 'reeve-migrate' AND wait_event_type = 'Lock'";
+        until("a blocked migration", TIMEOUT, async || {
+            self.expect_sql(slug, blocked, "1").await.map(Some)
+        })
+        .await
+    }
+}
+
+/// Resolves the tenant each time, as an application does for each request.
+pub async fn pool(service: &reeve_client::Fleet, slug: &str) -> Result<PgPool> {
+    let resolution = service.resolve(&Selector::domain(&domain(slug))?).await?;
+    Ok(service.pool(&resolution, Access::Write).await?)
+}
+
+fn domain(slug: &str) -> String {
+    format!("{slug}.example")
+}

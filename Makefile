@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-databases bench-failover alerts deny buf docs
+.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-backup bench-databases bench-failover bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
 
 help: ## what can be made
@@ -23,6 +23,13 @@ release: ## the three programs, optimized
 release-pgo: ## the same with a profile-guided registry; an hour on two cores
 	@scripts/setup.sh bench
 	@scripts/release-pgo.sh
+
+package: ## Debian packages and a tarball of the optimized programs
+	@scripts/setup.sh release
+	@scripts/package.sh
+
+check-install: setup ## try `cargo install --git` and the client as a git dependency, from the last commit
+	@scripts/check-install.sh
 
 demo: build ## a fleet, eight hospitals and a bad day, in under 90 s; SCHEMA=DIR uses your migrations
 ifdef SCHEMA
@@ -50,6 +57,10 @@ bench: ## the registry beside an etcd of this machine, as ratios, plots and a CP
 	@scripts/setup.sh bench
 	@scripts/bench.sh $(ARGS)
 
+bench-backup: setup ## backup and restore beside pg_dump and pg_restore at 200 MB and 2 GB, and the pause of the swap
+	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
+	@"$(CARGO_TARGET_DIR)/release/reeve-bench-backup" $(ARGS)
+
 bench-databases: setup ## onboarding, connecting and the audit, with up to 1 000 tenants on one PostgreSQL
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
@@ -57,6 +68,10 @@ bench-databases: setup ## onboarding, connecting and the audit, with up to 1 000
 bench-failover: setup ## the write gap beside Patroni: TRIALS (10) each of a lost host, a killed PostgreSQL and a switchover
 	@scripts/setup.sh bench
 	@scripts/bench-failover.sh --trials "$(or $(TRIALS),10)" $(ARGS)
+
+bench-rollout: setup ## a migration over 200 tenants beside a psql loop, and a rollout with nothing to do over 10,000
+	@scripts/bench-build.sh reeve reeve-registry reeve-agent reeve-bench-rollout
+	@"$(CARGO_TARGET_DIR)/release/reeve-bench-rollout" $(ARGS)
 
 chaos: ## faults at random for MINUTES (10) from SEED; a round that fails says how to play it again
 	@scripts/setup.sh test

@@ -61,6 +61,8 @@ if [ "$purpose" = bench ]; then
     command -v perf >/dev/null || wanted+=(linux-perf)
 elif [ "$purpose" != release ]; then
     postgres_found || missing+=(postgresql-15 postgresql-client-15)
+    command -v pgbackrest >/dev/null || missing+=(pgbackrest)
+    [ -d /usr/share/zoneinfo/Asia ] || missing+=(tzdata)
 fi
 if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
     "$(dirname "$0")/llvm.sh" cov >/dev/null 2>&1 || missing+=("llvm-$llvm")
@@ -78,6 +80,12 @@ if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
     command -v openssl >/dev/null || missing+=(openssl)
     command -v zsh >/dev/null || missing+=(zsh)
     command -v fish >/dev/null || missing+=(fish)
+    # The deployment tests run the containers' scripts and the systemd units.
+    command -v curl >/dev/null || missing+=(curl)
+    command -v jq >/dev/null || missing+=(jq)
+    command -v ip >/dev/null || [ -x /usr/sbin/ip ] || missing+=(iproute2)
+    command -v systemd-analyze >/dev/null || missing+=(systemd)
+    command -v dpkg-shlibdeps >/dev/null || missing+=(dpkg-dev)
 fi
 [ "$purpose" != ci ] || command -v shellcheck >/dev/null || wanted+=(shellcheck)
 [ ${#missing[@]} -gt 0 ] || [ ${#wanted[@]} -gt 0 ] || { install_nextest; exit 0; }

@@ -66,6 +66,14 @@ take_oldest() {
     "$bin/postgres" --version
     export REEVE_TEST_PG_BIN=$bin REEVE_AGENT_POSTGRES__BIN_DIR=$bin
 }
+# Without them, the upgrade test reports itself as skipped.
+build_last_release() {
+    local programs status=0
+    programs=$(scripts/last-release.sh) || status=$?
+    [ $status != 3 ] || return 0
+    [ $status = 0 ] || return $status
+    export REEVE_LAST_RELEASE_BIN_DIR=$programs
+}
 # nextest REPORT PROFILE FILTERSET [OPTIONS]: a failure is recorded, so that the remaining phases still run.
 nextest() {
     local report=$1 profile=$2 filterset=$3 junit
@@ -128,6 +136,7 @@ phase format cargo fmt --all --check
 phase "build and lints" build
 if is_full_run; then phase "client without default features" check_minimal_client; fi
 if is_full_run; then phase "libraries of the Python and Node clients" scripts/interop.sh; fi
+if [ "$tier" != one ] && ! is_selection; then phase "programs of the last release" build_last_release; fi
 take_oldest
 phase tests run_tests
 if is_full_run; then phase "doc tests" run_doc_tests; fi

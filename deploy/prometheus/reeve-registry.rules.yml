@@ -352,6 +352,26 @@ groups:
           description: The primary has removed WAL that it needs, so it must be cloned again.
           runbook_url: docs/runbooks/ReplicationSlotLost.md
 
+      # --- Tenants' backups
+      - alert: BackupOverdue
+        expr: max by (job, group) (reeve_backups_overdue) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Backups of group {{ $labels.group }} of {{ $labels.job }} are overdue
+          description: "Tenants that have missed their scheduled backup: {{ $value }}. `reeve alert ls` names them."
+          runbook_url: docs/runbooks/BackupOverdue.md
+
+      - alert: RestoreDrillFailed
+        expr: max by (job, group) (reeve_restore_drills{result="failed"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A restore drill failed in group {{ $labels.group }} of {{ $labels.job }}
+          description: "Tenants whose backup could not be restored: {{ $value }}. `reeve alert ls` names them."
+          runbook_url: docs/runbooks/RestoreDrillFailed.md
+
       # --- Isolation, credentials and alert delivery
       - alert: IsolationFindingCritical
         expr: max by (job, rule, region) (reeve_isolation_findings{severity="critical"}) > 0

@@ -1,0 +1,107 @@
+# The admin pod fills it.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: reeve-registry-invitations
+---
+# Gives each pod its host name, also before it is ready: nodes need each other to become ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: reeve-registry
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { app.kubernetes.io/name: reeve-registry }
+  ports:
+    - { name: api, port: 7400 }
+    - { name: peer, port: 7401 }
+    - { name: http, port: 7403 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: reeve-registry
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: reeve-registry }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: reeve-registry
+spec:
+  serviceName: reeve-registry
+  replicas: 3
+  # After a full stop, no pod is ready before others run.
+  podManagementPolicy: Parallel
+  minReadySeconds: 15
+  selector:
+    matchLabels: { app.kubernetes.io/name: reeve-registry }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: reeve-registry }
+    spec:
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 60
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        # Otherwise every start would make keys and data directories readable by the group, and they would be refused.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: reeve-registry }
+      containers:
+        - name: registry
+          image: reeve
+          command: [/usr/local/lib/reeve/registry.sh]
+          ports:
+            - { name: api, containerPort: 7400 }
+            - { name: peer, containerPort: 7401 }
+            - { name: http, containerPort: 7403 }
+          # A new pod waits for its invitation.
+          startupProbe:
+            httpGet: { path: /livez, port: http }
+            periodSeconds: 5
+            failureThreshold: 360
+          # Independent of the quorum, so that losing it restarts no pod.
+          livenessProbe:
+            httpGet: { path: /livez, port: http }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 5
+            timeoutSeconds: 3
+          resources:
+            requests: { cpu: 500m, memory: 512Mi }
+            limits: { memory: 1Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/reeve }
+            - { name: invitations, mountPath: /invitations, readOnly: true }
+            - { name: tmp, mountPath: /tmp }
+      volumes:
+        - name: invitations
+          secret: { secretName: reeve-registry-invitations }
+        - name: tmp
+          emptyDir: { medium: Memory }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 10Gi }

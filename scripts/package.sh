@@ -1,0 +1,63 @@
+#!/usr/bin/env bash
+# Builds three Debian packages and a tarball, and prints their paths.
+#   scripts/package.sh [--programs DIR] [--out DIR] [--revision REVISION]
+# --programs takes ready-made programs instead of building them. The Debian revision is by default the commit's time and
+# hash, so a later commit is an upgrade. MAINTAINER names the packages' maintainer.
+set -euo pipefail
+umask 022
+
+: "${CARGO_TARGET_DIR:=$HOME/.cache/reeve/target}"
+export CARGO_TARGET_DIR
+programs='' revision='' out=$CARGO_TARGET_DIR/packages
+while [ $# -gt 0 ]; do
+    case $1 in
+    --programs) programs=$(realpath "${2:?$1 needs a folder}") ;;
+    --out) out=$(realpath -m "${2:?$1 needs a folder}") ;;
+    --revision) revision=${2:?$1 needs a value} ;;
+    *) echo "package: unknown option $1; use --programs DIR, --out DIR or --revision REVISION" >&2 && exit 2 ;;
+    esac
+    shift 2
+done
+cd "$(dirname "$0")/.."
+
+if [ -z "$programs" ]; then
+    cargo build --release --locked -p reeve-cli -p reeve-agent -p reeve-registry
+    programs=$CARGO_TARGET_DIR/release
+fi
+for program in reeve reeve-registry reeve-agent; do
+    [ -x "$programs/$program" ] || { echo "package: $programs holds no $program" >&2 && exit 1; }
+done
+cargo_deb=$(scripts/tool.sh cargo-deb)
+[ -n "$revision" ] || revision=$(TZ=UTC git log -1 --format=%cd.%h --date=format-local:%Y%m%d%H%M%S 2>/dev/null || echo 1)
+
+stage=$(mktemp -d)
+trap 'rm -rf "$stage"' EXIT
+built=$stage/release
+mkdir -p "$built/completion" "$out"
+for program in reeve reeve-registry reeve-agent; do
+    strip --strip-debug -o "$built/$program" "$programs/$program"
+done
+version=$("$built/reeve" --version)
+version=${version##* }
+"$built/reeve" --quiet man "$built/man1"
+"$built/reeve" completion bash >"$built/completion/reeve"
+"$built/reeve" completion zsh >"$built/completion/_reeve"
+"$built/reeve" completion fish >"$built/completion/reeve.fish"
+
+for crate in reeve-cli reeve-registry reeve-agent; do
+    CARGO_TARGET_DIR=$stage "$cargo_deb" --package "$crate" --no-build --no-strip --fast --locked \
+        --deb-version "$version-$revision" --maintainer "${MAINTAINER:-The Reeve authors}" --output "$out/"
+done
+
+# The tarball has the same files, for /usr/local.
+name=reeve-$version-$revision-linux-$(uname -m)
+for package in reeve reeve-registry reeve-agent; do
+    dpkg-deb --extract "$out/${package}_$version-${revision}_$(dpkg --print-architecture).deb" "$stage/root"
+done
+tree=$stage/$name
+mv "$stage/root/usr" "$tree"
+mv "$tree/share/zsh/vendor-completions" "$tree/share/zsh/site-functions"
+sed -i 's,=/usr/bin/,=/usr/local/bin/,' "$tree"/lib/systemd/system/*.service
+install -D -m 644 deploy/systemd/reeve-registry.sysusers "$tree/lib/sysusers.d/reeve-registry.conf"
+tar --create --directory "$stage" --owner=0 --group=0 --sort=name "$name" | gzip --no-name >"$out/$name.tar.gz"
+echo "$out/$name.tar.gz"

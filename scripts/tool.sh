@@ -1,0 +1,51 @@
+#!/usr/bin/env bash
+# Prints the path of a tool that packaging or the deployment tests need, and installs it in ~/.cache/reeve on first use.
+#   scripts/tool.sh cargo-deb|cargo-mutants                     built from crates.io
+#   scripts/tool.sh actionlint|docker-compose|kustomize|weed    from PATH, or else from conda-forge with micromamba
+# Exit 3: it is not available.
+set -euo pipefail
+
+tool=${1:?usage: tool.sh NAME}
+cache=$HOME/.cache/reeve
+
+unavailable() {
+    echo "tool: $tool is not installed, and $1" >&2
+    exit 3
+}
+
+from_crates() {
+    local path=$cache/bin/$tool
+    if ! grep -qs "^\"$tool $1 " "$cache/.crates.toml" || [ ! -x "$path" ]; then
+        echo "tool: building $tool $1; this takes a few minutes, once" >&2
+        env -u CARGO_TARGET_DIR cargo install --locked --force --quiet --root "$cache" --version "=$1" "$tool" >&2 ||
+            unavailable "cargo could not build it"
+    fi
+    echo "$path"
+}
+
+from_conda() {
+    local prefix=$cache/tools/${1/=/-}
+    command -v "$tool" && return
+    mkdir -p "$cache/tools"
+    # Tests ask at the same time.
+    exec 9>"$prefix.lock"
+    flock 9
+    if [ ! -e "$prefix/.installed" ]; then
+        command -v micromamba >/dev/null || unavailable "micromamba is missing; put either on PATH"
+        rm -rf "$prefix"
+        (umask 022 && micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "$1") >&2 ||
+            unavailable "micromamba could not install it"
+        touch "$prefix/.installed"
+    fi
+    echo "$prefix/bin/$tool"
+}
+
+case $tool in
+cargo-deb) from_crates 3.8.0 ;;
+cargo-mutants) from_crates 27.1.0 ;;
+actionlint) from_conda actionlint=1.7.12 ;;
+docker-compose) from_conda docker-compose=5.5.1 ;;
+kustomize) from_conda kustomize=5.8.1 ;;
+weed) from_conda seaweedfs=4.18 ;;
+*) echo "tool: unknown tool $tool" >&2 && exit 2 ;;
+esac

@@ -1,0 +1,156 @@
+//! Runs the services of `deploy/compose/compose.yaml`, except Grafana, with their own commands and settings.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+
+use crate::fixture::containers::{Container, Containers, STATE};
+use crate::fixture::sandbox::{Network, bind};
+use crate::fixture::{
+    back_up_and_restore, list, replicated, repo, run, strings, text, three_voters, tool, wait,
+};
+
+const NODES: [&str; 3] = ["registry-1", "registry-2", "registry-3"];
+pub const MEMBERS: [&str; 3] = ["db-1", "db-2", "db-3"];
+
+/// The compose file as Docker Compose understands it.
+pub fn config(compose: &Path) -> Result<Value> {
+    let mut command = Command::new(compose);
+    command.arg("--file").arg(repo("deploy/compose/compose.yaml"));
+    Ok(serde_json::from_str(&run(
+        command.args(["config", "--format", "json"])
+    )?)?)
+}
+
+/// Runs `test` after the equivalent of `docker compose up --wait`. `edit` may change the containers first.
+pub fn with_stack(
+    edit: impl FnOnce(&mut Containers<'_>) -> Result<()>,
+    test: impl FnOnce(&mut Containers<'_>) -> Result<()>,
+) -> Result<()> {
+    let (Some(network), Some(compose), Some(weed)) =
+        (Network::create()?, tool("docker-compose")?, tool("weed")?)
+    else {
+        return Ok(());
+    };
+    let prometheus = run(Command::new(repo("scripts/prometheus.sh")).arg("prometheus"))?;
+    network.test(|network| {
+        let mut stack = Containers::new(network, "admin");
+        for (name, service) in config(&compose)?["services"].as_object().unwrap() {
+            let mut container = Container::default();
+            match name.as_str() {
+                "grafana" => continue,
+                "s3" => container.options.extend(bind(&weed, "/usr/local/bin/weed", true)),
+                "prometheus" => {
+                    container
+                        .options
+                        .extend(bind(&prometheus, "/usr/local/bin/prometheus", true))
+                }
+                _ => container = Container::of_reeve_image()?,
+            }
+            define(&mut container, name, service, &stack)?;
+            stack.defined.insert(name.clone(), container);
+        }
+        edit(&mut stack)?;
+        up(&mut stack)?;
+        test(&mut stack)
+    })
+}
+
+fn define(container: &mut Container, name: &str, service: &Value, stack: &Containers<'_>) -> Result<()> {
+    // Without `hostname`, Docker makes one up.
+    let hostname = service["hostname"]
+        .as_str()
+        .map_or(format!("{name}-3f9a"), str::to_owned);
+    container.names = vec![hostname, name.to_owned()];
+    container.command = [strings(&service["entrypoint"]), strings(&service["command"])].concat();
+    container.probe = strings(&service["healthcheck"]["test"])
+        .into_iter()
+        .skip(1)
+        .collect();
+    for (key, value) in service["environment"].as_object().into_iter().flatten() {
+        container.env.push(format!("{key}={}", text(value)));
+    }
+    for volume in list(&service["volumes"]) {
+        let source = match text(&volume["type"]) {
+            "bind" => text(&volume["source"]).into(),
+            _ => stack.volume(text(&volume["source"]))?,
+        };
+        container
+            .options
+            .extend(bind(source, text(&volume["target"]), volume["read_only"] == true));
+    }
+    for target in strings(&service["tmpfs"]) {
+        container.options.extend(["--tmpfs".into(), target.into()]);
+    }
+    if service["read_only"] == true {
+        container.options.push("--read-only".into());
+    }
+    Ok(())
+}
+
+fn up(stack: &mut Containers<'_>) -> Result<()> {
+    stack.start("s3-keys")?;
+    stack.wait_success("s3-keys")?;
+    for name in stack.defined.clone().keys().filter(|name| *name != "s3-keys") {
+        stack.start(name)?;
+    }
+    stack.wait_ready()?;
+    wait("three voters", || three_voters(&stack.reeve("cluster status")?))?;
+    wait_replicated(stack).map(drop)
+}
+
+/// Returns the primary.
+pub fn wait_replicated(stack: &Containers<'_>) -> Result<String> {
+    wait("two standbys", || replicated(&stack.reeve("group get db")?))
+}
+
+#[test]
+fn the_compose_services_form_a_fleet_that_survives_a_crash_and_a_full_restart() -> Result<()> {
+    with_stack(
+        |_| Ok(()),
+        |stack| {
+            stack.create_tenant()?;
+            back_up_and_restore(|words| stack.reeve(words))?;
+            let cluster_id = stack.reeve("cluster status")?["cluster_id"].clone();
+            let left = wait("used invitations to be withdrawn", || {
+                let left = stack.sh("admin", "cd /published && find . -type f")?;
+                ensure!(left.lines().count() == 1, "{left}");
+                Ok(left)
+            })?;
+            ensure!(left == "./registry/root.key", "{left}");
+            stack.sh("registry-2", &format!("! grep -rqf /tmp/root.key {STATE}"))?;
+
+            // On a standby: a primary may lose its lease on a loaded machine.
+            let primary = wait_replicated(stack)?;
+            let standby = *MEMBERS.iter().find(|name| **name != primary).unwrap();
+            let postmaster = format!("head -n 1 {STATE}/postgres/postmaster.pid");
+            let before = stack.sh(standby, &postmaster)?;
+            let agent = "grep -lsa '^reeve-agent.--config' /proc/[0-9]*/cmdline | cut -d / -f 3";
+            let crashed = stack.sh(standby, agent)?;
+            stack.sh(standby, &format!("kill -KILL {crashed}"))?;
+            wait("the next agent", || {
+                ensure!(stack.sh(standby, agent)? != crashed, "it still runs");
+                stack.exec(standby, &stack.defined[standby].probe)
+            })?;
+            ensure!(
+                stack.sh(standby, &postmaster)? == before,
+                "PostgreSQL was restarted"
+            );
+
+            for name in MEMBERS.into_iter().chain(NODES).chain(["admin"]) {
+                stack.stop(name)?;
+            }
+            for name in MEMBERS {
+                let pid_file = stack.volume(name)?.join("postgres/postmaster.pid");
+                ensure!(!pid_file.exists(), "{name} did not shut down cleanly");
+            }
+            stack.kill("s3");
+            stack.kill("prometheus");
+            up(stack)?;
+            ensure!(stack.reeve("cluster status")?["cluster_id"] == cluster_id);
+            stack.check_row()
+        },
+    )
+}

@@ -1,0 +1,10 @@
+//! Tests of the files in `deploy/`: packages, systemd units, container setups and dashboards.
+
+mod compose;
+mod files;
+mod fixture;
+mod hosts;
+mod kubernetes;
+mod monitoring;
+mod packages;
+mod upgrade;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::{GetCredentialRequest, GetCredentialResponse};
 use reeve_client::{Access, Resolution};
-use reeve_local::{Fleet, tenants};
+use reeve_local::{Fleet, tenants, until};
 use sqlx::Connection;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 
@@ -90,6 +90,12 @@ pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
             ..Default::default()
         };
         let credential = service.api().resolver().get_credential(asked).await?.into_inner();
+        // A tenant that was just resumed resolves before its agent has lifted the block.
+        until("a tenant's own login", PATIENCE, async || {
+            let code = knock(&resolution, &credential, &resolution).await?;
+            Ok(code.is_empty().then_some(()))
+        })
+        .await?;
         let pool = service.pool(&resolution, Access::Write).await?;
         sqlx::query("INSERT INTO note (hospital, text) VALUES ($1, 'mark')")
             .bind(slug)

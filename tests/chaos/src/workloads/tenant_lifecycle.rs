@@ -13,6 +13,8 @@ use reeve_client::{
     grpc::{Api, reason},
 };
 use reeve_local::{Fleet, Node, tenants, until};
+use sqlx::Connection;
+use sqlx::postgres::{PgConnectOptions, PgConnection};
 use tonic::{Code, Request, Status};
 
 use crate::cluster::{CHANNEL, REGIONS};
@@ -296,8 +298,14 @@ pub async fn ask(
     Ok(())
 }
 
-/// Raises a fence, lets the askers see it, and lowers it again.
-pub async fn fence_for_a_while(fleet: &Fleet, recorder: &Recorder, group: &str) -> Result<()> {
+/// Fences a group until every node and PostgreSQL enforce it, and unfences it until they all serve again.
+/// `login` is that of a tenant in the group.
+pub async fn fence_for_a_while(
+    fleet: &Fleet,
+    recorder: &Recorder,
+    group: &str,
+    login: &PgConnectOptions,
+) -> Result<()> {
     answers_after(recorder, group, |answer| !answer.hosts.is_empty()).await?;
     let order = FenceGroupRequest {
         request_id: new_id(),
@@ -325,6 +333,16 @@ pub async fn fence_for_a_while(fleet: &Fleet, recorder: &Recorder, group: &str) 
         });
     });
     answers_after(recorder, group, |answer| answer.hosts.is_empty()).await?;
+    until(
+        "PostgreSQL to refuse a login",
+        OPERATION_PATIENCE,
+        async || match PgConnection::connect_with(login).await {
+            Ok(_) => Ok(None),
+            Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("28000") => Ok(Some(())),
+            Err(error) => Err(error.into()),
+        },
+    )
+    .await?;
     let lowering = recorder.now();
     let order = UnfenceGroupRequest {
         request_id: new_id(),
@@ -345,7 +363,12 @@ pub async fn fence_for_a_while(fleet: &Fleet, recorder: &Recorder, group: &str) 
             (fence.lowered, fence.lowered_at_revision) = (Some(lowering), Some(open.mod_revision));
         }
     });
-    answers_after(recorder, group, |answer| !answer.hosts.is_empty()).await
+    answers_after(recorder, group, |answer| !answer.hosts.is_empty()).await?;
+    // The agent lifts the block at its next report, after the registry already resolves the group again.
+    until("PostgreSQL to accept a login", OPERATION_PATIENCE, async || {
+        Ok(Some(PgConnection::connect_with(login).await?.close().await?))
+    })
+    .await
 }
 
 /// Until every node has given some answers of this kind from now on.

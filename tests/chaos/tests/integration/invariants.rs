@@ -11,10 +11,11 @@ use reeve_chaos::invariants::{
     acked_commands_survive, audit_chain_whole, hold, no_role_crosses, operations_end,
     resolve_never_names_a_fenced_host,
 };
-use reeve_chaos::workloads::tenant_lifecycle;
 use reeve_chaos::workloads::tenant_lifecycle::{TenantLifecycle, domain, serve};
+use reeve_chaos::workloads::{tenant_lifecycle, write_sampler};
 use reeve_chaos::{cluster, faults};
 use reeve_local::{Fleet, tenants, until};
+use sqlx::postgres::PgConnectOptions;
 
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
 const ANCHORS: usize = 2;
@@ -52,9 +53,12 @@ async fn promises_hold_while_things_break() -> Result<()> {
         broken
     };
     tokio::try_join!(serving, telling, breaking)?;
+    let login = write_sampler::login(&service, &domain(&anchors[0])).await?;
     service.close().await;
     fleet.wait_whole().await?;
-    fence(&fleet, &recorder, &anchors).await.context("fencing")?;
+    fence(&fleet, &recorder, &anchors, login)
+        .await
+        .context("fencing")?;
 
     let history = recorder.history();
     use acked_commands_survive as survive;
@@ -208,15 +212,21 @@ async fn progress(load: &Load) -> Result<()> {
 }
 
 /// Fences a group while every node is asked at every level.
-async fn fence(fleet: &Fleet, recorder: &Recorder, anchors: &[String]) -> Result<()> {
-    let group = fleet.agents().first().context("no agent")?.name().to_owned();
+async fn fence(
+    fleet: &Fleet,
+    recorder: &Recorder,
+    anchors: &[String],
+    login: PgConnectOptions,
+) -> Result<()> {
+    let group = "vn-1".to_owned();
+    let login = login.port(fleet.postgres(&group)?.port());
     let asking = AtomicBool::new(true);
     let askers = fleet
         .nodes()
         .iter()
         .map(|node| tenant_lifecycle::ask(node, recorder, anchors, &group, &asking));
     let fencing = async {
-        let fenced = tenant_lifecycle::fence_for_a_while(fleet, recorder, &group).await;
+        let fenced = tenant_lifecycle::fence_for_a_while(fleet, recorder, &group, &login).await;
         asking.store(false, Ordering::Relaxed);
         fenced
     };

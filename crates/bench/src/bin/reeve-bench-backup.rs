@@ -59,6 +59,16 @@ async fn start(schema: &Path, members: usize) -> Result<(Fleet, String)> {
         .start()
         .await?;
     fleet.add_backup_stores(0).await?;
+    // The scheduled backup after each restore would run during the next measurement.
+    let no_schedule = v1::UpdatePolicyRequest {
+        request_id: request_id(),
+        policy: Some(v1::BackupPolicy {
+            every: Some(Default::default()),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    fleet.api().backups().update_policy(no_schedule).await?;
     let onboarding = tenants::create(fleet.api(), tenants::order(SLUG, DOMAIN, "vn", "app")).await?;
     let database = onboarding.tenant_id.clone();
     finish(&fleet, Some(onboarding)).await?;

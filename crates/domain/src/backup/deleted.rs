@@ -137,6 +137,18 @@ pub fn undelete_until(state: &State, tenant: &TenantId) -> Option<Stamp> {
     Some(deleted.at.plus_millis(policy::of(state, tenant).span_ms()))
 }
 
+/// Records whether a tenant is suspended, before its deletion changes its status.
+pub(crate) fn remember_status(state: &mut State, id: &TenantId) {
+    let Some(tenant) = state.tenants.get(id).filter(|tenant| tenant.has_database()) else {
+        return;
+    };
+    let was_suspended = tenant.status == tenant::Status::Suspended;
+    // Without a store there is no undelete, and the cluster version may be from before backups.
+    if !state.backup_stores.is_empty() {
+        super::edit(state, id, |catalog| catalog.was_suspended = was_suspended);
+    }
+}
+
 /// Called just before a tenant is removed. Its group has dropped its replaced databases with it.
 pub(crate) fn remember(state: &mut State, at: Stamp, tenant: &Tenant) {
     let (Some(catalog), Ok(profile)) = (state.backups.get(&tenant.id), Profile::of(state, &tenant.id)) else {
@@ -254,7 +266,7 @@ pub(super) fn undelete(
     restore::into_new_tenant(state, at, actor, create, source, Purpose::Undelete(order.tenant))
 }
 
-/// Gives an undeleted tenant the backups, the policy, the hold and the principals of the one that it was.
+/// Gives an undeleted tenant the backups, the policy, the hold, the status and the principals of the one that it was.
 pub(super) fn inherit(
     state: &mut State,
     at: Stamp,
@@ -262,8 +274,12 @@ pub(super) fn inherit(
     tenant: &TenantId,
 ) -> Result<(), Refusal> {
     let legal_hold = policy::is_held(state, former);
+    let was_suspended = state.backups.get(former).is_some_and(|c| c.was_suspended);
     state.edit_tenant(tenant, at, |tenant| {
         tenant.legal_hold |= legal_hold;
+        if was_suspended {
+            tenant.status = tenant::Status::Suspended;
+        }
         Ok(())
     })?;
     let (backups, policy) = super::edit(state, former, |c| (std::mem::take(&mut c.backups), c.policy));

@@ -61,6 +61,12 @@ pub struct Catalog {
     pub deleted: Option<Box<deleted::DeletedTenant>>,
     /// The groups that it was on before, oldest first.
     pub departures: Vec<window::Departure>,
+    /// When a restore or an undo replaced its database, until the new one has been backed up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<Stamp>,
+    /// Whether it was suspended when its last deletion began.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_suspended: bool,
 }
 
 /// Names one backup in a store.

@@ -420,6 +420,7 @@ impl Restore {
         super::edit(state, &tenant.id, |catalog| {
             catalog.kept.retain(|kept| Some(&kept.name) != brought_back);
             catalog.kept.push(kept);
+            catalog.replaced = Some(at);
         });
         Ok(())
     }

@@ -57,9 +57,13 @@ impl Due {
 /// When a tenant's next scheduled backup is due, which may be in the past.
 ///
 /// Each tenant has its own time within the interval, taken from its id. A time that comes within a 24th of the interval
-/// after its last backup, or after it was created, is skipped.
+/// after its last backup, or after it was created, is skipped. After a restore one is due at once, because the last
+/// backup is then of the replaced database.
 pub fn next_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     let (since, every_ms) = unprotected_since(state, tenant)?;
+    if let Some(replaced) = state.backups.get(&tenant.id).and_then(|catalog| catalog.replaced) {
+        return Some(replaced);
+    }
     let earliest = since.0 + every_ms / 24;
     let phase = u64::from_str_radix(tenant.id.digits(), 16).unwrap_or_default() % every_ms;
     Some(Stamp(

@@ -136,6 +136,7 @@ impl Workflow for Take {
         super::edit(state, &self.backup.owner, |catalog| {
             if backup.protects() {
                 catalog.backup_failure = None;
+                catalog.replaced = None;
             }
             catalog.backups.push(backup);
             catalog.backups.sort_by_key(|backup| backup.data_time);

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup::deleted;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::{
     Goal, Kind, Lock, Operation, Status, allowlist, executor, report, rotate, scan, task,
@@ -494,6 +495,7 @@ fn begin(state: &mut State, at: Stamp, mut operation: Operation) {
     executor::assign(state, &mut operation);
     task::begin(state, &mut operation);
     if operation.kind == Kind::Offboard {
+        deleted::remember_status(state, &operation.tenant);
         // It is there: the operation holds it.
         let _ = state.set_status(&operation.tenant, at, tenant::Status::Deleting);
     }

@@ -65,6 +65,8 @@ impl<'a> Hospitals<'a> {
             channel: Channel::new(fleet, "app", &[("1_init.sql", SCHEMA)]).await?,
             files: tempfile::tempdir()?,
         };
+        // Otherwise a backup follows each restore, and changes what `latest` is.
+        app.expect("backup policy --every off", 0, &[])?;
         app.onboard("vn", slugs).await?;
         for slug in slugs {
             app.admit(slug, 100).await?;

@@ -11,7 +11,12 @@ async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
     fleet.add_backup_stores(0).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let first = app.back_up("hue").await?;
+    app.expect("backup policy hue --every 1d", 0, &[])?;
     app.done(app.start_restore("hue", "latest").await?).await?;
+    until("a backup of the restored database", TIMEOUT, async || {
+        Ok((app.list("hue").await?.backups.len() == 2).then_some(()))
+    })
+    .await?;
 
     app.expect("tenant hold hue --reason lawsuit", 0, &[])?;
     app.expect(
@@ -26,7 +31,7 @@ async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
             .and_then(|summary| summary.last_drill)
             .context("no drill")?;
         ensure!(drill.error.is_empty() && drill.took.is_some(), "{drill:?}");
-        Ok((list.backups.len() >= 3).then_some(()))
+        Ok((list.backups.len() >= 4).then_some(()))
     })
     .await?;
     ensure!(app.objects(&first)?.len() == 2, "a backup expired under a hold");

@@ -39,6 +39,23 @@ fn an_undeleted_tenant_has_its_claims_backups_and_hold_back() {
 }
 
 #[test]
+fn a_tenant_that_was_suspended_is_undeleted_as_suspended() {
+    for skip_backup in [false, true] {
+        let mut world = cluster();
+        world.back_up(1);
+        let suspend = Command::SuspendTenant {
+            tenant: tenant(1),
+            etag: String::new(),
+        };
+        world.say(suspend).outcome.unwrap();
+        delete(&mut world, 1, skip_backup);
+        let undelete = world.start_undelete(1, 7).unwrap();
+        assert_eq!(world.finish(&undelete), Status::Done);
+        assert_eq!(world.state.tenants[&tenant(7)].status, Suspended);
+    }
+}
+
+#[test]
 fn a_tenant_stays_as_it_was_if_its_final_backup_fails() {
     let mut world = cluster();
     world.say(Command::SuspendTenant {

@@ -117,6 +117,25 @@ fn a_failed_backup_is_retried_later_alerts_and_is_cleaned_up() {
 }
 
 #[test]
+fn a_backup_is_due_at_once_after_a_restore_and_after_an_undo() {
+    let mut world = cluster();
+    world.back_up(1);
+    for is_undo in [false, true] {
+        assert_eq!(world.due(), []);
+        let operation = match is_undo {
+            true => world.start_undo(1),
+            false => world.start_restore(1, Point::Latest),
+        };
+        assert_eq!(world.finish(&operation.unwrap()), Status::Done);
+        assert_eq!(due_kinds(&world), [Kind::Backup]);
+        let backup = world.start_due().remove(0);
+        assert_eq!(world.finish(&backup), Status::Done);
+        assert_eq!(world.catalog(1).latest().unwrap().at.id, BackupId::of(&backup));
+    }
+    assert_eq!(world.due(), []);
+}
+
+#[test]
 fn a_cancelled_scheduled_backup_is_no_failure_and_does_not_start_again_at_once() {
     let mut world = cluster();
     world.now += 2 * DAY;

@@ -164,19 +164,15 @@ async fn verify(args: Verify, session: &Session) -> Result<(), Failure> {
     .await
 }
 
-/// The name of the store that a tenant's next backup goes to. A registry from before backups has none.
-pub(crate) async fn store_of(session: &Session, tenant: &str) -> Result<Option<String>, Failure> {
+/// A tenant's store, last backup and replaced databases. It is empty if the registry is from before backups.
+pub(crate) async fn summary_of(session: &Session, tenant: &str) -> Result<v1::BackupSummary, Failure> {
     let request = v1::ListBackupsRequest {
         tenant: tenant.to_owned(),
         read: None,
     };
     match session.api()?.backups().list_backups(session.ask(request)).await {
-        Ok(listed) => Ok(listed
-            .into_inner()
-            .summary
-            .map(|summary| summary.store)
-            .filter(|store| !store.is_empty())),
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+        Ok(listed) => Ok(listed.into_inner().summary.unwrap_or_default()),
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(v1::BackupSummary::default()),
         Err(status) => Err(status.into()),
     }
 }

@@ -14,7 +14,7 @@ use crate::wait::{ExpectedOutcome, WaitArgs};
 /// Delete a tenant and its database, after a final backup
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run\n\n`reeve tenant undelete` brings it back while its backups are kept. If none of its regions has a backup store, its data is gone for good."
+    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run\n\n`reeve tenant undelete` brings it back while its backups are kept. If none of its regions has a backup store, its data is permanently lost."
 )]
 pub struct Delete {
     /// The tenant's id or slug
@@ -36,9 +36,10 @@ pub struct Delete {
 pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let (tenant, _) = get(session, &args.tenant).await?;
     let (slug, id) = (&tenant.slug, &tenant.id);
-    let store = crate::backup::store_of(session, id).await?;
+    let summary = crate::backup::summary_of(session, id).await?;
+    let store = Some(&summary.store).filter(|store| !store.is_empty());
     let takes_backup = store.is_some() && !args.no_backup;
-    let (warning, how) = match &store {
+    let (warning, how) = match store {
         Some(store) if takes_backup => (
             format!(
                 "this deletes {slug} ({id}) after a final backup to store {store}, which `reeve tenant undelete` restores"
@@ -50,15 +51,16 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
             "without a final backup",
         ),
         None => (
-            format!("this destroys all data of {slug} ({id}) for good: it has no backup store"),
+            format!("this destroys all data of {slug} ({id}) permanently: it has no backup store"),
             "with all its data",
         ),
     };
+    let also = replaced_warning(&tenant, &summary);
     let is_prompted = args.confirm.is_none();
     let stake = Confirmation {
         word: &tenant.slug,
         stays: format!("{} was not deleted", tenant.slug),
-        warning,
+        warning: format!("{warning}{also}"),
     };
     let confirm = confirmed(args.confirm, &stake, args.trial)?;
     let asked = v1::DeleteTenantRequest {
@@ -75,15 +77,26 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     if !is_prompted && !args.trial.dry_run {
         session.say(&stake.warning);
     }
-    let would = format!("{slug} would be deleted, {how}");
+    let would = format!("{slug} would be deleted, {how}{also}");
     let operation = answer.into_inner().operation;
     let ended = args
         .trial
         .answer(session, would, operation, &args.wait, ExpectedOutcome::Done);
     ended.await.map_err(|failure| match failure.exit {
         Exit::RolledBack if takes_backup => {
-            failure.fix("the tenant is as it was; correct that and try again, or delete it with --no-backup")
+            failure.fix("the tenant is unchanged; correct that and try again, or delete it with --no-backup")
         }
         _ => failure,
     })
+}
+
+/// Replaced databases on the tenant's group are dropped with it. Those on other groups stay until they expire.
+fn replaced_warning(tenant: &v1::Tenant, summary: &v1::BackupSummary) -> String {
+    let group = tenant.placement.as_ref().map(|placement| &placement.group);
+    let dropped = summary.replaced.iter().filter(|kept| Some(&kept.group) == group);
+    match dropped.count() {
+        0 => String::new(),
+        1 => "; its replaced database is dropped for good".to_owned(),
+        count => format!("; its {count} replaced databases are dropped for good"),
+    }
 }

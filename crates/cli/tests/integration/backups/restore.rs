@@ -101,7 +101,10 @@ pub async fn undeletes(app: &Hospitals<'_>) -> Result<()> {
     // The backup is under the tenant's former id.
     app.expect("restore vinh --backup latest --confirm vinh", 0, &[])?;
     app.expect_digest("vinh", &before).await?;
-    app.expect("tenant delete vinh --confirm vinh", 0, &[])?;
+    for flag in [" --dry-run", ""] {
+        let delete = format!("tenant delete vinh --confirm vinh{flag}");
+        app.expect(&delete, 0, &["its replaced database is dropped for good"])?;
+    }
     app.expect_side_databases(0, 0).await
 }
 

@@ -55,6 +55,11 @@ async fn a_tenant_is_restored_to_the_microsecond() -> Result<()> {
     // This one is in the base backup, and has not been written to since that time.
     app.expect(&format!("restore vinh --time {idle} --as vinh-copy"), 0, &[])?;
     app.expect_digest("vinh-copy", &neighbours).await?;
+
+    // No tenant commits after this time, so the WAL has no later commit of theirs to stop at.
+    let (quiet, digest) = (app.now().await?, app.digest("hue").await?);
+    app.expect(&restore("hue", &quiet), 0, &[])?;
+    app.expect_digest("hue", &digest).await?;
     let is_open = "SELECT has_database_privilege('public', current_database(), 'CONNECT')";
     app.expect_sql("hue", is_open, "f").await?;
     ensure!(app.list("hue").await?.summary.unwrap().latest.is_none());

@@ -94,6 +94,14 @@ fn a_backup_runs_on_a_readable_standby_and_falls_back_to_the_primary() {
     assert_eq!(assignee(&world, &failed), StepAssignee::Agent(name("vn-1")));
     assert_eq!(world.finish(&failed), Status::Done);
 
+    // This is what a standby reports when a recovery conflict cancels its dump.
+    let cancelled = world.start_backup(1).unwrap();
+    assert_eq!(assignee(&world, &cancelled), StepAssignee::Agent(name("vn-3")));
+    let report = world.step_report(&cancelled, Outcome::Retry).unwrap();
+    world.say_report(report).outcome.unwrap();
+    assert_eq!(assignee(&world, &cancelled), StepAssignee::Agent(name("vn-1")));
+    assert_eq!(world.finish(&cancelled), Status::Done);
+
     let lost = world.start_backup(1).unwrap();
     world.advance(Transition::SetReadable(Default::default()));
     world.timeout(&lost).unwrap().outcome.unwrap();

@@ -6,16 +6,16 @@ reeve := $(CARGO_TARGET_DIR)/debug/reeve
 .PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-backup bench-databases bench-failover bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
 
-help: ## what can be made
+help: ## list the targets
 	@awk -F ":.*## " "/^[a-z-]+:.*## /{printf \"make %-15s %s\\n\", \$$1, \$$2}" $(MAKEFILE_LIST)
 
 setup: ## install the missing Debian packages, or name them
 	@scripts/setup.sh demo
 
-build: setup ## the three programs, development profile
+build: setup ## build the three programs, development profile
 	@cargo build --locked --workspace --bins
 
-release: ## the three programs, optimized
+release: ## build the three programs, optimized
 	@scripts/setup.sh release
 	@cargo build --release --locked -p reeve-cli -p reeve-agent -p reeve-registry
 	@printf 'release: %s\n' "$(CARGO_TARGET_DIR)"/release/{reeve,reeve-agent,reeve-registry}
@@ -31,7 +31,7 @@ package: ## Debian packages and a tarball of the optimized programs
 check-install: setup ## try `cargo install --git` and the client as a git dependency, from the last commit
 	@scripts/check-install.sh
 
-demo: build ## a fleet, eight hospitals and a bad day, in under 90 s; SCHEMA=DIR uses your migrations
+demo: build ## run a fleet of eight hospitals with injected failures, in under 90 s; SCHEMA=DIR uses your migrations
 ifdef SCHEMA
 	@$(reeve) demo --schema "$$SCHEMA"
 else
@@ -39,7 +39,7 @@ else
 	@$(reeve) demo --clinic $(CARGO_TARGET_DIR)/debug/examples/clinic
 endif
 
-dev: build ## a whole fleet on this machine, until Ctrl-C; SCHEMA=DIR uses your migrations
+dev: build ## run a fleet on this machine, until Ctrl-C; SCHEMA=DIR uses your migrations
 	@$(reeve) dev $${SCHEMA:+--schema "$$SCHEMA"} $(ARGS)
 
 test: ## format, lints, all but the long tests, coverage; ARGS='-p CRATE' selects tests
@@ -50,39 +50,39 @@ test-all: ## the same with the long tests and the newest PostgreSQL; ARGS=--long
 	@scripts/setup.sh test
 	@scripts/test.sh --all $(ARGS)
 
-coverage: test ## `make test`, then every line as HTML
+coverage: test ## `make test`, then write line coverage as HTML
 	@scripts/coverage-html.sh "$(CARGO_TARGET_DIR)/profiles"
 
-bench: ## the registry beside an etcd of this machine, as ratios, plots and a CPU profile; ARGS=--quick only looks whether it works
+bench: ## compare the registry with a local etcd: ratios, plots and a CPU profile; ARGS=--quick is a smoke test
 	@scripts/setup.sh bench
 	@scripts/bench.sh $(ARGS)
 
-bench-backup: setup ## backup and restore beside pg_dump and pg_restore at 200 MB and 2 GB, and the pause of the swap
+bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at 200 MB and 2 GB, and time the database swap
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
 	@"$(CARGO_TARGET_DIR)/release/reeve-bench-backup" $(ARGS)
 
-bench-databases: setup ## onboarding, connecting and the audit, with up to 1 000 tenants on one PostgreSQL
+bench-databases: setup ## time onboarding, connecting and the isolation check, with up to 1,000 tenants on one PostgreSQL
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
 
-bench-failover: setup ## the write gap beside Patroni: TRIALS (10) each of a lost host, a killed PostgreSQL and a switchover
+bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each of a lost host, a killed PostgreSQL and a switchover
 	@scripts/setup.sh bench
 	@scripts/bench-failover.sh --trials "$(or $(TRIALS),10)" $(ARGS)
 
-bench-rollout: setup ## a migration over 200 tenants beside a psql loop, and a rollout with nothing to do over 10,000
+bench-rollout: setup ## compare a migration of 200 tenants with a psql loop, and time a no-op rollout over 10,000
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent reeve-bench-rollout
 	@"$(CARGO_TARGET_DIR)/release/reeve-bench-rollout" $(ARGS)
 
-chaos: ## faults at random for MINUTES (10) from SEED; a round that fails says how to play it again
+chaos: ## inject random faults for MINUTES (10) from SEED; a failed round prints how to reproduce it
 	@scripts/setup.sh test
 	@cargo build --locked -p reeve-registry -p reeve-agent --features reeve-registry/mutants
 	@MINUTES="$(MINUTES)" SEED="$(SEED)" cargo run --locked --quiet -p reeve-chaos --example chaos
 
-sim: ## days in a simulation: SEEDS (1000) of them from SEED (1); one that goes wrong says how to play it again
+sim: ## run SEEDS (1000) simulations, starting at SEED (1); a failed run prints how to reproduce it
 	@SIM_SEEDS="$(or $(SEEDS),1000)" SIM_SEED="$(or $(SEED),1)" \
 		cargo test --locked --quiet --profile sim -p reeve-consensus --features mutants --lib sim::seeds::whatever_happens -- --nocapture
 
-deny: ## licences, sources and bans of what is linked
+deny: ## check the dependencies' licences, sources and bans
 	@scripts/deny.sh
 
 buf: ## lint the proto files
@@ -92,5 +92,5 @@ buf: ## lint the proto files
 alerts: ## check the alerts and run their tests
 	@scripts/alerts.sh
 
-docs: ## the API documentation of every crate
+docs: ## build the API documentation of every crate
 	@cargo doc --locked --workspace --no-deps --features reeve-client/axum,reeve-client/metrics,reeve-client/mock,reeve-client/token

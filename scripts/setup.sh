@@ -93,7 +93,7 @@ fi
 by_hand="apt-get install --no-install-recommends ${missing[*]} ${wanted[*]}"
 can_install() { command -v apt-get >/dev/null && { [ "$(id -u)" -eq 0 ] || sudo -n true 2>/dev/null; }; }
 if [ ${#missing[@]} -eq 0 ] && ! can_install; then
-    echo "setup: going on without ${wanted[*]}"
+    echo "setup: continuing without ${wanted[*]}"
     exit 0
 fi
 command -v apt-get >/dev/null || fail "missing, and this is not Debian: ${missing[*]}"
@@ -126,7 +126,7 @@ tidy() {
 log=$(mktemp)
 trap tidy EXIT
 echo "setup: installing" "${missing[@]}" "${wanted[@]}"
-"${as_root[@]}" apt-get update -qq >"$log" 2>&1 || { tail -n 5 "$log" >&2; echo "setup: apt-get update failed, going on with what is known" >&2; }
+"${as_root[@]}" apt-get update -qq >"$log" 2>&1 || { tail -n 5 "$log" >&2; echo "setup: apt-get update failed; continuing with the cached package lists" >&2; }
 
 others=()
 servers=()
@@ -136,6 +136,6 @@ done
 [ ${#others[@]} -eq 0 ] || install "${others[@]}"
 [ ${#servers[@]} -eq 0 ] || install_postgres "${servers[@]}"
 for package in "${wanted[@]}"; do
-    (install "$package" 2>/dev/null) || echo "setup: apt-get could not install $package, going on without it"
+    (install "$package" 2>/dev/null) || echo "setup: apt-get could not install $package; continuing without it"
 done
 install_nextest

@@ -119,7 +119,7 @@ judge_leaks() {
         /^searched / { fleets++; files += $2; bytes += $3 }
         /^found / { found++; print }
         END {
-            printf "%d fleets and instances, %d files, %d MB: %d with a secret in clear\n", fleets, files, bytes / 1e6, found
+            printf "%d fleets and instances, %d files, %d MB: %d with a secret in plain text\n", fleets, files, bytes / 1e6, found
             exit found > 0 || !files
         }' "$REEVE_LEAK_REPORT"
 }
@@ -142,10 +142,10 @@ phase tests run_tests
 if is_full_run; then phase "doc tests" run_doc_tests; fi
 if is_full_run; then phase quickstart run_quickstart; fi
 [ "$tier" = one ] || phase "tests on the newest PostgreSQL" run_newest
-if is_full_run || [ -e "$REEVE_LEAK_REPORT" ]; then phase "secrets in what the tests wrote" check_leaks; fi
+if is_full_run || [ -e "$REEVE_LEAK_REPORT" ]; then phase "scan of test files for leaked secrets" check_leaks; fi
 phase coverage report_coverage
 
-echo "== $SECONDS s in all; JUnit reports are in $reports"
+echo "== $SECONDS s in total; JUnit reports are in $reports"
 if [ -s "$REEVE_NOT_PLAYED" ]; then
     echo "== skipped on this machine:"
     sort -u "$REEVE_NOT_PLAYED"

@@ -201,7 +201,7 @@ pub fn refusal(refusal: &Refusal) -> Status {
         ),
         Refusal::Unauthenticated(_) => status(
             Reason::Unauthenticated,
-            format!("{message}; enrol with a join token"),
+            format!("{message}; enroll with a join token"),
             &[],
         ),
         _ => status(reason(refusal), message, &[]),
@@ -344,7 +344,7 @@ mod tests {
         let stranger = refusal(&Refusal::Unauthenticated("eve".into()));
         assert_eq!(
             stranger.message(),
-            "eve is not a principal of this cluster; enrol with a join token"
+            "eve is not a principal of this cluster; enroll with a join token"
         );
     }
 

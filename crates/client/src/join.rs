@@ -25,7 +25,7 @@ pub struct Joined {
     pub cluster: String,
 }
 
-/// What an agent gets.
+/// The certificates of an agent that has joined.
 #[non_exhaustive]
 pub struct JoinedAgent {
     pub identity: Joined,
@@ -36,7 +36,7 @@ pub struct JoinedAgent {
     pub group: String,
 }
 
-/// What a service or a person gets.
+/// The certificate of an enrolled service or person.
 #[non_exhaustive]
 pub struct Enrolled {
     pub identity: Joined,
@@ -96,7 +96,7 @@ pub async fn enroll(nodes: &[String], token: &JoinToken, own: &KeyRequest) -> Re
     })
 }
 
-/// Joins a registry node that will be reachable under these addresses, and knows these cluster versions.
+/// Joins a registry node that will be reachable under these addresses, and supports these cluster versions.
 pub async fn join_node(
     nodes: &[String],
     token: &JoinToken,
@@ -191,7 +191,7 @@ fn nth_pem(pem: &str, n: usize) -> Option<String> {
     ))
 }
 
-/// The pin of a root that is already trusted, for minting tokens.
+/// The pin of a root that is already trusted, for creating join tokens.
 pub fn pin_of(root_pem: &str) -> Result<[u8; 32], Error> {
     token::pin_of(root_pem).map_err(|e| Error::Invalid {
         what: "root certificate",

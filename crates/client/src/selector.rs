@@ -48,7 +48,7 @@ impl Selector {
             .map_err(|e| invalid("subject", e))
     }
 
-    /// Reads what a person types: `domain:a.example`, `header:X-Tenant: a`, `subject:iss|sub`, `slug:a`;
+    /// Parses user input: `domain:a.example`, `header:X-Tenant: a`, `subject:iss|sub`, `slug:a`;
     /// without a prefix, a text with a dot is a domain and any other a slug.
     pub fn parse(text: &str) -> Result<Selector, Error> {
         let is_kind = |kind: &str| matches!(kind, "domain" | "header" | "subject" | "slug");

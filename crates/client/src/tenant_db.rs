@@ -32,7 +32,7 @@ impl TenantDb {
         self.fleet.pool(&self.tenant, Access::Write).await
     }
 
-    /// A standby that serves, if there is one; else the primary. It may be a moment behind, see [`Access::Read`].
+    /// A pool for an available standby, or for the primary if there is none. A standby may lag; see [`Access::Read`].
     pub async fn read(&self) -> Result<PgPool, Error> {
         self.fleet.pool(&self.tenant, Access::Read).await
     }

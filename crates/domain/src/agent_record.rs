@@ -26,7 +26,7 @@ pub const NUMBER_MAX: u64 = 1 << 52;
 /// A number that no registry gave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "its {what} is {number}, and no registry comes beyond {NUMBER_MAX}: it was forged, or its registry was broken"
+    "its {what} is {number}, above the maximum of {NUMBER_MAX}: it was forged, or its registry was faulty"
 )]
 pub struct NumberOutOfRange {
     pub what: &'static str,

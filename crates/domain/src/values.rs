@@ -98,7 +98,7 @@ impl Domain {
         let host = match text.rsplit_once(':') {
             None => text,
             Some((host, port)) if is_port(port) => host,
-            Some(_) => return Err(WordError::Form("has no port behind its ':'")),
+            Some(_) => return Err(WordError::Form("has no port after its ':'")),
         };
         let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
         length(&host, 1, 253)?;
@@ -173,7 +173,7 @@ impl Claim {
     pub fn header(text: &str) -> Result<Claim, WordError> {
         let (name, value) = text
             .split_once(':')
-            .ok_or(WordError::Form("a header claim reads 'Name: value'"))?;
+            .ok_or(WordError::Form("a header claim must look like 'Name: value'"))?;
         let (name, value) = (name.trim().to_ascii_lowercase(), value.trim().to_owned());
         length(&name, 1, 64)?;
         length(&value, 1, 128)?;
@@ -191,7 +191,7 @@ impl Claim {
     pub fn subject(text: &str) -> Result<Claim, WordError> {
         let (issuer, subject) = text
             .split_once('|')
-            .ok_or(WordError::Form("a subject claim reads 'issuer|subject'"))?;
+            .ok_or(WordError::Form("a subject claim must look like 'issuer|subject'"))?;
         for part in [issuer, subject] {
             length(part, 1, 255)?;
             visible(part)?;
@@ -243,7 +243,8 @@ pub struct Cidr {
 impl Cidr {
     /// Reads a range. A bare address is the range of it alone.
     pub fn parse(text: &str) -> Result<Cidr, WordError> {
-        const FORM: WordError = WordError::Form("an address range reads 10.1.0.0/16 or 2001:db8::/32");
+        const FORM: WordError =
+            WordError::Form("an address range must look like 10.1.0.0/16 or 2001:db8::/32");
         let (address, prefix) = match text.split_once('/') {
             Some((address, prefix)) => (address, Some(prefix)),
             None => (text, None),
@@ -260,7 +261,9 @@ impl Cidr {
         }
         let cidr = Cidr { address, prefix };
         if !cidr.host_bits_are_zero() {
-            return Err(WordError::Form("an address range has bits set behind its prefix"));
+            return Err(WordError::Form(
+                "an address range must have no bits set after its prefix length",
+            ));
         }
         Ok(cidr)
     }
@@ -345,7 +348,7 @@ mod tests {
         }
         for odd in ["a.vn:", "a.vn:x", "a.vn:+1", "a.vn:65536", "a.vn::"] {
             let refused = Domain::parse(odd).unwrap_err();
-            assert_eq!(refused, WordError::Form("has no port behind its ':'"), "{odd}");
+            assert_eq!(refused, WordError::Form("has no port after its ':'"), "{odd}");
         }
     }
 

@@ -245,7 +245,7 @@ impl Member {
             self.persist("open", async || {
                 self.apply_lease(&self.topology()).await?;
                 if self.lease.has_run_out() {
-                    return Err(Error::retry("LEASE", "the lease has run out"));
+                    return Err(Error::retry("LEASE", "the lease has expired"));
                 }
                 self.host.set_mode(Mode::Primary).await
             })

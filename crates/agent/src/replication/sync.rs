@@ -132,7 +132,7 @@ fn parse(
     let topology = Topology::parse(response.topology.ok_or("the answer has no topology")?, own)?;
     if topology.epoch < known.epoch && !known.is_single_member() {
         return Err(format!(
-            "the registry is at epoch {}, and this member has obeyed epoch {}",
+            "the registry is at epoch {}, but this member has already acted on epoch {}",
             topology.epoch, known.epoch
         ));
     }

@@ -134,7 +134,7 @@ impl Migrator<'_> {
             if checkpoint.is_some_and(|left| left.is_half_applied()) {
                 return Err(Error::permanent(
                     HALF_APPLIED,
-                    "another version's file has to be dealt with first",
+                    "another version's file is half-applied; resolve that first",
                 ));
             }
             self.apply_repeatables(&pending).await?;

@@ -55,7 +55,7 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     host.in_one_transaction("postgres", &statements).await?;
     match is_marked(host, &tenant.id, &mark).await? {
         true => Ok(Outcome::Done(Proof::of(
-            "roles: group, owner, two logins, migration role; none with an attribute",
+            "roles: group, owner, two logins, migration role; none has special attributes",
         ))),
         false => Err(Error::retry(
             "ROLES",

@@ -112,8 +112,12 @@ async fn told(host: &Instance, all: &[Standby], met: &BTreeSet<String>) -> Resul
     let (have, behind): (Vec<&Standby>, Vec<&Standby>) = all.iter().partition(|standby| standby.has_it);
     let names: Vec<&str> = have.iter().map(|standby| standby.whence.as_str()).collect();
     let mut told = vec![match all.len() {
-        0 => "standbys: none streams".to_owned(),
-        many => format!("standbys: {} of {many} have it: {}", have.len(), names.join(", ")),
+        0 => "standbys: none is streaming".to_owned(),
+        many => format!(
+            "standbys: {} of {many} have replayed the change: {}",
+            have.len(),
+            names.join(", ")
+        ),
     }];
     let mut empty: Vec<String> = sqlx::query_scalar(AWAY).bind(SLOT_PREFIX).fetch_all(host).await?;
     // A slot is mostly named as its standby.
@@ -122,11 +126,11 @@ async fn told(host: &Instance, all: &[Standby], met: &BTreeSet<String>) -> Resul
         .iter()
         .filter(|whence| all.iter().all(|standby| standby.whence != **whence));
     let behind = behind.iter().map(|standby| (&standby.whence, "behind"));
-    let away = gone.chain(&empty).map(|name| (name, "away"));
+    let away = gone.chain(&empty).map(|name| (name, "disconnected"));
     told.extend(
         behind
             .chain(away)
-            .map(|(name, how)| format!("standby {name}: {how}, and not waited for")),
+            .map(|(name, how)| format!("standby {name}: {how}; the step did not wait for it")),
     );
     Ok(told)
 }
@@ -134,5 +138,5 @@ async fn told(host: &Instance, all: &[Standby], met: &BTreeSet<String>) -> Resul
 /// A primary ends no session on a standby.
 fn stays_inside(former: &Ident) -> String {
     let login = former.as_str();
-    format!("standbys: sessions of {login} that are open there go on until they end")
+    format!("standbys: open sessions of {login} are not terminated on unmanaged standbys")
 }

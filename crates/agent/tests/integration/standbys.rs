@@ -243,7 +243,7 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
     ward.case.patience = Duration::from_secs(60);
     let told = lines(ward.case.forward("prepare_login").await.unwrap());
     assert!(
-        told.ends_with("standbys: 1 of 1 have it: ward at 127.0.0.1"),
+        told.ends_with("standbys: 1 of 1 have replayed the change: ward at 127.0.0.1"),
         "{told}"
     );
     ward.enters_standby(&ward.case.login).await.unwrap();
@@ -258,9 +258,9 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
     ward.case.patience = Duration::from_secs(60);
     let told = lines(ward.case.forward("retire_login").await.unwrap());
     let id = &ward.case.tenant.id;
-    let inside = format!("standbys: sessions of {id}_a that are open there go on until they end");
+    let inside = format!("standbys: open sessions of {id}_a are not terminated on unmanaged standbys");
     assert!(
-        told.contains("1 of 1 have it") && told.ends_with(&inside),
+        told.contains("1 of 1 have replayed the change") && told.ends_with(&inside),
         "{told}"
     );
     assert_eq!(ward.enters_standby(&former).await, Err(WRONG_PASSWORD.to_owned()));
@@ -283,7 +283,7 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
     let (prepared, ()) = tokio::join!(ward.case.forward("prepare_login"), leaves);
     let told = lines(prepared.unwrap());
     assert!(
-        told.contains("standby ward") && told.contains(": away, and not waited for"),
+        told.contains("standby ward") && told.contains(": disconnected; the step did not wait for it"),
         "{told}"
     );
 }
@@ -317,7 +317,7 @@ async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_
     asked.leaked = true;
     let told = performer.perform(&asked).await.unwrap();
     assert_eq!(told.outcome(), Reported::AlreadyTrue, "{told:?}");
-    let named = "standby ward at 127.0.0.1: behind, and not waited for";
+    let named = "standby ward at 127.0.0.1: behind; the step did not wait for it";
     assert!(told.proof.iter().any(|line| line == named), "{told:?}");
 
     // Another one is late on purpose; the first is not, and follows.
@@ -328,8 +328,8 @@ async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_
     ward.case.patience = Duration::from_secs(60);
     let told = lines(ward.case.forward("prepare_login").await.unwrap());
     assert!(
-        told.contains("1 of 2 have it: ward at 127.0.0.1")
-            && told.contains("standby safety at 127.0.0.1: behind, and not waited for"),
+        told.contains("1 of 2 have replayed the change: ward at 127.0.0.1")
+            && told.contains("standby safety at 127.0.0.1: behind; the step did not wait for it"),
         "{told}"
     );
     let lags = ward.bench.host.standby_lags().await.unwrap();

@@ -144,7 +144,7 @@ fn advice(kind: Kind, has_expired: bool, has_admin: bool) -> (Level, &'static st
         (Service, false) => (Level::Warning, "start the service, or read its log"),
         (Admin, false) if !has_admin => (
             Level::Warning,
-            "no admin's certificate lasts longer: run any command as an admin to renew it",
+            "this is the last admin certificate to expire: run any command as an admin to renew it",
         ),
         (Admin, true) if !has_admin => (
             Level::Warning,

@@ -68,7 +68,7 @@ impl Show for InitResult {
                 format!("{}  take it offline", shown(&self.root_key)),
             ),
             (
-                "provider key",
+                "root key",
                 format!("{}  copy it to each node", shown(&self.provider_key)),
             ),
         ])

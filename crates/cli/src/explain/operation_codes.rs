@@ -201,7 +201,7 @@ pub(super) const CODES: &[Row] = &[
     (
         "NOT_POSSIBLE_ANY_MORE",
         "While the operation waited, its tenant was deleted or changed to a state in which the operation \
-         makes no sense.",
+         is not possible.",
         "Check `reeve tenant get`, and repeat the command if it still applies.",
     ),
     (
@@ -248,7 +248,7 @@ pub(super) const CODES: &[Row] = &[
         "PLACED",
         "The agent refused to remove a leftover database, because the registry still places its tenant \
          there.",
-        "Use `reeve tenant delete` if the tenant should go.",
+        "Use `reeve tenant delete` if you want to delete the tenant.",
     ),
     (
         "CREDENTIAL",
@@ -288,7 +288,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SESSIONS",
-        "PostgreSQL sessions that were told to end are still running.",
+        "PostgreSQL sessions are still running after the agent tried to terminate them.",
         "Find them in `pg_stat_activity`; they may be waiting for the disk or the network.",
     ),
     (

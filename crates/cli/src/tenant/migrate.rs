@@ -14,7 +14,7 @@ use crate::schema;
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
-/// Take a tenant to another schema version while it stays in use
+/// Migrate a tenant to another schema version while it stays in use
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve tenant migrate cho-ray\n  reeve tenant migrate cho-ray --to 20240611_add_orders --dry-run\n  reeve tenant migrate cho-ray --to 4\n  reeve tenant migrate cho-ray --retry\n\nAn earlier version runs the down scripts. To migrate every tenant of a channel, use `reeve rollout start`."
@@ -25,7 +25,7 @@ pub struct Migrate {
     /// A version's number or name; by default the one it is pinned at, or the channel's current one
     #[arg(id = "target", long = "to", value_name = "VERSION")]
     version: Option<String>,
-    /// Go on with a half-applied file, at the statement that failed
+    /// Resume a half-applied file at the statement that failed
     #[arg(long, group = "repair")]
     retry: bool,
     /// Record a half-applied file as applied, after you finished it by hand
@@ -126,7 +126,7 @@ fn stopped(failure: Failure, now: &v1::TenantSchema, channel: &str, target: u32)
     };
     let what = format!("{} is half-applied in {slug}", half.path);
     Failure::new(Exit::NeedsPerson, what, failure.why).fix(format!(
-        "remove the cause, then `reeve tenant migrate {slug} --retry` goes on where it stopped; use --mark-applied \
+        "remove the cause, then `reeve tenant migrate {slug} --retry` resumes where it stopped; use --mark-applied \
          instead if you finish it by hand, or --mark-undone if you undo it"
     ))
 }

@@ -52,7 +52,7 @@ use crate::{Error, Host, Resolution};
 /// What the connections are for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Access {
-    /// A standby that serves, if there is one; else the primary. A standby may lag, so use [`Access::Write`] to read
+    /// An available standby, or the primary if there is none. A standby may lag, so use [`Access::Write`] to read
     /// your own writes.
     Read,
     /// The primary.

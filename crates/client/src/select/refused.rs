@@ -30,13 +30,13 @@ const REGISTRY_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refused {
-    /// Something that would name the tenant cannot be read.
+    /// A host, header or token that selects the tenant is malformed.
     #[error("{what} cannot be used: {why}")]
     Malformed { what: &'static str, why: &'static str },
     /// The host is an IP address, which cannot select a tenant.
     #[error("the host is an IP address, not a tenant's domain")]
     Misdirected,
-    /// Nothing in it names a tenant.
+    /// The request has no tenant selector.
     #[error("nothing in the request names a tenant")]
     Unnamed,
     /// A token is needed.
@@ -48,7 +48,7 @@ pub enum Refused {
     /// Two of its selectors do not resolve to the same tenant.
     #[error("the request names two tenants")]
     Mismatch(Mismatch),
-    /// The tenant could not be found, or its database not be reached.
+    /// The tenant could not be found, or its database could not be reached.
     #[error(transparent)]
     Failed(#[from] Error),
 }

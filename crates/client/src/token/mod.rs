@@ -67,7 +67,7 @@ pub struct Issuer {
     /// The value that `aud` must contain. Use this service's name, never a client id, or ID tokens would be accepted as
     /// access tokens.
     pub audience: String,
-    /// What names the tenant.
+    /// The claim that identifies the tenant.
     pub tenant: TenantClaim,
 }
 
@@ -86,7 +86,7 @@ pub enum TenantClaim {
     Subject,
     /// `iss` and the value of this claim, as [`Selector::subject`]: the issuer's own name for the tenant.
     OfIssuer(String),
-    /// The value of this claim is the tenant's slug: only for an issuer that may speak for all tenants.
+    /// The value of this claim is the tenant's slug: only for an issuer that is trusted for all tenants.
     Slug(String),
 }
 

@@ -144,17 +144,17 @@ impl DurableWatermark {
         let refused = |what: String| {
             let path = self.path.display();
             let why = format!(
-                "{what}, and {path} says otherwise: the folder was rolled back or damaged; {REJOIN}; {RECOVER}"
+                "{what} according to {path}: the folder was rolled back or damaged; {REJOIN}; {RECOVER}"
             );
             Err(io::Error::new(io::ErrorKind::InvalidData, why))
         };
         if let Some(was) = self.lacking(last) {
             let (is, was) = (last.map(|id| id.index), Some(was.index));
-            return refused(format!("the log ends at {is:?}, {was:?} was durable"));
+            return refused(format!("the log ends at {is:?}, but {was:?} was durable"));
         }
         let saved = self.state.lock().saved.vote;
         if saved.as_ref() > vote {
-            return refused(format!("the last vote is {vote:?}, {saved:?} was durable"));
+            return refused(format!("the last vote is {vote:?}, but {saved:?} was durable"));
         }
         Ok(())
     }

@@ -90,7 +90,7 @@ fn in_pieces(mut from: impl Read) -> Result<State, BodyError> {
         other => BodyError::Damaged(other.to_string()),
     })?;
     if head.pieces != LAYOUT {
-        let why = format!("its pieces have layout {}", head.pieces);
+        let why = format!("its pieces have the unknown layout {}", head.pieces);
         return Err(BodyError::Unknown(unknown_state(&head.cluster, &why)));
     }
     let (mut gathering, mut bytes) = (StateAssembler::default(), Vec::new());

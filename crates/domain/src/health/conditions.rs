@@ -257,11 +257,11 @@ fn schema(state: &State, tenant: &Tenant) -> Condition {
     let (grade, problem) = if let Some(half) = state.migrations.half_applied(&tenant.id) {
         (Grade::Bad, migrate::half_applied_advice(tenant, half))
     } else if schema.target != 0 && schema.target != schema.applied {
-        (Grade::Warning, format!("{wanted} is wanted"))
+        (Grade::Warning, format!("the target is {wanted}"))
     } else if !migrate::is_in_use(tenant) {
         return condition("schema", Grade::Good, at);
     } else if schema.applied < wanted {
-        (Grade::Warning, format!("behind: {wanted} is wanted"))
+        (Grade::Warning, format!("behind: the target is {wanted}"))
     } else if versions::is_behind(state, tenant) {
         (
             Grade::Warning,

@@ -45,7 +45,7 @@ fn believable(heard: &Statement) -> Result<(), Refusal> {
         let (subject, agent) = (heard.said.subject(), &heard.agent);
         Refusal::field(
             "records",
-            format!("of {subject}, as agent {agent} has it: {absurd}; leave it out"),
+            format!("agent {agent}'s record of {subject} is invalid: {absurd}; leave it out"),
         )
     })
 }
@@ -54,7 +54,7 @@ fn sum(what: &str, number: u64, leap: u64) -> Result<u64, Refusal> {
     let sum = number.checked_add(leap).filter(|sum| *sum <= NUMBER_MAX);
     sum.ok_or_else(|| {
         let why = format!(
-            "its {what} {number} would leap by {leap}, and no number may come beyond {NUMBER_MAX}; look at this machine's clock, or use an older copy"
+            "its {what} {number} would be raised by {leap}, beyond the maximum of {NUMBER_MAX}; check this machine's clock, or use an older copy"
         );
         Refusal::field("snapshot", why)
     })

@@ -90,7 +90,7 @@ impl Store {
             found.lost(
                 at,
                 self.end_of_hole(at)?,
-                "no block holds them, though they were written",
+                "they were written, but are missing from the block file",
                 None,
             );
             return Ok(());

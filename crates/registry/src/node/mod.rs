@@ -156,8 +156,8 @@ fn node_id(config: &Config) -> anyhow::Result<u64> {
                 Ok(id)
             }
             false => bail!(
-                "node_id: the configuration says {set}, joining gave {id} ({} says so, and {} holds no such id); \
-                 set it to 0",
+                "node_id: the configuration says {set}, but this node joined as {id} (according to {}; {} does not list \
+                 {set} as a former id); set it to 0",
                 join::id_path(&config.data_dir).display(),
                 rejoin::FORMER
             ),

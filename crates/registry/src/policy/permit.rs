@@ -30,16 +30,16 @@ pub struct Permit {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// Nobody is known at the other end.
-    #[error("a certificate of this cluster is needed; enrol with a join token first")]
+    #[error("a certificate of this cluster is needed; enroll with a join token first")]
     NoIdentity,
     /// The certificate is good, and State does not know its name.
-    #[error("{0} is not a principal of this cluster; enrol with a join token")]
+    #[error("{0} is not a principal of this cluster; enroll with a join token")]
     Unknown(String),
     /// All rights were taken away.
-    #[error("the rights of {0} were revoked; an admin can enrol it again")]
+    #[error("{0} was revoked; an admin can enroll it again")]
     Revoked(String),
     /// The role's table does not hold the action.
-    #[error("{} may not do {}; ask an admin for another role", role.word(), action.word())]
+    #[error("the role {} lacks the permission {}; ask an admin for another role", role.word(), action.word())]
     WrongRole { role: Role, action: Action },
     /// The tenant is outside the caller's scope: to be answered as if it did not exist.
     #[error("no such tenant")]

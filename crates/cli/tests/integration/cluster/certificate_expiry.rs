@@ -161,7 +161,7 @@ async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<(
     let checked = site.ok("reeve cluster check --context vera")?;
     ensure!(
         checked.contains("person/admin expires in 3")
-            && checked.contains("no admin's certificate lasts longer"),
+            && checked.contains("this is the last admin certificate to expire"),
         "{checked}"
     );
     ensure!(!checked.contains("your certificate"), "{checked}");

@@ -26,7 +26,7 @@ pub async fn goes_forward_and_back(fleet: &Fleet) -> Result<()> {
     let warning = "warning: 20240301000000_no_note/migration.sql:1: drops a column";
     app.push_expecting(&files, 0, &[warning, "reeve rollout start app"])?;
     app.eventually("tenant status hue", |status| {
-        status.to_string().contains("behind: 3 is wanted")
+        status.to_string().contains("behind: the target is 3")
     })
     .await?;
     app.expect("schema status app", 0, &["hue 1 3 behind"])?;

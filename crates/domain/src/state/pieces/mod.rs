@@ -52,7 +52,7 @@ enum Part<'a> {
 
 /// Pieces that make no State.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("its pieces make no State: {0}")]
+#[error("its pieces do not form a valid state: {0}")]
 pub struct InvalidPieces(pub(crate) &'static str);
 
 /// The pieces of a State, in the order in which they are gathered.
@@ -112,7 +112,7 @@ impl StateAssembler {
     pub fn take(&mut self, Piece(part): Piece<'_>) -> Result<Option<State>, InvalidPieces> {
         match part {
             Part::Rest(rest) if self.rest.is_none() => self.rest = Some(rest),
-            Part::Rest(_) => return Err(InvalidPieces("it begins twice")),
+            Part::Rest(_) => return Err(InvalidPieces("the first piece occurs twice")),
             Part::Tenants(rows) => {
                 for row in rows {
                     let mut tenant = row.into_tenant()?;
@@ -136,7 +136,7 @@ impl StateAssembler {
     }
 
     fn end(self) -> Result<State, InvalidPieces> {
-        let rest = self.rest.ok_or(InvalidPieces("it has no beginning"))?;
+        let rest = self.rest.ok_or(InvalidPieces("the first piece is missing"))?;
         let rows = [self.tenants.len(), self.claims.len(), self.heads.len()];
         let state = State {
             tenants: fill(self.tenants),
@@ -149,7 +149,7 @@ impl StateAssembler {
         };
         match rows == [state.tenants.len(), state.claims.len(), state.heads.len()] {
             true => Ok(state),
-            false => Err(InvalidPieces("a row is there twice")),
+            false => Err(InvalidPieces("a row occurs twice")),
         }
     }
 }

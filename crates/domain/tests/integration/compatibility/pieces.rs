@@ -78,7 +78,11 @@ fn pieces_that_come_twice_or_lack_an_end_make_no_state() {
     let pieces = cut(&many());
     let (end, others) = pieces.split_last().unwrap();
     assert_eq!(gather(others), Ok(None));
-    assert!(gather(&pieces[1..]).unwrap_err().contains("no beginning"));
+    assert!(
+        gather(&pieces[1..])
+            .unwrap_err()
+            .contains("first piece is missing")
+    );
     for (at, twice) in others.iter().enumerate() {
         let gathered = gather(others.iter().chain([twice, end]));
         assert!(gathered.is_err(), "piece {at}");

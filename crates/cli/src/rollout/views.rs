@@ -148,6 +148,7 @@ impl Rollout {
 
     fn versions(&self) -> String {
         match self.rolling_back {
+            true if self.from_version == self.to_version => format!("back from {}", self.to_version),
             true => format!("{} back to {}", self.to_version, self.from_version),
             false if self.from_version == self.to_version => self.to_version.to_string(),
             false => format!("{} to {}", self.from_version, self.to_version),

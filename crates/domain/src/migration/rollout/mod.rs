@@ -46,7 +46,7 @@ pub struct Rollout {
     pub channel: Name,
     pub status: Status,
     pub is_rolling_back: bool,
-    /// The version that most of its tenants had.
+    /// The version that most of the selected tenants had, including those that were up to date.
     pub from: u32,
     pub to: u32,
     pub selection: Selection,

@@ -87,7 +87,10 @@ impl Rollout {
     pub fn stage(&self, state: &State, tenant: &Tenant) -> Option<Stage> {
         let is_member = self.members.contains_key(&tenant.id);
         let is_new = tenant.status == Status::Provisioning;
-        if !(is_in_use(tenant) || is_new) || !(is_member || self.selection.holds(state, tenant)) {
+        // Down scripts drop data, so a rollback leaves alone a tenant that had its version before the rollout.
+        let may_join = !self.is_rolling_back || tenant.created > self.created;
+        let is_concerned = is_member || (may_join && self.selection.holds(state, tenant));
+        if !(is_in_use(tenant) || is_new) || !is_concerned {
             return None;
         }
         let holder = tenant.operation.as_ref().and_then(|id| state.operations.get(id));

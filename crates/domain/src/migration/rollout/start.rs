@@ -120,19 +120,14 @@ pub(in crate::migration) fn start(
             && rollout.stage(state, tenant) == Some(Stage::Waiting)
     };
     let tenants: Vec<&Tenant> = state.tenants.values().map(AsRef::as_ref).filter(is_due).collect();
-    let mut by_version: BTreeMap<u32, usize> = BTreeMap::new();
     for tenant in &tenants {
         operation::check_supported(
             state,
             &state.group(&tenant.placement.group)?.primary,
             Goal::ChangeSchema,
         )?;
-        *by_version.entry(tenant.schema.applied.min(to)).or_default() += 1;
     }
-    rollout.from = by_version
-        .into_iter()
-        .max_by_key(|(_, count)| *count)
-        .map_or(to, |(version, _)| version);
+    rollout.from = most_common_version(state, &rollout);
     rollout.max_failures = order.max_failures.of(tenants.len());
     let division = waves::divide(state, tenants, &order.canary, &order.waves)?;
     rollout.has_canary = division.has_canary;
@@ -152,6 +147,21 @@ pub(in crate::migration) fn start(
     }
     retire_earlier(state, &rollout);
     Ok(rollout.store(state))
+}
+
+/// A rollback gives this version to new tenants. Tenants that are up to date count too, so that rolling back a few
+/// that were far behind does not take the channel back with them.
+fn most_common_version(state: &State, rollout: &Rollout) -> u32 {
+    let mut by_version: BTreeMap<u32, usize> = BTreeMap::new();
+    for tenant in state.tenants.values() {
+        let schema = &tenant.schema;
+        let is_selected = schema.channel == rollout.channel && rollout.selection.holds(state, tenant);
+        if is_selected && is_in_use(tenant) && schema.target == 0 {
+            *by_version.entry(schema.applied.min(rollout.to)).or_default() += 1;
+        }
+    }
+    let most_common = by_version.into_iter().max_by_key(|(_, count)| *count);
+    most_common.map_or(rollout.to, |(version, _)| version)
 }
 
 /// Returns the version to go to.

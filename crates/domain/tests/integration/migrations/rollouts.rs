@@ -9,6 +9,7 @@ use reeve_domain::{OperationId, Refusal};
 
 use super::fixture::*;
 use crate::fixture::name;
+use crate::fixture::schema::{file, push_of};
 
 #[test]
 fn rules_divide_the_tenants_into_waves() {
@@ -152,6 +153,34 @@ fn a_selection_takes_its_own_tenants_and_those_that_come_later() {
         &world.state,
         &world.state.tenants[&tenant(2)]
     ));
+}
+
+#[test]
+fn a_rollback_leaves_tenants_that_had_the_version_before_the_rollout() {
+    let cases = [
+        (Some("free"), [7, 6, 7, 6, 6, 6], 6),
+        (None, [7, 7, 7, 6, 6, 6], 7),
+    ];
+    for (tier, expected, current) in cases {
+        let mut world = cluster();
+        let mut push = push_of(VERSIONS);
+        push.versions[6].down_file = Some(file("g"));
+        world.push(VERSIONS, push).unwrap();
+        let mut earlier = one_wave();
+        earlier.selection.regions.push(name("vn"));
+        let label = tier.map(|tier| ("tier".to_owned(), tier.to_owned()));
+        earlier.selection.labels.extend(label);
+        let mut later = one_wave();
+        later.id = RolloutId::from_random(2);
+        for order in [earlier, later] {
+            start(&mut world, order).outcome.unwrap();
+            run_to_end(&mut world);
+        }
+        manage(&mut world, Action::Rollback).outcome.unwrap();
+        run_to_end(&mut world);
+        assert_eq!(versions(&world), expected);
+        assert_eq!(versions::current(&world.state, &name("ehr")), current);
+    }
 }
 
 #[test]

@@ -14,8 +14,10 @@ use tracing::warn;
 
 use crate::{NodeContext, controllers, policy};
 
-/// Between two rounds, unless an operation ends sooner.
+/// Between two rounds, unless the state changes sooner.
 const EVERY: Duration = Duration::from_millis(250);
+/// At least this long between two idle rounds, so that a busy registry does not wake this loop for every command.
+const IDLE_PAUSE: Duration = Duration::from_millis(10);
 const SCHEDULE_EVERY: Duration = Duration::from_secs(60);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -29,7 +31,12 @@ pub(super) async fn run(context: NodeContext, stop: CancellationToken) {
                 scheduled = Instant::now();
             }
             match round(&context, with_schedule).await {
-                Round::Idle => sleep(EVERY).await,
+                Round::Idle => {
+                    sleep(IDLE_PAUSE).await;
+                    let changed = context.consensus.wait_for_revision(revision.next());
+                    drop(tokio::time::timeout(EVERY, changed).await)
+                }
+                Round::Failed => sleep(EVERY).await,
                 Round::Waiting => {
                     drop(tokio::time::timeout(EVERY, context.consensus.wait_for_work(revision)).await)
                 }
@@ -42,6 +49,8 @@ pub(super) async fn run(context: NodeContext, stop: CancellationToken) {
 
 enum Round {
     Idle,
+    /// An order was not carried out.
+    Failed,
     /// For operations to end.
     Waiting,
     Advanced,
@@ -66,7 +75,7 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
         Ok(permit) => permit,
         Err(error) => {
             warn!(%error, "leadership is not confirmed; rollouts wait");
-            return Round::Idle;
+            return Round::Failed;
         }
     };
     let propose = |order| {
@@ -85,13 +94,13 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
                 error,
                 "a migration or drift check was not started; the next round tries again"
             );
-            round = Round::Idle;
+            round = Round::Failed;
         }
     }
     // An order that was no longer due changes nothing, and must not be repeated at once.
     match context.consensus.published().state.revision > state.revision {
         true => round,
-        false => Round::Idle,
+        false => Round::Failed,
     }
 }
 

@@ -96,7 +96,7 @@ fn replaced_warning(tenant: &v1::Tenant, summary: &v1::BackupSummary) -> String 
     let dropped = summary.replaced.iter().filter(|kept| Some(&kept.group) == group);
     match dropped.count() {
         0 => String::new(),
-        1 => "; its replaced database is dropped for good".to_owned(),
-        count => format!("; its {count} replaced databases are dropped for good"),
+        1 => "; its replaced database is dropped permanently".to_owned(),
+        count => format!("; its {count} replaced databases are dropped permanently"),
     }
 }

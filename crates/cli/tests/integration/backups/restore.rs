@@ -103,7 +103,7 @@ pub async fn undeletes(app: &Hospitals<'_>) -> Result<()> {
     app.expect_digest("vinh", &before).await?;
     for flag in [" --dry-run", ""] {
         let delete = format!("tenant delete vinh --confirm vinh{flag}");
-        app.expect(&delete, 0, &["its replaced database is dropped for good"])?;
+        app.expect(&delete, 0, &["its replaced database is dropped permanently"])?;
     }
     app.expect_side_databases(0, 0).await
 }

@@ -74,7 +74,7 @@ pub(crate) async fn close_role(host: &Instance, tenant: &TenantId) -> Result<(),
         &[format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role.quoted())],
     )
     .await?;
-    for _ in 0..ENDINGS_MAX {
+    for attempt in 1..=ENDINGS_MAX {
         let ended = sqlx::query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1")
             .bind(role.as_str())
             .fetch_all(host)
@@ -82,7 +82,8 @@ pub(crate) async fn close_role(host: &Instance, tenant: &TenantId) -> Result<(),
         if ended.is_empty() {
             return Ok(());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        // The step's own session may still be exiting, which takes about a millisecond.
+        tokio::time::sleep(LOOK_EVERY.min(Duration::from_millis(attempt.into()))).await;
     }
     Err(Error::retry(
         "SESSIONS",

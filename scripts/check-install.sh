@@ -9,6 +9,8 @@ commit=$(git rev-parse --short=12 HEAD)
 work=$(mktemp -d)
 dev=''
 trap '[ -z "$dev" ] || { kill "$dev" && wait "$dev"; } || true; rm -rf "$work"' EXIT
+# Under root, PostgreSQL runs as another user.
+chmod 755 "$work"
 cd "$work"
 export CARGO_TARGET_DIR=$work/target REEVE_CONFIG=$work/context.toml PATH=$work/bin:$PATH
 unset REEVE_BIN_DIR REEVE_COMMIT
@@ -17,7 +19,8 @@ cargo install --debug --locked --root "$work" --git "$url" --rev "$commit" reeve
 reeve version | grep --fixed-strings "$commit"
 reeve dev --nodes 1 --regions vn --tenants 0 &
 dev=$!
-until [ -e "$REEVE_CONFIG" ]; do kill -0 "$dev" && sleep 1 || exit 1; done
+# The file appears earlier, with the service identity of `reeve psql` as its current context.
+until grep -qsx 'current = "dev"' "$REEVE_CONFIG"; do kill -0 "$dev" && sleep 1 || exit 1; done
 reeve tenant create first --region vn --channel ehr
 
 cargo new --vcs none service

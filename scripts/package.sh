@@ -20,6 +20,10 @@ while [ $# -gt 0 ]; do
 done
 cd "$(dirname "$0")/.."
 
+# Checked before the long build. The packages' library dependencies come from it.
+command -v dpkg-shlibdeps >/dev/null || { echo "package: dpkg-shlibdeps is missing; install dpkg-dev" >&2 && exit 1; }
+cargo_deb=$(scripts/tool.sh cargo-deb)
+
 if [ -z "$programs" ]; then
     cargo build --release --locked -p reeve-cli -p reeve-agent -p reeve-registry
     programs=$CARGO_TARGET_DIR/release
@@ -27,7 +31,6 @@ fi
 for program in reeve reeve-registry reeve-agent; do
     [ -x "$programs/$program" ] || { echo "package: $programs holds no $program" >&2 && exit 1; }
 done
-cargo_deb=$(scripts/tool.sh cargo-deb)
 [ -n "$revision" ] || revision=$(TZ=UTC git log -1 --format=%cd.%h --date=format-local:%Y%m%d%H%M%S 2>/dev/null || echo 1)
 
 stage=$(mktemp -d)

@@ -85,6 +85,7 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
         host.check_postgres(&invitation.role)?;
     }
     host.layout.make_state_dir()?;
+    host.layout.make_config_dir()?;
     if let Role::FirstNode { root_key, .. } | Role::Node { root_key, .. } = &invitation.role {
         host.keep_root_key(root_key)?;
     }

@@ -1,8 +1,8 @@
 //! Where a node or an agent keeps its files, and the user that it runs as.
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, chown};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -129,6 +129,16 @@ impl Layout {
             }
         };
         make().with_context(|| format!("cannot create {}", dir.display()))
+    }
+
+    /// Creates the configuration's folder if it is missing. The service's user can enter it whatever the umask is.
+    pub fn make_config_dir(&self) -> anyhow::Result<()> {
+        let Some(dir) = self.config.parent().filter(|dir| !dir.exists()) else {
+            return Ok(());
+        };
+        fs::create_dir_all(dir)
+            .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o755)))
+            .with_context(|| format!("cannot create {}", dir.display()))
     }
 
     /// Runs `work`, and the programs that it starts, as the service's user. Root never writes into that user's folders.

@@ -180,7 +180,7 @@ fn reeve_dev_onboards_a_tenant(host: &Sandbox) -> Result<()> {
         reeve version | grep -E '^reeve [0-9.]+ .commit '
         reeve dev --nodes 1 --regions vn --tenants 0 >dev.log 2>&1 &
         trap 'kill $!; wait' EXIT
-        until [ -e dev.toml ]; do kill -0 $! || { cat dev.log; exit 1; }; sleep 0.2; done
+        until grep -qsx 'current = .dev.' dev.toml; do kill -0 $! || { cat dev.log; exit 1; }; sleep 0.2; done
         reeve tenant create first --region vn --channel ehr";
     host.sh(script).map(drop)
 }
@@ -210,6 +210,7 @@ fn follow_the_guide(laptop: &Sandbox, hosts: &[Sandbox]) -> Result<()> {
         .join(" ");
     let script = format!(
         "{enter}
+         umask 077 # as on a hardened host, where sudo keeps it
          hosts=(none {inits})
          reeve() {{ enter {} reeve \"$@\"; }}
          ssh() {{ test \"$2\" = sudo && enter \"${{hosts[${{1//[!0-9]/}}]}}\" \"${{@:3}}\"; }}

@@ -106,7 +106,8 @@ services:
     depends_on:
       s3-keys: { condition: service_completed_successfully }
     entrypoint: [weed]
-    # Only the S3 ports are reachable; the rest of SeaweedFS has no authentication.
+    # Only the S3 gateway listens on the network; the rest of SeaweedFS has no authentication. Neither has the gateway's
+    # gRPC port, so trust every container on this network with the (encrypted) backups.
     command:
       - server
       - -dir=/data
@@ -139,7 +140,10 @@ services:
     image: grafana/grafana:12.1.0
     restart: unless-stopped
     environment:
+      # Anyone may view. Logins are off, because the built-in admin has a well-known password.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_AUTH_BASIC_ENABLED: "false"
+      GF_AUTH_DISABLE_LOGIN_FORM: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/reeve/fleet.json
     ports: ["127.0.0.1:3000:3000"]
     volumes:

@@ -55,7 +55,7 @@ fn too_old(version: Version, what: &str, needed: Version) -> Error {
         _ => format!("{major}.{minor}.{patch}"),
     });
     unsupported(format!(
-        "pgBackRest {version} is too old for {what}; install {needed} or later. Per-tenant backups go on"
+        "pgBackRest {version} is too old for {what}; install {needed} or later. Per-tenant backups continue"
     ))
 }
 

@@ -35,7 +35,7 @@ impl PgBackRest {
         let output = program(host).arg("version").output().await?;
         if !output.status.success() {
             return Err(unsupported(
-                "pgbackrest is not on the agent's PATH; install the package pgbackrest. Per-tenant backups go on",
+                "pgbackrest is not on the agent's PATH; install the package pgbackrest. Per-tenant backups continue",
             ));
         }
         let postgres = host.major_version().await?.parse().unwrap_or(0);

@@ -23,7 +23,7 @@ const BYTES_PER_MS: u64 = 10_000;
 /// Move a tenant to another group; its writes are refused while it is copied
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu\n\nIt is copied by way of a backup, so it needs a store. Reads go on, every row is compared, and clients follow by themselves. If a step fails, it stays where it was. The former database is kept, for 7 days by default."
+    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu\n\nIt is copied by way of a backup, so it needs a store. Reads continue, every row is compared, and clients follow by themselves. If a step fails, it stays where it was. The former database is kept, for 7 days by default."
 )]
 pub struct Move {
     /// The tenant's id or slug

@@ -102,7 +102,7 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
     {
         let failure = Failure::usage(
             "nothing was changed",
-            "arguments stand before `undo` or `discard`",
+            "there are arguments before `undo` or `discard`",
         );
         return Err(failure.fix("put them after it, as in `reeve restore undo TENANT --dry-run`"));
     }

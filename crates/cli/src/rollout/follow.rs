@@ -20,15 +20,15 @@ pub(super) async fn until_stopped(session: &Session, rollout: v1::Rollout) -> Re
     let id = rollout.id.clone();
     let left = |exit, why: &str| {
         let failure = Failure::new(exit, format!("stopped waiting for {id}"), why);
-        Err(failure.fix(format!("come back with `reeve rollout status {id} --wait`")))
+        Err(failure.fix(format!("follow it with `reeve rollout status {id} --wait`")))
     };
     tokio::select! {
         stopped = follow(session, rollout) => stopped,
         // A rollout may take days, so there is no default limit.
         () = tokio::time::sleep(session.flags().timeout.unwrap_or(Duration::MAX)) => {
-            left(Exit::TimedOut, "the time is up; the rollout goes on")
+            left(Exit::TimedOut, "the wait timed out; the rollout continues")
         }
-        _ = tokio::signal::ctrl_c() => left(Exit::Interrupted, "you interrupted the command; the rollout goes on"),
+        _ = tokio::signal::ctrl_c() => left(Exit::Interrupted, "you interrupted the command; the rollout continues"),
     }
 }
 
@@ -74,7 +74,7 @@ pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
         State::Done | State::RolledBack if failed == 0 => return Ok(()),
         State::Done | State::RolledBack => Failure::new(
             Exit::NeedsPerson,
-            format!("{id} has ended without {failed} of its tenants"),
+            format!("{id} has ended, and {failed} of its tenants failed"),
             "",
         )
         .fix("remove the cause, then run `reeve tenant migrate` for each"),

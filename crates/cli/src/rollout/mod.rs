@@ -46,14 +46,14 @@ enum Verb {
     /// Start no further migration; those that are running go on
     #[command(after_help = "Examples:\n  reeve rollout pause shop")]
     Pause(Target),
-    /// Go on with a paused rollout, and try its failed tenants again
+    /// Resume a paused rollout and retry its failed tenants
     #[command(
         after_help = "Examples:\n  reeve rollout resume shop --wait\n  reeve rollout resume shop --skip-failed --max-failures 5\n\nIt also ends the soak time after a wave."
     )]
     Resume {
         #[command(flatten)]
         target: Target,
-        /// Leave the failed tenants behind instead of trying them again
+        /// Skip the failed tenants instead of retrying them
         #[arg(long)]
         skip_failed: bool,
         /// A new failure budget: a number of tenants, or a percentage

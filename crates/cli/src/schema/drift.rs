@@ -85,7 +85,7 @@ async fn check(session: &Session, of: &v1::GetSchemaStatusRequest) -> Result<(),
             return Ok(());
         }
         if began.elapsed() > session.patience() {
-            let why = format!("{pending} tenants are not checked yet; the checks go on");
+            let why = format!("{pending} tenants are not checked yet; the checks continue");
             let fix = format!(
                 "`reeve schema drift {} --last` shows the results so far",
                 of.channel

@@ -106,7 +106,7 @@ async fn failure_budget(app: &Channel<'_>) -> Result<()> {
     app.expect(
         "rollout resume shop --skip-failed --wait",
         9,
-        &["has ended without 2 of its tenants"],
+        &["has ended, and 2 of its tenants failed"],
     )?;
     app.expect_versions("a-vn=3 b-vn=3 c-eu=2 d-eu=2 e-vn=3 f-eu=3")?;
 

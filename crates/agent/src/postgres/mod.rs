@@ -178,6 +178,8 @@ impl Instance {
             host.initdb().await?;
         }
         host.configure()?;
+        // A running server may have loaded rules that refuse the agent. One that is down reads the files when it starts.
+        let _ = host.signal_reload();
         host.ensure_running().await?;
         host.end_former_sessions().await?;
         host.make_control_roles().await?;

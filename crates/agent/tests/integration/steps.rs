@@ -348,6 +348,12 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     };
     let first = Instance::start(settings.clone()).await.unwrap();
     let before = pid();
+    // The second agent has to replace rules that refuse it.
+    std::fs::write(folder.path().join("pg/pg_hba.conf"), "local all all reject\n").unwrap();
+    sqlx::query("SELECT pg_reload_conf()")
+        .execute(&first)
+        .await
+        .unwrap();
     drop(first);
     let second = Instance::start(settings.clone()).await.unwrap();
     assert_eq!(pid(), before, "it was started twice");

@@ -15,7 +15,7 @@ enum ExitKind {
 }
 
 impl ExitKind {
-    /// What the process ends with; docs/guides/install.md says who starts it again after which.
+    /// The exit code; docs/reference/hosts.md says after which the service manager restarts the node.
     fn status(self) -> i32 {
         match self {
             ExitKind::ForGood => 70,

@@ -125,7 +125,7 @@ fn main() -> ExitCode {
 }
 
 /// What a start that failed ends with. A folder that is damaged, was rolled back or is of a later release is refused the
-/// next time, too: nobody shall start the node again as it is (docs/guides/install.md).
+/// next time, too: nobody shall start the node again as it is (docs/reference/hosts.md).
 fn status(error: &anyhow::Error) -> u8 {
     let is_for_good = error.chain().any(|cause| {
         let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);

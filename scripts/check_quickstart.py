@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the console blocks of the README, the quickstart and some guides against `reeve dev`, and checks the output that they show.
+"""Runs the commands of the pages in guide_pages.py against `reeve dev`, and checks the output that they show.
 
 Usage: check_quickstart.py FOLDER_WITH_THE_PROGRAMS
 """
@@ -13,18 +13,13 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from guide_pages import FLEETS, HELPERS, Fleet, Page
+
 ROOT = Path(__file__).resolve().parent.parent
-# Each page, with the commands that prepare the fleet for it.
-PAGES: dict[str, list[str]] = {
-    "README.md": [],
-    "docs/quickstart.md": [],
-    "docs/isolation.md": [],
-    "docs/guides/monitoring.md": [],
-    "docs/guides/connecting.md": [],
-    "docs/guides/tenants.md": ["reeve context use dev", "reeve tenant delete cho-ray --confirm cho-ray"],
-}
 TIMEOUT_S = 600
 END_OF_OUTPUT = "--- end of command ---"
+BLOCK = r"^ *```(?P<kind>console|sh)\n(?P<block>.*?)^ *```"
+TASK_TABLE = r"^\| Task \| Command \|\n(?P<table>(?:\|[^\n]*\n)+)"
 
 
 @dataclass
@@ -33,16 +28,38 @@ class Command:
     shown: list[str] = field(default_factory=list)
 
 
-def commands(page: str) -> list[Command]:
+def commands(page: Page, text: str) -> list[Command]:
     found: list[Command] = []
-    for block in re.findall(r"^```console\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
-        for line in block.splitlines():
-            if line.startswith("$ "):
-                found.append(Command(line[2:]))
-            elif line != "…":
-                found[-1].shown.append(line)
+    for part in re.finditer(f"{BLOCK}|{TASK_TABLE}", text, re.DOTALL | re.MULTILINE):
+        if part["kind"] == "console":
+            for line in part["block"].splitlines():
+                if line.startswith("$ "):
+                    found.append(Command(line[2:]))
+                elif line != "…":
+                    found[-1].shown.append(line)
+        elif page.has_shell_blocks and part["kind"] == "sh":
+            lines = part["block"].replace("\\\n", "").splitlines()
+            found += [Command(line.split(" # ")[0].strip()) for line in lines if line.strip()]
+        elif page.has_shell_blocks:
+            found += [Command(cell) for cell in re.findall(r"\| `([^`]+)` \|$", part["table"], re.MULTILINE)]
     # The programs under test are first in PATH, and must stay there.
     return [command for command in found if not command.text.startswith("export PATH=")]
+
+
+def adapted(page: Page, written: list[Command]) -> list[Command]:
+    """Fits a page's commands to the test's fleet."""
+    for text in (*page.values, *page.before, *page.left_out):
+        if not any(text in command.text for command in written):
+            sys.exit(f"{page.path} no longer has {text!r}; update scripts/guide_pages.py")
+    steps = [Command(text) for text in page.prepare]
+    for command in written:
+        if any(text in command.text for text in page.left_out):
+            continue
+        steps += [Command(setup) for text, setup in page.before.items() if text in command.text]
+        for example, value in page.values.items():
+            command.text = command.text.replace(example, value)
+        steps.append(command)
+    return steps
 
 
 def masked(line: str) -> str:
@@ -50,15 +67,16 @@ def masked(line: str) -> str:
     return " ".join(re.sub(r"t_[0-9a-f]{12}|127\.0\.0\.1:\d+", "*", line).split())
 
 
-def check_page(name: str, folder: Path, env: dict[str, str]) -> None:
-    page = (ROOT / name).read_text(encoding="utf-8")
-    steps = commands(page)
-    if not steps:
-        sys.exit(f"{name} has no console blocks")
-    steps = [Command(text) for text in PAGES[name]] + steps
-    if example := re.search(r"^```csv\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
+def check_page(page: Page, folder: Path, env: dict[str, str]) -> None:
+    name = page.path
+    text = (ROOT / name).read_text(encoding="utf-8")
+    written = commands(page, text)
+    if not written:
+        sys.exit(f"{name} has no commands")
+    steps = adapted(page, written)
+    if example := re.search(r"^```csv\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
         (folder / "tenants.csv").write_text(example[1], encoding="utf-8")
-    script = "".join(f"{step.text}\necho '{END_OF_OUTPUT}'\n" for step in steps)
+    script = HELPERS + "".join(f"{step.text}\necho '{END_OF_OUTPUT}'\n" for step in steps)
     ran = subprocess.run(
         ["bash", "-ec", script],
         cwd=folder,
@@ -90,12 +108,11 @@ def wait_until_ready(dev: subprocess.Popen[bytes], log: Path) -> None:
         time.sleep(0.2)
 
 
-def main() -> None:
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    programs = Path(sys.argv[1]).resolve()
+def check_fleet(fleet: Fleet, programs: Path) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         folder = Path(scratch)
+        # Under root, PostgreSQL runs as another user and writes to the stores in here.
+        folder.chmod(0o755)
         env = os.environ | {
             "PATH": f"{programs}:{os.environ['PATH']}",
             "REEVE_CONFIG": str(folder / "config.toml"),
@@ -105,14 +122,23 @@ def main() -> None:
         log = folder / "dev.log"
         with (
             log.open("wb") as out,
-            subprocess.Popen([programs / "reeve", "dev"], env=env, stdout=out, stderr=out) as dev,
+            subprocess.Popen(
+                [programs / "reeve", "dev", *fleet.options], cwd=folder, env=env, stdout=out, stderr=out
+            ) as dev,
         ):
             try:
                 wait_until_ready(dev, log)
-                for page in PAGES:
+                for page in fleet.pages:
                     check_page(page, folder, env | {"TMPDIR": scratch})
             finally:
                 dev.terminate()
+
+
+def main() -> None:
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    for fleet in FLEETS:
+        check_fleet(fleet, Path(sys.argv[1]).resolve())
 
 
 if __name__ == "__main__":

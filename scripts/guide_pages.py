@@ -1,0 +1,127 @@
+"""The pages whose commands check_quickstart.py runs, and what each needs from the fleet."""
+
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True)
+class Page:
+    path: str
+    # Run the `sh` blocks and the "Task | Command" tables in addition to the `console` blocks.
+    has_shell_blocks: bool = False
+    # Run before the page's first command.
+    prepare: tuple[str, ...] = ()
+    # Example values, and what replaces them.
+    values: dict[str, str] = field(default_factory=dict)
+    # Run before each command that contains the key.
+    before: dict[str, str] = field(default_factory=dict)
+    # Commands that contain one of these are not run.
+    left_out: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Fleet:
+    """The options of one `reeve dev`, and the pages that use it in turn."""
+
+    options: tuple[str, ...]
+    pages: tuple[Page, ...]
+
+
+HELPERS = """
+eventually() { for _ in $(seq 120); do "$@" >/dev/null 2>&1 && return; sleep 0.5; done; "$@"; }
+migration() {
+    mkdir -p "prisma/migrations/$1"
+    echo 'provider = "postgresql"' >prisma/migrations/migration_lock.toml
+    echo "$2" >"prisma/migrations/$1/migration.sql"
+    echo "$3" >"prisma/migrations/$1/down.sql"
+}
+add_column() {
+    migration "$1_add_$2" "ALTER TABLE patient ADD COLUMN $2 text;" "ALTER TABLE patient DROP COLUMN $2;"
+}
+can_restore_now() {
+    now=$(date --iso-8601=seconds)
+    reeve restore cho-ray --time "$now" --confirm cho-ray --dry-run
+}
+"""
+
+FIRST_STEPS = (
+    Page("README.md"),
+    Page("docs/quickstart.md"),
+    Page("docs/isolation.md"),
+    Page("docs/guides/monitoring.md"),
+    Page("docs/guides/connecting.md"),
+    Page(
+        "docs/guides/tenants.md",
+        prepare=("reeve context use dev", "reeve tenant delete cho-ray --confirm cho-ray"),
+    ),
+)
+
+TENANT_IN_USE = (
+    Page(
+        "docs/guides/schemas.md",
+        has_shell_blocks=True,
+        prepare=(
+            "migration 20260101000000_init 'CREATE TABLE patient (name text);' 'DROP TABLE patient;'",
+            "echo \"INSERT INTO patient VALUES ('An');\" >prisma/seed.sql",
+        ),
+    ),
+    Page(
+        "docs/guides/schema-changes.md",
+        has_shell_blocks=True,
+        prepare=("reeve tenant create staging --region vn --channel app", "add_column 20260102000000 born"),
+        before={
+            "prisma/migrations --dry-run": "add_column 20260103000000 phone",
+            "migrate cho-ray --dry-run": "add_column 20260104000000 email && reeve schema push app prisma/migrations",
+        },
+        left_out=("npx prisma",),
+    ),
+    Page(
+        "docs/guides/backups.md",
+        has_shell_blocks=True,
+        prepare=("reeve backup create cho-ray", "mkdir -m 755 backups"),
+        values={
+            "2026-03-14T09:26:53+07:00": '"$now"',
+            "store add": "store add --name second",
+            "/mnt/backups": '"$PWD/backups"',
+            "--root-key root.key": "--root-key fleet/root.key",
+            "my-clinic.dump": "cho-ray.dump",
+            "--channel clinic": "--channel app",
+            "--dbname scratch": "--file scratch.sql",
+        },
+        before={
+            "--time 2026": "eventually can_restore_now",
+            "tenant undelete": "reeve tenant unhold cho-ray && reeve tenant delete cho-ray --confirm cho-ray",
+            "--out cho-ray.dump": "rm cho-ray.dump",
+        },
+        # The CLI's tests run these against servers of their own.
+        left_out=("s3://", "postgresql://"),
+    ),
+)
+
+MOVES = Page(
+    "docs/guides/moving-tenants.md",
+    has_shell_blocks=True,
+    prepare=tuple(f"reeve tenant create {slug} --region vn --allow-region eu,sg" for slug in ("cho-ray", "bach-mai")),
+    # `reeve dev` has one group in each region.
+    values={"--to vn-2": "--to sg-1", "drain vn-1": "drain vn-1 --to sg"},
+)
+
+FAILOVER = Page(
+    "docs/guides/failover.md",
+    has_shell_blocks=True,
+    values={
+        "reinit vn-1 vn-2": "reinit vn-1 vn-2 --confirm vn-2",
+        "remove-member vn-1 vn-3": "remove-member vn-1 vn-3 --confirm vn-3",
+        "--accept-data-loss": "--accept-data-loss --confirm vn-1",
+    },
+    before={
+        "group switchover": "eventually reeve group switchover vn-1 --to vn-2 --dry-run",
+        "group failover": "eventually reeve group failover vn-1 --dry-run",
+    },
+)
+
+FLEETS = (
+    Fleet((), FIRST_STEPS),
+    Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn", "--persist", "fleet"), TENANT_IN_USE),
+    Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn,eu,sg"), (MOVES,)),
+    Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn", "--members", "3"), (FAILOVER,)),
+)

@@ -115,7 +115,7 @@ async fn a_step_that_hangs_ends_with_its_time_says_so_and_leaves_no_session_behi
     assert!(began.elapsed() >= limit, "it had its time");
     assert_eq!(hung.outcome(), Reported::Retry, "{hung:?}");
     assert_eq!(hung.code, "TIMEOUT");
-    assert_eq!(hung.error, "timed out after 2 s");
+    assert_eq!(hung.error, "did not finish within 2 s");
     // Asked again, the journal answers: it is not done twice.
     let again = performer
         .perform(&order(&case, (3, "migrate"), 1, limit))

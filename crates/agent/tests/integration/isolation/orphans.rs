@@ -168,11 +168,11 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
     assert_eq!(told().await, [] as [&str; 0]);
     assert!(host.doors_of(&id).is_none() && host.logins().is_empty());
 
-    // Who was ordered here is missed here until it is proved to be gone.
-    for (step, is_missed) in [((2, "drop_roles"), true), ((3, "prove_absence"), false)] {
+    // Without its roles it may have moved, so the registry decides whether it belongs here, until it is proved to be gone.
+    for (step, is_gone) in [((2, "drop_roles"), None), ((3, "prove_absence"), Some(&true))] {
         let asked = order(&case, step, 1, Duration::from_secs(30));
         let told = performer.perform(&asked).await.unwrap();
         assert!(told.error.is_empty(), "{told:?}");
-        assert_eq!(performer.ordered().get(&id), Some(&!is_missed), "{}", step.1);
+        assert_eq!(performer.ordered().get(&id), is_gone, "{}", step.1);
     }
 }

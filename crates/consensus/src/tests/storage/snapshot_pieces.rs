@@ -109,7 +109,7 @@ fn pieces_of_a_later_release_are_no_damage() {
     assert_eq!(load(&head(8)).unwrap_err().kind(), ErrorKind::InvalidData);
     let cases = [
         (head(99), "first piece is missing"),
-        (replaced(&bytes, b"pieces\x01", b"pieces\x02"), "have layout 2"),
+        (replaced(&bytes, b"pieces\x01", b"pieces\x02"), "unknown layout 2"),
         (replaced(&bytes, b"Heads", b"Hands"), "unknown variant `Hands`"),
         (
             replaced(&bytes, b"policy_rev", b"policy_law"),

@@ -79,6 +79,7 @@ fn pods_bootstrap_and_come_back_after_lost_volumes_and_expired_certificates() ->
 
         // Without its volume the admin pod waits for a person, who follows the guide.
         replace_with_empty_volume(&mut pods, ADMIN)?;
+        wait("the admin pod to run", || pods.sh(ADMIN, "true"))?;
         let token = "reeve-registry --config /var/lib/reeve/registry.toml admin-token --name admin --out /tmp/admin.token >&2
             cat /tmp/admin.token";
         let token = pods.sh("reeve-registry-1", token)?;

@@ -31,7 +31,7 @@ package: ## Debian packages and a tarball of the optimized programs
 check-install: setup ## try `cargo install --git` and the client as a git dependency, from the last commit
 	@scripts/check-install.sh
 
-demo: build ## run a fleet of eight hospitals with injected failures, in under 90 s; SCHEMA=DIR uses your migrations
+demo: build ## run a fleet of eight hospitals with injected failures, in a few minutes; SCHEMA=DIR uses your migrations
 ifdef SCHEMA
 	@$(reeve) demo --schema "$$SCHEMA"
 else

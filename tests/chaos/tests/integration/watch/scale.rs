@@ -13,8 +13,8 @@ use reeve_client::v1::{
 use reeve_client::{Error, grpc::Api, request_id};
 use reeve_local::{Fleet, fake_agent, tenants, until};
 use reeve_pki::{ExpectedNode, Tuning, channel, connector};
-use tonic::Streaming;
 use tonic::transport::Channel;
+use tonic::{Code, Streaming};
 
 const CONNECTIONS: usize = 100;
 const STREAMS_EACH: usize = 100;
@@ -63,10 +63,22 @@ async fn change(api: &Api, tenant: &str, number: usize, request_id: &str) -> Res
 }
 
 /// Reads until this revision has come; the revisions on the way.
-async fn hear(mut stream: Streaming<WatchResponse>, upto: u64) -> Result<Vec<u64>> {
+async fn hear(
+    channel: Channel,
+    mut stream: Streaming<WatchResponse>,
+    after: u64,
+    upto: u64,
+) -> Result<Vec<u64>> {
     let mut heard = Vec::new();
     while heard.last().is_none_or(|last| *last < upto) {
-        let message = stream.message().await?.context("a stream ended")?;
+        let message = match stream.message().await {
+            // A new stream begins with a linearizable read, which times out on an overloaded node.
+            Err(status) if heard.is_empty() && status.code() == Code::Unavailable => {
+                stream = open(channel.clone(), after).await?;
+                continue;
+            }
+            message => message?.context("a stream ended")?,
+        };
         match message.event.context("an empty message")? {
             Event::Delta(delta) => heard.push(delta.revision),
             Event::Bookmark(_) => {}
@@ -99,12 +111,13 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
     let after = now.freshness.context("no freshness")?.revision;
     ensure!(!has_huge_pages(node)?, "memory is rounded up to huge pages");
     let before = resident_bytes(node)?;
-    let mut opening = Vec::new();
+    let mut channels = Vec::new();
     for _ in 0..CONNECTIONS {
         let dial = connector(fleet.admin(), ExpectedNode::AnyNode)?;
         let channel = channel(node.address(), dial, &Tuning::default())?;
-        opening.extend((0..STREAMS_EACH).map(|_| open(channel.clone(), after)));
+        channels.extend(std::iter::repeat_n(channel, STREAMS_EACH));
     }
+    let opening = channels.iter().map(|channel| open(channel.clone(), after));
     let streams = tokio::time::timeout(PATIENCE, try_join_all(opening)).await??;
     let opened = resident_bytes(node)?;
 
@@ -116,7 +129,8 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
         changes.push(until("a change", PATIENCE, make).await?);
     }
     let last = *changes.last().context("no change")?;
-    let hearing = try_join_all(streams.into_iter().map(|stream| hear(stream, last)));
+    let watchers = channels.into_iter().zip(streams);
+    let hearing = try_join_all(watchers.map(|(channel, stream)| hear(channel, stream, after, last)));
     let heard = tokio::time::timeout(PATIENCE, hearing)
         .await
         .context("some were not told")??;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use reeve_domain::Refusal;
+use reeve_domain::{Refusal, stored_text};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -179,9 +179,9 @@ fn said(
 
 /// A refusal of the state machine.
 pub fn refusal(refusal: &Refusal) -> Status {
-    let message = refusal.to_string();
+    let message = stored_text::message(&refusal.to_string());
     match refusal {
-        Refusal::BadField { field: name, why } => field(name, why),
+        Refusal::BadField { field: name, why } => field(name, stored_text::message(why)),
         Refusal::OperationInProgress { tenant, operation } => status(
             Reason::OperationInProgress,
             message,

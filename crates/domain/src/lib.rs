@@ -33,6 +33,7 @@ pub mod restore;
 pub mod schema;
 pub mod secret;
 pub mod state;
+pub mod stored_text;
 pub mod tenant;
 pub mod values;
 pub mod version;

@@ -1,7 +1,7 @@
 //! Why a command was refused. A refusal is the same on every node and changes nothing.
 //!
-//! Its words are State: an operation whose turn never comes keeps them. So those that were released stay as they are, and
-//! what they do not say of what to do next is said at the door, by `reeve_proto::error`.
+//! A queued operation that cannot start stores its refusal's message in State, so released messages must not change.
+//! `stored_text` rewords them for display, and `reeve_proto::error` adds what to do next.
 
 use serde::{Deserialize, Serialize};
 

@@ -137,7 +137,7 @@ pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
         return vec![format!("{claim}: no tenant holds it")];
     };
     let Some(tenant) = state.tenants.get(id) else {
-        return vec![format!("{claim}: held by {id}, which is gone")];
+        return vec![format!("{claim}: held by {id}, which is deleted")];
     };
     let mut lines = vec![
         format!("{claim}: held by tenant {} ({id})", tenant.slug),

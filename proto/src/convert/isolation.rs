@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use reeve_domain::isolation::{self, CheckCoverage, Finding, OPEN_MAX, ObservedFinding, Rule};
 use reeve_domain::plan::AgentLiveness;
 use reeve_domain::values::Name;
-use reeve_domain::{Stamp, State, TenantId};
+use reeve_domain::{Stamp, State, TenantId, stored_text};
 
 use crate::convert::text::plain;
 use crate::convert::{BadField, time};
@@ -29,7 +29,7 @@ pub fn finding(state: &State, from: &Finding) -> v1::Finding {
         group: from.group.to_string(),
         tenant_id: tenant.map(ToString::to_string).unwrap_or_default(),
         tenant_slug: slug.unwrap_or_default(),
-        subject: from.subject.clone(),
+        subject: stored_text::finding_subject(&from.subject),
         detail: from.detail.clone(),
         open_time: Some(time::timestamp(from.opened)),
         close_time: from.closed.map(time::timestamp),

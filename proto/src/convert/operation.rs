@@ -5,7 +5,7 @@ use std::time::Duration;
 use reeve_domain::operation::{
     Kind, Limits, Priority, Progress, SchedulingOptions, Status, Step, StepAssignee, StepState, Task,
 };
-use reeve_domain::{Operation, State};
+use reeve_domain::{Operation, State, stored_text};
 
 use crate::convert::{BadField, time};
 use crate::v1;
@@ -45,7 +45,7 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
         steps: from.steps.iter().map(step).collect(),
         cursor: from.cursor as u32,
         reason: from.reason.clone(),
-        detail: from.detail.clone(),
+        detail: stored_text::message(&from.detail),
         actor: from.actor.clone(),
         create_time: Some(time::timestamp(from.created)),
         end_time: from.ended.map(time::timestamp),
@@ -190,7 +190,7 @@ fn step(from: &Step) -> v1::Step {
         attempt: from.attempt,
         start_time: from.started.map(time::timestamp),
         end_time: from.ended.map(time::timestamp),
-        proof: from.proof.clone(),
+        proof: from.proof.iter().map(|line| stored_text::message(line)).collect(),
         error: from.error.clone(),
         timeout: Some(time::duration(Duration::from_millis(from.timeout_ms))),
     }

@@ -102,7 +102,7 @@ impl Verifier {
         })?;
         let own = shown.shard == shard && shown.sequence == sequence && shown.previous == record.previous;
         if !own {
-            return Err(changed("own place"));
+            return Err(changed("position"));
         }
         if shown.stamp < self.stamp || shown.revision < self.revision {
             return Err(changed("time"));

@@ -173,7 +173,7 @@ impl fmt::Display for PlacementObstacle {
             }
             PlacementObstacle::NotReady(_) => f.write_str("is not ready yet"),
             PlacementObstacle::Full(capacity) => write!(f, "is full: it holds {capacity} databases"),
-            PlacementObstacle::Dedicated => f.write_str("is one tenant's own"),
+            PlacementObstacle::Dedicated => f.write_str("is dedicated to one tenant"),
             PlacementObstacle::NotEmpty => f.write_str("is not empty"),
         }
     }

@@ -13,6 +13,7 @@ use crate::operation::Status as End;
 use crate::plan::AgentLiveness;
 use crate::resolve;
 use crate::state::State;
+use crate::stored_text;
 use crate::tenant::{Status, Tenant};
 
 /// How good something is. A later one outweighs all before.
@@ -202,7 +203,12 @@ fn isolated(
 ) -> Condition {
     let tell = |grade, told: String| condition("isolated", grade, told);
     if let Some(finding) = isolation::bar(state, &tenant.id) {
-        let told = format!("{} {}: {}", finding.id, finding.rule, finding.subject);
+        let told = format!(
+            "{} {}: {}",
+            finding.id,
+            finding.rule,
+            stored_text::finding_subject(&finding.subject)
+        );
         return tell(Grade::Bad, told);
     }
     let of_it = state.findings.values();
@@ -279,7 +285,11 @@ fn operation(state: &State, tenant: &Tenant) -> Condition {
     match state.holder(&tenant.id) {
         None => condition("operation", Grade::Good, "none"),
         Some(operation) if operation.status == End::Stuck => {
-            let told = format!("{} is stuck: {}", operation.id, operation.detail);
+            let told = format!(
+                "{} is stuck: {}",
+                operation.id,
+                stored_text::message(&operation.detail)
+            );
             condition("operation", Grade::Bad, told)
         }
         Some(operation) => condition("operation", Grade::Good, format!("{} is running", operation.id)),

@@ -32,8 +32,16 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// The word that people read.
+    /// The cause as messages name it.
     pub fn word(self) -> &'static str {
+        match self {
+            Cause::TurnedAway => "login refused",
+            other => other.audit_word(),
+        }
+    }
+
+    /// The cause as audit records name it. Records are hashed into State, so these words must not change.
+    fn audit_word(self) -> &'static str {
         match self {
             Cause::Unreachable => "unreachable",
             Cause::TurnedAway => "turned away",
@@ -95,7 +103,7 @@ impl ReportReadiness {
     pub fn told(&self) -> String {
         let mut by_word: BTreeMap<&str, Vec<&TenantId>> = BTreeMap::new();
         for turned in &self.turned {
-            let word = turned.cause.map_or("ready", Cause::word);
+            let word = turned.cause.map_or("ready", Cause::audit_word);
             by_word.entry(word).or_default().push(&turned.tenant);
         }
         let mut told = String::new();

@@ -13,6 +13,7 @@ use crate::isolation::Severity;
 use crate::operation::Status as End;
 use crate::plan::{AgentLiveness, migrations, rotation};
 use crate::state::State;
+use crate::stored_text;
 use crate::tenant::counts::TenantCounts;
 use crate::values::Name;
 
@@ -218,7 +219,12 @@ fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
 fn findings(look: &mut AlertEvaluation, state: &State) {
     let mut open: BTreeMap<(&Name, Severity), Vec<String>> = BTreeMap::new();
     for finding in state.findings.values().filter(|finding| finding.is_open()) {
-        let told = format!("{} {} {}", finding.id, finding.rule, finding.subject);
+        let told = format!(
+            "{} {} {}",
+            finding.id,
+            finding.rule,
+            stored_text::finding_subject(&finding.subject)
+        );
         open.entry((&finding.agent, finding.rule.severity()))
             .or_default()
             .push(told);

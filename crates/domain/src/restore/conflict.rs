@@ -65,15 +65,15 @@ pub enum ConflictCause {
 
 impl fmt::Display for ConflictCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const LOOK: &str = "look at the database";
+        const LOOK: &str = "inspect the database";
         match self {
             ConflictCause::Gone { agent, revision } => write!(
                 f,
-                "the snapshot has it, and agent {agent} heard at revision {revision} that it is gone; delete it, or {LOOK} and resume it"
+                "it is in the snapshot, but agent {agent} recorded its deletion at revision {revision}; delete it, or {LOOK} and resume it"
             ),
             ConflictCause::Unheard { agent, revision } => write!(
                 f,
-                "the snapshot has it, and agent {agent}, whose records go up to revision {revision}, holds none of it; {LOOK}, then resume or delete it"
+                "it is in the snapshot, but agent {agent}, whose records go up to revision {revision}, has no record of it; {LOOK}, then resume or delete it"
             ),
             ConflictCause::TwoHosts {
                 group,
@@ -84,19 +84,19 @@ impl fmt::Display for ConflictCause {
                 other_revision,
             } => write!(
                 f,
-                "group {group} hosts it by placement {number} of revision {revision}, and group {other} by placement {other_number} of revision {other_revision}; {LOOK} in both, then resume it when group {group} has the right one"
+                "it is recorded on group {group} (placement {number}, revision {revision}) and on group {other} (placement {other_number}, revision {other_revision}); {LOOK} on both, then resume it if group {group} has the right one"
             ),
             ConflictCause::Backwards { agent, revision } => write!(
                 f,
-                "the record of agent {agent} is of revision {revision} and says older things than others do; {LOOK}, then resume or delete it"
+                "the record of agent {agent} has the later revision {revision}, but older data than other records; {LOOK}, then resume or delete it"
             ),
             ConflictCause::Forked { agent, revision } => write!(
                 f,
-                "two records of revision {revision} differ, one is of agent {agent}; {LOOK}, then resume or delete it"
+                "two records of revision {revision} differ, one of them from agent {agent}; {LOOK}, then resume or delete it"
             ),
             ConflictCause::Claim { claim, other } => write!(
                 f,
-                "tenant {other} has claim {claim} as well; delete the one that should not, then resume the other"
+                "tenant {other} also has {claim}; delete the tenant that should not have it, then resume the other"
             ),
             ConflictCause::Unfinished {
                 status,
@@ -104,17 +104,17 @@ impl fmt::Display for ConflictCause {
                 revision,
             } => write!(
                 f,
-                "it was {} when agent {agent} last heard of it, at revision {revision}; delete it, or {LOOK} and resume it",
+                "it was {} in the last record of agent {agent}, at revision {revision}; delete it, or {LOOK} and resume it",
                 status.word()
             ),
             ConflictCause::Deleted { at, agent, revision } => write!(
                 f,
-                "it was deleted at stamp {}, and agent {agent} heard of it later, at revision {revision}; {LOOK}, then resume or delete it",
+                "it was deleted at Unix time {} ms, but agent {agent} has a later record of it, at revision {revision}; {LOOK}, then resume or delete it",
                 at.0
             ),
             ConflictCause::NoGroup { group } => write!(
                 f,
-                "nobody has told what group {group} is; restore again with the records of its agent"
+                "there is no record of its group {group}; restore again with the records of its agent"
             ),
             ConflictCause::Primary {
                 agent,
@@ -122,11 +122,11 @@ impl fmt::Display for ConflictCause {
                 known,
             } => write!(
                 f,
-                "agent {agent} heard at revision {revision} that it is the primary, the snapshot says {known}; unfence the group once it is sure who is"
+                "agent {agent} is the primary in its record of revision {revision}, but {known} is in the snapshot; find out which one is, then unfence the group"
             ),
             ConflictCause::Revoked { agent } => write!(
                 f,
-                "agent {agent} was revoked; enrol it again or delete its tenants"
+                "agent {agent} was revoked; enroll it again or delete its tenants"
             ),
         }
     }

@@ -87,7 +87,7 @@ pub struct RestoredState {
 pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<RestoredState, Refusal> {
     if state.cluster.id.is_empty() {
         return Err(Refusal::Unauthenticated(
-            "of a cluster that was not founded".to_owned(),
+            "of a cluster that was never bootstrapped".to_owned(),
         ));
     }
     if state.cluster.id == order.cluster_id {

@@ -137,12 +137,15 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
     let reason = decode(&record.canonical).unwrap().reason;
     let of = told.raised[0].id();
     let expected = format!(
-        "raised {of} TenantsNotReady vn-1: {} turned away",
+        "raised {of} TenantsNotReady vn-1: {} login refused",
         TenantId::from_random(1)
     );
     assert_eq!(reason, expected);
     let alert = the(&world, Kind::TenantsNotReady, "vn-1");
-    assert_eq!(alert.detail, format!("{} turned away", TenantId::from_random(1)));
+    assert_eq!(
+        alert.detail,
+        format!("{} login refused", TenantId::from_random(1))
+    );
     assert_eq!((alert.times, alert.raised), (1, Stamp(world.now)));
     let record = world.state.revision;
     assert_eq!(alert.turned, record);

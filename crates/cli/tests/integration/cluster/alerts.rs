@@ -141,7 +141,7 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
     ensure!(
         away["detail"]
             .as_str()
-            .is_some_and(|told| told.contains("turned away")),
+            .is_some_and(|told| told.contains("login refused")),
         "{away}"
     );
     admin.json("secret rotate cho-ray --leaked", 0)?;

@@ -416,7 +416,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         let steps = rotated["steps"].as_array().cloned().unwrap_or_default();
         let drained = steps.iter().find(|step| step["name"] == "drain_clients");
         let proof = drained.map(|step| step["proof"].to_string()).unwrap_or_default();
-        ensure!(proof.contains("nobody holds anything before v2"), "{proof}");
+        ensure!(proof.contains("none holds a credential older than v2"), "{proof}");
         Ok(all)
     })?;
     leader.start()?;

@@ -102,7 +102,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     .await?;
     let (grade, told) = condition(&bad, "ready").context("no word on readiness")?;
     ensure!(
-        grade == "bad" && told.contains("turned away") && told.contains("28000"),
+        grade == "bad" && told.contains("login refused") && told.contains("28000"),
         "{told}"
     );
     let (_, table) = admin.said("tenant status cho-ray")?;

@@ -102,7 +102,10 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
     // A person sees why it is fenced, and decides.
     let told = reeve(&ashes, "tenant status", &[Path::new("leaving")])?;
     let why = told["tenant"]["fenced_because"][0].as_str();
-    ensure!(why.is_some_and(|why| why.contains("is gone")), "{told}");
+    ensure!(
+        why.is_some_and(|why| why.contains("recorded its deletion")),
+        "{told}"
+    );
     let gone = [Path::new("leaving"), Path::new("--confirm"), Path::new("leaving")];
     recovery::text(&ashes, "tenant delete", &gone)?;
     let export = ashes.dir().join("audit.jsonl");

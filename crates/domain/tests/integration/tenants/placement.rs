@@ -56,7 +56,7 @@ fn what_keeps_a_tenant_out_of_each_group_is_said() {
     assert_eq!(told(&world, Class::Shared), ["vn-2 is not ready yet"]);
     world.up("vn-2", true);
     assert!(create(&mut world, 1, Class::Dedicated).is_ok());
-    assert_eq!(told(&world, Class::Shared), ["vn-1 is one tenant's own"]);
+    assert_eq!(told(&world, Class::Shared), ["vn-1 is dedicated to one tenant"]);
     assert!(create(&mut world, 2, Class::Shared).is_ok());
     assert_eq!(
         told(&world, Class::Dedicated),
@@ -64,7 +64,7 @@ fn what_keeps_a_tenant_out_of_each_group_is_said() {
     );
     world.up("vn-2", false);
     let all = [
-        "vn-1 is one tenant's own",
+        "vn-1 is dedicated to one tenant",
         "vn-2 is down: its PostgreSQL does not answer",
     ];
     assert_eq!(told(&world, Class::Shared), all);

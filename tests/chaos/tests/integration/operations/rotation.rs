@@ -256,7 +256,7 @@ async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> 
             .context("no drain")?;
         // By word of the clients, and not because the grace was over.
         ensure!(
-            drained.proof == [format!("clients: nobody holds anything before v{round}")],
+            drained.proof == [format!("clients: none holds a credential older than v{round}")],
             "{:?}",
             drained.proof
         );

@@ -15,7 +15,10 @@ cd "$work"
 export CARGO_TARGET_DIR=$work/target REEVE_CONFIG=$work/context.toml PATH=$work/bin:$PATH
 unset REEVE_BIN_DIR REEVE_COMMIT
 
-cargo install --debug --locked --root "$work" --git "$url" --rev "$commit" reeve-cli reeve-registry reeve-agent
+# Without optimization or debug information, which would only make this check slower.
+export CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0
+cargo install --debug --config 'profile.dev.package."*".opt-level=0' --locked --root "$work" --git "$url" --rev "$commit" \
+    reeve-cli reeve-registry reeve-agent
 reeve version | grep --fixed-strings "$commit"
 reeve dev --nodes 1 --regions vn --tenants 0 &
 dev=$!

@@ -17,7 +17,7 @@ pub mod v1 {
     tonic::include_proto!("reeve.v1");
 }
 
-/// What registry nodes say to each other on the peer port.
+/// Calls between registry nodes, on the peer port.
 pub mod internal {
     #[allow(clippy::all, missing_docs, reason = "generated")]
     pub mod v1 {

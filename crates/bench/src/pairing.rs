@@ -62,13 +62,13 @@ impl Comparison {
     pub fn of(ours: &[f64], peer: &[f64]) -> Result<Comparison> {
         ensure!(
             !ours.is_empty() && ours.len() == peer.len(),
-            "{} rounds of ours beside {} of the peer",
+            "Reeve has {} rounds, but the peer has {}",
             ours.len(),
             peer.len()
         );
         ensure!(
             peer.iter().all(|value| *value > 0.0),
-            "nothing can be compared with nothing: the peer has {peer:?}"
+            "no ratio can be computed: the peer has {peer:?}"
         );
         let rounds = Rounds {
             ours: ours.to_vec(),

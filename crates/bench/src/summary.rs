@@ -124,7 +124,7 @@ impl Settings {
         let own = [
             self.in_flight.map(|n| format!("{n} in flight")),
             self.rates
-                .map(|[ours, peer]| format!("{ours} / {peer} a second by the clock")),
+                .map(|[ours, peer]| format!("fixed rates of {ours} / {peer} per second")),
             self.watchers.map(|n| format!("{n} watchers")),
             self.kills.map(|n| format!("{n} kills")),
             self.rounds
@@ -249,7 +249,15 @@ impl Summary {
     }
 
     pub fn table(&self) -> String {
-        let head = ["ROW", "OURS", "PEER", "RATIO", "RANGE", "CPU A CALL", "SETTINGS"];
+        let head = [
+            "ROW",
+            "OURS",
+            "PEER",
+            "RATIO",
+            "RANGE",
+            "CPU PER CALL",
+            "SETTINGS",
+        ];
         let mut table = Table::new();
         table.load_style(presets::NOTHING).set_header(head);
         table.add_rows(self.rows.iter().map(|(key, row)| row.cells(key)));
@@ -260,7 +268,7 @@ impl Summary {
     pub fn markdown(&self) -> String {
         let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
         let mut text =
-            String::from("| Row | Ours | Peer | Ratio | Range | CPU a call |\n|---|---|---|---|---|---|\n");
+            String::from("| Row | Ours | Peer | Ratio | Range | CPU per call |\n|---|---|---|---|---|---|\n");
         for (key, row) in &self.rows {
             let mut cells = row.cells(&format!("`{key}`"));
             cells.pop();

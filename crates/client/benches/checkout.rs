@@ -116,8 +116,8 @@ async fn times(source: &Source, work: Work, calls: usize, pause: Duration) -> Hi
 }
 
 async fn percentiles(sources: &[Source; 3], rounds: usize, calls: usize) {
-    println!("\n{rounds} rounds of {calls} calls by one caller, in turns; microseconds\n");
-    println!("| call | pause | source | p50 | p99 | p50 by sqlx's |");
+    println!("\n{rounds} rounds of {calls} calls by one caller, interleaved; microseconds\n");
+    println!("| call | pause | source | p50 | p99 | p50 relative to sqlx |");
     println!("|---|---|---|---|---|---|");
     for (work, named) in WORKS {
         for pause in [Duration::ZERO, Duration::from_millis(2)] {

@@ -5,7 +5,7 @@
 //! cargo bench -p reeve-client --bench resolve -- percentiles  # the latter alone
 //! ```
 //! Each selector is made right before its call, outside of what is timed: a service has just read it from its request.
-//! A single call is timed by two readings of the clock; what the two cost without a call between them is in the table,
+//! A single call is timed by clock overhead; what the two cost without a call between them is in the table,
 //! and taken off nothing.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed bench")]
@@ -107,7 +107,7 @@ struct Nothing;
 
 impl Subject for Nothing {
     fn name(&self) -> &'static str {
-        "two readings of the clock"
+        "clock overhead"
     }
 
     fn find(&self, _selector: &Selector, _key: &str) -> Found {
@@ -262,7 +262,7 @@ fn times(
 }
 
 fn percentiles(subjects: &[Arc<dyn Subject>], tenants: u64, calls: u64) {
-    println!("\n{tenants} tenants, one change each {CHANGE_EVERY:?}, {calls} calls in all; nanoseconds\n");
+    println!("\n{tenants} tenants, one change every {CHANGE_EVERY:?}, {calls} calls in total; nanoseconds\n");
     println!(
         "| {:<26} | tenants | threads | p50 | p90 | p99 | p99.9 | changes |",
         "what"

@@ -57,7 +57,7 @@ async fn main() {
         "\n{tenants} tenants in {databases} databases, {connections} connections, Zipf; {calls} calls\n"
     );
     println!(
-        "| sessions a pool | callers | calls/s | p50 ms | p99 ms | p99.9 ms | exhausted | pool closed, asked again | tenants | most sessions | resident MB |"
+        "| pool size | callers | calls/s | p50 ms | p99 ms | p99.9 ms | exhausted | pool closed, retried | tenants | peak connections | resident MB |"
     );
     println!("|---|---|---|---|---|---|---|---|---|---|---|");
     for (of_a_pool, callers) in VARIANTS {

@@ -33,7 +33,7 @@ pub enum CommitError {
     },
 }
 
-/// Commits a transaction within `timeout`. `Ok` means that the standbys which the group's durability requires have it.
+/// Commits a transaction within `timeout`. `Ok` means that it has reached the standbys that the group's durability requires.
 ///
 /// sqlx's own `commit` returns `Ok` when the wait for those standbys was cancelled, although a failover may still undo
 /// the transaction. This function never retries and never cancels a statement. It costs one more round trip.

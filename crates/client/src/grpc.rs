@@ -3,9 +3,9 @@
 //! Nothing outside this module exposes a tonic type or one generated for tonic. Code that avoids this module is
 //! unaffected if tonic, which is in maintenance mode, is replaced.
 //!
-//! # A tonic server's tenants
-//! A [`TenantLayer`](crate::TenantLayer) around a service answers before its methods are called. Where only an interceptor
-//! fits, a [`TenantInterceptor`] does the same, and [`tenant`] is what a method calls:
+//! # Tenants in a tonic server
+//! A [`TenantLayer`](crate::TenantLayer) around a service finds the tenant, or rejects the call, before a method runs. Where
+//! only an interceptor fits, use a [`TenantInterceptor`]. In both cases a method gets its tenant from [`tenant`]:
 //!
 //! ```
 //! # use reeve_client::grpc::v1::{EmptyRequest, EmptyResponse};

@@ -74,7 +74,7 @@
 //! ```text
 //! Fleet ─► cache (by claim) ◄─ watch ─┐
 //!   │        └ miss ─► grpc::Api ─────┴─► grpc::Failover ─► node 1..n
-//!   └─► pools (by tenant, place, credential) ─► PostgreSQL, TLS verified in full
+//!   └─► pools (by tenant, placement, credential) ─► PostgreSQL, sslmode=verify-full
 //! ```
 
 #![cfg_attr(

@@ -16,12 +16,12 @@ use crate::target::reason_of;
 /// How fresh each answer must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Level {
-    /// Within 10 s of what a quorum knows; what a client asks for unless told otherwise
+    /// At most 10 s out of date; the client's default
     #[default]
     Bounded,
-    /// Everything that was acknowledged before the call
+    /// Includes everything that was acknowledged before the call
     Linearizable,
-    /// What the node has
+    /// Whatever the node has, however old
     Stale,
 }
 

@@ -201,10 +201,14 @@ impl PortPlan {
 
     /// Waits until everybody could listen: a fleet that just ended takes a moment to let go.
     pub(crate) async fn wait_ports(&self) -> Result<()> {
-        until("the ports this fleet was made with", PORTS_PATIENCE, async || {
-            let taken = self.ports().into_iter().find(|port| !ports::is_free(*port));
-            taken.map_or(Ok(Some(())), |port| Err(anyhow!("port {port} is in use")))
-        })
+        until(
+            "the ports this fleet was created with",
+            PORTS_PATIENCE,
+            async || {
+                let taken = self.ports().into_iter().find(|port| !ports::is_free(*port));
+                taken.map_or(Ok(Some(())), |port| Err(anyhow!("port {port} is in use")))
+            },
+        )
         .await
     }
 

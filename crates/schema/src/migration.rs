@@ -133,7 +133,7 @@ fn refuse_placeholders(file: &File) -> Result<(), Error> {
             &file.path,
             1 + crate::file::newlines(&text.as_bytes()[..at]),
             format!("the Flyway placeholder {placeholder} has no value here"),
-            "write the value in, or if it is plain text put placeholderReplacement=false in the file's .sql.conf",
+            "replace it with its value, or if it is plain text put placeholderReplacement=false in the file's .sql.conf",
         )),
     }
 }

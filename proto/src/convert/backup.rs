@@ -75,7 +75,7 @@ pub fn policy_update_from_wire(wire: &v1::UpdatePolicyRequest) -> Result<policy:
     let read = |field: &str, length: Option<prost_types::Duration>| {
         let ms = |length| {
             let length =
-                time::length(&length).ok_or_else(|| BadField::new(field, "is not a length of time"))?;
+                time::length(&length).ok_or_else(|| BadField::new(field, "is not a valid duration"))?;
             // Rounded up, so that a tiny interval is refused and does not turn the schedule off.
             Ok(u64::try_from(length.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
         };
@@ -101,7 +101,7 @@ pub fn backup_id_from_wire(field: &str, text: &str) -> Result<Option<BackupId>, 
         id => BackupId::parse(id).map(Some).map_err(|_| {
             BadField::new(
                 field,
-                "is \"latest\", or an id such as b_0123456789abcdef from `reeve backup ls TENANT`",
+                "must be \"latest\", or an id such as b_0123456789abcdef from `reeve backup ls TENANT`",
             )
         }),
     }

@@ -100,7 +100,7 @@ pub fn repair_from_wire(wire: i32) -> Result<Option<Repair>, BadField> {
         Ok(v1::HalfAppliedAction::MarkUndone) => Ok(Some(Repair::MarkUndone)),
         Err(_) => Err(BadField::new(
             "half_applied_action",
-            "is retry, mark applied or mark undone",
+            "must be retry, mark applied or mark undone",
         )),
     }
 }
@@ -133,7 +133,7 @@ pub fn budget_from_wire(text: &str) -> Result<Option<Budget>, BadField> {
     let bad = || {
         BadField::new(
             "max_failures",
-            "is a number of tenants, or a percentage such as 2%",
+            "must be a number of tenants, or a percentage such as 2%",
         )
     };
     (!text.is_empty())

@@ -107,7 +107,7 @@ fn contents_from_wire(wire: &v1::WalArchiveContents) -> Result<Contents, BadFiel
     let ranges = ranges
         .collect::<Option<Vec<_>>>()
         .filter(|all| all.len() <= RANGES_MAX);
-    let why = format!("are at most {RANGES_MAX}, each with a start and an end that is not before it");
+    let why = format!("must be at most {RANGES_MAX}, each with a start and an end that is not before it");
     Ok(Contents {
         ranges: ranges.ok_or_else(|| BadField::new("report.contents.ranges", why))?,
         is_growing: wire.growing,

@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(3_600);
 
 #[derive(Parser)]
 struct Args {
-    /// Sizes of the database, ascending. The run needs four times the largest of disk
+    /// Sizes of the database, ascending. The run needs disk space for four times the largest
     #[arg(long, value_delimiter = ',', default_value = "200,2000")]
     megabytes: Vec<u64>,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]

@@ -22,9 +22,9 @@ pub(super) fn write_throughput(seen: &StoredResults) -> Result<Chart> {
         series: compare(seen, &keys, "", Mark::Bars, BAR_WIDTH)?,
         subtitle: seen.row(&keys[0])?.settings.line(),
         note: MEDIANS,
-        x_label: "calls in flight".into(),
+        x_label: "concurrent calls".into(),
         categories: IN_FLIGHT.map(String::from).into(),
-        y_label: "calls a second",
+        y_label: "calls per second",
         log_y: false,
     })
 }
@@ -39,7 +39,7 @@ pub(super) fn write_latency(seen: &StoredResults) -> Result<Chart> {
         series,
         subtitle: seen.row("write_1_p50_ms")?.settings.line(),
         note: MEDIANS,
-        x_label: "calls in flight".into(),
+        x_label: "concurrent calls".into(),
         categories: IN_FLIGHT.map(String::from).into(),
         y_label: "milliseconds (log scale)",
         log_y: true,
@@ -85,16 +85,16 @@ pub(super) fn resolve_ratios(seen: &StoredResults) -> Result<Chart> {
         series,
         subtitle: seen.row(ROWS[0].0)?.settings.line(),
         note: "one dot per round, in order; the line is their median; above 1 Reeve is faster",
-        x_label: "Reeve / the other, and the median; 256 in flight".into(),
+        x_label: "read level / baseline: median ratio; 256 concurrent calls".into(),
         categories,
-        y_label: "calls a second: Reeve / other (log scale)",
+        y_label: "calls per second: Reeve / baseline (log scale)",
         log_y: true,
     })
 }
 
 pub(super) fn open_loop_latency(seen: &StoredResults) -> Result<Chart> {
     let (mut keys, mut categories) = (Vec::new(), Vec::new());
-    let mut x_label = String::from("calls a second of Reeve and of etcd");
+    let mut x_label = String::from("calls per second of Reeve and of etcd");
     for call in ["resolve", "write"] {
         for (quantile, shown) in [("p50", "p50"), ("p99", "p99"), ("p999", "p99.9")] {
             keys.push(format!("open_loop_{call}_70_{quantile}_ms"));
@@ -138,9 +138,9 @@ pub(super) fn leader_kills(seen: &StoredResults) -> Result<Chart> {
         series,
         subtitle: seen.row(KEY)?.settings.line(),
         note: "one dot per kill",
-        x_label: "seconds between two acknowledged writes, at the longest".into(),
+        x_label: "longest gap between two acknowledged writes, in seconds".into(),
         categories: Vec::new(),
-        y_label: "share of the kills, in %",
+        y_label: "cumulative share of kills, in %",
         log_y: false,
     })
 }

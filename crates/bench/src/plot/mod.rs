@@ -30,22 +30,22 @@ pub fn all(seen: &StoredResults) -> [Plot; 5] {
     [
         plot(
             "writes",
-            "Writes a second, by calls in flight",
+            "Write throughput by concurrency",
             figures::write_throughput,
         ),
         plot(
             "write-latency",
-            "Latency of writes, by calls in flight",
+            "Write latency by concurrency",
             figures::write_latency,
         ),
         plot(
             "resolve-ratios",
-            "Resolves beside others, round by round",
+            "Resolve throughput relative to an empty call and to etcd",
             figures::resolve_ratios,
         ),
         plot(
-            "by-the-clock",
-            "Latency by the clock, each side at 70 % of what it can bear",
+            "open-loop-latency",
+            "Open-loop latency at 70% of maximum throughput",
             figures::open_loop_latency,
         ),
         plot(

@@ -94,11 +94,12 @@ impl RunSettings {
     /// A line that stands under a title.
     pub fn line(&self) -> String {
         let parts = [
-            self.quick.then(|| "SMOKE TEST, WORTH NOTHING".to_owned()),
+            self.quick
+                .then(|| "SMOKE TEST, NOT A VALID MEASUREMENT".to_owned()),
             self.rounds
                 .zip(self.seconds)
                 .map(|(rounds, seconds)| format!("{rounds} rounds of {seconds} s")),
-            self.kills.map(|kills| format!("{kills} kills of each")),
+            self.kills.map(|kills| format!("{kills} leader kills each")),
             Some(format!("{} nodes each, on {} cores", self.nodes, self.cores)),
             Some(format!("commit {}", self.commit)),
             Some(format!("etcd {}", self.etcd)),

@@ -50,11 +50,11 @@ fn a_whole_run_gives_every_picture_and_each_says_what_it_is() {
 fn axes_say_their_units_and_where_they_begin() {
     let drawn = all(&seen("nothing")).map(|plot| plot.drawn.unwrap());
     let wanted = [
-        "calls a second",
+        "calls per second",
         "milliseconds (log scale)",
         "(log scale)",
         "milliseconds (log scale)",
-        "seconds between",
+        "longest gap between",
     ];
     for (svg, unit) in drawn.iter().zip(wanted) {
         assert!(svg.contains(unit), "{unit}: {svg}");

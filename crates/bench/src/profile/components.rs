@@ -6,7 +6,7 @@
 use super::fold::of_kernel;
 
 /// Where nobody that is known is on the stack.
-pub(super) const ELSEWHERE: &str = "elsewhere";
+pub(super) const ELSEWHERE: &str = "other";
 
 /// Crates and modules, and the room that they are.
 const MODULES: [(&str, &[&str]); 17] = [
@@ -14,7 +14,7 @@ const MODULES: [(&str, &[&str]); 17] = [
     ("`reeve_registry::api`", &["reeve_registry::api"]),
     ("archive, `sled`", &["reeve_registry::archive", "sled"]),
     ("`reeve_registry::watch`", &["reeve_registry::watch"]),
-    ("`reeve_registry`, the rest", &["reeve_registry", "reeve_storage"]),
+    ("`reeve_registry`, other", &["reeve_registry", "reeve_storage"]),
     ("`reeve_domain`", &["reeve_domain"]),
     ("Protobuf (`prost`, `reeve_proto`)", &["prost", "reeve_proto"]),
     (
@@ -78,13 +78,13 @@ const MODULES: [(&str, &[&str]); 17] = [
             "tracing_subscriber",
         ],
     ),
-    ("allocating", &["mimalloc", "libmimalloc_sys"]),
+    ("memory allocation", &["mimalloc", "libmimalloc_sys"]),
 ];
 
 /// How symbols begin that are no paths.
 const SYMBOLS: [(&str, &[&str]); 4] = [
     (
-        "allocating",
+        "memory allocation",
         &[
             "mi_", "_mi_", "__mi_", "malloc", "free", "calloc", "realloc", "cfree", "__rust_", "__rdl_",
             "_int_",
@@ -165,7 +165,7 @@ const KERNEL: [(&str, &[&str]); 4] = [
         ],
     ),
 ];
-const KERNEL_REST: &str = "kernel: the rest";
+const KERNEL_REST: &str = "kernel: other";
 
 /// The room of a stack whose innermost call stands last.
 pub(super) fn room(frames: &[&str]) -> &'static str {
@@ -241,7 +241,7 @@ mod tests {
                 ],
                 "`reeve_consensus`",
             ),
-            (&["h2::proto::poll", "_mi_page_malloc"], "allocating"),
+            (&["h2::proto::poll", "_mi_page_malloc"], "memory allocation"),
             (
                 &["reeve_domain::apply", "__memmove_avx_unaligned_erms"],
                 "copying and comparing memory",
@@ -254,7 +254,7 @@ mod tests {
                 &["tonic::serve", "aws_lc_0_33_0_EVP_AEAD_CTX_seal"],
                 "TLS (`rustls`, `aws_lc`)",
             ),
-            (&["reeve_registry::scrub::run"], "`reeve_registry`, the rest"),
+            (&["reeve_registry::scrub::run"], "`reeve_registry`, other"),
             (
                 &["sled::pagecache::gc", "core::ptr::drop_in_place<sled::Node>"],
                 "archive, `sled`",

@@ -31,7 +31,7 @@ impl Stacks {
             .lines()
             .map(|line| demangled(line) + "\n")
             .collect();
-        ensure!(!folded.is_empty(), "perf saw the nodes do nothing");
+        ensure!(!folded.is_empty(), "perf recorded no samples of the nodes");
         Ok(Stacks { folded })
     }
 

@@ -11,7 +11,7 @@ const PERCENT_MIN: f64 = 0.5;
 
 /// Two tables, by room and by thread.
 pub fn markdown(profiles: &[Profile]) -> String {
-    let rooms = table("Where", profiles, |stack| room(&stack.frames).to_owned());
+    let rooms = table("Component", profiles, |stack| room(&stack.frames).to_owned());
     let threads = table("Thread", profiles, |stack| format!("`{}`", crew(stack.thread)));
     format!("{rooms}\n{threads}")
 }
@@ -93,19 +93,19 @@ mod tests {
             ),
         ]);
         let wanted = "\
-| Where | write | resolve |
+| Component | write | resolve |
 |---|---|---|
 | HTTP/2 (`h2`, `hyper`, `tonic`, `tower`) | 0.0 % | 75.0 % |
 | `reeve_domain` | 60.0 % | 25.0 % |
 | archive, `sled` | 39.7 % | 0.0 % |
-| elsewhere | 0.3 % | 0.0 % |
+| other | 0.3 % | 0.0 % |
 
 | Thread | write | resolve |
 |---|---|---|
 | `reeve-registry` | 0.0 % | 100.0 % |
 | `consensus` | 60.0 % | 0.0 % |
 | `archive` | 39.7 % | 0.0 % |
-| elsewhere | 0.3 % | 0.0 % |
+| other | 0.3 % | 0.0 % |
 ";
         assert_eq!(text, wanted);
         let names = ["sled-io-12", "tokio-rt-worker", "a-", "archive"].map(crew);

@@ -10,7 +10,7 @@ use crate::session::duration;
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct LockArgs {
-    /// How long one try waits for a lock, and so the longest that the tenant's queries queue behind it [default: 500ms]
+    /// Lock timeout of each attempt, which is also the longest that it blocks the tenant's queries [default: 500ms]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     lock_timeout: Option<Duration>,
     /// How long to keep trying for locks before the migration fails [default: 10m]

@@ -141,7 +141,7 @@ async fn search(
         .await
         .map_err(unreadable)?;
     if !searches.is_empty() && searches.iter().all(|search| search.is_locked) {
-        let failure = Failure::error("the root key opens no tenant's key in this store", "");
+        let failure = Failure::error("the root key decrypts no tenant's key in this store", "");
         return Err(failure.fix("give the root.key of the cluster that wrote these backups"));
     }
     let mut backups = Vec::new();
@@ -171,7 +171,7 @@ async fn search_tenant(
     let Ok(key) = key.as_slice().try_into() else {
         search.is_locked = true;
         search.damage.push(format!(
-            "the key of {tenant} is missing, damaged or under another root key"
+            "the key of {tenant} is missing, damaged or encrypted under another root key"
         ));
         return Ok(search);
     };

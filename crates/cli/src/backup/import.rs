@@ -23,7 +23,7 @@ const MAGIC: &[u8] = b"PGDMP";
 #[derive(Debug, Args)]
 #[command(
     mut_arg("schema_version", |arg| arg.help(
-        "The version of the channel that the database is at, by number or name; by default as its migration history says"
+        "The version of the channel that the database is at, by number or name; by default read from its migration history"
     )),
     after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n\nThe dump is loaded as the tenant's own migration role, without its owners and privileges. A live database is read with this machine's pg_dump and is not changed; what is written to it afterwards is not imported."
 )]

@@ -55,7 +55,7 @@ enum Verb {
 /// Back up a tenant now
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup create cho-ray\n\nThe tenant stays in use. The backup is taken on a standby if there is one, and read back before it counts."
+    after_help = "Examples:\n  reeve backup create cho-ray\n\nThe tenant stays in use. The backup is taken on a standby if there is one, and is complete only after it has been read back and verified."
 )]
 struct Create {
     /// The tenant's id or slug
@@ -73,7 +73,7 @@ struct Which {
     /// The backup's id
     #[arg(default_value = LATEST, value_name = "BACKUP")]
     id: String,
-    /// The same, as `reeve restore` takes it
+    /// The backup's id, given as an option as in `reeve restore`
     #[arg(long, conflicts_with = "id", hide = true)]
     backup: Option<String>,
 }

@@ -40,7 +40,7 @@ pub struct Policy {
     /// How long a database that a restore replaced is kept for `reeve restore undo`
     #[arg(long, value_parser = interval, value_name = "TIME")]
     keep_replaced: Option<Duration>,
-    /// Go back to the default first
+    /// Reset the policy to the default before applying the other options
     #[arg(long)]
     reset: bool,
     #[command(flatten)]

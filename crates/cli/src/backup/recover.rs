@@ -18,7 +18,7 @@ use crate::wait::{self, ExpectedOutcome};
 /// Tenants that are recovered at once. Those that have not started stay on the lost group, so a second run finds them.
 const AT_ONCE: usize = 4;
 
-/// Restore the tenants of a group whose members are all lost on another group
+/// Restore a lost group's tenants on another group, when none of its members survives
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve group fence vn-1 --confirm vn-1\n  reeve group recover vn-1 --to vn-2 --confirm vn-1\n  reeve group recover vn-1 --to vn-3 --tenants cho-ray,bach-mai --from-backups\n\nThe lost group must be fenced. Each tenant keeps its id and passwords, and is restored to the end of the group's WAL archive, or else from its last backup. Run the command again to continue after a failure or an interruption."
@@ -32,7 +32,7 @@ pub struct Recover {
     /// Only these tenants, in this order
     #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
     tenants: Vec<String>,
-    /// Use each tenant's last backup, also if there is a WAL archive
+    /// Use each tenant's last backup, even if there is a WAL archive
     #[arg(long)]
     from_backups: bool,
     /// The lost group's name, to confirm; prompted for on a terminal
@@ -104,7 +104,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     while let Some(outcome) = running.next().await {
         if outcome.exit == Some(Exit::Interrupted) {
             let why = format!(
-                "{} of {count} tenants have ended, and those that have started continue",
+                "{} of {count} tenants have finished, and those that have started continue",
                 outcomes.len()
             );
             let failure = Failure::new(Exit::Interrupted, "interrupted", why);

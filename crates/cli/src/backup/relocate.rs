@@ -23,12 +23,12 @@ const BYTES_PER_MS: u64 = 10_000;
 /// Move a tenant to another group; its writes are refused while it is copied
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu\n\nIt is copied by way of a backup, so it needs a store. Reads continue, every row is compared, and clients follow by themselves. If a step fails, it stays where it was. The former database is kept, for 7 days by default."
+    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu\n\nThe tenant is copied through a backup, so a backup store is needed. Reads continue, every row is compared, and clients switch automatically. If a step fails, the tenant stays where it was. The former database is kept, for 7 days by default."
 )]
 pub struct Move {
     /// The tenant's id or slug
     tenant: String,
-    /// A group, or a region, in which the group with the fewest tenants is chosen
+    /// A group, or a region to use its group with the fewest tenants
     #[arg(long, value_name = "GROUP|REGION")]
     to: String,
     #[command(flatten)]

@@ -50,7 +50,7 @@ pub struct Restore {
 enum Verb {
     /// Bring back the database that the last restore replaced
     #[command(
-        after_help = "Examples:\n  reeve restore undo cho-ray --confirm cho-ray\n\nThe present database is kept in its place, so a second undo returns to it."
+        after_help = "Examples:\n  reeve restore undo cho-ray --confirm cho-ray\n\nThe current database is kept too, so a second undo returns to it."
     )]
     Undo {
         #[command(flatten)]

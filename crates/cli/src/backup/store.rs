@@ -38,7 +38,7 @@ pub struct Add {
     /// Its name; the region's by default
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Days for which any second can be restored, 7 by default; 0 archives no WAL
+    /// Point-in-time recovery window in days, 7 by default; 0 archives no WAL
     #[arg(long, value_name = "N")]
     pitr_days: Option<u32>,
     /// Do not first write, read and delete a test object in the bucket from this machine
@@ -88,7 +88,7 @@ pub(super) struct Bucket {
 pub struct Remove {
     /// The store's name
     store: String,
-    /// Also if it holds backups, which only `reeve backup extract` can read afterwards
+    /// Remove it even if it holds backups, which only `reeve backup extract` can read afterwards
     #[arg(long)]
     force: bool,
     #[command(flatten)]

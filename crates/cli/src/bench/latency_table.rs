@@ -50,6 +50,7 @@ fn label(part: &str) -> &str {
         "found, asked of a node" => "resolve, uncached",
         "its password, asked of a node" => "fetch the password",
         "in, over TLS" => "connect with TLS",
+        "next tenant, statement included" => "switch tenant and run a statement",
         other => other,
     }
 }

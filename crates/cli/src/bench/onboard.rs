@@ -83,10 +83,10 @@ impl Show for Report {
     fn page(&self) -> Page {
         let mut page = pairs([
             (
-                "what",
+                "benchmark",
                 format!("{} {} in {}", self.what, self.channel, self.region),
             ),
-            ("at once", self.at_once.to_string()),
+            ("concurrency", self.at_once.to_string()),
         ]);
         for kind in &self.kinds {
             let times = shown(kind.kind, &kind.times);

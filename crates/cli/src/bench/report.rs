@@ -74,10 +74,10 @@ impl Show for Report {
         let what = [settings.what, settings.level.unwrap_or_default()].join(" ");
         let asked = settings.rate.map(|rate| format!("{rate} per second"));
         pairs([
-            ("what", what.trim_end().to_owned()),
+            ("benchmark", what.trim_end().to_owned()),
             ("watchers", number(settings.watchers)),
             ("in flight", number(settings.in_flight)),
-            ("asked", asked.unwrap_or_default()),
+            ("target rate", asked.unwrap_or_default()),
             (
                 "connections",
                 format!("{} to {} nodes", settings.connections, settings.nodes),
@@ -89,7 +89,7 @@ impl Show for Report {
             ("p99.9", ms(self.p999_ms)),
             ("max", ms(self.max_ms)),
             (
-                "p99 from the call",
+                "p99 from write start",
                 self.from_call_p99_ms.map(ms).unwrap_or_default(),
             ),
             ("errors", errors.join(", ")),

@@ -412,7 +412,7 @@ impl AlarmList {
             .duration_since(now)
             .unwrap_or_else(|earlier| earlier.duration());
         if skew > CLOCK_SKEW_MAX {
-            let what = format!("has a clock that is {} off from this machine's", length(skew));
+            let what = format!("has a clock that differs by {} from this machine's", length(skew));
             self.add(
                 Level::Warning,
                 "clock_skew",

@@ -148,7 +148,7 @@ fn advice(kind: Kind, has_expired: bool, has_admin: bool) -> (Level, &'static st
         ),
         (Admin, true) if !has_admin => (
             Level::Warning,
-            "if no admin can work, use `reeve-registry admin-token`",
+            "if no admin has access, use `reeve-registry admin-token`",
         ),
         (_, false) => (Level::Note, "any command that they run renews it"),
         (_, true) => (Level::Note, "enroll it again with a new token, or revoke it"),

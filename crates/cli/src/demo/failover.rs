@@ -62,7 +62,7 @@ impl Demo {
                 .fold(gap, Duration::max);
         }
         self.show
-            .row_of("host lost: the write gap", format!("{new} replaced {old}"), gap);
+            .row_of("host lost: write downtime", format!("{new} replaced {old}"), gap);
         let verdict = format!("{lost} acknowledged rows lost");
         ensure!(lost == 0, "{verdict}, of {acked}");
         self.show

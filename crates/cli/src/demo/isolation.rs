@@ -48,12 +48,12 @@ impl Demo {
 
         let tries = by_sql(&TenantLogin::new(&own, &credential)?, &other).await?;
         self.show
-            .row("access through SQL", format!("{tries} tries, {tries} refused"));
+            .row("access through SQL", format!("{tries} attempts, {tries} refused"));
         let mut tries = by_api(&scoped.api(), &home, &other).await?;
         tries += self.as_nobody(&other).await?;
         self.show.row(
             "access through the API",
-            format!("{tries} tries, {tries} refused"),
+            format!("{tries} attempts, {tries} refused"),
         );
         scoped.close().await;
         Ok(())

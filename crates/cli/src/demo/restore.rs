@@ -25,8 +25,9 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 
 impl Demo {
     pub(super) async fn restore(&mut self) -> Result<()> {
-        self.show
-            .stage("A hospital's patients are deleted by mistake, and it is restored to the second before");
+        self.show.stage(
+            "A hospital's patients are deleted by mistake, and its database is restored to just before that",
+        );
         let (hospital, others) = self.hospitals.split_first().context("no hospital")?;
         self.wait_for_window(hospital).await?;
 
@@ -37,7 +38,7 @@ impl Demo {
             restored = self.delete_and_restore(hospital) => restored?,
         };
         self.show.row_of(
-            "restored to the second before",
+            "point-in-time restore",
             format!("{count} patients are back"),
             took,
         );

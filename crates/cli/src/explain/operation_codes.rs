@@ -180,7 +180,7 @@ pub(super) const CODES: &[Row] = &[
         "INCONCLUSIVE",
         "An isolation test was refused for an unrelated reason, such as too many connections, so it \
          proves nothing. It is retried.",
-        "Explain the SQLSTATE in the message and fix that cause.",
+        "Run `reeve explain` on the SQLSTATE in the message, and fix that cause.",
     ),
     (
         "TIMEOUT",

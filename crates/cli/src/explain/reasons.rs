@@ -177,7 +177,7 @@ const TENANTS: &[(R, &str)] = &[
     ),
     (
         R::BackupNotFound,
-        "The tenant has no backup with this id, the backup is being deleted, or `latest` was asked for and no \
+        "The tenant has no backup with this id, the backup is being deleted, or `latest` was requested and no \
          backup is verified. `reeve backup ls TENANT` shows its backups.",
     ),
     (

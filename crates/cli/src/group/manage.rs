@@ -67,7 +67,7 @@ enum Mode {
     Available,
     /// Wait for no standby; a failover may lose the last commits
     Async,
-    /// Strict from three members in the primary's region, available below that
+    /// `strict` with three or more members in the primary's region, otherwise `available`
     Default,
 }
 

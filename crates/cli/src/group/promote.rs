@@ -17,8 +17,8 @@ const SWITCHOVER_HELP: &str = "Examples:
   reeve group switchover vn-1 --to vn-2 --reason 'kernel update'
 
 The primary shuts down cleanly and rejoins as a standby. No commit is lost, and every connection
-to it is closed. The exit code is 8 if it stays the primary, and 4 if another member than the
-one asked for takes over.";
+to it is closed. The exit code is 8 if it stays the primary, and 4 if a member other than the
+requested one takes over.";
 
 const FAILOVER_HELP: &str = "Examples:
   reeve group failover vn-1
@@ -27,7 +27,7 @@ const FAILOVER_HELP: &str = "Examples:
 
 Use `reeve group switchover` while the primary works. Without --accept-data-loss, only a standby
 that has every acknowledged commit is promoted, which may not be the one asked for. The exit code
-is 8 if the old primary returns, and 4 if another member than the one asked for takes over.";
+is 8 if the old primary returns, and 4 if a member other than the requested one takes over.";
 
 /// Make a standby the primary, without losing a commit
 #[derive(Debug, Args)]
@@ -37,7 +37,7 @@ pub struct Switchover {
     promotion: Promotion,
 }
 
-/// Replace a primary that does not work
+/// Replace a failed primary
 #[derive(Debug, Args)]
 #[command(after_help = FAILOVER_HELP)]
 pub struct Failover {

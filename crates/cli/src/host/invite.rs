@@ -46,10 +46,10 @@ pub struct NodeArgs {
     /// The folder that `reeve cluster init` wrote, or any folder with the cluster's root.key
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Its port for clients and agents; the first node keeps that of `cluster init`
+    /// Its port for clients and agents; the first node keeps the port given to `cluster init`
     #[arg(long, default_value_t = 7400, value_parser = value_parser!(u16).range(1..))]
     port: u16,
-    /// Its port for other nodes; the first node keeps that of `cluster init`
+    /// Its port for other nodes; the first node keeps the port given to `cluster init`
     #[arg(long, default_value_t = 7401, value_parser = value_parser!(u16).range(1..), value_name = "PORT")]
     peer_port: u16,
     #[command(flatten)]
@@ -256,7 +256,7 @@ async fn agent(args: &AgentArgs, session: &Session) -> Result<Invitation, Failur
     let ip = common.host.parse::<IpAddr>().ok();
     let label = common.host.split('.').next().filter(|_| ip.is_none());
     let name = args.name.clone().or_else(|| name(label?).ok()).ok_or_else(|| {
-        let why = format!("{} does not begin with one", common.host);
+        let why = format!("no valid name can be derived from {}", common.host);
         Failure::usage("the agent needs a name", why).fix("add --name NAME")
     })?;
     let group = args.group.clone().unwrap_or_else(|| name.clone());

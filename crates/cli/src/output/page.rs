@@ -19,6 +19,7 @@ const WRAP_MIN: usize = 20;
 /// Headings of earlier releases and their current names. `--columns` accepts both.
 const RENAMED_HEADINGS: &[(&str, &str)] = &[
     ("AGAIN", "RETRY"),
+    ("CHANGE", "ROTATION"),
     ("DOOR", "ACCESS"),
     ("FATE", "OUTCOME"),
     ("HEARD", "SEEN"),

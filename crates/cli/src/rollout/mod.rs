@@ -43,7 +43,7 @@ enum Verb {
         #[arg(long, visible_alias = "watch")]
         wait: bool,
     },
-    /// Start no further migration; those that are running go on
+    /// Pause a rollout; running migrations continue, and no new ones start
     #[command(after_help = "Examples:\n  reeve rollout pause shop")]
     Pause(Target),
     /// Resume a paused rollout and retry its failed tenants
@@ -63,10 +63,10 @@ enum Verb {
         #[arg(long)]
         wait: bool,
     },
-    /// End a rollout, and leave every tenant where it is
+    /// End a rollout, and leave every tenant at its current version
     #[command(after_help = "Examples:\n  reeve rollout abort shop")]
     Abort(Target),
-    /// Take a rollout's tenants back to where they were, by the down scripts
+    /// Return a rollout's tenants to their previous versions, using the down scripts
     #[command(
         after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nDown scripts may drop data. New tenants then get the earlier version, until the next push or rollout."
     )]

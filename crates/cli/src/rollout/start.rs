@@ -15,7 +15,7 @@ use crate::session::{Session, duration};
 /// Migrate a channel's tenants: first a canary, then waves
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to 12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nPinned tenants are skipped, and tenants that are ahead of the version stay where they are."
+    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to 12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nPinned tenants are skipped, and tenants that are ahead of the version are not changed."
 )]
 pub struct Start {
     /// The channel's name

@@ -23,7 +23,7 @@ pub struct Status {
     /// List every tenant, not only the first 20 that are behind
     #[arg(id = "all", long = "tenants")]
     all: bool,
-    /// Only this tenant, with the time before each of its migrations
+    /// Only this tenant, and the time just before each of its migrations, for point-in-time restore
     #[arg(long, conflicts_with = "all")]
     tenant: Option<String>,
 }

@@ -322,7 +322,7 @@ fn load(files: &IdentityFiles) -> Result<Credentials, Failure> {
     );
     match now {
         now if now >= to => {
-            let fix = "get a join token from an admin and run `reeve cluster enroll`; if no admin can work, create one \
+            let fix = "get a join token from an admin and run `reeve cluster enroll`; if no admin has access, create one \
                        on a registry node with `reeve-registry --config FILE admin-token`";
             Err(unusable(format!("it expired at {}", time(Some(to.into())))).fix(fix))
         }

@@ -51,13 +51,13 @@ impl Builder {
         self
     }
 
-    /// The network this process is in, for endpoints it can reach. Default: `default`.
+    /// The network this process is in, which selects the database endpoints. Default: `default`.
     pub fn network(mut self, network: impl Into<String>) -> Builder {
         self.network = network.into();
         self
     }
 
-    /// Bounds for pools and connections.
+    /// Limits for pools and connections.
     pub fn limits(mut self, limits: Limits) -> Builder {
         self.limits = limits;
         self

@@ -203,7 +203,7 @@ fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
             changing_primary: false,
             server_ca_pem: String::new(),
         }),
-        words: words.expect("a slug has no 65 536 letters"),
+        words: words.expect("a slug is shorter than 65,536 bytes"),
     }
 }
 

@@ -315,7 +315,7 @@ impl Fleet {
         pool
     }
 
-    /// How many requests named two tenants and were refused at a [`TenantLayer`](crate::TenantLayer) over this fleet.
+    /// How many requests named two tenants and were rejected by a [`TenantLayer`](crate::TenantLayer) over this fleet.
     pub fn mismatches(&self) -> u64 {
         self.rooms.counts.mismatches()
     }

@@ -62,15 +62,19 @@ pub enum Access {
 /// How many pools and connections a fleet may hold, with all its clones.
 #[derive(Clone, Debug)]
 pub struct Limits {
+    /// The maximum number of open pools.
     pub pools_max: usize,
     /// The connection budget of the process, shared by all pools of all its fleets, including pools that are closing.
     /// If fleets set different values, each stays within its own, and their total stays within the largest.
     pub connections_max: u32,
+    /// The maximum number of connections in one pool.
     pub connections_per_pool_max: u32,
     /// How long a caller waits for a free connection, for space in the connection budget, and for a group's new
     /// primary.
     pub patience: Duration,
+    /// How long a connection may be idle before it is closed.
     pub idle_max: Duration,
+    /// The maximum lifetime of a connection.
     pub lifetime_max: Duration,
 }
 

@@ -1,7 +1,7 @@
 //! Extracts tenant selectors from a request's host, headers and bearer token.
 //!
 //! ```text
-//! Host, headers, bearer token ─► Select::read ─► candidates (one per kind that is there) ─► resolve each ─► they must agree
+//! Host, headers, bearer token ─► Select::read ─► candidates (one per kind present) ─► resolve each ─► they must agree
 //! ```
 //! Nothing here blocks. A selector that is present but malformed rejects the request; it is never skipped in favour of
 //! another.

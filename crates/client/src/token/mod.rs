@@ -73,8 +73,8 @@ pub struct Issuer {
 
 /// Which of a token's claims names its tenant.
 ///
-/// The registry knows an issuer's names as `issuer|value`, whichever claim they come from. So an issuer has one claim that
-/// names tenants, in all programs: a person's `sub` that reads like a `tid` would otherwise be that tenant.
+/// The registry stores token subjects as `issuer|value`, without the claim's name. All services must therefore use the same
+/// claim for an issuer: otherwise a person whose `sub` equals a tenant's `tid` would be routed to that tenant.
 ///
 /// The claim may be a string, an array, or an object of objects whose keys are the names, as Keycloak's `organization` is.
 /// A nested claim is named by its path: `active_organization.id`. A token that names several tenants is accepted only when

@@ -30,7 +30,7 @@ impl Fleet {
     pub async fn add_node(&mut self) -> Result<Arc<Node>> {
         ensure!(
             self.supervisor.is_none(),
-            "a fleet whose nodes are started again cannot grow"
+            "nodes cannot be added to a fleet that restarts its nodes automatically"
         );
         let planned = self.plan.take_spare(&mut self.hops).await?;
         self.recipe.write_config(&self.plan, &planned, &self.dir)?;

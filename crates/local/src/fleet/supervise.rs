@@ -38,9 +38,9 @@ async fn run(nodes: Vec<Arc<Node>>, agents: Vec<Arc<Agent>>) {
             .map(|agent| (agent.name().to_owned(), agent.process()));
         for (name, process) in nodes.chain(agents) {
             match process.revive() {
-                Ok(true) => info!(name, "died and was started again"),
+                Ok(true) => info!(name, "died and was restarted"),
                 Ok(false) => {}
-                Err(error) => warn!(name, %error, "died and could not be started again"),
+                Err(error) => warn!(name, %error, "died and could not be restarted"),
             }
         }
     }

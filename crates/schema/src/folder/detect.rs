@@ -83,7 +83,7 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
     let have_digits = |count| stems.iter().all(|stem| leading_digits(stem).len() == count);
     // What is inside the folder comes first, so that a copy of it is read in the same way.
     let (layout, evidence) = if has_sqlx_comment {
-        (Layout::Sqlx, "a file starts with a comment of sqlx")
+        (Layout::Sqlx, "a file starts with a sqlx comment")
     } else if are_pairs && have_digits(6) {
         (
             Layout::GolangMigrate,
@@ -106,7 +106,7 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
         .map(|other| format!("--layout {other}"))
         .collect();
     warnings.push(format!(
-        "the layout is taken to be {layout} (history table: {}) because {evidence}; if that is wrong, use {}",
+        "the layout is assumed to be {layout} (history table: {}) because {evidence}; if that is wrong, use {}",
         layout.history_table().unwrap_or("none"),
         others.join(" or "),
     ));

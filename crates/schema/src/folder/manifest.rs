@@ -138,7 +138,7 @@ fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>,
 }
 
 pub(super) fn changed(path: &str, kind: Kind) -> Error {
-    let advice = format!("put it back, and list what is new as a {} of its own", word(kind));
+    let advice = format!("put it back, and list the change as a new {}", word(kind));
     Error::new(
         MANIFEST,
         format!("{path} was changed after it was listed"),

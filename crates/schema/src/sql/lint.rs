@@ -220,7 +220,7 @@ fn own_rule(words: KeywordMatcher<'_>) -> Option<(&'static str, Harm, &'static s
         || (words.starts(&["vacuum"]) && words.has(&["full"]))
         || (alters && has_any(&[&["set", "logged"], &["set", "unlogged"], &["set", "tablespace"]]))
     {
-        let message = "rewrites the table, blocking reads and writes; run it while the tenant is quiet";
+        let message = "rewrites the table, blocking reads and writes; run it while the tenant is idle";
         Some(("rewrite-table", Harm::RewritesTable, message))
     } else if alters && words.has(&["add"]) && has_serial_type(words) {
         let message = "a serial column rewrites the table, blocking reads and writes; \

@@ -116,7 +116,7 @@ fn parse_section(path: &str, section: &Section<'_>) -> Result<Script, Error> {
             path,
             line,
             what,
-            "write the value in, and remove the ENVSUB annotations",
+            "replace it with its value, and remove the ENVSUB annotations",
         ));
     }
     let mut problems = Problems::default();

@@ -192,7 +192,7 @@ impl<'a> Splitter<'a> {
                 self.path,
                 self.line_at(colon.start),
                 format!("the psql variable :{} has no value here", clip(text, 40)),
-                "write the value in",
+                "replace it with its value",
             )),
             _ => Ok(()),
         }

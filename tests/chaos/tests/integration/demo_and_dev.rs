@@ -45,7 +45,7 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
     ensure!(told.contains("paused, 0 hospitals changed"), "{told}");
     ensure!(told.contains(" migrated, 0 failed"), "{told}");
     ensure!(
-        told.contains("the write gap") && told.contains(": 0 acknowledged rows lost"),
+        told.contains("write downtime") && told.contains(": 0 acknowledged rows lost"),
         "{told}"
     );
     let mut shown = output.stdout.iter().chain(&output.stderr);

@@ -27,7 +27,7 @@ struct Args {
     /// The folder with `patroni` and `patronictl`
     #[arg(long)]
     patroni: PathBuf,
-    /// etcd's server
+    /// The etcd binary
     #[arg(long)]
     etcd: PathBuf,
     /// Trials of each fault, for each system
@@ -110,11 +110,11 @@ async fn compare(args: &Args, reeve: &Reeve) -> Result<Table> {
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);
     table.set_header([
-        "Write gap: median (least to most)",
+        "Write gap: median (min to max)",
         "Reeve",
         "Patroni",
         "Ratio",
-        "Aim",
+        "Target",
     ]);
     for (fault, name, aim) in FAULTS {
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());

@@ -101,7 +101,7 @@ impl Cluster for Reeve {
         let mut agents = self.fleet.agents().iter();
         agents
             .position(|agent| agent.name() == primary)
-            .context("the primary is no member")
+            .context("the primary is not a member")
     }
 
     async fn inject(&self, fault: Fault, primary: usize) -> Result<()> {

@@ -28,14 +28,14 @@ pub fn version(program: &Path) -> Result<String> {
     let said = command(program).arg("--version").output();
     let said = said.with_context(|| {
         format!(
-            "{} does not run; name etcd's server with --etcd",
+            "cannot run {}; name the etcd binary with --etcd",
             program.display()
         )
     })?;
     let said = String::from_utf8_lossy(&said.stdout).into_owned();
     let version = said.lines().find_map(|line| line.strip_prefix("etcd Version: "));
     Ok(version
-        .with_context(|| format!("{} does not say which etcd it is", program.display()))?
+        .with_context(|| format!("{} did not print an etcd version", program.display()))?
         .to_owned())
 }
 
@@ -143,7 +143,7 @@ impl Etcd {
 
     /// Which member leads.
     async fn leader(&self) -> Result<usize> {
-        until("a leader of etcd", READY_PATIENCE, async || {
+        until("an etcd leader", READY_PATIENCE, async || {
             for (i, member) in self.members.iter().enumerate() {
                 if self
                     .opinion(member)
@@ -160,11 +160,11 @@ impl Etcd {
 
     /// Until every node answers and knows a leader.
     pub async fn wait_whole(&self) -> Result<()> {
-        until("every node of etcd", READY_PATIENCE, async || {
+        until("every etcd node", READY_PATIENCE, async || {
             for member in &self.members {
                 member.ensure_running()?;
                 let (_, leader) = self.opinion(member).await?;
-                ensure!(leader != 0, "{} knows no leader", member.door);
+                ensure!(leader != 0, "{} has no leader", member.door);
             }
             Ok(Some(()))
         })
@@ -223,7 +223,7 @@ impl Member {
             let log = fs::read_to_string(&self.log).unwrap_or_default();
             log.lines().last().unwrap_or_default().to_owned()
         };
-        ensure!(ended.is_none(), "an etcd ended: {}", tail());
+        ensure!(ended.is_none(), "an etcd node exited: {}", tail());
         Ok(())
     }
 }

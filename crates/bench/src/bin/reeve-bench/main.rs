@@ -33,55 +33,55 @@ use self::registry::Registry;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Set a registry beside an etcd of this machine; print ratios, draw plots and profile the nodes.
+/// Compare the registry with etcd on this machine; print ratios, draw plots and profile the nodes.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "A whole run leaves summary.json, summary.md, rounds.json, the plots, and what perf saw (stacks-*.txt, profile.md) in the summary's folder. A part leaves the same of its rows in part-PART below it, and `profile` its own beside the summary.\n\nExamples:\n  scripts/bench.sh --part rounds --rounds 8\n  scripts/bench.sh --part profile\n  reeve-bench --plot summary.json --to plots"
+    after_help = "A full run writes summary.json, summary.md, rounds.json, the plots and the CPU profile (stacks-*.txt, profile.md) to the summary's folder. With --part, the results go to its subfolder part-PART; --part profile writes to the folder itself.\n\nExamples:\n  scripts/bench.sh --part rounds --rounds 8\n  scripts/bench.sh --part profile\n  reeve-bench --plot summary.json --to plots"
 )]
 pub struct Args {
-    /// Short rounds and few kills: a smoke test, whose numbers are worth nothing
+    /// Short rounds and few kills: a smoke test, not a valid measurement
     #[arg(long)]
     quick: bool,
-    /// Rounds; each measures everything once
+    /// Number of rounds; each measures everything once
     #[arg(long, value_name = "N")]
     rounds: Option<usize>,
-    /// Kills of each leader
+    /// Number of times to kill each system's leader
     #[arg(long, value_name = "N")]
     kills: Option<usize>,
     /// Measure one part only, and print its rows
     #[arg(long, value_name = "PART")]
     part: Option<Part>,
-    /// Tenants of ours, and keys of the peer's
+    /// Number of tenants in Reeve, and of keys in etcd
     #[arg(long, value_name = "N")]
     tenants: Option<usize>,
-    /// Tenants of the part `scale`
+    /// Number of tenants for --part scale
     #[arg(long, value_name = "N")]
     scale: Option<usize>,
-    /// Onboard 1 000 of those and copy the others, as is done anyway for more than 200 000
+    /// Create 1,000 of those through the API and copy the rest; always on above 200,000
     #[arg(long)]
     copies: bool,
-    /// Measure nothing; give a registry that counts what it does some of every load
+    /// Measure nothing; run every workload on an instrumented registry, for profile-guided optimization
     #[arg(long, conflicts_with_all = ["part", "plot", "out"])]
     train: bool,
-    /// etcd's server
+    /// The etcd binary
     #[arg(long, default_value = "etcd", value_name = "FILE")]
     etcd: PathBuf,
     /// Folder with `reeve-registry`
     #[arg(long, value_name = "DIR", required_unless_present = "plot")]
     bin_dir: Option<PathBuf>,
-    /// Which state of the sources this is
+    /// The commit to record in the results
     #[arg(long, default_value = "unknown", value_name = "TEXT")]
     commit: String,
-    /// Where the summary goes, and beside it the rest
+    /// The summary file; the other results go to the same folder
     #[arg(long, value_name = "FILE", required_unless_present_any = ["plot", "train"])]
     out: Option<PathBuf>,
     /// How perf walks a stack: `fp` is cheaper, and needs nodes built with frame pointers
     #[arg(long, default_value = "dwarf,65528", value_name = "MODE")]
     call_graph: String,
-    /// Measure nothing; draw this summary, with the rounds.json beside it
+    /// Measure nothing; plot this summary, using the rounds.json in its folder
     #[arg(long, value_name = "SUMMARY", requires = "to")]
     plot: Option<PathBuf>,
-    /// Where the plots of --plot go
+    /// Output folder for --plot
     #[arg(long, value_name = "DIR", requires = "plot")]
     to: Option<PathBuf>,
 }
@@ -89,13 +89,13 @@ pub struct Args {
 /// What is measured after the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
-    /// Resolves and writes, closed and by the clock
+    /// Resolves and writes, closed-loop and at a fixed rate
     Rounds,
-    /// Watchers
+    /// Delivery of changes to watchers
     Watch,
-    /// Kills of the leader
+    /// Write downtime when the leader is killed
     Kills,
-    /// Many tenants, without an etcd beside them
+    /// Many tenants, without a comparison with etcd
     Scale,
     /// Where the nodes' CPU time goes; needs perf
     Profile,
@@ -153,7 +153,9 @@ async fn run(args: &Args) -> Result<()> {
     let out = args.out.as_ref().context("--out is missing")?;
     let plan = Plan::of(args, etcd::version(&args.etcd)?);
     if plan.is_copied && args.part != Some(Part::Scale) {
-        bail!("copied tenants lack rows that a whole run has; add --part scale, or ask for fewer");
+        bail!(
+            "copied tenants cannot produce every row of a full run; add --part scale, or use fewer tenants"
+        );
     }
     let wanted = |part| args.part.is_none_or(|only| only == part);
 
@@ -174,7 +176,7 @@ async fn run(args: &Args) -> Result<()> {
         let profiled = profile::run(&plan, &program, to, &args.call_graph).await;
         match (args.part, profiled) {
             // What was measured before is whole without it.
-            (None, Err(why)) => say(&format!("PROFILES ARE LEFT OUT: {why:#}")),
+            (None, Err(why)) => say(&format!("PROFILING SKIPPED: {why:#}")),
             (_, profiled) => return profiled,
         }
     }
@@ -196,7 +198,7 @@ async fn beside_etcd(args: &Args, plan: &Plan, program: PathBuf) -> Result<Vec<(
         plan.tenants
     ));
     let etcd = Etcd::start(&args.etcd, &registry).await?;
-    say(&format!("an etcd {} of {} nodes", plan.etcd_version, plan::NODES));
+    say(&format!("etcd {} with {} nodes", plan.etcd_version, plan::NODES));
 
     let wanted = |part| args.part.is_none_or(|only| only == part);
     let mut rows = Vec::new();

@@ -83,11 +83,11 @@ impl Perf {
 
 async fn good(mut command: Command, what: &str) -> Result<Output> {
     let said = command.kill_on_drop(true).output().await;
-    let said = said.with_context(|| format!("{what} does not run"))?;
+    let said = said.with_context(|| format!("cannot run {what}"))?;
     let told = String::from_utf8_lossy(&said.stderr);
     ensure!(
         said.status.success(),
-        "{what} ended with {}: {}",
+        "{what} exited with {}: {}",
         said.status,
         told.trim()
     );

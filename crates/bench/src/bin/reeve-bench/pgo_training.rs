@@ -42,7 +42,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
     let watcher = registry.target_as("watcher").await?;
     let channels = watcher.channels(watcher_connections(WATCHERS[0]))?;
     let watched = watch::measure(&channels, registry.tenants.clone(), &plan.watching(WATCHERS[0])).await?;
-    told("changes that watchers heard", &watched.heard)?;
+    told("changes delivered to watchers", &watched.heard)?;
     registry.restart_each().await?;
     say("trained: a restart of each node");
     // A process writes its counts when it ends in order.

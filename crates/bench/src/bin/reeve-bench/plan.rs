@@ -160,7 +160,7 @@ impl Plan {
             etcd: self.etcd_version.clone(),
             cores: std::thread::available_parallelism().map_or(0, usize::from),
             nodes: NODES,
-            tls: "mutual, of clients and peers",
+            tls: "mutual, for clients and peers",
             fsync: "on",
             quick: self.quick,
             tenants: self.tenants,

@@ -14,7 +14,7 @@ pub const ROUNDS: &str = "rounds.json";
 /// Draws what the summary has rows for, and says what it has none for. Of what is not drawn, no older picture stays.
 pub fn run(summary: &Path, to: &Path) -> Result<()> {
     let seen = read(summary)?;
-    let at = || format!("drawing into {}", to.display());
+    let at = || format!("writing plots to {}", to.display());
     std::fs::create_dir_all(to).with_context(at)?;
     let plots = all(&seen);
     for Plot { name, drawn, .. } in &plots {
@@ -22,7 +22,7 @@ pub fn run(summary: &Path, to: &Path) -> Result<()> {
         match drawn {
             Ok(svg) => std::fs::write(&file, svg).with_context(at)?,
             Err(why) => {
-                say(&format!("{name}.svg is not drawn: {why:#}"));
+                say(&format!("{name}.svg was skipped: {why:#}"));
                 absent(std::fs::remove_file(&file)).with_context(at)?;
             }
         }

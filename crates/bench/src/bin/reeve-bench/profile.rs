@@ -41,11 +41,11 @@ pub async fn run(plan: &Plan, program: &Path, to: &Path, call_graph: &str) -> Re
     let perf = match Perf::find(call_graph).await {
         Ok(perf) => perf,
         Err(why) => {
-            say(&format!("PROFILES ARE LEFT OUT: {why:#}"));
+            say(&format!("PROFILING SKIPPED: {why:#}"));
             return Ok(());
         }
     };
-    std::fs::create_dir_all(to).with_context(|| format!("making {}", to.display()))?;
+    std::fs::create_dir_all(to).with_context(|| format!("creating {}", to.display()))?;
     let registry = Registry::start(program.to_owned(), plan.tenants).await?;
     let mut profiles = Vec::new();
     for (what, load, file) in LOADS {
@@ -80,7 +80,7 @@ async fn recorded(
     for attempt in 1..ATTEMPTS_MAX {
         match once(perf, plan, registry, what, file, attempt).await {
             Ok(stacks) => return Ok(stacks),
-            Err(why) => say(&format!("profile of {file}: {why:#}; once more")),
+            Err(why) => say(&format!("profile of {file}: {why:#}; retrying")),
         }
     }
     once(perf, plan, registry, what, file, ATTEMPTS_MAX).await
@@ -140,7 +140,11 @@ fn circumstances(plan: &Plan) -> String {
         tenants,
         ..
     } = plan.settings();
-    let quick = if quick { "SMOKE TEST, WORTH NOTHING; " } else { "" };
+    let quick = if quick {
+        "SMOKE TEST, NOT A VALID MEASUREMENT; "
+    } else {
+        ""
+    };
     format!("{quick}commit {commit}, {cores} cores, {tenants} tenants, {CONNECTIONS} connections")
 }
 

@@ -43,7 +43,7 @@ impl Registry {
         let tenants = target.tenants().await?;
         ensure!(
             tenants.len() == count,
-            "{} of {count} tenants are there",
+            "{} of {count} tenants exist",
             tenants.len()
         );
         Ok(Registry {
@@ -156,7 +156,7 @@ pub async fn restart_each(fleet: &Fleet) -> Result<()> {
 
 /// With more patience than a fleet has of itself.
 pub async fn wait_whole(fleet: &Fleet) -> Result<()> {
-    until("every node to vote", WHOLE_PATIENCE, async || {
+    until("every node to become a voter", WHOLE_PATIENCE, async || {
         fleet.wait_whole().await.map(Some)
     })
     .await

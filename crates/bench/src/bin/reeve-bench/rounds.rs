@@ -83,10 +83,10 @@ impl RoundSamples {
     }
 }
 
-const OPEN_RESOLVE: &str = "resolve by the clock";
-const OPEN_GET: &str = "etcd get by the clock";
-const OPEN_WRITE: &str = "write by the clock";
-const OPEN_PUT: &str = "etcd put by the clock";
+const OPEN_RESOLVE: &str = "resolve at a fixed rate";
+const OPEN_GET: &str = "etcd get at a fixed rate";
+const OPEN_WRITE: &str = "write at a fixed rate";
+const OPEN_PUT: &str = "etcd put at a fixed rate";
 /// So many writes in flight show what can be borne.
 const CAPACITY: usize = 256;
 const EMPTY: &str = "empty";
@@ -196,7 +196,10 @@ async fn write_by_the_clock(
 
 /// The resolves and the empty calls that took turns.
 fn in_turns(ours: &str) -> (String, String) {
-    (format!("{ours} in turns"), format!("{EMPTY} beside {ours}"))
+    (
+        format!("{ours}, interleaved"),
+        format!("{EMPTY}, interleaved with {ours}"),
+    )
 }
 
 async fn rows(

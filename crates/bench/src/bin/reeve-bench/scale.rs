@@ -97,7 +97,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     let settings = Settings {
         tenants: count,
         note: Some(format!(
-            "{}; {} KiB a node when empty; 99.9 % of writes within {:.1} ms without snapshots and {:.1} ms with; first page {:.1} ms, last {:.1} ms; {resolves_of_all:.0} resolves a second",
+            "{}; {} KiB per node when empty; 99.9 % of writes within {:.1} ms without snapshots and {:.1} ms with; first page {:.1} ms, last {:.1} ms; {resolves_of_all:.0} resolves per second",
             match plan.is_copied {
                 true => format!("{few} loaded through the API and the others copied, without agents"),
                 false => "loaded through the API".to_owned(),
@@ -185,7 +185,7 @@ fn resident(fleet: &Fleet) -> Result<f64> {
     all.into_iter()
         .max()
         .map(|most| most as f64)
-        .context("no node runs")
+        .context("no node is running")
 }
 
 pub fn slug(number: usize) -> String {
@@ -205,7 +205,7 @@ async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
         let id = fleet.add_node().await?.id();
         wait_whole(fleet).await?;
         say(&format!(
-            "node {id} votes after {:.1} s",
+            "node {id} became a voter after {:.1} s",
             began.elapsed().as_secs_f64()
         ));
     }
@@ -266,9 +266,9 @@ async fn onboard(api: &Api, number: usize) -> Result<Duration> {
         Ok(tenants::has_ended(&operation).then_some(()))
     })
     .await?;
-    let ordered = operation.create_time.context("it was never ordered")?;
+    let ordered = operation.create_time.context("it has no creation time")?;
     let first = operation.steps.first().and_then(|step| step.start_time);
-    let first = SystemTime::try_from(first.context("it never began")?)?;
+    let first = SystemTime::try_from(first.context("it never started")?)?;
     let waited = first.duration_since(SystemTime::try_from(ordered)?);
     Ok(waited.unwrap_or_default())
 }
@@ -524,7 +524,7 @@ fn set(fleet: &Fleet, table: &str, key: &str, value: Option<u64>) -> Result<()> 
         let part = settings.entry(table).or_insert_with(|| toml::Table::new().into());
         let part = part
             .as_table_mut()
-            .context("a setting stands where a table belongs")?;
+            .context("expected a configuration table, found a value")?;
         match value {
             Some(value) => part.insert(key.into(), i64::try_from(value)?.into()),
             None => part.remove(key),

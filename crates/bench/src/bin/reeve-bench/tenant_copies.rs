@@ -52,7 +52,7 @@ pub async fn add(fleet: &Fleet, from: usize, to: usize) -> Result<()> {
     let own = state
         .nodes
         .get(&NodeId(node.id()))
-        .context("it is not on the roll")?;
+        .context("it is not in the tenant catalog")?;
     plant(folder, cluster, node.id(), &own.peer, sealer, &state).await?;
     node.start()
 }

@@ -51,7 +51,7 @@ async fn so_many(watchers: usize, plan: &Plan, registry: &Registry, etcd: &Etcd)
         )?;
     }
     let settings = Settings {
-        note: Some(format!("told to {RESOLUTION_MS} ms, and not finer")),
+        note: Some(format!("resolution {RESOLUTION_MS} ms")),
         ..plan.settings_of_watching(watchers)
     };
     let settings = failed(settings, book.failures("ours"), book.failures("etcd"));
@@ -73,7 +73,10 @@ struct WatchSamples {
 impl WatchSamples {
     fn enter(&mut self, who: &str, watched: &WatchLatencies) -> Result<()> {
         let errors = watched.heard.errors();
-        ensure!(watched.heard.count() > 0, "{who}: no watcher heard: {errors:?}");
+        ensure!(
+            watched.heard.count() > 0,
+            "{who}: no watcher received a change: {errors:?}"
+        );
         let p99 = |tally: &Tally| no_finer_than(RESOLUTION_MS, tally.quantile_ms(0.99));
         self.heard.push(who, p99(&watched.heard));
         self.from_call.push(who, p99(&watched.from_call));

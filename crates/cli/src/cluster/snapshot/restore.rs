@@ -88,7 +88,7 @@ impl Show for RestoreResult {
                     told.part(" (", "name", ")")
                 ),
             ),
-            ("begins at", format!("revision {}", told.text("revision"))),
+            ("starts at", format!("revision {}", told.text("revision"))),
             ("tenants", told.text("tenants")),
             ("operations in flight", told.text("open_operations")),
             ("audit records", told.text("records")),

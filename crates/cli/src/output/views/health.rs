@@ -71,10 +71,10 @@ impl Health {
             these.map(|one| one.name.as_str()).collect()
         };
         let told = match self.grade.as_str() {
-            "good" => "yes".to_owned(),
+            "good" => "good".to_owned(),
             "unknown" => format!("not verified: {}", of("unknown").join(", ")),
             "warning" => format!("serving, but needs attention: {}", of("warning").join(", ")),
-            _ => format!("NO: {}", of("bad").join(", ")),
+            _ => format!("FAILING: {}", of("bad").join(", ")),
         };
         let mark = |grade: &str| match grade {
             "good" => "✓",
@@ -84,7 +84,7 @@ impl Health {
         };
         let rows = self.conditions.iter();
         let rows = rows.map(|one| vec![mark(&one.grade).to_owned(), one.name.clone(), one.told.clone()]);
-        table([col(""), col("WHAT"), wrap("WHY")], rows).under(format!("safe? {told}"))
+        table([col(""), col("WHAT"), wrap("WHY")], rows).under(format!("health: {told}"))
     }
 }
 
@@ -111,16 +111,19 @@ mod tests {
         use v1::Grade::{Bad, Good, Unknown, Warning};
         let first =
             |grades: &[(&str, v1::Grade)]| health(grades).page().plain().lines().next().unwrap().to_owned();
-        assert_eq!(first(&[("serving", Good)]), "safe? yes");
+        assert_eq!(first(&[("serving", Good)]), "health: good");
         assert_eq!(
             first(&[("serving", Good), ("ready", Unknown), ("backup", Unknown)]),
-            "safe? not verified: ready, backup"
+            "health: not verified: ready, backup"
         );
         assert_eq!(
             first(&[("backup", Unknown), ("load", Warning)]),
-            "safe? serving, but needs attention: load"
+            "health: serving, but needs attention: load"
         );
-        assert_eq!(first(&[("load", Warning), ("serving", Bad)]), "safe? NO: serving");
+        assert_eq!(
+            first(&[("load", Warning), ("serving", Bad)]),
+            "health: FAILING: serving"
+        );
         let page = health(&[("serving", Good), ("ready", Bad)]).page().plain();
         assert!(page.contains("✓  serving") && page.contains("✗  ready"), "{page}");
     }

@@ -120,7 +120,7 @@ impl Show for Secrets {
             col("AGE"),
             spare("CLIENTS"),
             col("BEHIND"),
-            col("CHANGE"),
+            col("ROTATION"),
             wide("ID"),
             wide("PUBLISHED"),
         ];

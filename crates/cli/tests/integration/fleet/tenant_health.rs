@@ -78,7 +78,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     ensure!(told.contains("MiB") && told.contains("xid age"), "{told}");
     let (code, table) = admin.said("tenant status cho-ray")?;
     ensure!(
-        code == Some(0) && table.contains("safe? not verified: backup"),
+        code == Some(0) && table.contains("health: not verified: backup"),
         "{table}"
     );
 
@@ -107,7 +107,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     );
     let (_, table) = admin.said("tenant status cho-ray")?;
     ensure!(
-        table.contains("safe? NO: ready") && table.contains("✗  ready"),
+        table.contains("health: FAILING: ready") && table.contains("✗  ready"),
         "{table}"
     );
     // A watcher hears of it; who resolves is told, and sent there all the same unless it asked not to be.

@@ -372,6 +372,20 @@ groups:
           description: "Tenants whose backup could not be restored: {{ $value }}. `reeve alert ls` names them."
           runbook_url: docs/runbooks/RestoreDrillFailed.md
 
+      # Only for groups that have tenants, with or without a backup: a lost group stays fenced and exports 0 for good.
+      # The delay allows for a first base backup.
+      - alert: WalArchiveStalled
+        expr: |
+          max by (job, group) (reeve_wal_archive_up_to_date) == 0
+            and on (job, group) (reeve_backup_oldest_timestamp_seconds or reeve_backups_missing > 0)
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: The WAL archive of group {{ $labels.group }} of {{ $labels.job }} is not up to date
+          description: Its tenants cannot be restored to the present. `reeve backup ls TENANT` shows why.
+          runbook_url: docs/runbooks/WalArchiveStalled.md
+
       # --- Isolation, credentials and alert delivery
       - alert: IsolationFindingCritical
         expr: max by (job, rule, region) (reeve_isolation_findings{severity="critical"}) > 0

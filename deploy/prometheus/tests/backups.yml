@@ -42,3 +42,58 @@ tests:
               summary: A restore drill failed in group vn-1 of reeve-registry
               description: "Tenants whose backup could not be restored: 1. `reeve alert ls` names them."
               runbook_url: docs/runbooks/RestoreDrillFailed.md
+
+  - interval: 1m
+    input_series:
+      # Stalls at 5m and recovers at 45m.
+      - series: 'reeve_wal_archive_up_to_date{job="reeve-registry", instance="n1", group="vn-1"}'
+        values: '1x4 0x39 1x5'
+      - series: 'reeve_wal_archive_up_to_date{job="reeve-registry", instance="n2", group="vn-1"}'
+        values: '1x4 0x39 1x5'
+      - series: 'reeve_backup_oldest_timestamp_seconds{job="reeve-registry", instance="n1", group="vn-1"}'
+        values: '1x50'
+      - series: 'reeve_backups_missing{job="reeve-registry", instance="n1", group="vn-1"}'
+        values: '0x50'
+      # Its store never worked, so no tenant has a backup. Recovers at 45m.
+      - series: 'reeve_wal_archive_up_to_date{job="reeve-registry", instance="n1", group="vn-2"}'
+        values: '0x44 1x5'
+      - series: 'reeve_backups_missing{job="reeve-registry", instance="n1", group="vn-2"}'
+        values: '2x50'
+      # A lost group whose tenants were recovered elsewhere.
+      - series: 'reeve_wal_archive_up_to_date{job="reeve-registry", instance="n1", group="vn-3"}'
+        values: '0x50'
+      - series: 'reeve_backups_missing{job="reeve-registry", instance="n1", group="vn-3"}'
+        values: '0x50'
+      # Healthy, but one node is cut off and has stale data.
+      - series: 'reeve_wal_archive_up_to_date{job="reeve-registry", instance="n1", group="vn-4"}'
+        values: '1x50'
+      - series: 'reeve_wal_archive_up_to_date{job="reeve-registry", instance="n2", group="vn-4"}'
+        values: '0x50'
+      - series: 'reeve_backup_oldest_timestamp_seconds{job="reeve-registry", instance="n1", group="vn-4"}'
+        values: '1x50'
+    alert_rule_test:
+      - eval_time: 29m
+        alertname: WalArchiveStalled
+        exp_alerts: []
+      - eval_time: 35m
+        alertname: WalArchiveStalled
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: reeve-registry
+              group: vn-1
+            exp_annotations:
+              summary: The WAL archive of group vn-1 of reeve-registry is not up to date
+              description: Its tenants cannot be restored to the present. `reeve backup ls TENANT` shows why.
+              runbook_url: docs/runbooks/WalArchiveStalled.md
+          - exp_labels:
+              severity: warning
+              job: reeve-registry
+              group: vn-2
+            exp_annotations:
+              summary: The WAL archive of group vn-2 of reeve-registry is not up to date
+              description: Its tenants cannot be restored to the present. `reeve backup ls TENANT` shows why.
+              runbook_url: docs/runbooks/WalArchiveStalled.md
+      - eval_time: 45m
+        alertname: WalArchiveStalled
+        exp_alerts: []

@@ -274,7 +274,7 @@ async fn only_a_protected_alter_system_blocks_onboarding() {
         .await;
     let warning = (
         Rule::RoleSetting,
-        "setting work_mem: from another file".to_owned(),
+        "setting work_mem: set by ALTER SYSTEM or another file".to_owned(),
     );
     assert_eq!(group.findings().await, [warning]);
     let case = TestTenant::new(&group.bench, "ehr");

@@ -16,21 +16,21 @@ const LOOK: &str = "
     UNION ALL SELECT format('publication %s', pubname) FROM pg_publication
     UNION ALL SELECT format('language %s is not trusted', lanname) FROM pg_language
         WHERE NOT lanpltrusted AND lanname NOT IN ('internal', 'c')
-    UNION ALL SELECT format('language %s is everybody''s', l.lanname) FROM pg_language l
+    UNION ALL SELECT format('language %s is usable by PUBLIC', l.lanname) FROM pg_language l
         CROSS JOIN LATERAL aclexplode(coalesce(l.lanacl, acldefault('l', l.lanowner))) a
         WHERE l.lanname = 'plpgsql' AND a.grantee = 0
-    UNION ALL SELECT format('function %s is everybody''s', p.oid::regprocedure) FROM pg_proc p
+    UNION ALL SELECT format('function %s is executable by PUBLIC', p.oid::regprocedure) FROM pg_proc p
         CROSS JOIN LATERAL aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
         WHERE p.oid IN ('pg_catalog.lo_create(oid)'::regprocedure, 'pg_catalog.lo_creat(integer)'::regprocedure,
             'pg_catalog.lo_from_bytea(oid, bytea)'::regprocedure) AND a.grantee = 0
-    UNION ALL SELECT format('schema %s: everybody may make objects', n.nspname) FROM pg_namespace n
+    UNION ALL SELECT format('schema %s: CREATE to PUBLIC', n.nspname) FROM pg_namespace n
         CROSS JOIN LATERAL aclexplode(n.nspacl) a WHERE a.grantee = 0 AND a.privilege_type = 'CREATE'
-    UNION ALL SELECT DISTINCT format('default rights of %s are everybody''s', d.defaclrole::regrole) FROM pg_default_acl d
+    UNION ALL SELECT DISTINCT format('default privileges of %s grant to PUBLIC', d.defaclrole::regrole) FROM pg_default_acl d
         CROSS JOIN LATERAL aclexplode(d.defaclacl) a WHERE a.grantee = 0 AND d.defaclobjtype IN ('r', 'S', 'n')
     UNION ALL SELECT format('function %s runs as %s', p.oid::regprocedure, r.rolname) FROM pg_proc p
         JOIN pg_roles r ON r.oid = p.proowner
         WHERE p.prosecdef AND p.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14)
-    UNION ALL SELECT format('function %s is machine code', p.oid::regprocedure) FROM pg_proc p
+    UNION ALL SELECT format('function %s uses language C or internal', p.oid::regprocedure) FROM pg_proc p
         JOIN pg_language l ON l.oid = p.prolang
         WHERE l.lanname IN ('internal', 'c') AND p.oid >= 16384 AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e')

@@ -16,18 +16,18 @@ const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules)
     format('%s %s %s %s %s', type, array_to_string(database, ','), array_to_string(user_name, ','), \
         coalesce(address, ''), auth_method), why, '' \
     FROM rules CROSS JOIN LATERAL (VALUES \
-        (auth_method IN ('trust', 'md5', 'password', 'ident'), 'proves nothing, or not safely'), \
+        (auth_method IN ('trust', 'md5', 'password', 'ident'), 'uses an insecure authentication method'), \
         (type IN ('host', 'hostnossl', 'hostgssenc') AND auth_method <> 'reject', 'allows connections without TLS'), \
         (type IN ('host', 'hostssl', 'hostnossl') AND auth_method <> 'reject' \
-            AND (address = 'all' OR netmask IN ('0.0.0.0', '::')), 'lets in from anywhere'), \
+            AND (address = 'all' OR netmask IN ('0.0.0.0', '::')), 'allows any address'), \
         ('replication' = ANY (database) AND auth_method <> 'reject' \
-            AND NOT (type = 'hostssl' AND user_name = ARRAY['ctl_standby']), 'lets replication in'), \
-        (auth_method <> 'reject' AND 'all' = ANY (user_name), 'lets any role in'), \
+            AND NOT (type = 'hostssl' AND user_name = ARRAY['ctl_standby']), 'allows replication'), \
+        (auth_method <> 'reject' AND 'all' = ANY (user_name), 'allows any role'), \
         (type = 'local' AND auth_method <> 'reject' \
             AND NOT (user_name <@ ARRAY['ctl_agent', 'ctl_dump'] AND auth_method = 'peer') \
             AND NOT (user_name = ARRAY['+ctl_load'] AND database = ARRAY['sameuser'] AND auth_method = 'scram-sha-256') \
             AND NOT (array_to_string(user_name, ',') ~ '^t_[0-9a-f]{12}_mig$' AND auth_method = 'scram-sha-256'), \
-            'lets in over the socket') \
+            'allows Unix socket connections') \
     ) AS odd (broken, why) WHERE error IS NULL AND odd.broken \
         AND NOT (type = 'hostssl' AND user_name = ARRAY['ctl_replicator'] AND auth_method = 'cert' \
             AND database <@ ARRAY['replication', 'postgres'] AND coalesce('map=members' = ANY (options), false))";

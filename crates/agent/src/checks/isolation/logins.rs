@@ -64,14 +64,14 @@ fn judge(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
         )
     };
     let login = [
-        (role.can_log_in && wanted.is_none(), "may log in"),
-        (!role.can_log_in && wanted.is_some(), "may not log in any more"),
-        (role.has_password && wanted.is_none(), "has a password"),
-        (!role.is_scram, "has a password that is no SCRAM verifier"),
+        (role.can_log_in && wanted.is_none(), "can log in, but should not"),
+        (!role.can_log_in && wanted.is_some(), "cannot log in, but should"),
         (
-            role.can_log_in && role.is_over,
-            "has a password whose time is over",
+            role.has_password && wanted.is_none(),
+            "has a password, but should not",
         ),
+        (!role.is_scram, "has a password that is not a SCRAM verifier"),
+        (role.can_log_in && role.is_over, "has an expired password"),
     ];
     let mut all: Vec<ObservedFinding> = login
         .into_iter()

@@ -132,7 +132,7 @@ pub async fn look(
 pub async fn foreign(host: &Instance) -> Vec<ObservedFinding> {
     let files = host.foreign_files().await;
     let told = files.iter().map(|file| {
-        let subject = format!("{file} is not what was written");
+        let subject = format!("{file} differs from what the agent wrote");
         found(Rule::Hba, None, subject, "")
     });
     told.collect()

@@ -61,7 +61,12 @@ async fn compare(host: &Instance, session: &mut PgConnection) -> Result<Vec<Obse
                 "use `reeve group config set`, then ALTER SYSTEM RESET",
             ),
         };
-        found(rule, None, format!("setting {name}: from another file"), detail)
+        found(
+            rule,
+            None,
+            format!("setting {name}: set by ALTER SYSTEM or another file"),
+            detail,
+        )
     }));
     Ok(all)
 }

@@ -59,7 +59,7 @@ const LOOKS: [(Rule, &str); 10] = [
                 -- A side database is created closed, and gets its privileges when it is opened.
                 WHERE d.datallowconn OR d.datacl IS NOT NULL OR d.datname !~ '_new_[0-9a-f]{16}$')
              SELECT b.tenant, format('database %s: %s to %s', b.name, a.privilege_type,
-                       CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE coalesce(r.name::text, 'a role that is gone') END)
+                       CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE coalesce(r.name::text, 'a dropped role') END)
              FROM a JOIN dbs b ON b.oid = a.oid LEFT JOIN roles r ON r.oid = a.grantee
              WHERE b.name <> 'template0' AND a.grantee <> a.datdba
                AND (a.grantee = 0 OR a.is_grantable OR r.tenant IS DISTINCT FROM coalesce(b.tenant, b.name::text))
@@ -106,7 +106,7 @@ const LOOKS: [(Rule, &str); 10] = [
         look!(
             // Every object of every tenant has rows here: of one tenant they are found by index, and of all by what is
             // different about them.
-            "SELECT coalesce(b.tenant, r.tenant), format('database %s: %s names %s', b.name, s.classid::regclass, r.name)
+            "SELECT coalesce(b.tenant, r.tenant), format('database %s: an object in %s refers to role %s', b.name, s.classid::regclass, r.name)
              FROM (SELECT DISTINCT dbid, classid, refobjid FROM pg_shdepend
                 WHERE refclassid = 'pg_authid'::regclass AND ($3::text IS NULL
                     OR dbid = ANY (ARRAY(SELECT oid FROM dbs WHERE tenant = $3))
@@ -120,8 +120,8 @@ const LOOKS: [(Rule, &str); 10] = [
         look!(
             "SELECT ", tenant_in!("d.datname"), ", format('database %s: %s', d.datname, why)
              FROM pg_database d CROSS JOIN LATERAL (VALUES
-                (d.datistemplate AND d.datname NOT IN ('template0', 'template1'), 'a template'),
-                (d.datname = 'template0' AND d.datallowconn, 'lets sessions in')
+                (d.datistemplate AND d.datname NOT IN ('template0', 'template1'), 'is a template'),
+                (d.datname = 'template0' AND d.datallowconn, 'allows connections')
              ) AS odd (broken, why)
              WHERE odd.broken"
         ),
@@ -131,8 +131,8 @@ const LOOKS: [(Rule, &str); 10] = [
         look!(
             // PostgreSQL 18 shows those, too, who have not proved yet who they are: they are not inside.
             "SELECT coalesce(", tenant_in!("datname"), ", ", tenant_of!("usename"), "),
-                format('%s: is in %s', coalesce('role ' || usename::text, 'a role that is gone'),
-                    coalesce('database ' || datname::text, 'replication'))
+                format('%s: is connected %s', coalesce('role ' || usename::text, 'a dropped role'),
+                    coalesce('to database ' || datname::text, 'for replication'))
              FROM pg_stat_activity
              WHERE backend_type IN ('client backend', 'walsender') AND coalesce(usename::text, '') <> ALL ($1)
                AND state IS DISTINCT FROM 'starting'
@@ -146,7 +146,7 @@ const LOOKS: [(Rule, &str); 10] = [
         Rule::Clear,
         look!(
             "SELECT ", tenant_of!("a.usename"), ", format('%s: connected from %s without TLS',
-                coalesce('role ' || a.usename::text, 'a role that is gone'), host(a.client_addr))
+                coalesce('role ' || a.usename::text, 'a dropped role'), host(a.client_addr))
              FROM pg_stat_ssl s JOIN pg_stat_activity a ON a.pid = s.pid
              WHERE NOT s.ssl AND a.client_addr IS NOT NULL AND a.state IS DISTINCT FROM 'starting'"
         ),
@@ -168,7 +168,7 @@ const LOOKS: [(Rule, &str); 10] = [
                         AND shobj_description(s.setrole, 'pg_authid') IS NOT DISTINCT FROM 'reeve: read-only for a move')
                AND (r.rolname IS NULL OR r.rolname <> ALL ($1) OR r.rolname = 'ctl_agent')
              UNION ALL
-             SELECT ", tenant_of!("m.rolname"), ", format('role %s: does not act as its owner of objects', m.rolname)
+             SELECT ", tenant_of!("m.rolname"), ", format('role %s: does not switch to its _ddl role at login', m.rolname)
              FROM pg_authid m
              WHERE m.rolname ~ '^t_[0-9a-f]{12}_mig$' AND NOT EXISTS (
                 SELECT FROM pg_db_role_setting s WHERE s.setrole = m.oid AND s.setdatabase = 0
@@ -192,8 +192,8 @@ const LOOKS: [(Rule, &str); 10] = [
     (
         Rule::Object,
         look!(
-            "SELECT ", tenant_in!("s.database"), ", format('replication slot %s: of database %s', s.slot_name,
-                coalesce(s.database::text, 'none'))
+            "SELECT ", tenant_in!("s.database"), ", format('replication slot %s: %s', s.slot_name,
+                coalesce('in database ' || s.database::text, 'physical'))
              FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid
              WHERE (coalesce(a.usename::text, '') <> 'ctl_standby' OR 'ctl_standby' <> ALL ($1))
                AND NOT (s.slot_type = 'physical' AND (starts_with(s.slot_name, 'reeve__')

@@ -310,20 +310,20 @@ async fn sessions_that_should_not_be_are_found_while_they_last() {
             .any(|f| f.rule == rule && f.subject.contains(subject));
         assert!(is, "{rule} {subject}: {found:#?}");
     };
-    has(Rule::Session, &format!("role {b}_a: is in database {a}"));
+    has(
+        Rule::Session,
+        &format!("role {b}_a: is connected to database {a}"),
+    );
     has(
         Rule::Clear,
         &format!("role {b}_a: connected from 127.0.0.1 without TLS"),
     );
-    has(Rule::Hba, "pg_hba.conf is not what was written");
+    has(Rule::Hba, "pg_hba.conf differs from what the agent wrote");
     has(
         Rule::Hba,
         "host all all 127.0.0.1 scram-sha-256: allows connections without TLS",
     );
-    has(
-        Rule::Hba,
-        "host all all 127.0.0.1 scram-sha-256: lets any role in",
-    );
+    has(Rule::Hba, "host all all 127.0.0.1 scram-sha-256: allows any role");
     has(Rule::Grant, "CONNECT");
 
     // All of it can be mended without a person: the doors, the grant, and the session that came through.
@@ -384,12 +384,12 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
     at_the_door.read_exact(&mut [0]).unwrap();
 
     let expected = [
-        "a role that is gone: is in database {a}",
+        "a dropped role: is connected to database {a}",
         "role {b}_a: is connected from 127.0.0.1, which is not allowed",
-        "role {b}_a: is in database ctl_canary",
-        "role {b}_a: is in replication",
-        "role stranger: is in database ctl_canary",
-        "role stranger: is in database {a}",
+        "role {b}_a: is connected to database ctl_canary",
+        "role {b}_a: is connected for replication",
+        "role stranger: is connected to database ctl_canary",
+        "role stranger: is connected to database {a}",
         "role stranger: connected from 127.0.0.1 without TLS",
     ];
     let expected: BTreeSet<String> = expected.iter().map(|subject| pair.named(subject)).collect();
@@ -557,13 +557,13 @@ const ODD_DOORS: [(&str, &str, &str, &str); 8] = [
         "hostssl {a} trusted",
         "10.1.0.0/16",
         "trust",
-        "proves nothing, or not safely",
+        "uses an insecure authentication method",
     ),
     (
         "hostssl {a} hashed",
         "10.1.0.0/16",
         "md5",
-        "proves nothing, or not safely",
+        "uses an insecure authentication method",
     ),
     (
         "host {a} clear",
@@ -575,27 +575,32 @@ const ODD_DOORS: [(&str, &str, &str, &str); 8] = [
         "hostssl {a} far",
         "0.0.0.0/0",
         "scram-sha-256",
-        "lets in from anywhere",
+        "allows any address",
     ),
     (
         "hostssl {a} farther",
         "all",
         "scram-sha-256",
-        "lets in from anywhere",
+        "allows any address",
     ),
     (
         "hostssl {a} all",
         "10.1.0.0/16",
         "scram-sha-256",
-        "lets any role in",
+        "allows any role",
     ),
     (
         "hostssl replication {a}_a",
         "10.1.0.0/16",
         "scram-sha-256",
-        "lets replication in",
+        "allows replication",
     ),
-    ("local {a} {a}_a", "", "scram-sha-256", "lets in over the socket"),
+    (
+        "local {a} {a}_a",
+        "",
+        "scram-sha-256",
+        "allows Unix socket connections",
+    ),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -607,7 +612,9 @@ async fn odd_doors_are_told_line_by_line_and_put_back_even_when_they_lock_the_ag
 
     let mut lines = "nonsense\n".to_owned();
     let files = ["pg_hba.conf", "pg_ident.conf", "postgresql.conf"];
-    let mut expected: BTreeSet<String> = files.map(|file| format!("{file} is not what was written")).into();
+    let mut expected: BTreeSet<String> = files
+        .map(|file| format!("{file} differs from what the agent wrote"))
+        .into();
     expected.insert("pg_hba.conf has lines that cannot be read".to_owned());
     for (whom, from, how, why) in ODD_DOORS {
         lines += &pair.named(&format!("{whom} {from} {how}\n"));

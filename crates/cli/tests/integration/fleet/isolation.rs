@@ -95,9 +95,9 @@ async fn break_every_wall(
     })
     .await?;
     let others = [
-        (Rule::Session, "role {b}_a: is in database {a}"),
+        (Rule::Session, "role {b}_a: is connected to database {a}"),
         (Rule::Clear, "role {b}_a: connected from 127.0.0.1 without TLS"),
-        (Rule::Hba, "pg_hba.conf is not what was written"),
+        (Rule::Hba, "pg_hba.conf differs from what the agent wrote"),
         (Rule::Password, "role {b}_a: its password is not the registry's"),
     ];
     broken.extend(others.map(|(rule, subject)| (rule, named(subject))));

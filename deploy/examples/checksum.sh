@@ -22,7 +22,7 @@ while IFS= read -r line || [ -n "$line" ]; do
         [ -f "$dir/$file" ] || { echo "$manifest: $file is named but missing" >&2; exit 1; }
         ;;
     'sha256 = '*)
-        [ -n "$file" ] || { echo "$manifest: a sha256 stands before its file" >&2; exit 1; }
+        [ -n "$file" ] || { echo "$manifest: a sha256 line comes before its file line" >&2; exit 1; }
         sum=$(sha256sum "$dir/$file")
         line="sha256 = \"${sum%% *}\""
         file=

@@ -216,7 +216,7 @@ impl RepairWorker {
             warn!(
                 rule = one.rule.code(),
                 tenant,
-                what = one.subject,
+                subject = one.subject,
                 "a finding came back after its automatic repair; an operator must investigate"
             );
         }
@@ -236,7 +236,7 @@ impl RepairWorker {
             let tenant = tenant.map(ToString::to_string).unwrap_or_default();
             match mended {
                 Ok(true) => {
-                    info!(tenant, rules = codes.join(" "), "mended");
+                    info!(tenant, rules = codes.join(" "), "repaired isolation findings");
                     changed = true;
                 }
                 Ok(false) => {}

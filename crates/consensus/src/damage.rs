@@ -46,7 +46,11 @@ impl DamageList {
     /// Notes a place: the file, and where in it.
     pub fn found(&self, part: DataDirPart, place: impl Into<String>) {
         let place = place.into();
-        error!(part = part.word(), place, "found damaged data on the disk");
+        error!(
+            part = part.word(),
+            location = place,
+            "found damaged data on the disk"
+        );
         let mut kept = self.0.lock();
         kept.last.insert(part, SystemTime::now());
         if kept.places.len() == KEPT_MAX {

@@ -47,7 +47,7 @@ pub enum Error {
     Certificate(#[from] certificate::Error),
     #[error("key and certificate do not match, or the root certificates are unusable")]
     Tls(#[from] rustls::Error),
-    #[error("roots cannot verify clients")]
+    #[error("the root certificates cannot be used to verify clients")]
     Roots(#[from] rustls::server::VerifierBuilderError),
     #[error("certificate was not issued by one of the given root CAs")]
     Chain(#[source] rustls::Error),

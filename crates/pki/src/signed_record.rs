@@ -91,7 +91,7 @@ pub enum Error {
     Cluster { found: String, expected: String },
     #[error("it cannot be signed")]
     Sign(#[from] credentials::Error),
-    #[error("roots cannot verify")]
+    #[error("the root certificates are unusable")]
     Roots(#[from] rustls::server::VerifierBuilderError),
 }
 

@@ -105,7 +105,7 @@ pub enum Mode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Isolation {
-    /// The interval between rounds of the check, 1 s to 60 s.
+    /// The interval between rounds of the isolation check, 1 s to 60 s.
     pub every_s: u64,
     /// The minimum number of tenant databases that one round inspects. The others follow in later rounds.
     pub databases_per_round: usize,
@@ -158,7 +158,8 @@ pub struct Http {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Transfer {
-    /// Open on the addresses of `postgres.listen`, only while a transfer waits for its client. 0: any free port.
+    /// The port for `reeve tenant import` and `export`. It is open on the addresses of `postgres.listen`, and only while
+    /// a transfer waits for its client. 0: any free port.
     pub port: u16,
 }
 

@@ -84,5 +84,5 @@ async fn readiness(host: Instance, link: Link) -> (StatusCode, String) {
 }
 
 fn word(is: bool) -> &'static str {
-    if is { "ok" } else { "not reached" }
+    if is { "ok" } else { "unreachable" }
 }

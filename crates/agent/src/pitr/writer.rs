@@ -257,7 +257,7 @@ impl Writer {
             }
             Some(Err(error)) => {
                 let pause = self.backup_pause.note(Instant::now());
-                warn!(%error, ?pause, "the base backup failed");
+                warn!(%error, retry_in = ?pause, "the base backup failed");
                 self.backup_error = Some(error);
                 // The next listing starts the next attempt.
                 self.listed = (Instant::now() + pause).checked_sub(LIST_EVERY);

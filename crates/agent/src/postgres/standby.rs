@@ -14,7 +14,7 @@ pub const STANDBY: &str = "ctl_standby";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StandbyConfig {
-    /// The address ranges from which they may stream. Empty: none may.
+    /// The address ranges from which standbys that you run yourself may stream. Empty: none.
     pub from: Vec<Cidr>,
     /// The `application_name` of each intentionally delayed standby. Reeve does not wait for these.
     pub late: Vec<String>,

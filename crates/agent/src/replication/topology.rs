@@ -72,7 +72,7 @@ impl Topology {
             return Err(format!("{name:?} is not a member's name"));
         }
         if quorum.acks == 0 && !quorum.standbys.is_empty() {
-            return Err("the quorum needs no acknowledgement".to_owned());
+            return Err("the quorum lists standbys, but requires no acknowledgement".to_owned());
         }
         let others = wire.members.iter().filter(|member| member.name != own);
         Ok(Topology {

@@ -20,7 +20,7 @@ pub(super) fn give_up_when_needed(data_dir: &Path, settings: DiskSettings) -> io
         return Ok(());
     }
     tracing::error!(
-        free,
+        free_bytes = free,
         "the disk is full: deleting the ballast file so that this node can start"
     );
     fs::remove_file(path(data_dir))

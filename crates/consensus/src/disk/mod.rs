@@ -132,8 +132,11 @@ impl DiskMonitor {
         let before = self.health().full;
         self.inner.lock().space.looked(free, total);
         match (before, self.health().full) {
-            (false, true) => tracing::error!(free, "the disk is full: writes are refused, reads continue"),
-            (true, false) => tracing::warn!(free, "the disk has free space again"),
+            (false, true) => tracing::error!(
+                free_bytes = free,
+                "the disk is full: writes are refused, reads continue"
+            ),
+            (true, false) => tracing::warn!(free_bytes = free, "the disk has free space again"),
             _ => {}
         }
         let thrown_away = self.look_at_log();
@@ -249,7 +252,7 @@ impl Consensus {
                 && !self.is_leaving()
                 && self.0.disk.may_hand_over()
             {
-                tracing::warn!(heir, health = ?self.disk_health(), "transferring leadership: this node's disk is full or slow");
+                tracing::warn!(to = heir, health = ?self.disk_health(), "transferring leadership: this node's disk is full or slow");
                 if let Err(error) = self.transfer_leader(heir).await {
                     tracing::warn!(%error, "leadership was not transferred");
                 }

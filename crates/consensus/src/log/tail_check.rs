@@ -189,7 +189,7 @@ fn cut(path: &Path, bytes: &[u8], end: usize) -> io::Result<()> {
     if torn == 0 {
         return Ok(());
     }
-    tracing::warn!(path = %path.display(), end, torn, "discarding an incomplete write that a crash left at the end of the log");
+    tracing::warn!(path = %path.display(), offset = end, bytes = torn, "discarding an incomplete write that a crash left at the end of the log");
     let file = fs::OpenOptions::new().write(true).open(path)?;
     file.set_len(end as u64)?;
     file.sync_all()

@@ -169,8 +169,8 @@ async fn round(rooms: &NodeContext, settings: &Backup) -> Result<(), ScheduleErr
         SlotOutcome::Ours(name) => info!(
             name,
             kept = seen.kept(),
-            gone,
-            swept,
+            deleted = gone,
+            aborted_uploads = swept,
             "a backup was stored and verified"
         ),
         SlotOutcome::Theirs => info!(slot = slot.0, "another node has already stored this backup"),

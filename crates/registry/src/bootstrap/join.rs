@@ -133,7 +133,7 @@ pub async fn join_if(
     files::write(&id_path(&config.data_dir), answer.node_id.to_string().as_bytes())?;
     wipe_request(&config.data_dir)?;
     let spiffe = credentials.spiffe();
-    tracing::info!(%spiffe, "joined");
+    tracing::info!(identity = %spiffe, "joined the cluster");
     // One that is off the roll is shown without its address until the group has let it go.
     let listed = answer.nodes.iter().filter(|node| !node.api_address.is_empty());
     Ok(JoinOutcome {

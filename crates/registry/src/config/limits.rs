@@ -232,7 +232,7 @@ impl Limits {
                 return Err(Error::field(field, "must be at least 1"));
             }
         }
-        let (request, answer) = (("request", self.request_bytes), ("answer", MESSAGE_BYTES_MAX));
+        let (request, answer) = (("request", self.request_bytes), ("response", MESSAGE_BYTES_MAX));
         let hold_one = [
             ("limits.request_bytes_total", self.request_bytes_total, request),
             (
@@ -250,7 +250,7 @@ impl Limits {
         ];
         for (field, bytes, (one, least)) in hold_one {
             if bytes < least {
-                let why = format!("must be at least one {one}'s {least} bytes");
+                let why = format!("must be at least {least} bytes, the maximum size of one {one}");
                 return Err(Error::field(field, why));
             }
         }

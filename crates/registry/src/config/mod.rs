@@ -159,9 +159,9 @@ pub struct Disk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Scrub {
-    /// The interval between checks. One also runs after each start. At least 1 s.
+    /// The interval between scrubs, which check stored data for corruption. One also runs after each start. At least 1 s.
     pub every_ms: u64,
-    /// The maximum read rate of a check, 1 to 10000 MB/s.
+    /// The maximum read rate of a scrub, 1 to 10000 MB/s.
     pub mb_per_s: u64,
 }
 

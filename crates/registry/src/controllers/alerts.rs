@@ -62,7 +62,7 @@ async fn round(rooms: &NodeContext, led: &mut Option<TermState>) {
     let Some(order) = news(rooms, &mut term.memory, &mut term.census).await else {
         return;
     };
-    info!(told = %order.told(), "alerts");
+    info!(changes = %order.told(), "alerts changed");
     match policy::propose(rooms, permit, Command::ReportAlerts(order), PATIENCE).await {
         Ok(committed) => {
             if let Err(refusal) = committed.outcome {

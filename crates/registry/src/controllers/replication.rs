@@ -64,7 +64,7 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
         match policy::propose(&context, permit.clone(), command, COMMIT_TIMEOUT).await {
             Ok(committed) => match committed.outcome {
                 Ok(_) => {
-                    info!(%group, action, detail, "replication");
+                    info!(%group, action, detail, "the group's replication state changed");
                     if is_promotion {
                         count_promotion(&context, &group);
                     }

@@ -22,8 +22,8 @@ pub fn for_connections(wanted: usize) -> usize {
     let fits = fitting(wanted, current);
     if fits < wanted {
         warn!(
-            wanted,
-            fits,
+            configured = wanted,
+            effective = fits,
             "limits.connections was lowered to fit this process's open file limit; raise its nofile limit"
         );
     }

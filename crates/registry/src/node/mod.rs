@@ -150,7 +150,7 @@ fn node_id(config: &Config) -> anyhow::Result<u64> {
         (set, Some(id)) if set != id => match rejoin::former(&config.data_dir)?.contains(&set) {
             true => {
                 warn!(
-                    set,
+                    configured_id = set,
                     id, "this node rejoined under a new id; the configuration still has the old one"
                 );
                 Ok(id)

@@ -62,7 +62,7 @@ async fn ready(
         let age = staleness.map_or("unknown".to_owned(), |age| format!("{} ms", age.as_millis()));
         let leader = leader.map_or("none".to_owned(), |id| id.to_string());
         text += &format!(
-            "founded: {founded}\nstopping: {stopping}\nleader: {leader}\nstaleness: {age}\narchive whole: {}\n",
+            "bootstrapped: {founded}\nstopping: {stopping}\nleader: {leader}\nstaleness: {age}\narchive complete: {}\n",
             rooms.archive.is_whole()
         );
     }

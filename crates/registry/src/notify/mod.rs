@@ -79,7 +79,7 @@ pub async fn run(rooms: NodeContext, settings: Alerts, stop: CancellationToken) 
             Ok(told) => {
                 failed = 0;
                 rooms.metrics.alert_delivery("ok");
-                info!(told, "delivered alerts to the webhook");
+                info!(count = told, "delivered alerts to the webhook");
             }
             Err(failure) => {
                 failed += 1;

@@ -29,7 +29,8 @@ impl Parts {
     /// An attempt that has written nothing yet.
     pub fn begin() -> Result<Parts, StoreError> {
         let mut random = [0; 8];
-        aws_lc_rs::rand::fill(&mut random).map_err(|_| other("the system gives no random bytes"))?;
+        aws_lc_rs::rand::fill(&mut random)
+            .map_err(|_| other("the system's random number generator failed"))?;
         Ok(Parts {
             attempt: hex::encode(random),
             count: 0,

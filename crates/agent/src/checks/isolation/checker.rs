@@ -220,7 +220,7 @@ impl IsolationChecker {
             warn!(
                 rule = new.rule.code(),
                 tenant,
-                what = new.subject,
+                subject = new.subject,
                 "the isolation check opened a finding"
             );
         }
@@ -237,7 +237,7 @@ impl IsolationChecker {
         for gone in gone {
             info!(
                 rule = gone.rule.code(),
-                what = gone.subject,
+                subject = gone.subject,
                 "an isolation finding is resolved"
             );
         }

@@ -89,7 +89,7 @@ async fn look_after(watch: StallMonitor, patience: Duration, who: Arc<str>) {
         let Some(line) = watch.line() else { return };
         if line.look() {
             if line.cut() {
-                tracing::warn!(%who, "the client did not read a response in time; closing its connection");
+                tracing::warn!(client = %who, "the client did not read a response in time; closing its connection");
             }
             return;
         }

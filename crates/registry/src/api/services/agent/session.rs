@@ -397,7 +397,7 @@ impl Session {
         let Some(order) = health::delta(&state, &self.agent, held, tried) else {
             return Ok(());
         };
-        tracing::info!(agent = %self.agent, turned = order.told(), "readiness");
+        tracing::info!(agent = %self.agent, changes = order.told(), "tenant readiness changed");
         let call = self.call_now();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::ReportReadiness(order));

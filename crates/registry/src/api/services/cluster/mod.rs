@@ -246,7 +246,7 @@ impl ClusterHandler {
         };
         if let Err(refused) = self.remove_node(forward::request(call, order)).await {
             let why = refused.message();
-            warn!(%former, %is, why, "a node rejoined, but its old id could not be removed; use `reeve cluster remove-node`");
+            warn!(old_id = %former, new_id = %is, why, "a node rejoined, but its old id could not be removed; use `reeve cluster remove-node`");
         }
     }
 }

@@ -48,8 +48,9 @@ def commands(page: Page, text: str) -> list[Command]:
 
 def adapted(page: Page, written: list[Command]) -> list[Command]:
     """Fits a page's commands to the test's fleet."""
+    lines = [line for command in written for line in (command.text, *command.shown)]
     for text in (*page.values, *page.before, *page.left_out):
-        if not any(text in command.text for command in written):
+        if not any(text in line for line in lines):
             sys.exit(f"{page.path} no longer has {text!r}; update scripts/guide_pages.py")
     steps = [Command(text) for text in page.prepare]
     for command in written:
@@ -58,6 +59,7 @@ def adapted(page: Page, written: list[Command]) -> list[Command]:
         steps += [Command(setup) for text, setup in page.before.items() if text in command.text]
         for example, value in page.values.items():
             command.text = command.text.replace(example, value)
+            command.shown = [line.replace(example, value) for line in command.shown]
         steps.append(command)
     return steps
 
@@ -70,6 +72,8 @@ def masked(line: str) -> str:
 def check_page(page: Page, folder: Path, env: dict[str, str]) -> None:
     name = page.path
     text = (ROOT / name).read_text(encoding="utf-8")
+    if page.section:
+        text = text.partition(f"\n## {page.section}\n")[2].partition("\n## ")[0]
     written = commands(page, text)
     if not written:
         sys.exit(f"{name} has no commands")

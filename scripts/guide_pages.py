@@ -6,11 +6,13 @@ from dataclasses import dataclass, field
 @dataclass(frozen=True)
 class Page:
     path: str
+    # Run only the commands under this `##` heading.
+    section: str = ""
     # Run the `sh` blocks and the "Task | Command" tables in addition to the `console` blocks.
     has_shell_blocks: bool = False
     # Run before the page's first command.
     prepare: tuple[str, ...] = ()
-    # Example values, and what replaces them.
+    # Example values in commands and their output, and what replaces them.
     values: dict[str, str] = field(default_factory=dict)
     # Run before each command that contains the key.
     before: dict[str, str] = field(default_factory=dict)
@@ -64,6 +66,8 @@ TENANT_IN_USE = (
             "echo \"INSERT INTO patient VALUES ('An');\" >prisma/seed.sql",
         ),
     ),
+    # `export` would hide the command's exit status.
+    Page("docs/guides/prisma.md", has_shell_blocks=True, values={"export DATABASE_URL": "DATABASE_URL"}),
     Page(
         "docs/guides/schema-changes.md",
         has_shell_blocks=True,
@@ -95,6 +99,7 @@ TENANT_IN_USE = (
         # The CLI's tests run these against servers of their own.
         left_out=("s3://", "postgresql://"),
     ),
+    Page("docs/guides/postgresql-settings.md", values={"8GB": "96MB", "4GB": "64MB"}),
 )
 
 MOVES = Page(
@@ -103,6 +108,16 @@ MOVES = Page(
     prepare=tuple(f"reeve tenant create {slug} --region vn --allow-region eu,sg" for slug in ("cho-ray", "bach-mai")),
     # `reeve dev` has one group in each region.
     values={"--to vn-2": "--to sg-1", "drain vn-1": "drain vn-1 --to sg"},
+)
+
+# The CLI's tests run the rest of this page.
+LOST_GROUP = Page(
+    "docs/guides/disaster-recovery.md",
+    section="Recover a lost group",
+    has_shell_blocks=True,
+    prepare=("reeve backup create cho-ray",),
+    # The moves leave cho-ray on eu-1, too recently for it to be in that group's WAL archive.
+    values={"vn-1": "eu-1", "--to vn-2": "--to sg-1 --from-backups"},
 )
 
 FAILOVER = Page(
@@ -122,6 +137,6 @@ FAILOVER = Page(
 FLEETS = (
     Fleet((), FIRST_STEPS),
     Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn", "--persist", "fleet"), TENANT_IN_USE),
-    Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn,eu,sg"), (MOVES,)),
+    Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn,eu,sg"), (MOVES, LOST_GROUP)),
     Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn", "--members", "3"), (FAILOVER,)),
 )

@@ -13,6 +13,7 @@ mod seeds;
 
 mod api_coverage;
 mod completion;
+mod documented_commands;
 mod explain;
 mod file_overwrite;
 mod interactive;

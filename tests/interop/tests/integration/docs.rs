@@ -23,7 +23,7 @@ const SHOWN: [&str; 13] = [
     "node/renewal.js",
 ];
 
-/// Nobody reads more at once.
+/// The longest sample that the page may show.
 const LINES_MAX: usize = 30;
 
 fn read(path: impl AsRef<Path>) -> String {
@@ -31,7 +31,7 @@ fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The insides of a page's fences.
+/// The contents of a page's code blocks.
 fn code(page: &str) -> Vec<String> {
     let mut blocks = Vec::new();
     let mut open: Option<String> = None;
@@ -46,18 +46,35 @@ fn code(page: &str) -> Vec<String> {
     blocks
 }
 
+/// Removes comments and one-line docstrings, which the page may word differently.
+fn without_comments(program: &str) -> Vec<&str> {
+    let is_comment = |line: &str| {
+        let starts = ["# ", "//", "/**", "\"\"\""];
+        starts.iter().any(|start| line.trim_start().starts_with(start))
+    };
+    let lines = program.lines().filter(|line| !is_comment(line));
+    lines
+        .map(|line| line.split_once("  # ").map_or(line, |(code, _)| code))
+        .map(|line| line.split_once(" // ").map_or(line, |(code, _)| code))
+        .collect()
+}
+
 #[test]
 fn the_page_shows_the_programs_that_run_and_no_others() {
     assert_eq!(code("a\n```sh\nb\n\nc\n```\nd"), ["b\n\nc\n"]);
+    assert_eq!(
+        without_comments("# a\nb  # c\n  // d\ne(\"f://g\"); // h"),
+        ["b", "e(\"f://g\");"]
+    );
 
-    let shown = code(&read("docs/clients.md"));
-    let run: Vec<String> = SHOWN
-        .map(|file| read(Path::new("tests/interop").join(file)))
-        .into();
-    for (file, text) in SHOWN.iter().zip(&run) {
+    let blocks = code(&read("docs/clients.md"));
+    let shown: Vec<_> = blocks.iter().map(|block| without_comments(block)).collect();
+    let programs = SHOWN.map(|file| read(Path::new("tests/interop").join(file)));
+    let run: Vec<_> = programs.iter().map(|text| without_comments(text)).collect();
+    for (file, text) in SHOWN.iter().zip(&programs) {
         assert!(
-            shown.contains(text),
-            "docs/clients.md does not show tests/interop/{file} as it is"
+            shown.contains(&without_comments(text)),
+            "docs/clients.md does not show the code of tests/interop/{file}"
         );
         let lines = text.lines().count();
         assert!(lines <= LINES_MAX, "{file} has {lines} lines");
@@ -65,11 +82,11 @@ fn the_page_shows_the_programs_that_run_and_no_others() {
     let strange: Vec<_> = shown.iter().filter(|block| !run.contains(block)).collect();
     assert!(
         strange.is_empty(),
-        "docs/clients.md shows what nobody runs: {strange:#?}"
+        "docs/clients.md shows code that no test runs: {strange:#?}"
     );
 }
 
-/// The methods that a config has repeated; what must not be repeated is told.
+/// Lists the methods that a config retries, and fails if one is not safe to retry.
 fn repeated(config: &Value) -> Result<Vec<String>> {
     let pool = DescriptorPool::decode(reeve_proto::DESCRIPTORS)?;
     let mut methods = Vec::new();
@@ -104,7 +121,7 @@ fn list<'a>(value: &'a Value, key: &str) -> Result<&'a Vec<Value>> {
 }
 
 #[test]
-fn the_shipped_config_repeats_only_what_may_be_said_twice() {
+fn the_shipped_config_retries_only_idempotent_calls() {
     let shipped = read("deploy/clients/service-config.json");
     let judged = |from: &str, to: &str| {
         assert!(shipped.contains(from), "nothing was planted: {from}");

@@ -186,10 +186,9 @@ fn a_person_brings_a_hospital_in_looks_at_it_and_takes_it_out() {
         resolved["count"].as_u64() > Some(0) && resolved["errors"] == serde_json::json!({}),
         "{resolved}"
     );
-    assert_eq!(
-        bench(&["write", "--in-flight", "4", "--changes-max", "20"])["count"],
-        20
-    );
+    // The limit on changes ends this run, however slow the machine is.
+    let write = "bench write --in-flight 4 --changes-max 20 --seconds 120 --warm-up 0s";
+    assert_eq!(dev.json(&write.split(' ').collect::<Vec<_>>())["count"], 20);
     let watched = bench(&["watch", "--watchers", "3"]);
     assert!(watched["count"].as_u64() >= Some(3), "{watched}");
     dev.refused(1, "NOT_OFFERED", &[&["bench", "empty"][..], &span].concat());

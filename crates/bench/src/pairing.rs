@@ -136,7 +136,7 @@ mod tests {
         assert!(Comparison::of(&[1.0, 2.0], &[1.0]).is_err());
         assert!(Comparison::of(&[], &[]).is_err());
         let nothing = Comparison::of(&[1.0], &[0.0]).unwrap_err();
-        assert!(nothing.to_string().contains("nothing"), "{nothing}");
+        assert!(nothing.to_string().contains("no ratio"), "{nothing}");
     }
 
     #[test]

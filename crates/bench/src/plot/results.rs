@@ -157,6 +157,6 @@ mod tests {
             quick.starts_with("SMOKE TEST") && quick.contains("4 rounds of 5 s"),
             "{quick}"
         );
-        assert!(line("leader_kill_read_gap_max_s").starts_with("20 kills"));
+        assert!(line("leader_kill_read_gap_max_s").starts_with("20 leader kills"));
     }
 }

@@ -66,7 +66,7 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
     alert(&admin, "the test to arrive", "Test", |one| one["told"] == true).await?;
     let (code, told) = admin.said("alert test")?;
     ensure!(
-        code == Some(4) && told.contains("over within a minute"),
+        code == Some(4) && told.contains("resolves within a minute"),
         "{code:?} {told}"
     );
 

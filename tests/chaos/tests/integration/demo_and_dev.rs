@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::program;
@@ -22,6 +23,20 @@ fn running_in(dir: &str) -> Result<BTreeSet<String>> {
         }
     }
     Ok(found)
+}
+
+/// What still runs after a fleet has stopped. The worker of an interrupted base backup gets time to exit: it does so by
+/// itself, once it notices that pgBackRest's main process has ended.
+fn left_running_in(dir: &str) -> Result<BTreeSet<String>> {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        let left = running_in(dir)?;
+        let only_workers = left.iter().all(|command| command.contains("backup:local"));
+        if left.is_empty() || !only_workers || Instant::now() > deadline {
+            return Ok(left);
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 #[test]
@@ -53,7 +68,7 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
         !shown.any(|byte| b"\x1b\r".contains(byte)),
         "a spinner or a colour off a terminal: {told:?}"
     );
-    let left = running_in(&home.path().display().to_string())?;
+    let left = left_running_in(&home.path().display().to_string())?;
     ensure!(left.is_empty(), "still running: {left:?}");
 
     let output = Command::new(program("reeve")?)
@@ -123,7 +138,7 @@ fn run_dev(home: &Path, options: &[&str], command: &[&str]) -> Result<(String, S
     ensure!(dev.wait()?.success(), "{rest:?}");
     ensure!(banner.contains("WARNING"), "{banner}");
     ensure!(!running.is_empty(), "nothing ran");
-    let left = running_in(&home.display().to_string())?;
+    let left = left_running_in(&home.display().to_string())?;
     ensure!(left.is_empty(), "still running: {left:?}");
     Ok((banner, String::from_utf8_lossy(&output.stdout).into_owned()))
 }

@@ -65,40 +65,40 @@ pub struct NewClusterArgs {
 #[derive(Serialize)]
 struct RestoreResult {
     #[serde(flatten)]
-    told: JsonOutput,
+    result: JsonOutput,
     config: PathBuf,
     admin_cert: PathBuf,
 }
 
 impl Show for RestoreResult {
     fn page(&self) -> Page {
-        let told = &self.told;
+        let result = &self.result;
         let made = pairs([
             (
                 "cluster",
-                format!("{} ({})", told.text("cluster"), told.text("cluster_id")),
+                format!("{} ({})", result.text("cluster"), result.text("cluster_id")),
             ),
             (
                 "from",
                 format!(
                     "revision {} of {}, saved {}{}",
-                    told.text("from_revision"),
-                    told.text("from_cluster_id"),
-                    told.time("saved_ms"),
-                    told.part(" (", "name", ")")
+                    result.text("from_revision"),
+                    result.text("from_cluster_id"),
+                    result.time("saved_ms"),
+                    result.part(" (", "name", ")")
                 ),
             ),
-            ("starts at", format!("revision {}", told.text("revision"))),
-            ("tenants", told.text("tenants")),
-            ("operations in flight", told.text("open_operations")),
-            ("audit records", told.text("records")),
+            ("starts at", format!("revision {}", result.text("revision"))),
+            ("tenants", result.text("tenants")),
+            ("operations in flight", result.text("open_operations")),
+            ("audit records", result.text("records")),
             (
                 "first node",
-                format!("{}, id {}", self.config.display(), told.text("node_id")),
+                format!("{}, id {}", self.config.display(), result.text("node_id")),
             ),
             ("admin", self.admin_cert.display().to_string()),
         ]);
-        match told.below("heard") {
+        match result.below("heard") {
             Some(heard) => made.and(merged_records::page_of(&heard)),
             None => made,
         }
@@ -118,18 +118,18 @@ pub(super) fn from(source: &SourceArgs, place: NewClusterArgs, session: &Session
     let part = PathBuf::from(part);
     must_be_new(&part)?;
     let what = format!("{} was not restored", source.shown());
-    let told = make(source, &place, &part, &what);
-    if told.is_err() {
+    let result = make(source, &place, &part, &what);
+    if result.is_err() {
         // What stopped it is worth more than what may stop the cleaning up.
         let _ = fs::remove_dir_all(&part);
     }
-    let told = told?;
+    let result = result?;
     reeve_storage::files::rename(&part, &dir).map_err(|error| Failure::error(&what, error.to_string()))?;
 
-    let config = config(&told, &place, &dir).write(&dir.join(node_of(&told)).join("registry.toml"))?;
+    let config = config(&result, &place, &dir).write(&dir.join(node_of(&result)).join("registry.toml"))?;
     let [cert, key, ca] = ["admin.crt", "admin.key", "root.crt"].map(|name| dir.join("admin").join(name));
     if !place.no_context {
-        let name = told.text("cluster");
+        let name = result.text("cluster");
         context_file::write(&name, &[place.api], &ca, &cert, &key)?;
         session.say(&format!("{name} is the current context"));
     }
@@ -138,7 +138,7 @@ pub(super) fn from(source: &SourceArgs, place: NewClusterArgs, session: &Session
         config.display()
     ));
     session.print(&RestoreResult {
-        told,
+        result,
         config,
         admin_cert: cert,
     })
@@ -177,15 +177,15 @@ fn make(source: &SourceArgs, place: &NewClusterArgs, part: &Path, what: &str) ->
     offline::ask(&asked, what)
 }
 
-fn node_of(told: &JsonOutput) -> String {
-    format!("n{}", told.number("node_id"))
+fn node_of(result: &JsonOutput) -> String {
+    format!("n{}", result.number("node_id"))
 }
 
-fn config(told: &JsonOutput, place: &NewClusterArgs, dir: &Path) -> NodeConfig {
-    let node_dir = dir.join(node_of(told));
+fn config(result: &JsonOutput, place: &NewClusterArgs, dir: &Path) -> NodeConfig {
+    let node_dir = dir.join(node_of(result));
     NodeConfig {
-        cluster: told.text("cluster"),
-        node_id: told.number("node_id"),
+        cluster: result.text("cluster"),
+        node_id: result.number("node_id"),
         data_dir: node_dir.join("data"),
         dir: node_dir,
         listen: ListenAddresses {

@@ -70,7 +70,7 @@ impl Health {
             let these = self.conditions.iter().filter(|one| one.grade == grade);
             these.map(|one| one.name.as_str()).collect()
         };
-        let told = match self.grade.as_str() {
+        let summary = match self.grade.as_str() {
             "good" => "good".to_owned(),
             "unknown" => format!("not verified: {}", of("unknown").join(", ")),
             "warning" => format!("serving, but needs attention: {}", of("warning").join(", ")),
@@ -84,7 +84,7 @@ impl Health {
         };
         let rows = self.conditions.iter();
         let rows = rows.map(|one| vec![mark(&one.grade).to_owned(), one.name.clone(), one.told.clone()]);
-        table([col(""), col("WHAT"), wrap("WHY")], rows).under(format!("health: {told}"))
+        table([col(""), col("WHAT"), wrap("WHY")], rows).under(format!("health: {summary}"))
     }
 }
 

@@ -64,10 +64,10 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
     let raised = admin.json("alert test --note night", 0)?;
     ensure!(raised["alerts"][0]["kind"] == "Test", "{raised}");
     alert(&admin, "the test to arrive", "Test", |one| one["told"] == true).await?;
-    let (code, told) = admin.said("alert test")?;
+    let (code, output) = admin.said("alert test")?;
     ensure!(
-        code == Some(4) && told.contains("resolves within a minute"),
-        "{code:?} {told}"
+        code == Some(4) && output.contains("resolves within a minute"),
+        "{code:?} {output}"
     );
 
     // A webhook that is away hears of it when it is back, from whoever leads then.
@@ -141,7 +141,7 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
     ensure!(
         away["detail"]
             .as_str()
-            .is_some_and(|told| told.contains("login refused")),
+            .is_some_and(|text| text.contains("login refused")),
         "{away}"
     );
     admin.json("secret rotate cho-ray --leaked", 0)?;

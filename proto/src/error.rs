@@ -13,14 +13,14 @@ pub use crate::v1::ErrorReason as Reason;
 pub const DOMAIN: &str = "reeve.dev";
 
 /// The word of a reason on the wire: `TENANT_NOT_FOUND`.
-pub fn word(reason: Reason) -> &'static str {
+pub fn reason_name(reason: Reason) -> &'static str {
     let name = reason.as_str_name();
     name.strip_prefix("ERROR_REASON_").unwrap_or(name)
 }
 
 /// Reads a reason's word.
-pub fn from_word(word: &str) -> Option<Reason> {
-    Reason::from_str_name(&format!("ERROR_REASON_{word}"))
+pub fn reason_from_name(name: &str) -> Option<Reason> {
+    Reason::from_str_name(&format!("ERROR_REASON_{name}"))
 }
 
 /// The gRPC code that goes with a reason.
@@ -117,13 +117,13 @@ pub fn about(status: &Status, field: &str) -> Status {
     } = info(status);
     metadata.insert("field".to_owned(), field.to_owned());
     let mut details = status.get_error_details();
-    details.set_error_info(word(reason), DOMAIN, metadata);
+    details.set_error_info(reason_name(reason), DOMAIN, metadata);
     Status::with_error_details(status.code(), status.message(), details)
 }
 
 /// A status with its reason and whatever names the thing at hand.
 pub fn status(reason: Reason, message: impl Into<String>, metadata: &[(&str, &str)]) -> Status {
-    said(reason, message, pause(reason), metadata)
+    build_status(reason, message, pause(reason), metadata)
 }
 
 /// A field that cannot be read: what was wrong and what would be right.
@@ -138,7 +138,7 @@ pub fn unknown_field(field: &str) -> Status {
 }
 
 fn of_field(reason: Reason, field: &str, why: &str) -> Status {
-    let mut details = ErrorDetails::with_error_info(word(reason), DOMAIN, owned(&[("field", field)]));
+    let mut details = ErrorDetails::with_error_info(reason_name(reason), DOMAIN, owned(&[("field", field)]));
     details.add_bad_request_violation(field, why);
     Status::with_error_details(code(reason), format!("{field}: {why}"), details)
 }
@@ -155,10 +155,10 @@ pub fn retry_with(
     after: Duration,
     metadata: &[(&str, &str)],
 ) -> Status {
-    said(reason, message, Some(after), metadata)
+    build_status(reason, message, Some(after), metadata)
 }
 
-fn said(
+fn build_status(
     reason: Reason,
     message: impl Into<String>,
     after: Option<Duration>,
@@ -166,7 +166,7 @@ fn said(
 ) -> Status {
     let mut metadata = owned(metadata);
     metadata.extend(usual_field(reason).map(|field| ("field".to_owned(), field.to_owned())));
-    let mut details = ErrorDetails::with_error_info(word(reason), DOMAIN, metadata);
+    let mut details = ErrorDetails::with_error_info(reason_name(reason), DOMAIN, metadata);
     if after.is_some() {
         details.set_retry_info(after);
     }
@@ -266,7 +266,7 @@ pub fn info(status: &Status) -> ErrorDetail {
     let ours = details.error_info().filter(|info| info.domain == DOMAIN);
     ErrorDetail {
         reason: ours
-            .and_then(|info| from_word(&info.reason))
+            .and_then(|info| reason_from_name(&info.reason))
             .unwrap_or(Reason::Unspecified),
         metadata: ours.map(|info| info.metadata.clone()).unwrap_or_default(),
         retry_after: details.retry_info().and_then(|retry| retry.retry_delay),
@@ -332,15 +332,15 @@ mod tests {
             assert_eq!(status.code(), expected, "{given}");
             assert_eq!(info(&status).reason, reason(&given));
         }
-        assert_eq!(from_word("NONSENSE"), None);
+        assert_eq!(reason_from_name("NONSENSE"), None);
     }
 
     #[test]
     fn what_to_do_next_is_said_at_the_door_and_not_in_state() {
         let missing = Refusal::TenantNotFound("nobody".into());
         assert_eq!(missing.to_string(), "no tenant nobody");
-        let told = "no tenant nobody; `reeve tenant ls` lists the tenants that you can access";
-        assert_eq!(refusal(&missing).message(), told);
+        let message = "no tenant nobody; `reeve tenant ls` lists the tenants that you can access";
+        assert_eq!(refusal(&missing).message(), message);
         let stranger = refusal(&Refusal::Unauthenticated("eve".into()));
         assert_eq!(
             stranger.message(),
@@ -356,9 +356,9 @@ mod tests {
             .collect();
         assert!(exhausted.len() >= 4, "{exhausted:?}");
         for reason in exhausted {
-            let said = info(&status(reason, "x", &[]));
+            let details = info(&status(reason, "x", &[]));
             assert!(
-                said.retry_after.is_some_and(|after| !after.is_zero()),
+                details.retry_after.is_some_and(|after| !after.is_zero()),
                 "{reason:?}"
             );
         }

@@ -88,7 +88,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let replicator = Replicator::start(&config, settings(&config, &files), &credentials, &api).await?;
     let host = replicator.instance();
 
-    let performer = StepExecutor::new(
+    let executor = StepExecutor::new(
         host.clone(),
         Journal::open(&config.data_dir).context("the journal cannot be opened")?,
         Fence::open(&config.data_dir).context("the file of known epochs cannot be opened")?,
@@ -105,17 +105,17 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     .context("the migration folders cannot be watched")?;
     let names = CertificateHostnames::of(&config);
     names.read(&files.postgres_pem()?);
-    let judge = RecordVerifier::new(spiffe.cluster(), &files.root_pem()?).context("root.crt")?;
-    let store =
-        RecordStore::open(&config.data_dir, &config.name, judge).context("the records cannot be opened")?;
-    let keeper = RecordWriter::start(store).context("the records' thread cannot be started")?;
-    let performer = Arc::new(performer);
+    let verifier = RecordVerifier::new(spiffe.cluster(), &files.root_pem()?).context("root.crt")?;
+    let store = RecordStore::open(&config.data_dir, &config.name, verifier)
+        .context("the records cannot be opened")?;
+    let record_writer = RecordWriter::start(store).context("the records' thread cannot be started")?;
+    let executor = Arc::new(executor);
     let hosted = HostedTenants {
-        records: keeper.clone(),
-        performer: performer.clone(),
+        records: record_writer.clone(),
+        executor: executor.clone(),
     };
     let hosted = Arc::new(hosted);
-    let auditor = IsolationChecker::new(host.clone(), config.audit_plan(), hosted.clone());
+    let isolation = IsolationChecker::new(host.clone(), config.audit_plan(), hosted.clone());
     let checker = HealthChecker::new(
         host.clone(),
         config.health_plan(),
@@ -124,10 +124,10 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     );
     let link = Link::new(
         api.clone(),
-        performer.clone(),
+        executor.clone(),
         names.clone(),
-        keeper,
-        auditor.clone(),
+        record_writer,
+        isolation.clone(),
         checker.clone(),
         Tuner::start(host.clone()).await,
         replicator.status(),
@@ -137,7 +137,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         config.http.listen,
         host.clone(),
         link.clone(),
-        auditor.clone(),
+        isolation.clone(),
         config.health.tenant_metrics.then(|| checker.clone()),
         hosted.clone(),
         replicator.status(),
@@ -149,7 +149,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     });
     tokio::spawn(files.keep_fresh(api, credentials, host.clone(), names));
     tokio::spawn(prune_logs(host.clone()));
-    tokio::spawn(isolation_loop::run(auditor, performer, hosted));
+    tokio::spawn(isolation_loop::run(isolation, executor, hosted));
     tokio::spawn(checker.run());
     tokio::spawn(link.run());
 

@@ -26,7 +26,7 @@ pub(crate) async fn at(_step: &str, _undo: bool, _moment: Failpoint) {}
 
 #[cfg(feature = "mutants")]
 pub(crate) async fn at(step: &str, undo: bool, moment: Failpoint) {
-    const LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(5);
+    const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
     let Some(folder) = std::env::var_os("REEVE_HOLD").map(std::path::PathBuf::from) else {
         return;
     };
@@ -45,6 +45,6 @@ pub(crate) async fn at(step: &str, undo: bool, moment: Failpoint) {
         return;
     }
     while wanted() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

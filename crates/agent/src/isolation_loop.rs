@@ -38,7 +38,7 @@ const AFTER_PROMOTION: Duration = Duration::from_secs(2);
 /// What the registry said, and what steps are doing.
 pub struct HostedTenants {
     pub records: RecordWriter,
-    pub performer: Arc<StepExecutor>,
+    pub executor: Arc<StepExecutor>,
 }
 
 impl TenantSource for HostedTenants {
@@ -50,7 +50,7 @@ impl TenantSource for HostedTenants {
             .tenants()
             .into_iter()
             .filter(|(id, _)| !departed.contains(id));
-        for (id, is_gone) in placed.chain(self.performer.ordered()) {
+        for (id, is_gone) in placed.chain(self.executor.ordered()) {
             match is_gone {
                 true => gone.insert(id),
                 false => known.insert(id),
@@ -69,45 +69,45 @@ impl TenantSource for HostedTenants {
     }
 
     fn credential_version(&self, tenant: &TenantId) -> Option<u64> {
-        Some(self.records.told(tenant)?.credential_version)
+        Some(self.records.tenant_summary(tenant)?.credential_version)
     }
 
     fn touched_since(&self, since: Instant) -> BTreeSet<TenantId> {
-        self.performer.touched_since(since)
+        self.executor.touched_since(since)
     }
 }
 
 /// Runs rounds whenever the instance is the primary.
-pub async fn run(auditor: IsolationChecker, performer: Arc<StepExecutor>, tenants: Arc<dyn TenantSource>) {
-    let host = performer.host.clone();
+pub async fn run(checker: IsolationChecker, executor: Arc<StepExecutor>, tenants: Arc<dyn TenantSource>) {
+    let host = executor.host.clone();
     let mut delay = Duration::ZERO;
     loop {
         let term = async {
             tokio::time::sleep(delay).await;
-            run_rounds(auditor.clone(), performer.clone(), tenants.clone()).await;
+            run_rounds(checker.clone(), executor.clone(), tenants.clone()).await;
         };
         host.while_primary(term).await;
-        auditor.reset();
-        performer.forget_orders();
+        checker.reset();
+        executor.forget_orders();
         host.wait_until_primary().await;
         delay = AFTER_PROMOTION;
     }
 }
 
-async fn run_rounds(auditor: IsolationChecker, performer: Arc<StepExecutor>, tenants: Arc<dyn TenantSource>) {
-    let plan = auditor.plan();
+async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tenants: Arc<dyn TenantSource>) {
+    let plan = checker.plan();
     let mut ticks = tokio::time::interval(plan.every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let reaper = OrphanReaper::new(plan.every, plan.reap_after, plan.allowed.clone());
     let eyes = Arc::new(Scanner {
-        auditor,
-        host: performer.host.clone(),
-        turn: tokio::sync::Mutex::default(),
+        checker,
+        host: executor.host.clone(),
+        schedule: tokio::sync::Mutex::default(),
         probed: Mutex::default(),
     });
     let hands = Arc::new(tokio::sync::Mutex::new(RepairWorker {
         eyes: eyes.clone(),
-        performer,
+        executor,
         tenants,
         prober: Prober::default(),
         next_probe: Instant::now(),
@@ -121,27 +121,27 @@ async fn run_rounds(auditor: IsolationChecker, performer: Arc<StepExecutor>, ten
         while work.try_join_next().is_some() {}
         // A look beside hands at work sees half of what they do: it is told, and nothing is done about it.
         let free = hands.clone().try_lock_owned().ok();
-        let heard = eyes.auditor.heard();
-        let found = eyes.look().await;
+        let accepted = eyes.checker.accepted_findings();
+        let found = eyes.check().await;
         if let Some(mut hands) = free {
-            work.spawn(async move { hands.follow(&found, heard.as_ref()).await });
+            work.spawn(async move { hands.follow(&found, accepted.as_ref()).await });
         }
     }
 }
 
 /// Looks, one look after the other.
 struct Scanner {
-    auditor: IsolationChecker,
+    checker: IsolationChecker,
     host: Instance,
-    turn: tokio::sync::Mutex<IsolationSchedule>,
+    schedule: tokio::sync::Mutex<IsolationSchedule>,
     probed: Mutex<ProbeResults>,
 }
 
 impl Scanner {
     /// What is found is told before anything is done about it.
-    async fn look(&self) -> Vec<ObservedFinding> {
-        let mut turn = self.turn.lock().await;
-        let mut round = match self.auditor.round(&mut turn).await {
+    async fn check(&self) -> Vec<ObservedFinding> {
+        let mut schedule = self.schedule.lock().await;
+        let mut round = match self.checker.round(&mut schedule).await {
             Ok(round) => round,
             // What could not be looked at is no finding, and no proof either: the last round stays the last.
             Err(error) => {
@@ -154,7 +154,7 @@ impl Scanner {
         round.found.extend(leaks);
         round.scope.probed.extend(verdicts);
         let found = round.found.clone();
-        self.auditor.tell(round);
+        self.checker.tell(round);
         found
     }
 }
@@ -162,7 +162,7 @@ impl Scanner {
 /// Does what a look gives reason to.
 struct RepairWorker {
     eyes: Arc<Scanner>,
-    performer: Arc<StepExecutor>,
+    executor: Arc<StepExecutor>,
     tenants: Arc<dyn TenantSource>,
     prober: Prober,
     next_probe: Instant,
@@ -172,10 +172,10 @@ struct RepairWorker {
 
 impl RepairWorker {
     /// All that may wait for somebody. `heard`: what the registry had taken of earlier rounds when the look began.
-    async fn follow(&mut self, found: &[ObservedFinding], heard: Option<&BTreeSet<ObservedFinding>>) {
+    async fn follow(&mut self, found: &[ObservedFinding], accepted: Option<&BTreeSet<ObservedFinding>>) {
         let due = self
             .reaper
-            .due(found, &self.tenants.gone(), heard, Instant::now());
+            .due(found, &self.tenants.gone(), accepted, Instant::now());
         let reaped = self.reap(due).await;
         let mended = self.mend_all(found).await;
         // Last: a wall that is mended by now is no leak.
@@ -183,7 +183,7 @@ impl RepairWorker {
         if reaped || mended || probed {
             // Whether it is mended is seen at once; whatever is not is tried again in the next round.
             tokio::time::sleep(AFTER_MENDING).await;
-            self.eyes.look().await;
+            self.eyes.check().await;
         }
     }
 
@@ -191,7 +191,7 @@ impl RepairWorker {
     async fn reap(&mut self, due: Vec<TenantId>) -> bool {
         let mut changed = false;
         for tenant in due {
-            match self.performer.reap(&tenant).await {
+            match self.executor.reap(&tenant).await {
                 Ok(proof) => {
                     info!(%tenant, proof = proof.join("; "), "removed the leftovers of a deleted tenant");
                     changed = true;
@@ -207,11 +207,11 @@ impl RepairWorker {
 
     /// Mends what was found by rules that may be mended; whether anything was changed.
     async fn mend_all(&mut self, found: &[ObservedFinding]) -> bool {
-        let auditor = &self.eyes.auditor;
-        let plan = auditor.plan();
+        let checker = &self.eyes.checker;
+        let plan = checker.plan();
         let found = found.iter().filter(|found| plan.repair.contains(&found.rule));
         let found: Vec<&ObservedFinding> = found.collect();
-        for one in self.stays.note(&found, |one| auditor.is_open(one)) {
+        for one in self.stays.note(&found, |one| checker.is_open(one)) {
             let tenant = one.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
             warn!(
                 rule = one.rule.code(),
@@ -229,7 +229,7 @@ impl RepairWorker {
         let mut changed = false;
         for (tenant, rules) in &broken {
             let mended = match tenant {
-                None => repair::instance(&self.performer.host, &plan.allowed, rules).await,
+                None => repair::instance(&self.executor.host, &plan.allowed, rules).await,
                 Some(tenant) => self.mend_one(tenant, rules).await,
             };
             let codes: Vec<&str> = rules.iter().map(|rule| rule.code()).collect();
@@ -247,10 +247,10 @@ impl RepairWorker {
     }
 
     async fn mend_one(&self, tenant: &TenantId, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
-        let performer = &self.performer;
+        let executor = &self.executor;
         let login = match rules.contains(&Rule::Password) {
             true => {
-                let fetched = performer
+                let fetched = executor
                     .credentials
                     .fetch(tenant, CredentialSelector::InForce)
                     .await;
@@ -258,10 +258,10 @@ impl RepairWorker {
             }
             false => None,
         };
-        let allowed = &self.eyes.auditor.plan().allowed;
-        let mending = repair::tenant(&performer.host, allowed, tenant, rules, login.as_ref());
-        let in_turn = tokio::time::timeout(MENDING_MAX, performer.in_turn(tenant, mending)).await;
-        in_turn.unwrap_or_else(|_| {
+        let allowed = &self.eyes.checker.plan().allowed;
+        let mending = repair::tenant(&executor.host, allowed, tenant, rules, login.as_ref());
+        let result = tokio::time::timeout(MENDING_MAX, executor.with_tenant_lock(tenant, mending)).await;
+        result.unwrap_or_else(|_| {
             Err(Error::retry(
                 "BUSY",
                 "a step is running on the tenant, or a lock is held",
@@ -273,22 +273,22 @@ impl RepairWorker {
     /// something is told, which is to be told at once.
     async fn probe(&mut self) -> bool {
         let open = self.prober.open().clone();
-        for tenant in self.performer.take_proved() {
-            let mut told = self.eyes.probed.lock();
-            self.prober.note(&tenant, Ok(()), &mut told);
+        for tenant in self.executor.take_proved() {
+            let mut results = self.eyes.probed.lock();
+            self.prober.note(&tenant, Ok(()), &mut results);
         }
-        let at_work = self.tenants.touched_since(Instant::now());
-        let (plan, now) = (self.eyes.auditor.plan(), Instant::now());
+        let busy = self.tenants.touched_since(Instant::now());
+        let (plan, now) = (self.eyes.checker.plan(), Instant::now());
         let mut many = 0;
         if now >= self.next_probe {
             // Rounds do not end exactly on time: the one nearest to the due time probes.
             self.next_probe = now + plan.probe_every.saturating_sub(plan.every / 2);
             many = plan.probes;
         }
-        for tenant in self.prober.next(&self.tenants.known(), &at_work, many) {
-            if let Some(probed) = self.performer.probe(&tenant).await {
-                let mut told = self.eyes.probed.lock();
-                self.prober.note(&tenant, probed, &mut told);
+        for tenant in self.prober.next(&self.tenants.known(), &busy, many) {
+            if let Some(probed) = self.executor.probe(&tenant).await {
+                let mut results = self.eyes.probed.lock();
+                self.prober.note(&tenant, probed, &mut results);
             }
         }
         *self.prober.open() != open

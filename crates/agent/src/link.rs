@@ -51,18 +51,18 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub struct Link {
     api: Api,
-    performer: Arc<StepExecutor>,
+    executor: Arc<StepExecutor>,
     names: CertificateHostnames,
     records: RecordWriter,
-    auditor: IsolationChecker,
+    isolation: IsolationChecker,
     checker: HealthChecker,
     boot_id: String,
     tuner: Tuner,
     replication: watch::Receiver<Status>,
     /// Reports that no node has acknowledged.
-    unsaid: Arc<Mutex<BTreeMap<StepId, StepReport>>>,
+    unacknowledged: Arc<Mutex<BTreeMap<StepId, StepReport>>>,
     /// Orders that are being carried out.
-    at_work: Arc<Mutex<HashSet<(StepId, u64)>>>,
+    running: Arc<Mutex<HashSet<(StepId, u64)>>>,
     finished: Arc<tokio::sync::Notify>,
     connected: Arc<std::sync::atomic::AtomicBool>,
     pulse: Arc<Mutex<Liveness>>,
@@ -80,26 +80,26 @@ impl Link {
     /// Nothing is dialled yet.
     pub fn new(
         api: Api,
-        performer: Arc<StepExecutor>,
+        executor: Arc<StepExecutor>,
         names: CertificateHostnames,
         records: RecordWriter,
-        auditor: IsolationChecker,
+        isolation: IsolationChecker,
         checker: HealthChecker,
         tuner: Tuner,
         replication: watch::Receiver<Status>,
     ) -> Link {
         Link {
             api,
-            performer,
+            executor,
             names,
             records,
-            auditor,
+            isolation,
             checker,
             tuner,
             replication,
             boot_id: uuid::Uuid::new_v4().to_string(),
-            unsaid: Arc::default(),
-            at_work: Arc::default(),
+            unacknowledged: Arc::default(),
+            running: Arc::default(),
             finished: Arc::default(),
             connected: Arc::default(),
             pulse: Arc::default(),
@@ -114,7 +114,7 @@ impl Link {
 
     /// Steps at work and reports on their way.
     pub fn load(&self) -> (usize, usize) {
-        (self.at_work.lock().len(), self.unsaid.lock().len())
+        (self.running.lock().len(), self.unacknowledged.lock().len())
     }
 
     /// The registry's records on disk, kept in this life, and not kept.
@@ -167,12 +167,12 @@ impl Link {
         let mut beat = tokio::time::interval(BEAT);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut sequence = 0;
-        let mut heard = tokio::time::Instant::now();
+        let mut last_received = tokio::time::Instant::now();
         loop {
             tokio::select! {
                 message = inbound.message() => match message {
                     Ok(Some(SessionResponse { message: Some(down) })) => {
-                        heard = tokio::time::Instant::now();
+                        last_received = tokio::time::Instant::now();
                         let has_lasted = matches!(&down, Down::BeatAck(ack) if ack.sequence > 1);
                         if let Some(ended) = self.take(down) {
                             return ended;
@@ -187,17 +187,17 @@ impl Link {
                     Err(status) => return DisconnectReason::Closed(status.message().to_owned()),
                 },
                 _ = beat.tick() => {
-                    if heard.elapsed() > SILENCE_MAX {
+                    if last_received.elapsed() > SILENCE_MAX {
                         return DisconnectReason::Silent;
                     }
                     sequence += 1;
                     let message = Some(Up::Beat(self.beat(sequence).await));
-                    let said = up.try_send(SessionRequest { message }).is_ok();
-                    if !said || !self.say_reports(&up) || !self.say_findings(&up) {
+                    let sent = up.try_send(SessionRequest { message }).is_ok();
+                    if !sent || !self.say_reports(&up) || !self.say_findings(&up) {
                         return DisconnectReason::Silent;
                     }
                 },
-                () = self.auditor.news() => if !self.say_findings(&up) {
+                () = self.isolation.news() => if !self.say_findings(&up) {
                     return DisconnectReason::Silent;
                 },
                 () = self.checker.news() => if !self.say_health(&up) {
@@ -212,7 +212,7 @@ impl Link {
 
     /// Sends every report that nobody has acknowledged; false when the stream does not take them.
     fn say_reports(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
-        let reports: Vec<StepReport> = self.unsaid.lock().values().cloned().collect();
+        let reports: Vec<StepReport> = self.unacknowledged.lock().values().cloned().collect();
         reports.into_iter().all(|report| {
             let message = Some(Up::Report(report));
             up.try_send(SessionRequest { message }).is_ok()
@@ -221,7 +221,7 @@ impl Link {
 
     /// Sends what the oldest round found that is not acknowledged; false when the stream does not take it.
     fn say_findings(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
-        let Some(round) = self.auditor.untold() else {
+        let Some(round) = self.isolation.next_pending() else {
             return true;
         };
         let message = Some(Up::Findings(Findings {
@@ -238,17 +238,13 @@ impl Link {
             return true;
         }
         let board = self.checker.board();
-        let looked = self.auditor.looked();
-        let told = board.iter().map(|(id, fares)| told(id, fares, looked.get(id)));
-        let tenants: Vec<TenantHealth> = told.collect();
+        let last_checked = self.isolation.last_checked();
+        let reports = board
+            .iter()
+            .map(|(id, fares)| tenant_health(id, fares, last_checked.get(id)));
+        let tenants: Vec<TenantHealth> = reports.collect();
         // An agent serves one group.
-        let epoch = self
-            .performer
-            .fence
-            .held()
-            .into_values()
-            .max()
-            .unwrap_or_default();
+        let epoch = self.executor.fence.held().into_values().max().unwrap_or_default();
         tenants.chunks(convert::TENANTS_MAX).all(|part| {
             let message = Some(Up::Health(Health {
                 tenants: part.to_vec(),
@@ -290,15 +286,15 @@ impl Link {
                         "the registry rejected an isolation check report"
                     );
                 }
-                self.auditor.acknowledged(ack.round, ack.refused.is_empty());
+                self.isolation.acknowledged(ack.round, ack.refused.is_empty());
             }
             Down::ReportAck(ack) => {
                 if !ack.refused.is_empty() {
                     warn!(why = ack.refused, "the registry rejected a step report");
                 }
                 if let Some(key) = &ack.key {
-                    self.unsaid.lock().remove(&key_of(key));
-                    self.performer.progress.remove(key);
+                    self.unacknowledged.lock().remove(&key_of(key));
+                    self.executor.progress.remove(key);
                 }
             }
         }
@@ -311,32 +307,32 @@ impl Link {
             return;
         };
         let key = key_of(&step_key);
-        let at_work = (key.clone(), order.epoch);
-        if !self.at_work.lock().insert(at_work.clone()) {
+        let running_key = (key.clone(), order.epoch);
+        if !self.running.lock().insert(running_key.clone()) {
             return;
         }
         if steps::is_long(&order.name) {
-            self.performer.progress.add(&step_key);
+            self.executor.progress.add(&step_key);
         }
         let link = self.clone();
         tokio::spawn(async move {
             match link.perform_as_primary(&order).await {
                 Ok(report) => {
-                    link.unsaid.lock().insert(key.clone(), report);
+                    link.unacknowledged.lock().insert(key.clone(), report);
                 }
                 Err(error) => {
                     warn!(%error, step = order.name, "a step was not run");
-                    link.performer.progress.remove(&step_key);
+                    link.executor.progress.remove(&step_key);
                 }
             }
-            link.at_work.lock().remove(&at_work);
+            link.running.lock().remove(&running_key);
             link.finished.notify_one();
         });
     }
 
     async fn perform_as_primary(&self, order: &StepOrder) -> io::Result<StepReport> {
         if !backup::runs_on_standby(&order.name) {
-            let promoted = tokio::time::timeout(PROMOTION_TIMEOUT, self.performer.host.wait_until_primary());
+            let promoted = tokio::time::timeout(PROMOTION_TIMEOUT, self.executor.host.wait_until_primary());
             promoted
                 .await
                 .map_err(|_| io::Error::other("this member is not the primary"))?;
@@ -345,13 +341,13 @@ impl Link {
         if order.epoch < self.replication.borrow().epoch {
             return Err(io::Error::other("the step is from before the last election"));
         }
-        self.performer.perform(order).await
+        self.executor.perform(order).await
     }
 
     async fn facts(&self) -> (MemberFacts, u32) {
-        let health = self.performer.host.health().await;
+        let health = self.executor.host.health().await;
         let (mut folders, mut unusable_channels) = (Vec::new(), Vec::new());
-        for (channel, status) in self.performer.folder_status.borrow().clone() {
+        for (channel, status) in self.executor.folder_status.borrow().clone() {
             match status {
                 Ok(newest_version) => folders.push(FolderChannel {
                     channel,
@@ -368,7 +364,7 @@ impl Link {
                 .map(AdvertisedEndpoint::endpoint)
                 .collect(),
             postgres_version: health.version,
-            postgres_up: self.pulse.lock().feel(health.look),
+            postgres_up: self.pulse.lock().feel(health.check),
             system_identifier: health.system_identifier,
             unusable_channels,
             schemas: Some(SchemaSupport { folders }),
@@ -381,7 +377,7 @@ impl Link {
     }
 
     async fn hello(&self) -> Hello {
-        let held = self.performer.fence.held().into_iter();
+        let held = self.executor.fence.held().into_iter();
         Hello {
             boot_id: self.boot_id.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -398,10 +394,10 @@ impl Link {
             facts: Some(facts),
             lag_bytes: self.replication.borrow().lag_bytes,
             connections,
-            progress: self.performer.progress.list(),
+            progress: self.executor.progress.list(),
             open_steps: self.load().0 as u32,
             last_audit: self
-                .auditor
+                .isolation
                 .last()
                 .map(|(last, _)| convert::time::duration(last.ended.elapsed())),
         }
@@ -409,7 +405,7 @@ impl Link {
 }
 
 /// How a database fares, and when the audit last looked into it, as the wire writes it.
-fn told(id: &TenantId, fares: &DatabaseHealth, looked: Option<&Instant>) -> TenantHealth {
+fn tenant_health(id: &TenantId, fares: &DatabaseHealth, last_checked: Option<&Instant>) -> TenantHealth {
     let (schema_version, not_ready) = match &fares.verdict {
         Some(Ok(version)) => (*version, None),
         Some(Err((cause, detail))) => {
@@ -428,8 +424,8 @@ fn told(id: &TenantId, fares: &DatabaseHealth, looked: Option<&Instant>) -> Tena
         tried: fares.proved().map(|at| convert::time::duration(at.elapsed())),
         not_ready,
         schema_version,
-        vitals: Some(convert::vitals(&fares.vitals)),
-        audited: looked.map(|at| convert::time::duration(at.elapsed())),
+        vitals: Some(convert::vitals(&fares.stats)),
+        audited: last_checked.map(|at| convert::time::duration(at.elapsed())),
     }
 }
 

@@ -126,8 +126,8 @@ mod tests {
 
     #[test]
     fn what_cannot_be_told_apart_makes_no_ratio() {
-        let told = |values: [f64; 2]| values.map(|value| no_finer_than(1.0, value));
-        let pairing = Comparison::of(&told([0.4, 9.0]), &told([0.0, 3.0])).unwrap();
+        let floored = |values: [f64; 2]| values.map(|value| no_finer_than(1.0, value));
+        let pairing = Comparison::of(&floored([0.4, 9.0]), &floored([0.0, 3.0])).unwrap();
         assert_eq!(pairing.range, [1.0, 3.0]);
     }
 

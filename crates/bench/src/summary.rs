@@ -187,7 +187,7 @@ impl Row {
     }
 
     /// What has no peer.
-    pub fn alone(ours: f64, unit: Unit, settings: Settings) -> Row {
+    pub fn unpaired(ours: f64, unit: Unit, settings: Settings) -> Row {
         Row {
             ours,
             peer: None,
@@ -328,10 +328,10 @@ mod tests {
 
     #[test]
     fn the_rounds_of_a_row_are_kept_and_a_single_value_has_none() {
-        let alone = Row::alone(2.2, Unit::Seconds, Settings::default());
+        let unpaired = Row::unpaired(2.2, Unit::Seconds, Settings::default());
         let part = Summary::of_part(vec![
             ("write_1_vs_etcd", row()),
-            ("tenants_100k_list_all_s", alone),
+            ("tenants_100k_list_all_s", unpaired),
         ]);
         let rounds = serde_json::to_value(part.rounds()).unwrap();
         let wanted = serde_json::json!({"write_1_vs_etcd": {"ours": [300.0, 200.0], "peer": [100.0, 100.0]}});
@@ -341,7 +341,7 @@ mod tests {
     #[test]
     fn a_table_says_what_was_compared_and_under_which_settings() {
         let rows = KEYS.map(|key| match key {
-            "leader_kill_read_gap_max_s" => (key, Row::alone(0.02, Unit::Seconds, Settings::default())),
+            "leader_kill_read_gap_max_s" => (key, Row::unpaired(0.02, Unit::Seconds, Settings::default())),
             _ => (key, row()),
         });
         let summary = Summary::of(rows.into()).unwrap();

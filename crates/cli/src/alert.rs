@@ -74,7 +74,7 @@ async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
     let mut alerts = Alerts::default();
     let mut page_token = String::new();
     loop {
-        let asked = v1::ListAlertsRequest {
+        let request = v1::ListAlertsRequest {
             page_size: 1000,
             page_token,
             include_resolved: args.all,
@@ -83,7 +83,7 @@ async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
         let answer = session
             .api()?
             .alerts()
-            .list_alerts(session.ask(asked))
+            .list_alerts(session.ask(request))
             .await?
             .into_inner();
         alerts.alerts.extend(answer.alerts.into_iter().map(Alert::from));
@@ -102,7 +102,7 @@ async fn ack(args: AckArgs, session: &Session) -> Result<(), Failure> {
         true => format!("the acknowledgement of {} would be withdrawn", args.alert),
         false => format!("{} would be acknowledged", args.alert),
     };
-    let asked = v1::AcknowledgeAlertRequest {
+    let request = v1::AcknowledgeAlertRequest {
         request_id: session.request_id(),
         alert: args.alert,
         note: args.note,
@@ -112,18 +112,18 @@ async fn ack(args: AckArgs, session: &Session) -> Result<(), Failure> {
     let answer = session
         .api()?
         .alerts()
-        .acknowledge_alert(session.ask(asked))
+        .acknowledge_alert(session.ask(request))
         .await?;
     show(answer.into_inner().alert, would, args.trial, session)
 }
 
 async fn test(args: TestArgs, session: &Session) -> Result<(), Failure> {
-    let asked = v1::TestAlertRequest {
+    let request = v1::TestAlertRequest {
         request_id: session.request_id(),
         note: args.note,
         validate_only: args.trial.dry_run,
     };
-    let answer = session.api()?.alerts().test_alert(session.ask(asked)).await?;
+    let answer = session.api()?.alerts().test_alert(session.ask(request)).await?;
     let would = "a test alert would be raised".to_owned();
     show(answer.into_inner().alert, would, args.trial, session)
 }

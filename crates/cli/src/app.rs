@@ -152,10 +152,15 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let parsed = command().try_get_matches_from(arguments);
     let (cli, matches) = match parsed.and_then(|matches| Ok((read(&matches)?, matches))) {
         Ok(parsed) => parsed,
-        Err(told) => {
+        Err(parse_error) => {
             // Help and usage go where clap sends them; a closed stream has nobody to tell.
-            let _ = told.print();
-            return if told.use_stderr() { Exit::Usage } else { Exit::Ok }.into();
+            let _ = parse_error.print();
+            return if parse_error.use_stderr() {
+                Exit::Usage
+            } else {
+                Exit::Ok
+            }
+            .into();
         }
     };
     let session = Session::new(cli.globals, cli.link);

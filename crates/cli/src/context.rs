@@ -67,8 +67,8 @@ pub async fn run(command: ContextArgs, session: &Session) -> Result<(), Failure>
         }
         Verb::Refresh => {
             let (name, mut context) = session.context()?;
-            let asked = session.ask(node_status::stale());
-            let cluster = session.api()?.cluster().get_cluster(asked).await?.into_inner();
+            let request = session.ask(node_status::stale());
+            let cluster = session.api()?.cluster().get_cluster(request).await?.into_inner();
             // Who was struck off the roll is shown for a moment longer, without an address.
             let addresses = cluster.nodes.into_iter().map(|node| node.api_address);
             context.nodes = addresses.filter(|address| !address.is_empty()).collect();

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use reeve_client::v1::ErrorReason;
-use reeve_proto::error::{info, next_step, word};
+use reeve_proto::error::{info, next_step, reason_name};
 use tonic::{Code, Status};
 
 use crate::audit::export::ExportError;
@@ -113,7 +113,7 @@ impl fmt::Display for Failure {
             write!(f, "\n  try again in: {} s", pause.as_secs().max(1))?;
         }
         if let Some(reason) = self.reason {
-            let word = word(reason);
+            let word = reason_name(reason);
             write!(f, "\n  reason: {word}\n  more: reeve explain {word}")?;
         }
         Ok(())
@@ -132,18 +132,21 @@ impl From<reeve_client::Error> for Failure {
         let reason = error.reason();
         let exit = match (&error, reason) {
             (_, Some(reason)) => exit_of(reason),
-            (Error::Retry(said), _) if is_spoken_by_registry(said.status()) => Exit::Error,
+            (Error::Retry(rpc_error), _) if is_spoken_by_registry(rpc_error.status()) => Exit::Error,
             (Error::Retry(_) | Error::Busy { .. }, _) => Exit::Unavailable,
             (Error::Unknown(_), _) => Exit::NotFound,
             (Error::Conflict(_) | Error::NotServing { .. } | Error::Superseded { .. }, _) => Exit::Conflict,
             (Error::Denied(_), _) => Exit::Auth,
-            (Error::Refused(said), _) => exit_of_code(said.status().code()),
+            (Error::Refused(rpc_error), _) => exit_of_code(rpc_error.status().code()),
             (Error::Invalid { .. }, _) => Exit::Usage,
             // What only services meet, and what this program does not know yet.
             _ => Exit::Error,
         };
         let why = match &error {
-            Error::Retry(said) | Error::Busy { source: said, .. } => said.message().to_owned(),
+            Error::Retry(rpc_error)
+            | Error::Busy {
+                source: rpc_error, ..
+            } => rpc_error.message().to_owned(),
             _ => String::new(),
         };
         let fix = match (reason, exit) {
@@ -159,7 +162,7 @@ impl From<reeve_client::Error> for Failure {
             Error::Busy { pause, .. } => Some(*pause),
             _ => None,
         };
-        let said = error.to_string();
+        let rpc_error = error.to_string();
         let field = match &error {
             Error::Conflict(by) | Error::Denied(by) | Error::Refused(by) => {
                 info(by.status()).metadata.remove("field")
@@ -170,7 +173,7 @@ impl From<reeve_client::Error> for Failure {
             reason,
             field: field.map(Box::from),
             pause,
-            ..Failure::new(exit, happened(&said, reason), why).fix(fix)
+            ..Failure::new(exit, happened(&rpc_error, reason), why).fix(fix)
         }
     }
 }
@@ -193,10 +196,10 @@ impl From<anyhow::Error> for Failure {
 }
 
 /// What the registry says without what it says to do: `fix` says that.
-fn happened(said: &str, reason: Option<ErrorReason>) -> &str {
+fn happened(message: &str, reason: Option<ErrorReason>) -> &str {
     let next = reason.and_then(next_step);
-    let what = next.and_then(|next| said.strip_suffix(next)?.strip_suffix("; "));
-    what.unwrap_or(said)
+    let what = next.and_then(|next| message.strip_suffix(next)?.strip_suffix("; "));
+    what.unwrap_or(message)
 }
 
 /// Unknown is what a transport says as well; with a message of the registry's it is an error of its own.
@@ -338,9 +341,9 @@ mod tests {
     fn a_failure_tells_what_why_how_and_the_reason() {
         let status = error::status(ErrorReason::TenantNotFound, "no tenant cho-ray", &[]);
         assert!(status.message().contains("; `reeve tenant ls`"));
-        let told = Failure::from(status).doing("nothing was deleted").to_string();
+        let message = Failure::from(status).doing("nothing was deleted").to_string();
         assert_eq!(
-            told,
+            message,
             "nothing was deleted\n  why: no tenant cho-ray\n  fix: `reeve tenant ls` lists the tenants that you may see\n  reason: TENANT_NOT_FOUND\n  more: reeve explain TENANT_NOT_FOUND"
         );
     }

@@ -31,7 +31,7 @@ pub fn ensure_replaceable(path: &Path, kind: &str, is_ours: impl FnOnce(&[u8]) -
 }
 
 /// Where a file goes that replaces another: behind links. A device stays what it is, though root could replace it.
-pub fn place(path: &Path) -> io::Result<PathBuf> {
+pub fn replacement_path(path: &Path) -> io::Result<PathBuf> {
     match fs::metadata(path) {
         Ok(there) if there.is_file() => fs::canonicalize(path),
         Ok(_) => Err(io::Error::other(
@@ -44,7 +44,7 @@ pub fn place(path: &Path) -> io::Result<PathBuf> {
 
 /// Writes a file that only its owner may read, replacing one that was there; that one's owner stays its owner.
 pub fn write_secret(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
-    let path = &place(path)?;
+    let path = &replacement_path(path)?;
     let before = fs::symlink_metadata(path).ok().filter(|before| before.is_file());
     AtomicWrite::new(path)
         .temporary(path.with_added_extension(format!("{}.part", std::process::id())))

@@ -161,7 +161,7 @@ pub async fn list(
     let mut page_token = String::new();
     loop {
         let left = limit.saturating_sub(operations.len());
-        let asked = v1::ListOperationsRequest {
+        let request = v1::ListOperationsRequest {
             page_size: u32::try_from(left.clamp(1, 1000)).unwrap_or(1000),
             page_token,
             tenant: tenant.to_owned(),
@@ -171,7 +171,7 @@ pub async fn list(
         let answer = session
             .api()?
             .operations()
-            .list_operations(session.ask(asked))
+            .list_operations(session.ask(request))
             .await?
             .into_inner();
         operations.extend(answer.operations);
@@ -185,14 +185,14 @@ pub async fn list(
 
 /// One operation.
 pub async fn get(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
-    let asked = v1::GetOperationRequest {
+    let request = v1::GetOperationRequest {
         operation: id.to_owned(),
         ..Default::default()
     };
     let answer = session
         .api()?
         .operations()
-        .get_operation(session.ask(asked))
+        .get_operation(session.ask(request))
         .await?;
     let operation = answer.into_inner().operation;
     operation.ok_or_else(|| Failure::error(format!("{id} was not shown"), "the registry's answer is empty"))
@@ -200,7 +200,7 @@ pub async fn get(session: &Session, id: &str) -> Result<v1::Operation, Failure> 
 
 async fn cancel(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
     let would = format!("the changes made by {} would be undone", args.operation);
-    let asked = v1::CancelOperationRequest {
+    let request = v1::CancelOperationRequest {
         request_id: session.request_id(),
         operation: args.operation,
         reason: args.reason,
@@ -209,7 +209,7 @@ async fn cancel(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
     let answer = session
         .api()?
         .operations()
-        .cancel_operation(session.ask(asked))
+        .cancel_operation(session.ask(request))
         .await?;
     let operation = answer.into_inner().operation;
     change(
@@ -225,7 +225,7 @@ async fn cancel(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
 
 async fn retry(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
     let would = format!("{} would be retried", args.operation);
-    let asked = v1::RetryOperationRequest {
+    let request = v1::RetryOperationRequest {
         request_id: session.request_id(),
         operation: args.operation,
         reason: args.reason,
@@ -234,7 +234,7 @@ async fn retry(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
     let answer = session
         .api()?
         .operations()
-        .retry_operation(session.ask(asked))
+        .retry_operation(session.ask(request))
         .await?
         .into_inner();
     // What was being undone is undone at its best, and what was being done is done.
@@ -266,11 +266,11 @@ async fn change(
 }
 
 async fn limits(args: LimitsArgs, session: &Session) -> Result<(), Failure> {
-    let asked = v1::GetOperationLimitsRequest::default();
+    let request = v1::GetOperationLimitsRequest::default();
     let answer = session
         .api()?
         .operations()
-        .get_operation_limits(session.ask(asked))
+        .get_operation_limits(session.ask(request))
         .await?
         .into_inner();
     let are = answer.limits.unwrap_or_default();
@@ -282,7 +282,7 @@ async fn limits(args: LimitsArgs, session: &Session) -> Result<(), Failure> {
     let limits = match is_change {
         false => are,
         true => {
-            let asked = v1::SetOperationLimitsRequest {
+            let request = v1::SetOperationLimitsRequest {
                 request_id: session.request_id(),
                 limits: Some(wanted),
                 instead_of: Some(are),
@@ -291,7 +291,7 @@ async fn limits(args: LimitsArgs, session: &Session) -> Result<(), Failure> {
             let answer = session
                 .api()?
                 .operations()
-                .set_operation_limits(session.ask(asked))
+                .set_operation_limits(session.ask(request))
                 .await;
             let answer = answer
                 .map_err(|status| Failure::from(status).doing("the limits were not changed".to_owned()))?;

@@ -55,8 +55,8 @@ pub async fn run(principal: Principal, session: &Session) -> Result<(), Failure>
 }
 
 pub async fn whoami(session: &Session) -> Result<(), Failure> {
-    let asked = session.ask(v1::WhoAmIRequest {});
-    let answer = session.api()?.access().who_am_i(asked).await?.into_inner();
+    let request = session.ask(v1::WhoAmIRequest {});
+    let answer = session.api()?.access().who_am_i(request).await?.into_inner();
     if answer.freshness.is_some_and(|freshness| freshness.stale) {
         session.complain("the node that answered has no quorum, so your permissions may be out of date");
     }
@@ -70,7 +70,7 @@ async fn list(session: &Session) -> Result<Principals, Failure> {
     let mut principals = Vec::new();
     let mut page_token = String::new();
     loop {
-        let asked = v1::ListPrincipalsRequest {
+        let request = v1::ListPrincipalsRequest {
             page_size: 1000,
             page_token,
             ..Default::default()
@@ -78,7 +78,7 @@ async fn list(session: &Session) -> Result<Principals, Failure> {
         let answer = session
             .api()?
             .access()
-            .list_principals(session.ask(asked))
+            .list_principals(session.ask(request))
             .await?
             .into_inner();
         principals.extend(answer.principals.into_iter().map(Shown::from));
@@ -116,19 +116,23 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
     let id = id_of(&name, session).await;
     let id = id.map_err(|failure| failure.doing(format!("{name} was not revoked")))?;
     let stake = Confirmation {
-        word: &name,
+        expected: &name,
         stays: format!("{id} was not revoked"),
         warning: format!("{id} would lose access immediately"),
     };
     let confirm = confirmed(args.confirm, &stake, args.trial)?;
-    let asked = v1::RevokePrincipalRequest {
+    let request = v1::RevokePrincipalRequest {
         request_id: session.request_id(),
         principal_id: id.clone(),
         reason: args.reason,
         confirm: if confirm == name { id.clone() } else { confirm },
         validate_only: args.trial.dry_run,
     };
-    let answer = session.api()?.access().revoke_principal(session.ask(asked)).await;
+    let answer = session
+        .api()?
+        .access()
+        .revoke_principal(session.ask(request))
+        .await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
     match answer.into_inner().principal {
         Some(principal) => {

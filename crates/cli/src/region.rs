@@ -44,8 +44,8 @@ pub async fn run(region: Region, session: &Session) -> Result<(), Failure> {
 }
 
 async fn ls(session: &Session) -> Result<(), Failure> {
-    let asked = v1::ListRegionsRequest::default();
-    let answer = session.api()?.groups().list_regions(session.ask(asked)).await?;
+    let request = v1::ListRegionsRequest::default();
+    let answer = session.api()?.groups().list_regions(session.ask(request)).await?;
     let answer = answer.into_inner();
     session.print(&Regions {
         regions: answer.regions.into_iter().map(Shown::from).collect(),
@@ -57,7 +57,7 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
     let name = args.name;
     let stays = format!("region {name} was not created");
     let would = format!("region {name} would be created");
-    let asked = v1::CreateRegionRequest {
+    let request = v1::CreateRegionRequest {
         request_id: session.request_id(),
         region: Some(v1::Region {
             display_name: args.display_name.unwrap_or_else(|| name.clone()),
@@ -65,7 +65,7 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
         }),
         validate_only: args.trial.dry_run,
     };
-    let answer = session.api()?.groups().create_region(session.ask(asked)).await;
+    let answer = session.api()?.groups().create_region(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stays))?;
     match answer.into_inner().region {
         Some(region) => args.trial.print(session, would, Shown::from(region)),

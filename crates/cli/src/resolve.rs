@@ -34,21 +34,21 @@ pub async fn run(resolve: Resolve, session: &Session) -> Result<(), Failure> {
         (None, target) => target.unwrap_or_default(),
     };
     let selector = crate::args::claim::selector(&text)?;
-    let asked = v1::ResolveRequest {
+    let request = v1::ResolveRequest {
         claim: Some(reeve_proto::convert::claim(selector.claim())),
         network: resolve.network,
         explain: resolve.explain,
         ..Default::default()
     };
-    let answer = session.api()?.resolver().resolve(session.ask(asked)).await;
+    let answer = session.api()?.resolver().resolve(session.ask(request)).await;
     let answer = answer.map_err(|status| {
         let mut metadata = reeve_proto::error::info(&status).metadata;
         if metadata.contains_key("stale") {
             warn_stale(session, None);
         }
-        let told = metadata.remove("explanation");
-        if let Some(told) = told.filter(|told| !told.is_empty()) {
-            session.say(&told);
+        let explanation = metadata.remove("explanation");
+        if let Some(explanation) = explanation.filter(|explanation| !explanation.is_empty()) {
+            session.say(&explanation);
         }
         Failure::from(status)
     })?;

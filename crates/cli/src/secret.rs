@@ -43,7 +43,7 @@ struct RotateArgs {
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
-    turn: SchedulingArgs,
+    scheduling: SchedulingArgs,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -71,19 +71,19 @@ pub async fn run(secret: Secret, session: &Session) -> Result<(), Failure> {
 async fn rotate(args: RotateArgs, session: &Session) -> Result<(), Failure> {
     let (tenant, _) = tenants::get(session, &args.tenant).await?;
     let grace = args.grace.map(prost_types::Duration::try_from).transpose();
-    let asked = v1::RotateCredentialRequest {
+    let request = v1::RotateCredentialRequest {
         request_id: session.request_id(),
         tenant: tenant.id.clone(),
         etag: tenant.etag.clone(),
         leaked: args.leaked,
-        turn: args.turn.wire(),
+        turn: args.scheduling.wire(),
         grace: grace.map_err(|_| Failure::usage("--grace is too long", "at most 168h are allowed"))?,
         validate_only: args.trial.dry_run,
     };
     let answer = session
         .api()?
         .databases()
-        .rotate_credential(session.ask(asked))
+        .rotate_credential(session.ask(request))
         .await;
     let answer = answer.map_err(|status| {
         Failure::from(status).doing(format!("the password of {} was not rotated", tenant.slug))
@@ -99,7 +99,7 @@ async fn age(args: AgeArgs, session: &Session) -> Result<(), Failure> {
     let mut secrets = Secrets::default();
     let mut page_token = String::new();
     loop {
-        let asked = v1::ListCredentialsRequest {
+        let request = v1::ListCredentialsRequest {
             page_size: 1000,
             page_token,
             tenant: args.tenant.clone().unwrap_or_default(),
@@ -109,7 +109,7 @@ async fn age(args: AgeArgs, session: &Session) -> Result<(), Failure> {
         let answer = session
             .api()?
             .databases()
-            .list_credentials(session.ask(asked))
+            .list_credentials(session.ask(request))
             .await?
             .into_inner();
         secrets.take(answer.credentials);

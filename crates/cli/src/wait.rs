@@ -111,7 +111,7 @@ async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v
         match session.flags().timeout {
             Some(timeout) => tokio::time::sleep(timeout).await,
             None => {
-                while tokio::time::timeout(session.patience(), advanced.notified())
+                while tokio::time::timeout(session.wait_timeout(), advanced.notified())
                     .await
                     .is_ok()
                 {}
@@ -119,13 +119,13 @@ async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v
         }
     };
     let following = async {
-        let mut is_told = false;
+        let mut is_reported = false;
         loop {
             match stream(api, session, id, &mut progress, &advanced).await {
                 Ok(Some(ended)) => return Ok(ended),
-                Ok(None) => is_told = false,
+                Ok(None) => is_reported = false,
                 Err(error) if error.is_transient() => {
-                    if !std::mem::replace(&mut is_told, true) {
+                    if !std::mem::replace(&mut is_reported, true) {
                         session.say(" no node answers; still trying");
                     }
                 }
@@ -138,7 +138,7 @@ async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v
     tokio::select! {
         ended = following => ended,
         () = stalled => {
-            let why = format!("it did not finish within {:?} and continues in the background", session.patience());
+            let why = format!("it did not finish within {:?} and continues in the background", session.wait_timeout());
             Err(Failure::new(Exit::TimedOut, format!("stopped waiting for {id}"), why).fix(back))
         }
         _ = tokio::signal::ctrl_c() => {
@@ -156,18 +156,18 @@ async fn stream(
     progress: &mut Progress,
     advanced: &Notify,
 ) -> Result<Option<v1::Operation>, reeve_client::Error> {
-    let asked = WatchOperationRequest {
+    let request = WatchOperationRequest {
         operation: id.to_owned(),
     };
-    let mut stream = api.operations().watch_operation(asked).await?.into_inner();
+    let mut stream = api.operations().watch_operation(request).await?.into_inner();
     while let Ok(message) = tokio::time::timeout(SILENCE_MAX, stream.message()).await {
         let Some(operation) = message?.and_then(|answer| answer.operation) else {
             return Ok(None);
         };
         let changes = progress.changes(&operation);
         if progress.tells_all && (!changes.is_empty() || has_ended(&operation)) {
-            let told = session.out(&Operation::from(operation.clone()).lines().join("\n"));
-            told.map_err(|failure| reeve_client::Error::Answer(failure.what))?;
+            let printed = session.out(&Operation::from(operation.clone()).lines().join("\n"));
+            printed.map_err(|failure| reeve_client::Error::Answer(failure.what))?;
         }
         if progress.meter.advance(operation.progress.as_ref()) {
             advanced.notify_one();
@@ -176,7 +176,7 @@ async fn stream(
             progress.meter.hide();
         }
         for line in changes.into_iter().filter(|_| !progress.is_quiet) {
-            let text = fitted(&line.text, session.look().width);
+            let text = fitted(&line.text, session.page_options().width);
             session.say(&format!(" {} {text}", session.paint(line.colour, line.mark)));
         }
         if has_ended(&operation) {
@@ -196,8 +196,8 @@ pub fn has_ended(operation: &v1::Operation) -> bool {
 
 /// What the end means for the exit code.
 pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), Failure> {
-    let told = [operation.reason.as_str(), operation.detail.as_str()];
-    let why = told
+    let parts = [operation.reason.as_str(), operation.detail.as_str()];
+    let why = parts
         .into_iter()
         .filter(|text| !text.is_empty())
         .collect::<Vec<_>>()
@@ -228,9 +228,9 @@ pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), F
 /// What was told already, so that each change of a step is one line.
 #[derive(Default)]
 struct Progress {
-    told: BTreeMap<usize, (step::State, u32)>,
+    reported: BTreeMap<usize, (step::State, u32)>,
     /// What it waits for before anything of it is begun.
-    turn: String,
+    waits_for: String,
     /// Whether each change is a result.
     tells_all: bool,
     is_quiet: bool,
@@ -246,8 +246,8 @@ struct ProgressLine {
 impl Progress {
     fn changes(&mut self, operation: &v1::Operation) -> Vec<ProgressLine> {
         let mut changes = Vec::new();
-        if operation.state() == State::Queued && self.turn != operation.waits_for {
-            self.turn.clone_from(&operation.waits_for);
+        if operation.state() == State::Queued && self.waits_for != operation.waits_for {
+            self.waits_for.clone_from(&operation.waits_for);
             changes.push(ProgressLine {
                 mark: "▸",
                 colour: Colour::Yellow,
@@ -256,7 +256,7 @@ impl Progress {
         }
         for (at, step) in operation.steps.iter().enumerate() {
             let now = (step.state(), step.attempt);
-            let before = self.told.insert(at, now);
+            let before = self.reported.insert(at, now);
             let is_news = before.map_or(now.0 != step::State::Waiting, |before| before != now);
             if is_news {
                 changes.push(change(step));
@@ -284,23 +284,23 @@ fn change(step: &v1::Step) -> ProgressLine {
         step::State::Undoing | step::State::Undone => ("↶", Colour::Yellow),
         step::State::Waiting | step::State::Open | step::State::Unspecified => ("▸", Colour::Yellow),
     };
-    let mut told = match state {
+    let mut description = match state {
         step::State::Done => took(step.start_time, step.end_time),
         state => plain(state.as_str_name(), "STATE_"),
     };
     // This step runs once for each version.
     let repeats = step.name == "change_schema" && step.error.is_empty();
     if step.attempt > 1 && !repeats {
-        told.push_str(&format!(", attempt {}", step.attempt));
+        description.push_str(&format!(", attempt {}", step.attempt));
     }
     if !step.error.is_empty() {
-        told.push_str(&format!(": {}", step.error));
+        description.push_str(&format!(": {}", step.error));
     }
     let is_over = repeats || matches!(state, step::State::Done | step::State::Undone);
     if let Some(proof) = step.proof.last().filter(|_| is_over && step.error.is_empty()) {
-        told = format!("{told:<6}  {proof}");
+        description = format!("{description:<6}  {proof}");
     }
-    let text = format!("{:<18} {:<16} {told}", step.name, step.addressee);
+    let text = format!("{:<18} {:<16} {description}", step.name, step.addressee);
     ProgressLine {
         mark,
         colour,

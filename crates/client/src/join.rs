@@ -13,7 +13,7 @@ use tonic::Request;
 
 use crate::{Error, rpc::Api};
 
-const JOIN_PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A certificate that chains to the pinned root and matches the requesting key.
 #[non_exhaustive]
@@ -138,7 +138,7 @@ fn dial(nodes: &[String], token: &JoinToken) -> Result<Api, Error> {
 
 fn patiently<T>(order: T) -> Request<T> {
     let mut request = Request::new(order);
-    request.set_timeout(JOIN_PATIENCE);
+    request.set_timeout(JOIN_TIMEOUT);
     request
 }
 

@@ -56,7 +56,7 @@ impl Fleet {
     /// docs/metrics.md lists their types. The time to open a PostgreSQL connection is not measured, because sqlx does
     /// not report when it starts to connect.
     pub fn register_metrics(&self, registry: &mut Registry) {
-        registry.register_collector(Box::new(FleetCollector(Arc::downgrade(self.rooms()))));
+        registry.register_collector(Box::new(FleetCollector(Arc::downgrade(self.inner()))));
     }
 }
 
@@ -71,10 +71,10 @@ impl fmt::Debug for FleetCollector {
 
 impl Collector for FleetCollector {
     fn encode(&self, mut to: DescriptorEncoder) -> Result<(), fmt::Error> {
-        let Some(rooms) = self.0.upgrade() else {
+        let Some(inner) = self.0.upgrade() else {
             return Ok(());
         };
-        let counts = rooms.counts();
+        let counts = inner.counts();
         let help = "tenant lookups, by source and outcome";
         let mut family = to.encode_descriptor("reeve_client_resolves", help, None, MetricType::Counter)?;
         for (source, source_name) in SOURCES {
@@ -94,21 +94,21 @@ impl Collector for FleetCollector {
             "1 while changes are streamed from a node",
             is_watching,
         )?;
-        let entries = whole(rooms.cache().len());
+        let entries = whole(inner.cache().len());
         gauge(
             &mut to,
             "cache_entries",
             "cached selectors, including those that match no tenant",
             entries,
         )?;
-        if let Some(heard) = rooms.cache().heard_at() {
-            let age = Instant::now().saturating_duration_since(heard).as_secs_f64();
+        if let Some(confirmed) = inner.cache().confirmed_at() {
+            let age = Instant::now().saturating_duration_since(confirmed).as_secs_f64();
             let help = "time since the cache was last confirmed to be current";
             let name = "reeve_client_cache_staleness_seconds";
             let family = to.encode_descriptor(name, help, None, MetricType::Gauge)?;
             ConstGauge::new(age).encode(family)?;
         }
-        let sizes = rooms.pools().sizes();
+        let sizes = inner.pools().sizes();
         gauge(&mut to, "pools", "pools kept open", whole(sizes.pools))?;
         let help = "connections of all pools";
         let name = "reeve_client_pool_connections";
@@ -117,18 +117,23 @@ impl Collector for FleetCollector {
             let labels = [("state", state)];
             ConstGauge::new(whole(count)).encode(family.encode_family(&labels)?)?;
         }
-        calls(&mut to, &rooms)?;
-        sessions(&mut to, rooms.pools().tally())
+        calls(&mut to, &inner)?;
+        sessions(&mut to, inner.pools().tally())
     }
 }
 
 /// Calls that went to nodes.
-fn calls(to: &mut DescriptorEncoder, rooms: &FleetInner) -> Result<(), fmt::Error> {
+fn calls(to: &mut DescriptorEncoder, inner: &FleetInner) -> Result<(), fmt::Error> {
     let help = "duration of lookups that went to a registry node";
-    histogram(to, "resolve_duration_seconds", help, &rooms.counts().asked)?;
-    let [asked, won] = rooms.hedges();
+    histogram(
+        to,
+        "resolve_duration_seconds",
+        help,
+        &inner.counts().resolve_latency,
+    )?;
+    let [sent, won] = inner.hedges();
     let help = "calls that were also sent to a second node";
-    counter(to, "hedges_asked", help, asked)?;
+    counter(to, "hedges_asked", help, sent)?;
     counter(
         to,
         "hedges_won",
@@ -144,7 +149,10 @@ fn sessions(to: &mut DescriptorEncoder, tally: &PoolCounters) -> Result<(), fmt:
     let help = "pool requests that waited for the connection budget or found every connection in use";
     let name = "reeve_client_pool_waits";
     let mut family = to.encode_descriptor(name, help, None, MetricType::Counter)?;
-    for (wanted, count) in [("room", tally.room_waits()), ("session", tally.session_waits())] {
+    for (wanted, count) in [
+        ("room", tally.capacity_waits()),
+        ("session", tally.session_waits()),
+    ] {
         let labels = [("wanted", wanted)];
         ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
     }

@@ -12,7 +12,7 @@ pub(crate) struct SingleFlight<K, N = ()> {
 
 #[derive(Default)]
 struct KeyQueue<N> {
-    turn: Arc<Turn<()>>,
+    lock: Arc<Turn<()>>,
     /// Who works, and who waits.
     people: usize,
     note: N,
@@ -22,7 +22,7 @@ struct KeyQueue<N> {
 pub(crate) struct FlightGuard<'a, K: Eq + Hash, N> {
     flights: &'a SingleFlight<K, N>,
     key: K,
-    turn: Option<OwnedMutexGuard<()>>,
+    guard: Option<OwnedMutexGuard<()>>,
 }
 
 impl<K, N> Default for SingleFlight<K, N> {
@@ -35,20 +35,20 @@ impl<K, N> Default for SingleFlight<K, N> {
 
 impl<K: Eq + Hash + Clone, N: Copy + Default> SingleFlight<K, N> {
     /// Waits for the key's turn; when it does not come in time, the last note of those ahead.
-    pub(crate) async fn enter(&self, key: K, patience: Duration) -> Result<FlightGuard<'_, K, N>, N> {
-        let turn = {
+    pub(crate) async fn enter(&self, key: K, timeout: Duration) -> Result<FlightGuard<'_, K, N>, N> {
+        let lock = {
             let mut lines = self.lines.lock();
             let line = lines.entry(key.clone()).or_default();
             line.people += 1;
-            line.turn.clone()
+            line.lock.clone()
         };
         let mut flight = FlightGuard {
             flights: self,
             key,
-            turn: None,
+            guard: None,
         };
-        flight.turn = tokio::time::timeout(patience, turn.lock_owned()).await.ok();
-        if flight.turn.is_some() {
+        flight.guard = tokio::time::timeout(timeout, lock.lock_owned()).await.ok();
+        if flight.guard.is_some() {
             return Ok(flight);
         }
         let note = self.lines.lock().get(&flight.key).map(|line| line.note);
@@ -68,7 +68,7 @@ impl<K: Eq + Hash, N> FlightGuard<'_, K, N> {
 impl<K: Eq + Hash, N> Drop for FlightGuard<'_, K, N> {
     fn drop(&mut self) {
         let mut lines = self.flights.lines.lock();
-        self.turn.take();
+        self.guard.take();
         if let Some(line) = lines.get_mut(&self.key) {
             line.people -= 1;
             if line.people == 0 {
@@ -91,7 +91,7 @@ mod tests {
             .map(|_| {
                 let (flights, inside, most) = (flights.clone(), inside.clone(), most.clone());
                 tokio::spawn(async move {
-                    let _turn = flights.enter(1, Duration::MAX).await.unwrap();
+                    let _guard = flights.enter(1, Duration::MAX).await.unwrap();
                     most.fetch_max(inside.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                     tokio::task::yield_now().await;
                     inside.fetch_sub(1, Ordering::SeqCst);

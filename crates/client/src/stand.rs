@@ -29,7 +29,7 @@ pub fn fleet() -> (Fleet, Feed) {
 
 /// The same, with pools of these limits, to servers where every role has this password.
 pub fn with_pools(limits: Limits, password: String) -> (Fleet, Feed) {
-    let (fleet, watch) = Fleet::told(limits, password);
+    let (fleet, watch) = Fleet::offline(limits, password);
     (fleet, Feed(watch))
 }
 

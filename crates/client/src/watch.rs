@@ -174,7 +174,7 @@ impl Watch {
             }
             Event::Bookmark(bookmark) => {
                 if let Some((revision, as_of)) = bookmark.freshness.and_then(|f| vouched(&f, now)) {
-                    self.cache.heard(revision, as_of);
+                    self.cache.confirm(revision, as_of);
                 }
             }
             Event::Lagged(_) => return Some(StreamEnd::Resume),
@@ -189,7 +189,7 @@ impl Watch {
 
 /// How long to stay away, by full jitter: those who were cut off together do not come back together.
 fn away(ended: &StreamEnd, lists_again: bool, backoff: Duration, chance: f64) -> Duration {
-    let asked = match ended {
+    let retry_after = match ended {
         StreamEnd::Pause(Error::Busy { pause, .. }) => *pause,
         StreamEnd::Pause(_) | StreamEnd::Resume => Duration::ZERO,
     };
@@ -197,7 +197,7 @@ fn away(ended: &StreamEnd, lists_again: bool, backoff: Duration, chance: f64) ->
         true => backoff.max(RELIST_SPREAD),
         false => backoff,
     };
-    asked + most.mul_f64(chance)
+    retry_after + most.mul_f64(chance)
 }
 
 /// When its node last knew what the others do, as far as a message shows it: one that is cut off has nothing but bookmarks.
@@ -229,9 +229,9 @@ mod tests {
 
     #[test]
     fn a_node_that_says_when_to_come_back_is_obeyed() {
-        let asked = Duration::from_secs(2);
-        let busy = StreamEnd::Pause(error::retry(Reason::RateLimited, "full", asked).into());
-        assert_eq!(away(&busy, false, PAUSE_MIN, 0.0), asked);
-        assert_eq!(away(&busy, false, PAUSE_MIN, 1.0), asked + PAUSE_MIN);
+        let retry_after = Duration::from_secs(2);
+        let busy = StreamEnd::Pause(error::retry(Reason::RateLimited, "full", retry_after).into());
+        assert_eq!(away(&busy, false, PAUSE_MIN, 0.0), retry_after);
+        assert_eq!(away(&busy, false, PAUSE_MIN, 1.0), retry_after + PAUSE_MIN);
     }
 }

@@ -57,8 +57,8 @@ async fn ask(web: &Router, headers: &[(&str, &str)]) {
 
 #[tokio::test]
 async fn logs_name_tenants_by_their_ids_and_repeat_nothing_that_was_sent() {
-    let said = LogBuffer::default();
-    let to = said.clone();
+    let logs = LogBuffer::default();
+    let to = logs.clone();
     tracing_subscriber::fmt()
         .with_ansi(false)
         .with_env_filter("reeve_client=trace,logs=info")
@@ -93,24 +93,24 @@ async fn logs_name_tenants_by_their_ids_and_repeat_nothing_that_was_sent() {
     let found = mock.fleet().resolve(&domain("cho-ray")).await.unwrap();
     mock.fleet().pool(&found, Access::Read).await.unwrap();
 
-    let said = String::from_utf8(said.0.lock().unwrap().clone()).unwrap();
-    let lines = |part: &str| said.lines().filter(|line| line.contains(part)).count();
+    let logs = String::from_utf8(logs.0.lock().unwrap().clone()).unwrap();
+    let lines = |part: &str| logs.lines().filter(|line| line.contains(part)).count();
     let both = format!("first=domain tenant={cho_ray} second=token elsewhere={charite}");
-    assert_eq!(lines(&both), 1, "{said}");
-    assert_eq!(lines("names two different tenants"), 2, "{said}");
+    assert_eq!(lines(&both), 1, "{logs}");
+    assert_eq!(lines("names two different tenants"), 2, "{logs}");
     assert!(
         lines(&format!("resolve{{source=Registry tenant={cho_ray}}}")) > 0,
-        "{said}"
+        "{logs}"
     );
     assert!(
         lines(&format!("pool{{tenant={cho_ray} access=Read}}")) > 0,
-        "{said}"
+        "{logs}"
     );
     for (tenant, operation) in [(&cho_ray, "GET"), (&charite, "/clinic.Visits/List")] {
         let span = format!("request{{tenant={tenant} operation=\"{operation}\"}}: logs: at work");
-        assert_eq!(lines(&span), 1, "{span} in\n{said}");
+        assert_eq!(lines(&span), 1, "{span} in\n{logs}");
     }
     for sent in ["secret", "asleep", "charite", "cho-ray"] {
-        assert!(!said.contains(sent), "{sent} is in\n{said}");
+        assert!(!logs.contains(sent), "{sent} is in\n{logs}");
     }
 }

@@ -12,7 +12,7 @@ use sqlx::PgPool;
 
 /// Two more than a fleet of one pool remembers.
 const TENANTS: usize = 10;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn pool(fleet: &Fleet, slug: &str) -> Result<PgPool> {
     let tenant = fleet.resolve(&Selector::slug(slug)?).await?;
@@ -21,7 +21,7 @@ async fn pool(fleet: &Fleet, slug: &str) -> Result<PgPool> {
 
 /// The processes that a rotation would wait for.
 async fn holders(registry: &reeve_local::Fleet, slug: &str) -> Result<Vec<String>> {
-    let asked = ListCredentialsRequest {
+    let request = ListCredentialsRequest {
         tenant: slug.to_owned(),
         include_clients: true,
         ..Default::default()
@@ -29,7 +29,7 @@ async fn holders(registry: &reeve_local::Fleet, slug: &str) -> Result<Vec<String
     let listed = registry
         .api()
         .databases()
-        .list_credentials(asked)
+        .list_credentials(request)
         .await?
         .into_inner();
     let clients = listed.credentials.into_iter().flat_map(|one| one.clients);
@@ -37,7 +37,7 @@ async fn holders(registry: &reeve_local::Fleet, slug: &str) -> Result<Vec<String
 }
 
 async fn let_go(registry: &reeve_local::Fleet, slug: &str) -> Result<()> {
-    until("a tenant to have no holder", PATIENCE, async || {
+    until("a tenant to have no holder", TIMEOUT, async || {
         Ok(holders(registry, slug).await?.is_empty().then_some(()))
     })
     .await
@@ -56,7 +56,7 @@ async fn fleets_share_one_budget_and_let_go_of_tenants_that_have_long_had_no_poo
     for slug in &slugs {
         let order = tenants::order(slug, &format!("{slug}.example"), "vn", "ehr");
         let operation = tenants::create(registry.api(), order).await?;
-        let ended = tenants::ended(registry.api(), &operation.id, PATIENCE).await?;
+        let ended = tenants::ended(registry.api(), &operation.id, TIMEOUT).await?;
         ensure!(ended.state() == operation::State::Done, "{slug}: {ended:?}");
     }
     let scope: Vec<&str> = slugs.iter().map(String::as_str).collect();

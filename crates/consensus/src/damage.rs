@@ -23,7 +23,7 @@ impl DataDirPart {
     pub const ALL: [DataDirPart; 3] = [DataDirPart::Log, DataDirPart::Snapshots, DataDirPart::Archive];
 
     /// As metrics name it.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             DataDirPart::Log => "log",
             DataDirPart::Snapshots => "snapshots",
@@ -38,30 +38,30 @@ pub struct DamageList(Arc<Mutex<DamageListState>>);
 
 #[derive(Debug, Default)]
 struct DamageListState {
-    places: VecDeque<String>,
+    locations: VecDeque<String>,
     last: BTreeMap<DataDirPart, SystemTime>,
 }
 
 impl DamageList {
     /// Notes a place: the file, and where in it.
-    pub fn found(&self, part: DataDirPart, place: impl Into<String>) {
-        let place = place.into();
+    pub fn found(&self, part: DataDirPart, location: impl Into<String>) {
+        let location = location.into();
         error!(
-            part = part.word(),
-            location = place,
+            part = part.as_str(),
+            location = location,
             "found damaged data on the disk"
         );
         let mut kept = self.0.lock();
         kept.last.insert(part, SystemTime::now());
-        if kept.places.len() == KEPT_MAX {
-            kept.places.pop_front();
+        if kept.locations.len() == KEPT_MAX {
+            kept.locations.pop_front();
         }
-        kept.places.push_back(place);
+        kept.locations.push_back(location);
     }
 
     /// The newest of them.
-    pub fn places(&self) -> Vec<String> {
-        self.0.lock().places.iter().cloned().collect()
+    pub fn locations(&self) -> Vec<String> {
+        self.0.lock().locations.iter().cloned().collect()
     }
 
     /// When damage was last found in a part.
@@ -91,8 +91,11 @@ mod tests {
         for n in 0..=KEPT_MAX {
             damages.found(DataDirPart::Log, format!("wal at byte {n}"));
         }
-        let places = damages.places();
-        assert_eq!((places.len(), places[0].as_str()), (KEPT_MAX, "wal at byte 1"));
+        let locations = damages.locations();
+        assert_eq!(
+            (locations.len(), locations[0].as_str()),
+            (KEPT_MAX, "wal at byte 1")
+        );
         assert!(damages.last(DataDirPart::Log).is_some());
         assert_eq!(damages.last(DataDirPart::Archive), None);
     }

@@ -80,15 +80,15 @@ mod tests {
 
     #[test]
     fn a_node_may_start_again_when_it_only_lacked_room_or_a_file_handle() {
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let heard = told.clone();
-        let fatal = Fatal(Arc::new(move |end, _| heard.lock().push(end.status())));
+        let messages = Arc::new(Mutex::new(Vec::new()));
+        let captured = messages.clone();
+        let fatal = Fatal(Arc::new(move |end, _| captured.lock().push(end.status())));
         fatal.raise("it strayed");
         fatal.raise_for("a flush", &io::Error::from_raw_os_error(5));
         fatal.raise_for("a flush", &io::Error::from(io::ErrorKind::StorageFull));
         let no_handle = io::Error::from(Errno::MFILE);
         fatal.raise_for("another file", &no_handle);
         fatal.raise_for("the log's writer", &io::Error::other(no_handle.to_string()));
-        assert_eq!(*told.lock(), [70, 70, 75, 75, 75]);
+        assert_eq!(*messages.lock(), [70, 70, 75, 75, 75]);
     }
 }

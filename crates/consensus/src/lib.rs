@@ -91,10 +91,10 @@ pub enum Unavailable {
     #[error("no leader answered within the deadline; retry with the same request_id")]
     NoLeader,
     /// This node is behind.
-    #[error("this node has not caught up to revision {asked}")]
+    #[error("this node has not caught up to revision {requested}")]
     NotCaughtUp {
         /// The revision that was asked for.
-        asked: Revision,
+        requested: Revision,
     },
     /// This node cannot go on.
     #[error("{0}")]
@@ -131,7 +131,7 @@ struct Inner {
     fatal: Fatal,
     tasks: TaskTracker,
     /// This node is about to stop: it begins no change of the group.
-    leaving: CancellationToken,
+    shutdown: CancellationToken,
     stop: CancellationToken,
     _folder: data_dir::DataDirLock,
 }
@@ -300,7 +300,7 @@ impl Consensus {
             under_way,
             fatal,
             tasks: TaskTracker::new(),
-            leaving: CancellationToken::new(),
+            shutdown: CancellationToken::new(),
             stop: CancellationToken::new(),
             _folder: folder,
         }));
@@ -398,8 +398,8 @@ impl Consensus {
             if now.state != openraft::ServerState::Leader {
                 self.0.wholes.forget();
             }
-            let heard = Leadership::of(&now);
-            lead.send_if_modified(|known| known.renew(heard));
+            let current = Leadership::of(&now);
+            lead.send_if_modified(|known| known.renew(current));
             if metrics.changed().await.is_err() {
                 // Whoever stops in order says so before.
                 if !self.0.stop.is_cancelled() {
@@ -516,7 +516,7 @@ impl Consensus {
 
     /// Whether this node leads, and no other votes.
     fn is_alone(&self) -> bool {
-        self.0.leadership.borrow().alone
+        self.0.leadership.borrow().is_sole_voter
     }
 }
 

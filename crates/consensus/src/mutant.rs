@@ -148,8 +148,8 @@ impl Mutant {
 }
 
 /// Refuses to run when a fault was asked for that this build cannot carry: a check that finds nothing would look well.
-pub fn check(asked: Option<&str>) -> Result<(), String> {
-    match asked {
+pub fn check(requested: Option<&str>) -> Result<(), String> {
+    match requested {
         Some(name) if cfg!(not(feature = "mutants")) => Err(format!(
             "REEVE_MUTANT asks for {name}, and this program carries no mutants; build it with the feature `mutants`"
         )),

@@ -26,8 +26,8 @@ pub const fn known() -> Versions {
 pub fn known() -> Versions {
     static PRETENDED: std::sync::OnceLock<Versions> = std::sync::OnceLock::new();
     *PRETENDED.get_or_init(|| {
-        let asked = std::env::var("REEVE_PRETEND_VERSION").ok();
-        let max = asked.and_then(|text| text.parse().ok());
+        let requested = std::env::var("REEVE_PRETEND_VERSION").ok();
+        let max = requested.and_then(|text| text.parse().ok());
         max.map_or(Versions::KNOWN, |max| Versions {
             max,
             ..Versions::KNOWN
@@ -36,8 +36,8 @@ pub fn known() -> Versions {
 }
 
 /// Refuses to run when a release was asked for that this build cannot stand in for.
-pub fn check_pretence(asked: Option<&str>) -> Result<(), String> {
-    match asked {
+pub fn check_pretence(requested: Option<&str>) -> Result<(), String> {
+    match requested {
         Some(_) if cfg!(not(feature = "mutants")) => Err(
             "REEVE_PRETEND_VERSION is set, but only a test build supports it; unset it, or build with the \
              feature `mutants`"

@@ -198,13 +198,13 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     let Some(token) = state.tokens.get(&order.id).cloned() else {
         return Err(Refusal::TokenInvalid);
     };
-    let right_door = match order.expect {
+    let right_endpoint = match order.expect {
         JoinKind::Node => token.role == Role::Node,
         JoinKind::Agent => token.role == Role::Agent,
         JoinKind::ServiceOrPerson => !matches!(token.role, Role::Node | Role::Agent),
     };
     // Not a comparison of secrets: both sides are SHA-256 of 256 random bits.
-    if token.secret_hash != order.secret_hash || !right_door {
+    if token.secret_hash != order.secret_hash || !right_endpoint {
         return Err(Refusal::TokenInvalid);
     }
     if token.expires <= at {
@@ -233,7 +233,7 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
         return Err(Refusal::AlreadyExists(format!(
             "{} as {}",
             redeemed.principal,
-            known.role.word()
+            known.role.as_str()
         )));
     }
     if token.role == Role::Agent {
@@ -323,13 +323,13 @@ pub(crate) fn agent_principal(state: &State, agent: &Name) -> String {
 pub fn admit(state: &mut State, at: Stamp, id: &str, role: Role, scope: Scope) {
     let known = state.principals.get(id);
     let rev = known.map_or(1, |p| p.rev + 1);
-    let anew = known.and_then(|p| if p.revoked { Some(at) } else { p.anew });
+    let reenrolled_at = known.and_then(|p| if p.revoked { Some(at) } else { p.anew });
     let principal = Principal {
         id: id.to_owned(),
         role,
         scope,
         revoked: false,
-        anew,
+        anew: reenrolled_at,
         created: at,
         rev,
         modified: state.revision.next(),

@@ -112,7 +112,7 @@ impl Statement {
     /// Whether its numbers can be: one from beyond would leave no room for all that comes after it.
     pub fn check(&self) -> Result<(), NumberOutOfRange> {
         let own = [("revision", self.revision.0), ("time", self.at.0)];
-        let said = match &self.said {
+        let body = match &self.said {
             StatementBody::Group(hosting) => [
                 ("epoch", hosting.group.epoch.0),
                 ("group's revision", hosting.group.modified.0),
@@ -130,7 +130,7 @@ impl Statement {
         };
         let absurd = own
             .into_iter()
-            .chain(said)
+            .chain(body)
             .find(|(_, number)| *number > NUMBER_MAX);
         absurd.map_or(Ok(()), |(what, number)| Err(NumberOutOfRange { what, number }))
     }
@@ -243,7 +243,7 @@ pub fn state_to(
     state: &State,
     agent: &Name,
     at: Stamp,
-    (revision, said): (Revision, StatementBody),
+    (revision, body): (Revision, StatementBody),
 ) -> Statement {
     Statement {
         format: FORMAT,
@@ -252,6 +252,6 @@ pub fn state_to(
         agent: agent.clone(),
         revision,
         at,
-        said,
+        said: body,
     }
 }

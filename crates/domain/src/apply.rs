@@ -59,7 +59,7 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
             Err(refusal) => answer(state.revision, Err(refusal)),
         };
     }
-    if let Err(refusal) = check_standing(state, entry) {
+    if let Err(refusal) = check_still_authorized(state, entry) {
         return answer(state.revision, Err(refusal));
     }
 
@@ -82,9 +82,9 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
 }
 
 /// What was true when policy said yes must still be true: rights and policy may have changed on the way.
-fn check_standing(state: &State, entry: &Entry) -> Result<(), Refusal> {
+fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
     if entry.request.is_some() {
-        state.requests.check_room(entry.actor.name())?;
+        state.requests.check_capacity(entry.actor.name())?;
     }
     let founded = !state.cluster.id.is_empty();
     if founded {
@@ -244,7 +244,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         Command::ReportFindings(order) => isolation::report(state, at, order).map(plain),
         Command::ReportReadiness(order) => health::report(state, at, order).map(plain),
         Command::ReportAlerts(order) => alert::report(state, at, order).map(plain),
-        Command::NoteTold(order) => alert::note_told(state, order).map(plain),
+        Command::NoteTold(order) => alert::mark_delivered(state, order).map(plain),
         Command::AcknowledgeAlert(order) => {
             let answer = Answer::Alert(order.alert.clone());
             Ok((alert::acknowledge(state, at, actor, order)?, answer))
@@ -389,13 +389,13 @@ fn record(
         resource: change.resource.clone(),
         outcome: "done".to_owned(),
         reason: {
-            let told = if detail.is_empty() {
+            let summary = if detail.is_empty() {
                 &entry.seed.reason
             } else {
                 &detail
             };
-            let told = format!("{told}{}", beside(turned));
-            told.trim_start_matches("; ").to_owned()
+            let summary = format!("{summary}{}", beside(turned));
+            summary.trim_start_matches("; ").to_owned()
         },
         request_id: entry
             .request
@@ -426,10 +426,10 @@ fn personal_bytes(sealed: &crate::secret::Sealed) -> Vec<u8> {
 
 /// The word of a command in audit records, and what it says of itself.
 fn action_of(command: &Command) -> (String, String) {
-    let (word, detail) = match command {
+    let (action_name, detail) = match command {
         Command::Found(_) => ("cluster.found", String::new()),
         Command::CreateRegion(_) => ("region.create", String::new()),
-        Command::MintToken(order) => ("token.mint", format!("{} {}", order.role.word(), order.name)),
+        Command::MintToken(order) => ("token.mint", format!("{} {}", order.role.as_str(), order.name)),
         Command::RedeemToken(_) => ("token.redeem", String::new()),
         Command::RevokePrincipal { .. } => ("principal.revoke", String::new()),
         Command::RemoveNode { .. } => ("node.remove", String::new()),
@@ -462,9 +462,9 @@ fn action_of(command: &Command) -> (String, String) {
         Command::CancelOperation(order) => ("operation.cancel", order.reason.clone()),
         Command::Witness(witness) => (witness.action.as_str(), witness.detail.clone()),
         Command::RaiseVersion(order) => ("cluster.raise_version", format!("to {}", order.to)),
-        Command::ReportFindings(order) => ("isolation.report", order.told()),
-        Command::ReportReadiness(order) => ("tenant.readiness", order.told()),
-        Command::ReportAlerts(order) => ("alert.report", order.told()),
+        Command::ReportFindings(order) => ("isolation.report", order.summary()),
+        Command::ReportReadiness(order) => ("tenant.readiness", order.summary()),
+        Command::ReportAlerts(order) => ("alert.report", order.summary()),
         Command::NoteTold(order) => ("alert.tell", format!("through revision {}", order.through)),
         Command::AcknowledgeAlert(order) => match order.undo {
             true => ("alert.disown", order.note.clone()),
@@ -516,7 +516,7 @@ fn action_of(command: &Command) -> (String, String) {
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => ("rehearse", String::new()),
     };
-    (word.to_owned(), detail)
+    (action_name.to_owned(), detail)
 }
 
 fn salted(salt: &[u8; 16], object: Hash) -> Hash {
@@ -596,7 +596,7 @@ fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operatio
 
 /// What came with a change besides, as the audit log tells it.
 fn beside(turned: &[Arc<Operation>]) -> String {
-    let told = turned
+    let summary = turned
         .iter()
         .take(BESIDE_MAX)
         .map(|operation| match operation.status {
@@ -604,11 +604,11 @@ fn beside(turned: &[Arc<Operation>]) -> String {
             operation::Status::Undoing => format!("; {} cancelled", operation.id),
             _ => format!("; {} begun", operation.id),
         });
-    let mut told: String = told.collect();
+    let mut summary: String = summary.collect();
     if turned.len() > BESIDE_MAX {
-        told.push_str(&format!("; {} more", turned.len() - BESIDE_MAX));
+        summary.push_str(&format!("; {} more", turned.len() - BESIDE_MAX));
     }
-    told
+    summary
 }
 
 fn answer(revision: Revision, outcome: Result<Answer, Refusal>) -> Applied {

@@ -127,7 +127,7 @@ impl Hasher {
 
     /// The same for a value whose length the compiler knows: most are a byte or a word, and there are many.
     #[inline]
-    fn feed_word<const N: usize>(&mut self, tag: u8, bytes: [u8; N]) -> Result<(), HashError> {
+    fn feed_fixed<const N: usize>(&mut self, tag: u8, bytes: [u8; N]) -> Result<(), HashError> {
         let mut head = [tag; HEAD];
         head[1..].copy_from_slice(&(N as u64).to_be_bytes());
         self.put(head);
@@ -140,8 +140,8 @@ impl Hasher {
         if self.len + N > GATHERED_MAX {
             self.empty();
         }
-        if let Some(room) = self.gathered[self.len..].first_chunk_mut() {
-            *room = bytes;
+        if let Some(free) = self.gathered[self.len..].first_chunk_mut() {
+            *free = bytes;
             self.len += N;
         }
     }
@@ -178,7 +178,7 @@ impl Hasher {
 macro_rules! numbers {
     ($($method:ident $type:ty, $tag:literal;)*) => {$(
         fn $method(self, v: $type) -> Result<(), HashError> {
-            self.feed_word($tag, v.to_be_bytes())
+            self.feed_fixed($tag, v.to_be_bytes())
         }
     )*};
 }
@@ -201,7 +201,7 @@ impl<'a> ser::Serializer for &'a mut Hasher {
     }
 
     fn serialize_bool(self, v: bool) -> Result<(), HashError> {
-        self.feed_word(b'b', [u8::from(v)])
+        self.feed_fixed(b'b', [u8::from(v)])
     }
 
     fn serialize_char(self, v: char) -> Result<(), HashError> {
@@ -217,16 +217,16 @@ impl<'a> ser::Serializer for &'a mut Hasher {
     }
 
     fn serialize_none(self) -> Result<(), HashError> {
-        self.feed_word(b'0', [])
+        self.feed_fixed(b'0', [])
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), HashError> {
-        self.feed_word(b'1', [])?;
+        self.feed_fixed(b'1', [])?;
         value.serialize(self)
     }
 
     fn serialize_unit(self) -> Result<(), HashError> {
-        self.feed_word(b'n', [])
+        self.feed_fixed(b'n', [])
     }
 
     fn serialize_unit_struct(self, name: &'static str) -> Result<(), HashError> {
@@ -257,7 +257,7 @@ impl<'a> ser::Serializer for &'a mut Hasher {
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<&'a mut Hasher, HashError> {
-        self.feed_word(b'[', [])?;
+        self.feed_fixed(b'[', [])?;
         Ok(self)
     }
 
@@ -281,7 +281,7 @@ impl<'a> ser::Serializer for &'a mut Hasher {
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<&'a mut Hasher, HashError> {
-        self.feed_word(b'{', [])?;
+        self.feed_fixed(b'{', [])?;
         Ok(self)
     }
 
@@ -312,7 +312,7 @@ macro_rules! sequences {
             }
 
             fn end(self) -> Result<(), HashError> {
-                self.feed_word(b']', [])
+                self.feed_fixed(b']', [])
             }
         }
     )*};
@@ -338,7 +338,7 @@ impl ser::SerializeMap for &mut Hasher {
     }
 
     fn end(self) -> Result<(), HashError> {
-        self.feed_word(b'}', [])
+        self.feed_fixed(b'}', [])
     }
 }
 
@@ -354,7 +354,7 @@ macro_rules! structs {
             }
 
             fn end(self) -> Result<(), HashError> {
-                self.feed_word(b'}', [])
+                self.feed_fixed(b'}', [])
             }
         }
     )*};

@@ -313,7 +313,7 @@ mod tests {
     fn ids_are_in_the_order_of_their_texts() {
         fn hold<T: Ord + fmt::Display>(make: fn(u64) -> T) {
             // Each place with the least and the greatest of both kinds of digit.
-            let numbers = (0..16).flat_map(|place| [0, 1, 9, 10, 15].map(|digit| digit << (4 * place)));
+            let numbers = (0..16).flat_map(|position| [0, 1, 9, 10, 15].map(|digit| digit << (4 * position)));
             let ids: Vec<T> = numbers
                 .flat_map(|number: u64| [number, !number])
                 .map(make)

@@ -29,7 +29,7 @@ impl Role {
     ];
 
     /// The word operators read.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Role::Node => "node",
             Role::Agent => "agent",
@@ -102,7 +102,7 @@ impl Action {
     ];
 
     /// The word in audit records: "tenant.create".
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Action::ResolveTenant => "tenant.resolve",
             Action::ReadCredential => "credential.read",
@@ -242,9 +242,9 @@ mod tests {
             let roles: Vec<_> = Role::ALL
                 .into_iter()
                 .filter(|r| allows(*r, action))
-                .map(Role::word)
+                .map(Role::as_str)
                 .collect();
-            table.push_str(&format!("{}: {}\n", action.word(), roles.join(" ")));
+            table.push_str(&format!("{}: {}\n", action.as_str(), roles.join(" ")));
         }
         assert_eq!(
             table,

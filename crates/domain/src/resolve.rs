@@ -84,7 +84,7 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
     let group = state.groups.get(&tenant.placement.group);
     let open = group.filter(|_| tenant.access_mode != AccessMode::Fenced && tenant.dispute.is_none());
     let write = open
-        .map(|group| places_to_write(state, group))
+        .map(|group| write_endpoints(state, group))
         .unwrap_or_default();
     Resolution {
         tenant: tenant.id.clone(),
@@ -120,7 +120,7 @@ fn replicas(state: &State, group: &Group) -> Option<Box<Replicas>> {
     }))
 }
 
-fn places_to_write(state: &State, group: &Group) -> Arc<[Endpoint]> {
+fn write_endpoints(state: &State, group: &Group) -> Arc<[Endpoint]> {
     if group.fenced || !state.has_primary(&group.name) {
         return Arc::default();
     }
@@ -141,10 +141,10 @@ pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
     };
     let mut lines = vec![
         format!("{claim}: held by tenant {} ({id})", tenant.slug),
-        format!("tenant is {}", tenant.status.word()),
+        format!("tenant is {}", tenant.status.as_str()),
     ];
     let unready = tenant.unready.iter();
-    lines.extend(unready.map(|unready| format!("NOT READY: {}: {}", unready.cause.word(), unready.detail)));
+    lines.extend(unready.map(|unready| format!("NOT READY: {}: {}", unready.cause.as_str(), unready.detail)));
     let clashes = tenant.dispute.iter().flat_map(|dispute| &dispute.clashes);
     lines.extend(clashes.map(|clash| format!("FENCED: {clash}")));
     let Some(group) = state.groups.get(&tenant.placement.group) else {
@@ -162,7 +162,7 @@ pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
         lines.push(format!("NO PRIMARY: group {} is electing one", group.name));
     }
     let is_closed = tenant.dispute.is_some();
-    for endpoint in places_to_write(state, group).iter().filter(|_| !is_closed) {
+    for endpoint in write_endpoints(state, group).iter().filter(|_| !is_closed) {
         lines.push(format!(
             "write {}:{}/{} as {} over network {}, verify-full, credential v{}",
             endpoint.host,

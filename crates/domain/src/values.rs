@@ -49,8 +49,8 @@ macro_rules! word {
         }
 
         impl From<$name> for String {
-            fn from(word: $name) -> String {
-                word.as_str().to_owned()
+            fn from(value: $name) -> String {
+                value.as_str().to_owned()
             }
         }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::tally::Tally;
 
 /// A call without an answer for so long has failed.
-pub const CALL_PATIENCE: Duration = Duration::from_secs(10);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// What such a call is counted under.
 pub const NO_ANSWER: &str = "NO_ANSWER";
 /// After a failure, so that a node that turns everybody away is not stormed.
@@ -94,7 +94,7 @@ impl Run {
             if self.load.rate.is_some() {
                 tokio::time::sleep_until(self.begun + begins).await;
             }
-            let answered = tokio::time::timeout(CALL_PATIENCE, call(number)).await;
+            let answered = tokio::time::timeout(CALL_TIMEOUT, call(number)).await;
             let answered = answered.unwrap_or_else(|_| Err(NO_ANSWER.to_owned()));
             let ended = self.begun.elapsed();
             let failed = answered.is_err();
@@ -137,11 +137,11 @@ mod tests {
         let closed = load(0);
         assert_eq!(closed.begins(250, MS), Some(MS));
         assert_eq!(closed.begins(0, Duration::from_secs(60)), None);
-        let few = Load {
+        let light = Load {
             calls_max: Some(2),
             ..closed
         };
-        assert_eq!((few.begins(1, MS), few.begins(2, MS)), (Some(MS), None));
+        assert_eq!((light.begins(1, MS), light.begins(2, MS)), (Some(MS), None));
     }
 
     #[tokio::test]

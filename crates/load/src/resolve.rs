@@ -26,7 +26,7 @@ pub enum Level {
 }
 
 impl Level {
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Level::Bounded => "bounded",
             Level::Linearizable => "linearizable",
@@ -67,14 +67,17 @@ pub async fn measure(channels: &[Channel], claims: Arc<[v1::Claim]>, level: Leve
         move |number| {
             let (mut client, server_ca) = (client.clone(), server_ca.clone());
             let ca = server_ca.known();
-            let asked = v1::ResolveRequest {
+            let request = v1::ResolveRequest {
                 claim: claims.get(number as usize % claims.len()).cloned(),
                 read: level.wire(),
                 known_ca_pem_sha256: ca.sha256(),
                 ..Default::default()
             };
             async move {
-                let answer = client.resolve(asked).await.map_err(|status| reason_of(&status))?;
+                let answer = client
+                    .resolve(request)
+                    .await
+                    .map_err(|status| reason_of(&status))?;
                 if let Some(resolution) = &mut answer.into_inner().resolution {
                     server_ca.complete(resolution, &ca);
                 }

@@ -7,7 +7,7 @@ use reeve_client::{
     v1,
 };
 use reeve_pki::{Connector, ExpectedNode, Tuning, channel, connector};
-use reeve_proto::error::word;
+use reeve_proto::error::reason_name;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -62,13 +62,13 @@ impl Target {
         let mut tenants = Vec::new();
         let mut page_token = String::new();
         loop {
-            let asked = v1::ListTenantsRequest {
+            let request = v1::ListTenantsRequest {
                 page_size: PAGE,
                 page_token,
                 state: State::Active.into(),
                 ..Default::default()
             };
-            let page = self.api.tenants().list_tenants(asked).await?.into_inner();
+            let page = self.api.tenants().list_tenants(request).await?.into_inner();
             tenants.extend(page.tenants);
             if page.next_page_token.is_empty() || tenants.len() >= TENANTS_MAX {
                 tenants.truncate(TENANTS_MAX);
@@ -82,7 +82,7 @@ impl Target {
 /// What a failed call is counted under: the stable reason, or the code where none was given.
 pub fn reason_of(status: &Status) -> String {
     match reason(status) {
-        Some(reason) => word(reason).to_owned(),
+        Some(reason) => reason_name(reason).to_owned(),
         None => format!("{:?}", status.code()),
     }
 }

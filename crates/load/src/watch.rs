@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use crate::driver::{CALL_PATIENCE, NO_ANSWER};
+use crate::driver::{CALL_TIMEOUT, NO_ANSWER};
 use crate::tally::Tally;
 use crate::target::reason_of;
 use crate::write;
@@ -28,8 +28,8 @@ use crate::write;
 /// Streams that are opened at the same time.
 const OPENING: usize = 64;
 /// What a watcher that has not heard for so long after the last change is counted under.
-const NOT_HEARD: &str = "NOT_HEARD";
-const HEAR_PATIENCE: Duration = Duration::from_secs(10);
+const NOT_RECEIVED: &str = "NOT_HEARD";
+const HEAR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What is to be run.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +63,7 @@ struct ChangeTimes {
 #[derive(Debug, Default)]
 pub struct WatchLatencies {
     /// From the acknowledgement; what was heard before it came counts as at once.
-    pub heard: Tally,
+    pub from_ack: Tally,
     /// From the call, so that an acknowledgement which is late itself hides nothing.
     pub from_call: Tally,
 }
@@ -99,35 +99,35 @@ pub async fn follow(
 ) -> WatchLatencies {
     let begun = Instant::now();
     let mut watched = WatchLatencies::default();
-    let made = make(change, plan, &mut watched.heard).await;
+    let made = make(change, plan, &mut watched.from_ack).await;
     let expected = made.len() * plan.watchers;
-    let until = Instant::now() + HEAR_PATIENCE;
-    let (mut heard, mut ended) = (Vec::new(), 0);
-    while heard.len() < expected && ended < plan.watchers {
+    let until = Instant::now() + HEAR_TIMEOUT;
+    let (mut received, mut ended) = (Vec::new(), 0);
+    while received.len() < expected && ended < plan.watchers {
         match tokio::time::timeout_at(until, hear.recv()).await {
             Ok(Some(WatcherEvent::Change { revision, at })) if made.contains_key(&revision) => {
-                heard.push((revision, at));
+                received.push((revision, at));
             }
             Ok(Some(WatcherEvent::Change { .. })) => {}
             Ok(Some(WatcherEvent::Ended(reason))) => {
                 ended += 1;
-                watched.heard.failed(&reason, 1);
+                watched.from_ack.failed(&reason, 1);
             }
             Ok(None) | Err(_) => break,
         }
     }
-    settle(&mut watched, begun, &made, &heard, plan.watchers);
+    settle(&mut watched, begun, &made, &received, plan.watchers);
     watched
 }
 
 /// Where watchers begin: what is there already need not be sent to each of them.
 async fn revision(channel: &Channel, tenant: &v1::Tenant) -> Result<u64, Error> {
-    let asked = v1::GetTenantRequest {
+    let request = v1::GetTenantRequest {
         tenant: tenant.id.clone(),
         ..Default::default()
     };
     let answer = TenantServiceClient::new(channel.clone())
-        .get_tenant(asked)
+        .get_tenant(request)
         .await?;
     Ok(answer.into_inner().freshness.unwrap_or_default().revision)
 }
@@ -137,14 +137,14 @@ async fn open(
     count: usize,
     after_revision: u64,
 ) -> Result<Vec<Streaming<v1::WatchResponse>>, Error> {
-    let asked = v1::WatchRequest {
+    let request = v1::WatchRequest {
         after_revision,
         ..Default::default()
     };
     let opening = channels.iter().cycle().take(count).map(|channel| {
-        let (mut client, asked) = (ResolverServiceClient::new(channel.clone()), asked.clone());
+        let (mut client, request) = (ResolverServiceClient::new(channel.clone()), request.clone());
         async move {
-            let opened = tokio::time::timeout(CALL_PATIENCE, client.watch(asked)).await;
+            let opened = tokio::time::timeout(CALL_TIMEOUT, client.watch(request)).await;
             let silent = |_| Status::deadline_exceeded("the watch was not opened in time");
             Ok::<_, Error>(opened.map_err(silent)??.into_inner())
         }
@@ -157,13 +157,13 @@ async fn open(
 
 async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSender<WatcherEvent>) {
     let over = loop {
-        let heard = match stream.message().await {
-            Ok(Some(heard)) => heard,
+        let received = match stream.message().await {
+            Ok(Some(received)) => received,
             Ok(None) => break "ENDED".to_owned(),
             Err(status) => break reason_of(&status),
         };
         let at = Instant::now();
-        let told = match heard.event {
+        let change = match received.event {
             Some(Event::Delta(delta)) => tell.send(WatcherEvent::Change {
                 revision: delta.revision,
                 at,
@@ -172,7 +172,7 @@ async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSe
             Some(Event::Compacted(_)) => break "COMPACTED".to_owned(),
             _ => Ok(()),
         };
-        if told.is_err() {
+        if change.is_err() {
             return;
         }
     };
@@ -196,7 +196,7 @@ async fn make(
             break;
         }
         let called = Instant::now();
-        let answered = tokio::time::timeout(CALL_PATIENCE, change(number)).await;
+        let answered = tokio::time::timeout(CALL_TIMEOUT, change(number)).await;
         let acknowledged = Instant::now();
         match answered.unwrap_or_else(|_| Err(NO_ANSWER.to_owned())) {
             Ok(revision) if now >= plan.warm_up => {
@@ -215,24 +215,24 @@ fn settle(
     watched: &mut WatchLatencies,
     begun: Instant,
     made: &BTreeMap<u64, ChangeTimes>,
-    heard: &[(u64, Instant)],
+    received: &[(u64, Instant)],
     watchers: usize,
 ) {
-    for (revision, at) in heard {
+    for (revision, at) in received {
         let Some(made) = made.get(revision) else {
             continue;
         };
         let ended = at.saturating_duration_since(begun);
         let since = |from| at.saturating_duration_since(from);
-        watched.heard.note(ended, since(made.acknowledged), Ok(()));
+        watched.from_ack.note(ended, since(made.acknowledged), Ok(()));
         watched.from_call.note(ended, since(made.called), Ok(()));
     }
     if let Some(first) = made.values().map(|made| made.called).min() {
-        watched.heard.begin_at(first.saturating_duration_since(begun));
+        watched.from_ack.begin_at(first.saturating_duration_since(begun));
     }
-    let missing = ((made.len() * watchers) as u64).saturating_sub(watched.heard.count());
+    let missing = ((made.len() * watchers) as u64).saturating_sub(watched.from_ack.count());
     if missing > 0 {
-        watched.heard.failed(NOT_HEARD, missing);
+        watched.from_ack.failed(NOT_RECEIVED, missing);
     }
 }
 
@@ -250,14 +250,14 @@ mod tests {
         };
         let made = BTreeMap::from([(7, made(980, 1_000)), (9, made(1_990, 2_000))]);
         // One heard early, one late, one not at all; and somebody else's change in between.
-        let heard = [(7, at(990)), (7, at(1_040)), (8, at(1_500)), (9, at(2_010))];
+        let received = [(7, at(990)), (7, at(1_040)), (8, at(1_500)), (9, at(2_010))];
         let mut watched = WatchLatencies::default();
-        settle(&mut watched, begun, &made, &heard, 2);
+        settle(&mut watched, begun, &made, &received, 2);
         let WatchLatencies {
-            heard: tally,
+            from_ack: tally,
             from_call,
         } = watched;
-        assert_eq!((tally.count(), tally.errors()[NOT_HEARD]), (3, 1));
+        assert_eq!((tally.count(), tally.errors()[NOT_RECEIVED]), (3, 1));
         assert!((39.9..40.1).contains(&tally.max_ms()), "{}", tally.max_ms());
         assert!(tally.quantile_ms(0.3) < 1.0);
         assert!((9.9..10.1).contains(&from_call.quantile_ms(0.3)), "{from_call:?}");

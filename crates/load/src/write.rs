@@ -43,9 +43,9 @@ pub async fn measure(channels: &[Channel], changes: Arc<[v1::UpdateTenantRequest
         let changes = changes.clone();
         move |number| {
             let mut client = client.clone();
-            let asked = nth(&changes, number);
+            let request = nth(&changes, number);
             async move {
-                let answered = client.update_tenant(asked).await;
+                let answered = client.update_tenant(request).await;
                 answered.map(drop).map_err(|status| reason_of(&status))
             }
         }

@@ -15,7 +15,7 @@ use crate::system::process::Process;
 use crate::{Fleet, free_ports, http, poll};
 
 const NAME: &str = "clinic";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running clinic; it ends with this value.
 pub struct Clinic {
@@ -45,7 +45,7 @@ impl Clinic {
         let process = Process::new(NAME, program, Vec::new(), log, fleet.ledger().clone()).with_env(env);
         process.start()?;
         let clinic = Clinic { process, addr };
-        poll::until("the clinic to listen", PATIENCE, async || {
+        poll::until("the clinic to listen", TIMEOUT, async || {
             clinic.process.ensure_running()?;
             clinic.ask("GET /healthz", "localhost", None, "").await.map(Some)
         })
@@ -72,7 +72,7 @@ impl Clinic {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         let response = http::send(&self.addr, request.body(body.to_owned())?);
-        let (status, body) = tokio::time::timeout(PATIENCE, response).await??;
+        let (status, body) = tokio::time::timeout(TIMEOUT, response).await??;
         let answer = serde_json::from_str(&body).unwrap_or_else(|_| json!(body));
         Ok((status.as_u16(), answer))
     }

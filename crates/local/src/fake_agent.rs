@@ -27,7 +27,7 @@ const PORT: u32 = 5432;
 
 /// As many as one page lists.
 const HANDS_MAX: u32 = 1_000;
-const READY_PATIENCE: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The revision of each record that it was handed, by subject: a real agent is not handed them again either.
 type RecordRevisions = BTreeMap<String, u64>;
@@ -52,7 +52,7 @@ pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet
         let api = enlist(fleet, &format!("{region}-{number}"), region).await?;
         hands.spawn(work(api));
     }
-    until("every group to be ready", READY_PATIENCE, async || {
+    until("every group to be ready", READY_TIMEOUT, async || {
         let listed = fleet
             .api()
             .groups()
@@ -95,7 +95,7 @@ async fn work(api: Api) {
 
 async fn session(api: &Api, held: &mut RecordRevisions) -> Result<()> {
     let (up, outbound) = mpsc::unbounded_channel();
-    up.send(said(Up::Hello(hello(held))))?;
+    up.send(session_request(Up::Hello(hello(held))))?;
     let dialled = api
         .agents()
         .session(UnboundedReceiverStream::new(outbound))
@@ -105,8 +105,8 @@ async fn session(api: &Api, held: &mut RecordRevisions) -> Result<()> {
     let mut sequence = 0;
     loop {
         tokio::select! {
-            heard = inbound.message() => match heard?.and_then(|heard| heard.message) {
-                Some(Down::Order(order)) => up.send(said(Up::Report(done(order))))?,
+            received = inbound.message() => match received?.and_then(|received| received.message) {
+                Some(Down::Order(order)) => up.send(session_request(Up::Report(done(order))))?,
                 Some(Down::Records(handed)) => {
                     for signed in handed.records {
                         let statement = signed_record::read(&signed.into())?;
@@ -118,13 +118,13 @@ async fn session(api: &Api, held: &mut RecordRevisions) -> Result<()> {
             },
             _ = beat.tick() => {
                 sequence += 1;
-                up.send(said(Up::Beat(Beat { sequence, facts: Some(facts()), ..Default::default() })))?;
+                up.send(session_request(Up::Beat(Beat { sequence, facts: Some(facts()), ..Default::default() })))?;
             }
         }
     }
 }
 
-fn said(message: Up) -> SessionRequest {
+fn session_request(message: Up) -> SessionRequest {
     SessionRequest {
         message: Some(message),
     }

@@ -23,9 +23,11 @@ const SHORT_TEXT: u8 = 0xd9;
 const HOMES: [&str; 4] = [".key", "token", "bootstrap.json", ".ext4"];
 
 /// Searches these files and folders. `root_key` is the key provider's, which has no shape.
-pub fn search(places: impl IntoIterator<Item = PathBuf>, root_key: Option<&str>) -> ScanResult {
+pub fn search(paths: impl IntoIterator<Item = PathBuf>, root_key: Option<&str>) -> ScanResult {
     let mut search = ScanResult::default();
-    places.into_iter().for_each(|place| search.look(&place, root_key));
+    paths
+        .into_iter()
+        .for_each(|path| search.scan_path(&path, root_key));
     search
 }
 
@@ -53,13 +55,13 @@ pub struct ScanResult {
 
 impl ScanResult {
     /// What is gone holds none.
-    fn look(&mut self, path: &Path, root_key: Option<&str>) {
+    fn scan_path(&mut self, path: &Path, root_key: Option<&str>) {
         let Ok(about) = fs::symlink_metadata(path) else {
             return;
         };
         if about.is_dir() {
             let entries = fs::read_dir(path).into_iter().flatten().flatten();
-            return entries.for_each(|entry| self.look(&entry.path(), root_key));
+            return entries.for_each(|entry| self.scan_path(&entry.path(), root_key));
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if !about.is_file() || HOMES.iter().any(|home| name.contains(home)) {

@@ -14,7 +14,7 @@ use crate::system::{os, ports};
 const FILE: &str = "fleet.json";
 /// More than a machine would hold; a mistyped number is refused before it forks.
 const NODES_MAX: u64 = 7;
-const PORTS_PATIENCE: Duration = Duration::from_secs(30);
+const PORTS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// All ports of a fleet, by party.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -203,7 +203,7 @@ impl PortPlan {
     pub(crate) async fn wait_ports(&self) -> Result<()> {
         until(
             "the ports this fleet was created with",
-            PORTS_PATIENCE,
+            PORTS_TIMEOUT,
             async || {
                 let taken = self.ports().into_iter().find(|port| !ports::is_free(*port));
                 taken.map_or(Ok(Some(())), |port| Err(anyhow!("port {port} is in use")))

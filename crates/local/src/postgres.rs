@@ -12,7 +12,7 @@ use crate::system::os::{self, ProcessIdentity};
 
 /// The agent's own role, which only the socket lets in.
 const SUPERUSER: &str = "ctl_agent";
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One instance.
 #[derive(Clone, Debug)]
@@ -79,7 +79,7 @@ impl Postgres {
     pub fn kill9(&self) -> Result<()> {
         let postmaster = postmaster(&self.data_dir).with_context(|| format!("{} is down", self.name))?;
         postmaster.signal(Signal::KILL);
-        ensure!(postmaster.wait_gone(PATIENCE), "{} survived SIGKILL", self.name);
+        ensure!(postmaster.wait_gone(TIMEOUT), "{} survived SIGKILL", self.name);
         Ok(())
     }
 
@@ -104,10 +104,10 @@ impl Postgres {
     pub(crate) fn stop_fast(&self) {
         if let Some(postmaster) = postmaster(&self.data_dir) {
             postmaster.signal(Signal::INT);
-            if !postmaster.wait_gone(PATIENCE) {
+            if !postmaster.wait_gone(TIMEOUT) {
                 tracing::warn!(instance = self.name, "did not shut down in time; killing it");
                 postmaster.signal(Signal::QUIT);
-                postmaster.wait_gone(PATIENCE);
+                postmaster.wait_gone(TIMEOUT);
             }
         }
     }

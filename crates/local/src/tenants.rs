@@ -14,9 +14,9 @@ use tonic::{Request, Status};
 
 use crate::poll::until;
 
-const HEARD_PATIENCE: Duration = Duration::from_secs(60);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest that a registry honours: on a slow machine a leader may have to be found first.
-const WRITE_PATIENCE: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const REOPEN_PAUSE: Duration = Duration::from_millis(50);
 /// A stream that says nothing for so long is opened anew, perhaps at another node.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -47,7 +47,7 @@ pub fn order(slug: &str, domain: &str, region: &str, channel: &str) -> CreateTen
 pub async fn create(api: &Api, order: CreateTenantRequest) -> Result<Operation> {
     let slug = order.slug.clone();
     let mut order = Request::new(order);
-    order.set_timeout(WRITE_PATIENCE);
+    order.set_timeout(WRITE_TIMEOUT);
     let answer = api
         .tenants()
         .create_tenant(order)
@@ -68,7 +68,7 @@ pub fn has_ended(operation: &Operation) -> bool {
 pub async fn follow(
     api: &Api,
     id: &str,
-    patience: Duration,
+    timeout: Duration,
     mut on_change: impl FnMut(&Operation),
 ) -> Result<Operation> {
     let mut last = String::from("no answer");
@@ -82,11 +82,11 @@ pub async fn follow(
             tokio::time::sleep(REOPEN_PAUSE).await;
         }
     };
-    let ended = tokio::time::timeout(patience, watching).await.ok();
+    let ended = tokio::time::timeout(timeout, watching).await.ok();
     ended.with_context(|| {
         format!(
             "operation {id} did not finish in {} s ({last})",
-            patience.as_secs()
+            timeout.as_secs()
         )
     })
 }
@@ -97,10 +97,10 @@ async fn watch(
     id: &str,
     on_change: &mut impl FnMut(&Operation),
 ) -> Result<Option<Operation>, Status> {
-    let asked = WatchOperationRequest {
+    let request = WatchOperationRequest {
         operation: id.to_owned(),
     };
-    let mut stream = api.operations().watch_operation(asked).await?.into_inner();
+    let mut stream = api.operations().watch_operation(request).await?.into_inner();
     while let Ok(message) = tokio::time::timeout(SILENCE_MAX, stream.message()).await {
         let Some(operation) = message?.and_then(|answer| answer.operation) else {
             return Ok(None);
@@ -114,15 +114,15 @@ async fn watch(
 }
 
 /// The first resolve of a tenant that was just made: whichever node answers may hear of it a moment later.
-pub async fn heard(service: &Fleet, domain: &str) -> Result<Arc<Resolution>> {
+pub async fn wait_resolved(service: &Fleet, domain: &str) -> Result<Arc<Resolution>> {
     let selector = Selector::domain(domain)?;
-    until(&format!("{domain} to resolve"), HEARD_PATIENCE, async || {
+    until(&format!("{domain} to resolve"), RESOLVE_TIMEOUT, async || {
         Ok(Some(service.resolve(&selector).await?))
     })
     .await
 }
 
 /// Waits until an operation has ended, however.
-pub async fn ended(api: &Api, id: &str, patience: Duration) -> Result<Operation> {
-    follow(api, id, patience, |_| {}).await
+pub async fn ended(api: &Api, id: &str, timeout: Duration) -> Result<Operation> {
+    follow(api, id, timeout, |_| {}).await
 }

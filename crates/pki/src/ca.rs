@@ -216,7 +216,7 @@ fn leaf_params(
     not_after: SystemTime,
 ) -> Result<CertificateParams, Error> {
     let identity = || Ok::<_, Error>(SanType::URI(id.to_string().try_into()?));
-    let name = format!("{} {}", id.kind().word(), id.kind().name());
+    let name = format!("{} {}", id.kind().as_str(), id.kind().name());
     let (common_name, names, uses) = match usage {
         Usage::Client => (name, vec![identity()?], vec![Eku::ClientAuth]),
         Usage::Node { hosts } => {

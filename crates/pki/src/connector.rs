@@ -62,7 +62,7 @@ impl Default for Tuning {
 
 /// The largest message either side takes; set it on generated clients and servers.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Dials nodes with our certificate; they must chain to our root, be nodes of our cluster, and be the
 /// expected one. Host names are not compared: the identity says who it is, wherever it lives.
@@ -133,7 +133,7 @@ impl Connector {
             tcp.set_nodelay(true)?;
             self.tls.connect(name, tcp).await
         };
-        tokio::time::timeout(CONNECT_PATIENCE, dialing).await?
+        tokio::time::timeout(CONNECT_TIMEOUT, dialing).await?
     }
 }
 

@@ -149,9 +149,9 @@ impl RecordVerifier {
         let Some((leaf, above)) = chain.split_first() else {
             return Err(Error::TooLarge("no certificate"));
         };
-        let said = UnixTime::since_unix_epoch(Duration::from_millis(statement.at.0));
+        let signed_at = UnixTime::since_unix_epoch(Duration::from_millis(statement.at.0));
         self.verifier
-            .verify_client_cert(leaf, above, said)
+            .verify_client_cert(leaf, above, signed_at)
             .map_err(Error::Chain)?;
         let caller = Certificate::read(leaf)?.caller(&self.cluster)?;
         let Kind::Node(node) = *caller.kind() else {

@@ -89,7 +89,7 @@ impl SpiffeId {
 
 impl Kind {
     /// The kind's word inside an identity.
-    pub fn word(&self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             Kind::Node(_) => "node",
             Kind::Agent(_) => "agent",
@@ -113,7 +113,7 @@ impl fmt::Display for SpiffeId {
             f,
             "{SCHEME}{}/{}/{}",
             self.cluster,
-            self.kind.word(),
+            self.kind.as_str(),
             self.kind.name()
         )
     }

@@ -126,7 +126,7 @@ impl NodeVerifier {
         Ok(Certificate::read(leaf)?)
     }
 
-    fn judge(
+    fn verify_peer(
         &self,
         leaf: &CertificateDer<'_>,
         path: &[CertificateDer<'_>],
@@ -159,7 +159,7 @@ impl ServerCertVerifier for NodeVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let found = self.judge(end_entity, intermediates, now)?;
+        let found = self.verify_peer(end_entity, intermediates, now)?;
         if let ExpectedNode::Node(id) = self.expect
             && *found.kind() != Kind::Node(id)
         {

@@ -90,8 +90,8 @@ fn offline(verb: backup::offline::OfflineCommand) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let said = runtime.block_on(backup::offline::run(verb))?;
-    println!("{said}");
+    let output = runtime.block_on(backup::offline::run(verb))?;
+    println!("{output}");
     Ok(())
 }
 

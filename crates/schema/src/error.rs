@@ -28,9 +28,10 @@ impl Error {
     }
 
     /// Shortens the description if needed, so that the place and the advice always fit.
-    fn located(place: String, what: &str, advice: &str) -> Error {
-        let room = MESSAGE_CHARS_MAX.saturating_sub(place.chars().count() + advice.chars().count() + 4);
-        let message = format!("{place}: {}; {advice}", clip(what, room.max(40)));
+    fn located(location: String, what: &str, advice: &str) -> Error {
+        let available =
+            MESSAGE_CHARS_MAX.saturating_sub(location.chars().count() + advice.chars().count() + 4);
+        let message = format!("{location}: {}; {advice}", clip(what, available.max(40)));
         Error {
             message: clip(&message, MESSAGE_CHARS_MAX).replace(char::is_control, " "),
             others: Vec::new(),

@@ -54,7 +54,7 @@ pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrde
     };
     v1::StepOrder {
         key: Some(key(&from.operation, from.step, from.attempt, from.direction)),
-        name: from.goal.word().to_owned(),
+        name: from.goal.as_str().to_owned(),
         group: from.group.to_string(),
         epoch: from.epoch.0,
         timeout: Some(time::duration(Duration::from_millis(from.timeout_ms))),
@@ -271,13 +271,13 @@ mod tests {
 
     #[test]
     fn a_network_has_one_endpoint() {
-        let place = |network: &str| v1::Endpoint {
+        let endpoint_on = |network: &str| v1::Endpoint {
             network: network.to_owned(),
             host: "db.example".to_owned(),
             port: 5432,
         };
         let read = |networks: &[&str]| {
-            let endpoints = networks.iter().map(|network| place(network)).collect();
+            let endpoints = networks.iter().map(|network| endpoint_on(network)).collect();
             facts_from_wire(&v1::MemberFacts {
                 endpoints,
                 ..Default::default()

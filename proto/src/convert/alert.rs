@@ -25,12 +25,12 @@ pub fn alert(state: &State, from: &Alert) -> v1::Alert {
         resolve_time: from.resolved.map(time::timestamp),
         acknowledgement,
         times: from.times,
-        told: was_told(state.alerts_told, from),
+        told: was_delivered(state.alerts_told, from),
         mod_revision: from.modified.0,
     }
 }
 
-fn was_told(through: Option<Revision>, alert: &Alert) -> bool {
+fn was_delivered(through: Option<Revision>, alert: &Alert) -> bool {
     through.is_some_and(|through| alert.turned <= through)
 }
 

@@ -150,7 +150,7 @@ fn backup(from: &Backup, kept_as: Option<KeptAs>) -> v1::Backup {
         database_bytes: from.database_bytes,
         rows: from.rows,
         schema_version: from.schema_version,
-        kept_as: kept_as.map_or("", KeptAs::word).to_owned(),
+        kept_as: kept_as.map_or("", KeptAs::as_str).to_owned(),
     }
 }
 

@@ -35,17 +35,17 @@ pub fn member_state(group: &Group, member: &Member) -> v1::member::State {
 }
 
 /// A group with what has been seen of its members.
-pub fn group(state: &State, group: &Group, sightings: &AgentLiveness, now: Stamp) -> v1::Group {
+pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp) -> v1::Group {
     let members = group.members.iter().map(|member| {
-        let sighting = sightings.agents.get(&member.name);
+        let seen = liveness.agents.get(&member.name);
         v1::Member {
             name: member.name.to_string(),
             state: member_state(group, member) as i32,
             endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
             postgres_version: member.facts.postgres_version.clone(),
-            last_seen: sighting
+            last_seen: seen
                 .map(|s| time::duration(std::time::Duration::from_millis(now.millis_since(s.seen)))),
-            lag_bytes: sighting.map_or(0, |s| s.lag_bytes),
+            lag_bytes: seen.map_or(0, |s| s.lag_bytes),
         }
     });
     v1::Group {

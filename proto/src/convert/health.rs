@@ -59,7 +59,9 @@ pub struct TenantHealthReport {
 }
 
 /// Reads an agent's word on its tenants.
-pub fn told_from_wire(wire: v1::session_request::Health) -> Result<Vec<TenantHealthReport>, BadField> {
+pub fn health_reports_from_wire(
+    wire: v1::session_request::Health,
+) -> Result<Vec<TenantHealthReport>, BadField> {
     let got = wire.tenants.len();
     if got > TENANTS_MAX {
         let why = format!("has {got}; at most {TENANTS_MAX} are allowed");
@@ -85,13 +87,13 @@ pub fn told_from_wire(wire: v1::session_request::Health) -> Result<Vec<TenantHea
             tried: tried_ago.map(|_| not_ready.unwrap_or(inside)),
             tried_ago,
             audited_ago: one.audited.as_ref().and_then(time::length),
-            vitals: vitals_from_wire(one.vitals.unwrap_or_default()),
+            vitals: stats_from_wire(one.vitals.unwrap_or_default()),
         })
     });
     read.collect()
 }
 
-fn vitals_from_wire(wire: v1::DatabaseVitals) -> DatabaseMeasurements {
+fn stats_from_wire(wire: v1::DatabaseVitals) -> DatabaseMeasurements {
     let length = |wire: &Option<prost_types::Duration>| wire.as_ref().and_then(time::length);
     DatabaseMeasurements {
         at: Stamp(0),
@@ -141,7 +143,7 @@ pub fn condition(from: Condition) -> v1::Condition {
     v1::Condition {
         name: from.name.to_owned(),
         grade: grade(from.grade) as i32,
-        told: from.told,
+        told: from.message,
     }
 }
 
@@ -156,14 +158,14 @@ mod tests {
             detail: "at relation \u{1b}[2J".to_owned(),
             since: None,
         };
-        let told = v1::TenantHealth {
+        let report = v1::TenantHealth {
             tenant_id: "t_0123456789ab".to_owned(),
             tried: Some(time::duration(Duration::ZERO)),
             not_ready: Some(not_ready),
             ..Default::default()
         };
-        let tenants = vec![told];
-        let read = told_from_wire(v1::session_request::Health { tenants, epoch: 1 }).unwrap();
+        let tenants = vec![report];
+        let read = health_reports_from_wire(v1::session_request::Health { tenants, epoch: 1 }).unwrap();
         let shown = ProbeOutcome::Not(Cause::Schema, "at relation ?[2J".to_owned());
         assert_eq!(read[0].tried, Some(shown));
     }

@@ -43,10 +43,10 @@ pub fn audited(
     state: &State,
     group: &Name,
     agent: &Name,
-    sightings: &AgentLiveness,
+    liveness: &AgentLiveness,
     now: Stamp,
 ) -> v1::Audited {
-    let last = sightings.agents.get(agent).and_then(|sighting| sighting.audited);
+    let last = liveness.agents.get(agent).and_then(|seen| seen.audited);
     let open = state
         .findings
         .values()
@@ -133,13 +133,13 @@ mod tests {
 
     #[test]
     fn a_name_that_a_tenant_gave_changes_no_screen() {
-        let told = v1::FoundFinding {
+        let reported = v1::FoundFinding {
             rule: "F13".to_owned(),
             subject: "function \u{202e}x".to_owned(),
             detail: "of \u{1b}c".to_owned(),
             ..Default::default()
         };
-        let found = found_from_wire(vec![told]).unwrap();
+        let found = found_from_wire(vec![reported]).unwrap();
         assert_eq!(
             (found[0].subject.as_str(), found[0].detail.as_str()),
             ("function ?x", "of ?c")

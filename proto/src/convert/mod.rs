@@ -32,12 +32,12 @@ pub use credential::credential;
 pub use group::{endpoint, group, member_state, region};
 pub use group_config::{config_status, config_update_from_wire, group_config};
 pub use health::{
-    TENANTS_MAX, TenantHealthReport, cause, condition, grade, not_ready, told_from_wire, vitals,
+    TENANTS_MAX, TenantHealthReport, cause, condition, grade, health_reports_from_wire, not_ready, vitals,
 };
 pub use isolation::{audited, finding, found, found_from_wire, scope, scope_from_wire};
 pub use operation::{
     operation, operation_limits, operation_limits_from_wire, operation_status_from_wire, progress,
-    turn_from_wire, wanted_limits_from_wire,
+    scheduling_from_wire, wanted_limits_from_wire,
 };
 pub use resolution::{resolution, state as tenant_state};
 pub use schema::{chunk_hashes_from_wire, push_from_wire, schema_channel, schema_summary};

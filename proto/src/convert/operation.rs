@@ -104,7 +104,7 @@ fn priority(priority: Priority) -> v1::operation::Priority {
 }
 
 /// Reads how an operation is to take its turn.
-pub fn turn_from_wire(wire: Option<&v1::Turn>) -> Result<SchedulingOptions, BadField> {
+pub fn scheduling_from_wire(wire: Option<&v1::Turn>) -> Result<SchedulingOptions, BadField> {
     let Some(wire) = wire else {
         return Ok(SchedulingOptions::default());
     };
@@ -184,7 +184,7 @@ fn step(from: &Step) -> v1::Step {
         StepAssignee::Agent(name) => format!("agent/{name}"),
     };
     v1::Step {
-        name: from.goal.word().to_owned(),
+        name: from.goal.as_str().to_owned(),
         addressee,
         state: state as i32,
         attempt: from.attempt,

@@ -9,8 +9,8 @@ use reeve_domain::values::{Cidr, Claim, Name, Slug};
 use reeve_domain::{State, Tenant};
 
 use crate::convert::{
-    BadField, claim, claims_from_wire, labels_from_wire, line, not_ready, settings_from_wire, tenant_state,
-    time, turn_from_wire,
+    BadField, claim, claims_from_wire, labels_from_wire, line, not_ready, scheduling_from_wire,
+    settings_from_wire, tenant_state, time,
 };
 use crate::v1;
 
@@ -119,7 +119,7 @@ pub struct NewTenantSpec {
     pub connections_max: u32,
     pub settings: BTreeMap<String, Setting>,
     pub labels: BTreeMap<String, String>,
-    pub turn: SchedulingOptions,
+    pub scheduling: SchedulingOptions,
     pub locale: Option<String>,
 }
 
@@ -189,7 +189,7 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
         },
         settings: settings_from_wire("settings", wire.settings.as_ref())?,
         labels: labels_from_wire("labels", &wire.labels)?,
-        turn: turn_from_wire(wire.turn.as_ref())?,
+        scheduling: scheduling_from_wire(wire.turn.as_ref())?,
         locale: match wire.locale.as_str() {
             "" => None,
             text => Some(reeve_domain::tenant::locale::parse(text).map_err(|e| BadField::new("locale", e))?),

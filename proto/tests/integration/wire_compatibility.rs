@@ -16,12 +16,12 @@ fn what_was_on_the_wire_is_there_still() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/wire.txt");
     let text = fs::read_to_string(&file).unwrap();
     let (head, kept): (Vec<&str>, Vec<&str>) = text.lines().partition(|line| line.starts_with('#'));
-    let said = head.iter().filter_map(|line| line.strip_prefix(GONE));
-    let (kept, said) = (BTreeSet::from_iter(kept), BTreeSet::from_iter(said));
+    let listed = head.iter().filter_map(|line| line.strip_prefix(GONE));
+    let (kept, listed) = (BTreeSet::from_iter(kept), BTreeSet::from_iter(listed));
     let wire = wire();
     let now: BTreeSet<&str> = wire.iter().map(String::as_str).collect();
 
-    let gone = &(&kept - &now) - &said;
+    let gone = &(&kept - &now) - &listed;
     assert!(
         gone.is_empty(),
         "gone, or another one now: {gone:#?}\nThat breaks programs in every language. The head of {} says what to do.",
@@ -98,8 +98,8 @@ fn calls(scope: &str, service: &ServiceDescriptorProto, lines: &mut BTreeSet<Str
     };
     for call in &service.method {
         let name = format!("{scope}.{}.{}", service.name(), call.name());
-        let asked = side(call.input_type(), call.client_streaming());
-        let told = side(call.output_type(), call.server_streaming());
-        lines.insert(format!("{name}{asked} returns {told}"));
+        let request = side(call.input_type(), call.client_streaming());
+        let response = side(call.output_type(), call.server_streaming());
+        lines.insert(format!("{name}{request} returns {response}"));
     }
 }

@@ -55,7 +55,7 @@ pub enum Level {
 pub struct ResolveRecord {
     pub node: u64,
     pub level: Level,
-    pub asked: LogicalTime,
+    pub requested_at: LogicalTime,
     pub answered: LogicalTime,
     /// None for a refusal, which names nobody.
     pub revision: Option<u64>,

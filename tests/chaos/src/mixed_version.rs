@@ -28,10 +28,10 @@ pub const NEW: u32 = OLD + 1;
 /// What every program here says of itself.
 pub const PROGRAM: &str = env!("CARGO_PKG_VERSION");
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How a node ends when it may not go on.
 const FATAL: i32 = 70;
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Three nodes of the old release.
 pub fn old() -> Builder {
@@ -48,12 +48,12 @@ pub fn old_with_new_spares() -> Builder {
 /// The registry as one node knows it.
 pub async fn cluster(node: &Node) -> Result<GetClusterResponse> {
     let level = Some(read_level::Level::Stale(Default::default()));
-    let asked = GetClusterRequest {
+    let request = GetClusterRequest {
         read: Some(ReadLevel { level }),
         with_state_hash: true,
         content_only: false,
     };
-    Ok(node.api().cluster().get_cluster(asked).await?.into_inner())
+    Ok(node.api().cluster().get_cluster(request).await?.into_inner())
 }
 
 /// Stops a node in peace and starts it as another release.
@@ -67,7 +67,7 @@ pub async fn change(fleet: &Fleet, id: u64, release: u32) -> Result<()> {
 
 /// Until every node is at the new version.
 pub async fn raised(fleet: &Fleet) -> Result<()> {
-    until("the new version on every node", PATIENCE, async || {
+    until("the new version on every node", TIMEOUT, async || {
         let mut versions = Vec::new();
         for node in fleet.nodes() {
             versions.push(cluster(node).await?.cluster_version);
@@ -79,7 +79,7 @@ pub async fn raised(fleet: &Fleet) -> Result<()> {
 
 /// Every node has come to the same State.
 pub async fn same_everywhere(fleet: &Fleet) -> Result<()> {
-    until("the same State on every node", PATIENCE, async || {
+    until("the same State on every node", TIMEOUT, async || {
         let mut seen = Vec::new();
         for node in fleet.nodes() {
             let cluster = cluster(node).await?;
@@ -92,7 +92,7 @@ pub async fn same_everywhere(fleet: &Fleet) -> Result<()> {
 
 /// The node ends with the status of a node that may not go on, and its log says why.
 pub async fn gives_up(node: &Node, why: &[&str]) -> Result<()> {
-    until("the end of a node", PATIENCE, async || {
+    until("the end of a node", TIMEOUT, async || {
         Ok((!node.is_running()).then_some(()))
     })
     .await?;
@@ -110,7 +110,7 @@ pub async fn gives_up(node: &Node, why: &[&str]) -> Result<()> {
 /// What is new is refused each time, and as soon as the node has heard of the others it names one that is not upgraded.
 pub async fn refuses_new(api: &Api, name: &str, behind: u64) -> Result<()> {
     let expected = format!("node {behind} runs {}", PROGRAM);
-    until("a refusal that names who is behind", PATIENCE, async || {
+    until("a refusal that names who is behind", TIMEOUT, async || {
         let Err(refused) = create_region(api, name).await else {
             return Ok(Some(Err(anyhow!("it was accepted"))));
         };
@@ -139,7 +139,7 @@ pub fn watch(fleet: &Fleet, old_left: &Arc<AtomicUsize>, is_over: &Arc<AtomicBoo
                 if is_last {
                     return rose_early;
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
     }
@@ -151,8 +151,8 @@ pub async fn raises(api: &Api) -> Result<usize> {
     let all = TailRecordsRequest::default();
     let mut records = api.audit().tail_records(all).await?.into_inner();
     let mut count = 0;
-    while let Some(told) = records.message().await? {
-        let record = told.record.context("no record")?;
+    while let Some(response) = records.message().await? {
+        let record = response.record.context("no record")?;
         let shown = reeve_domain::audit::decode(&record.canonical).context("a record that cannot be read")?;
         count += usize::from(shown.action == "cluster.raise_version" && shown.actor == "pilot");
     }

@@ -9,7 +9,7 @@ use rand::Rng;
 use reeve_local::until;
 
 use crate::chaos_fleet::ChaosFleet;
-use crate::faults::{Fault, strike};
+use crate::faults::{Fault, inject};
 use crate::invariants::{nodes_agree, reads_report_staleness, revisions_unique_and_ordered};
 use crate::linearizability::register::Register;
 use crate::linearizability::{Verdict, check};
@@ -24,8 +24,8 @@ const BETWEEN: Duration = Duration::from_millis(700);
 /// From the last mending to an answered write and an answered read, on a busy machine of two cores.
 const SERVES_WITHIN: Duration = Duration::from_secs(20);
 /// Fewer answers would show little. A slow machine gets the time that it takes.
-const HEARD_MIN: usize = 200;
-const PATIENCE: Duration = Duration::from_secs(120);
+const COMPLETED_MIN: usize = 200;
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What the clients of a play saw.
 pub struct RunHistory {
@@ -35,20 +35,23 @@ pub struct RunHistory {
 
 impl RunHistory {
     /// How many operations were answered.
-    pub fn heard(&self) -> usize {
-        self.seen.iter().filter(|event| event.said().is_some()).count()
+    pub fn completed(&self) -> usize {
+        self.seen
+            .iter()
+            .filter(|event| event.response().is_some())
+            .count()
     }
 
     /// Fails when no order explains what was seen, or an answer says of itself what is not so: a promise is broken.
     /// A history that nobody can judge breaks none, and fails as well.
-    pub fn judge(&self) -> Result<()> {
+    pub fn verify(&self) -> Result<()> {
         match check::<Register>(&self.seen) {
             Verdict::Linearizable => {}
             Verdict::Not(found) => return Err(Violation(found.to_string()).into()),
             Verdict::Undecided { key } => bail!("{key}: too much is unknown to decide"),
         }
-        revisions_unique_and_ordered::judge(&self.seen)
-            .and_then(|()| reads_report_staleness::judge(&self.seen, &self.glances))
+        revisions_unique_and_ordered::verify(&self.seen)
+            .and_then(|()| reads_report_staleness::verify(&self.seen, &self.glances))
             .map_err(Violation::found)
     }
 }
@@ -70,7 +73,7 @@ pub async fn play(
             tokio::time::sleep(BETWEEN).await;
             let long = Duration::from_millis(world.chance.random_range(HURT_MS));
             let began = registers.elapsed();
-            let is_struck = strike(world, *fault, long)
+            let is_struck = inject(world, *fault, long)
                 .await
                 .with_context(|| format!("{fault:?}"))?;
             let skipped = if is_struck {
@@ -117,8 +120,8 @@ async fn tell(
     world.fleet.wait_whole().await.context("after all was healed")?;
     // Whoever plays now must be served by every node that there is.
     tokio::time::sleep(BETWEEN).await;
-    until("enough answers", PATIENCE, async || {
-        Ok((registers.heard() >= HEARD_MIN).then_some(()))
+    until("enough answers", TIMEOUT, async || {
+        Ok((registers.completed() >= COMPLETED_MIN).then_some(()))
     })
     .await?;
     stop.store(true, Ordering::Relaxed);

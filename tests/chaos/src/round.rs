@@ -25,17 +25,17 @@ pub async fn play(faults: &[Fault], seed: u64, folder: &Path) -> Result<()> {
     println!(
         "seed {seed}: {} operations, {} of them answered",
         played.seen.len(),
-        played.heard()
+        played.completed()
     );
     // Kept whatever comes of it: a history that was judged wrongly must be there to be judged again.
     let kept = folder.join(format!("chaos-{seed}.jsonl"));
     std::fs::create_dir_all(folder)?;
     std::fs::write(&kept, history::to_lines(&played.seen)?)?;
     let records = audit_chain_whole::observe(&world.fleet).await?;
-    let judged = played
-        .judge()
-        .and_then(|()| timestamps_monotonic::judge(&records).map(drop))
-        .and_then(|()| audit_chain_whole::judge(&History::default(), &records));
-    judged.with_context(|| format!("its history is kept in {}", kept.display()))?;
+    let verdict = played
+        .verify()
+        .and_then(|()| timestamps_monotonic::verify(&records).map(drop))
+        .and_then(|()| audit_chain_whole::verify(&History::default(), &records));
+    verdict.with_context(|| format!("its history is kept in {}", kept.display()))?;
     world.shutdown().await
 }

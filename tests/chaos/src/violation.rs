@@ -26,8 +26,8 @@ mod tests {
     #[test]
     fn a_promise_is_heard_through_what_others_add_and_nothing_else_is() {
         let broken: Result<()> = Err(Violation("two copies".to_owned()).into());
-        let told = broken.context("while links were slow").unwrap_err();
-        assert!(is_broken(&told) && format!("{told:#}").contains("two copies"));
+        let error = broken.context("while links were slow").unwrap_err();
+        assert!(is_broken(&error) && format!("{error:#}").contains("two copies"));
         let late: Result<()> = (|| bail!("waited 60 s for a leader"))();
         assert!(!is_broken(&late.context("two copies").unwrap_err()));
     }

@@ -102,7 +102,7 @@ fn filled_text(text: &str, known: &Map<String, Value>) -> Result<Value> {
 }
 
 /// What of an answer is not as the case says; `seen` is what a program told of it, and names what it could not tell.
-pub fn judge(case: &Case, seen: &Value) -> Vec<String> {
+pub fn verify(case: &Case, seen: &Value) -> Vec<String> {
     let expect = &case.expect;
     let mut expected = serde_json::json!({"code": expect.code});
     match expect.code.as_str() {
@@ -114,8 +114,8 @@ pub fn judge(case: &Case, seen: &Value) -> Vec<String> {
             expected["message"] = expect.message.clone();
         }
     }
-    let untold = seen["untold"].as_array().into_iter().flatten();
-    untold
+    let unreported = seen["untold"].as_array().into_iter().flatten();
+    unreported
         .filter_map(Value::as_str)
         .for_each(|path| forget(&mut expected, path));
     differences(&expected, Some(seen))
@@ -149,15 +149,15 @@ mod tests {
         assert_eq!((case.identity.as_str(), case.call.as_str()), ("ehr", "Resolve"));
         assert_eq!(case.request, json!({"claim": {"key": "t_1"}}));
         let seen = json!({"code": "OK", "answer": {"role": "t_1_a", "port": 5432, "more": 1}});
-        assert!(judge(case, &seen).is_empty());
+        assert!(verify(case, &seen).is_empty());
         let other = json!({"code": "OK", "answer": {"role": "t_1_b", "port": 5432}});
-        assert_eq!(judge(case, &other).len(), 1);
-        assert_eq!(judge(case, &json!({"code": "NOT_FOUND"})).len(), 2);
+        assert_eq!(verify(case, &other).len(), 1);
+        assert_eq!(verify(case, &json!({"code": "NOT_FOUND"})).len(), 2);
         let half =
             json!({"code": "OK", "answer": {"role": "t_1_a"}, "untold": ["/answer/port", "/answer/a/b"]});
-        assert!(judge(case, &half).is_empty());
+        assert!(verify(case, &half).is_empty());
         let silent = json!({"code": "OK", "answer": {"port": 5432}, "untold": ["/answer/port"]});
-        assert_eq!(judge(case, &silent).len(), 1, "a role is told");
+        assert_eq!(verify(case, &silent).len(), 1, "a role is told");
     }
 
     #[test]
@@ -165,9 +165,9 @@ mod tests {
         let text = r#"[{"name": "a", "request": {}, "expect": {"code": "NOT_FOUND", "reason": "X"}}]"#;
         let case = &read(text, &known()).unwrap()[0];
         let seen = |reason: &str, fields: Value| json!({"code": "NOT_FOUND", "reason": reason, "fields": fields, "metadata": {}, "message": "m"});
-        assert!(judge(case, &seen("X", json!([]))).is_empty());
-        assert_eq!(judge(case, &seen("Y", json!([]))).len(), 1);
-        assert_eq!(judge(case, &seen("X", json!(["claim"]))).len(), 1);
+        assert!(verify(case, &seen("X", json!([]))).is_empty());
+        assert_eq!(verify(case, &seen("Y", json!([]))).len(), 1);
+        assert_eq!(verify(case, &seen("X", json!(["claim"]))).len(), 1);
     }
 
     #[test]

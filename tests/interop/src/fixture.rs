@@ -13,7 +13,7 @@ use reeve_client::{Fleet as Service, IdentityFiles, KeyRequest, join, request_id
 use reeve_local::{Fleet, tenants, until};
 use serde_json::{Map, Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const CLAIMS_MAX: usize = 1_000;
 
 /// Three nodes, two regions, their tenants, and who asks about them.
@@ -38,12 +38,12 @@ const AUDITOR: (&str, Role, &[&str]) = ("auditor", Role::Auditor, &[]);
 
 impl TestFleet {
     pub async fn start() -> Result<TestFleet> {
-        let looks_often: toml::Table = toml::from_str("[health]\nevery_s = 1\n")?;
+        let frequent_checks: toml::Table = toml::from_str("[health]\nevery_s = 1\n")?;
         let fleet = Fleet::builder()
             .cluster("hospital")
             .regions(["vn", "eu"])
             .schema("ehr", reeve_local::examples_dir()?.join("ehr"))
-            .agent_settings(looks_often)
+            .agent_settings(frequent_checks)
             .direct()
             .start()
             .await?;
@@ -128,7 +128,7 @@ impl TestFleet {
             ));
         }
         for (slug, operation) in operations {
-            let ended = tenants::ended(self.fleet.api(), &operation.id, PATIENCE).await?;
+            let ended = tenants::ended(self.fleet.api(), &operation.id, TIMEOUT).await?;
             ensure!(
                 ended.state() == State::Done,
                 "{slug} was not onboarded: {ended:?}"
@@ -154,7 +154,7 @@ impl TestFleet {
         };
         let deleting = tenants.delete_tenant(patiently(delete)).await?.into_inner();
         let deleting = deleting.operation.context("no operation")?;
-        let ended = tenants::ended(self.fleet.api(), &deleting.id, PATIENCE).await?;
+        let ended = tenants::ended(self.fleet.api(), &deleting.id, TIMEOUT).await?;
         ensure!(ended.state() == State::Done, "it was not deleted: {ended:?}");
         let fence = FenceGroupRequest {
             request_id: request_id(),
@@ -166,7 +166,7 @@ impl TestFleet {
         self.fleet.api().groups().fence_group(patiently(fence)).await?;
         let shut = format!("ALTER ROLE {}_a NOLOGIN", self.id("da-nang")?);
         self.fleet.postgres("vn-1")?.ask("postgres", &shut).await?;
-        until("the shut door to be noticed", PATIENCE, async || {
+        until("the shut door to be noticed", TIMEOUT, async || {
             let cause = self
                 .tenant("da-nang")
                 .await?
@@ -178,11 +178,11 @@ impl TestFleet {
     }
 
     async fn tenant(&self, slug: &str) -> Result<Tenant> {
-        let asked = GetTenantRequest {
+        let request = GetTenantRequest {
             tenant: slug.to_owned(),
             read: None,
         };
-        let found = self.fleet.api().tenants().get_tenant(patiently(asked)).await?;
+        let found = self.fleet.api().tenants().get_tenant(patiently(request)).await?;
         found.into_inner().tenant.context("no tenant")
     }
 
@@ -201,7 +201,7 @@ impl TestFleet {
 
     /// Waits until every node has heard of all of this: from here on each answers as any other.
     async fn learn(&mut self) -> Result<()> {
-        let asked = GetTenantRequest {
+        let request = GetTenantRequest {
             tenant: "cho-ray".to_owned(),
             read: None,
         };
@@ -209,18 +209,18 @@ impl TestFleet {
             .fleet
             .api()
             .tenants()
-            .get_tenant(patiently(asked))
+            .get_tenant(patiently(request))
             .await?
             .into_inner();
         let revision = found.freshness.context("no freshness")?.revision;
         for node in self.fleet.nodes() {
-            let asked = GetTenantRequest {
+            let request = GetTenantRequest {
                 tenant: "cho-ray".to_owned(),
                 read: Some(ReadLevel {
                     level: Some(read_level::Level::AtLeastRevision(revision)),
                 }),
             };
-            node.api().tenants().get_tenant(patiently(asked)).await?;
+            node.api().tenants().get_tenant(patiently(request)).await?;
         }
         let root = std::fs::read_to_string(self.identity(SERVICE.0).join("root.crt"))?;
         let claims = |count| vec![json!({"kind": "KIND_SLUG", "key": "cho-ray"}); count];
@@ -255,8 +255,8 @@ fn order(slug: &str, region: &str) -> CreateTenantRequest {
 
 /// The longest that a registry honours: on a slow machine a leader may have to be found first.
 fn patiently<T>(message: T) -> tonic::Request<T> {
-    const WRITE_PATIENCE: Duration = Duration::from_secs(30);
+    const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
     let mut request = tonic::Request::new(message);
-    request.set_timeout(WRITE_PATIENCE);
+    request.set_timeout(WRITE_TIMEOUT);
     request
 }

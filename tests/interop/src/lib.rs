@@ -18,9 +18,9 @@ mod rust_client;
 mod toolchain;
 mod watch_check;
 
-pub use cases::{Case, cases, judge};
+pub use cases::{Case, cases, verify};
 pub use fixture::TestFleet;
 pub use program::Program;
 pub use rust_client::{ResolveQuery, ask};
 pub use toolchain::{Language, Toolchain, root};
-pub use watch_check::judge as judge_watch;
+pub use watch_check::verify as verify_watch;

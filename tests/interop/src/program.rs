@@ -10,7 +10,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// Far beyond what anything here takes; a program that ends is noticed at once.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The last lines are told when something is waited for in vain.
 const LINES_SHOWN: usize = 12;
 
@@ -19,7 +19,7 @@ pub struct Program {
     child: Child,
     input: Option<ChildStdin>,
     lines: UnboundedReceiver<Result<Value>>,
-    said: Vec<Value>,
+    output: Vec<Value>,
 }
 
 impl Program {
@@ -45,31 +45,31 @@ impl Program {
             input: child.stdin.take(),
             child,
             lines,
-            said: Vec::new(),
+            output: Vec::new(),
         })
     }
 
     /// Everything that it has said so far.
-    pub fn said(&mut self) -> Result<&[Value]> {
+    pub fn output(&mut self) -> Result<&[Value]> {
         while let Ok(line) = self.lines.try_recv() {
-            self.said.push(line?);
+            self.output.push(line?);
         }
-        Ok(&self.said)
+        Ok(&self.output)
     }
 
     /// Waits until what it has said answers a question.
     pub async fn until<T>(&mut self, what: &str, answer: impl Fn(&[Value]) -> Option<T>) -> Result<T> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
-            if let Some(found) = answer(self.said()?) {
+            if let Some(found) = answer(self.output()?) {
                 return Ok(found);
             }
             match tokio::time::timeout_at(end.into(), self.lines.recv()).await {
-                Ok(Some(line)) => self.said.push(line?),
-                Ok(None) => bail!("it ended before {what}; its last words:{}", self.last_words()),
+                Ok(Some(line)) => self.output.push(line?),
+                Ok(None) => bail!("it ended before {what}; its last words:{}", self.output_tail()),
                 Err(_) => bail!(
-                    "waited {PATIENCE:?} for {what}; its last words:{}",
-                    self.last_words()
+                    "waited {TIMEOUT:?} for {what}; its last words:{}",
+                    self.output_tail()
                 ),
             }
         }
@@ -80,19 +80,19 @@ impl Program {
         drop(self.input.take());
         let reading = async {
             while let Some(line) = self.lines.recv().await {
-                self.said.push(line?);
+                self.output.push(line?);
             }
             anyhow::Ok(self.child.wait().await?)
         };
-        let ended = tokio::time::timeout(PATIENCE, reading).await;
-        let status = ended.with_context(|| format!("it did not end in {PATIENCE:?}"))??;
-        ensure!(status.success(), "it ended with {status}:{}", self.last_words());
-        Ok(self.said)
+        let ended = tokio::time::timeout(TIMEOUT, reading).await;
+        let status = ended.with_context(|| format!("it did not end in {TIMEOUT:?}"))??;
+        ensure!(status.success(), "it ended with {status}:{}", self.output_tail());
+        Ok(self.output)
     }
 
-    fn last_words(&self) -> String {
-        let from = self.said.len().saturating_sub(LINES_SHOWN);
-        self.said[from..]
+    fn output_tail(&self) -> String {
+        let from = self.output.len().saturating_sub(LINES_SHOWN);
+        self.output[from..]
             .iter()
             .map(|line| format!("\n  {line}"))
             .collect()
@@ -113,21 +113,24 @@ mod tests {
     #[tokio::test]
     async fn a_program_is_heard_and_leaves_when_its_input_ends() {
         let mut program = shell(r#"echo '{"event":"here"}'; cat; echo '{"event":"left"}'"#);
-        let count = program.until("a word", |said| Some(said.len()).filter(|count| *count > 0));
+        let count = program.until("a word", |output| Some(output.len()).filter(|count| *count > 0));
         assert_eq!(count.await.unwrap(), 1);
-        let said = program.leave().await.unwrap();
-        assert_eq!(said, [json!({"event": "here"}), json!({"event": "left"})]);
+        let output = program.leave().await.unwrap();
+        assert_eq!(output, [json!({"event": "here"}), json!({"event": "left"})]);
     }
 
     #[tokio::test]
     async fn one_that_ends_or_babbles_is_told() {
         let never = |_: &[Value]| None::<()>;
-        let told = shell(r#"echo '{"a":1}'"#)
+        let message = shell(r#"echo '{"a":1}'"#)
             .until("rain", never)
             .await
             .unwrap_err()
             .to_string();
-        assert!(told.contains("rain") && told.contains(r#"{"a":1}"#), "{told}");
+        assert!(
+            message.contains("rain") && message.contains(r#"{"a":1}"#),
+            "{message}"
+        );
         assert!(shell("echo babble").until("rain", never).await.is_err());
         assert!(shell("exit 3").leave().await.is_err());
     }

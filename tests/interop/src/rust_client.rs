@@ -13,7 +13,7 @@ use tonic_types::StatusExt;
 use crate::cases::Case;
 
 /// The parts of an answer that a service does not hear of from its fleet.
-const UNTOLD: [&str; 5] = [
+const UNREPORTED: [&str; 5] = [
     "/answer/freshness",
     "/answer/explanation",
     "/answer/resolution/claims",
@@ -30,11 +30,11 @@ pub struct ResolveQuery {
 impl ResolveQuery {
     /// None when the case wants more than that, or something else.
     pub fn of(case: &Case) -> Option<ResolveQuery> {
-        let asked = case.request.as_object().filter(|_| case.call == "Resolve")?;
-        let is_plain = asked.keys().all(|key| key == "claim" || key == "network");
-        let claim = asked.get("claim").filter(|_| is_plain)?;
+        let request = case.request.as_object().filter(|_| case.call == "Resolve")?;
+        let is_plain = request.keys().all(|key| key == "claim" || key == "network");
+        let claim = request.get("claim").filter(|_| is_plain)?;
         let kind = claim["kind"].as_str()?.strip_prefix("KIND_")?.to_lowercase();
-        let network = asked.get("network").and_then(Value::as_str);
+        let network = request.get("network").and_then(Value::as_str);
         Some(ResolveQuery {
             selector: format!("{kind}:{}", claim["key"].as_str()?),
             network: network.unwrap_or("default").to_owned(),
@@ -43,14 +43,14 @@ impl ResolveQuery {
 
     /// What a service hears of it.
     pub async fn ask(&self, fleet: &Fleet) -> Value {
-        let asked = async { fleet.resolve(&Selector::parse(&self.selector)?).await };
-        let mut told = match asked.await {
+        let lookup = async { fleet.resolve(&Selector::parse(&self.selector)?).await };
+        let mut outcome = match lookup.await {
             Ok(found) => json!({"code": "OK", "answer": {"resolution": self.found(&found)}}),
             Err(error) => failed(&error),
         };
-        let untold = UNTOLD.iter().filter(|path| told.pointer(path).is_none());
-        told["untold"] = untold.copied().collect();
-        told
+        let unreported = UNREPORTED.iter().filter(|path| outcome.pointer(path).is_none());
+        outcome["untold"] = unreported.copied().collect();
+        outcome
     }
 
     fn found(&self, tenant: &Resolution) -> Value {
@@ -84,7 +84,9 @@ fn failed(error: &Error) -> Value {
         Error::NotServing { .. } => ("FAILED_PRECONDITION", "TENANT_NOT_SERVING", vec![]),
         // It was not even sent.
         Error::Invalid { .. } => ("INVALID_ARGUMENT", "BAD_FIELD", vec!["claim.key"]),
-        Error::Retry(said) | Error::Denied(said) | Error::Refused(said) => return refused(said.status()),
+        Error::Retry(rpc_error) | Error::Denied(rpc_error) | Error::Refused(rpc_error) => {
+            return refused(rpc_error.status());
+        }
         other => return json!({"code": "none of the table's", "message": other.to_string()}),
     };
     json!({"code": code, "reason": reason, "fields": fields, "message": error.to_string()})
@@ -94,20 +96,20 @@ fn failed(error: &Error) -> Value {
 pub async fn ask(api: &Api, case: &Case) -> Result<Value> {
     let mut resolver = api.resolver();
     match case.call.as_str() {
-        "Resolve" => told(case, resolver.resolve(request::<v1::ResolveRequest>(case)?).await),
-        "BatchResolve" => told(
+        "Resolve" => outcome_json(case, resolver.resolve(request::<v1::ResolveRequest>(case)?).await),
+        "BatchResolve" => outcome_json(
             case,
             resolver
                 .batch_resolve(request::<v1::BatchResolveRequest>(case)?)
                 .await,
         ),
-        "GetCredential" => told(
+        "GetCredential" => outcome_json(
             case,
             resolver
                 .get_credential(request::<v1::GetCredentialRequest>(case)?)
                 .await,
         ),
-        "AcknowledgeCredential" => told(
+        "AcknowledgeCredential" => outcome_json(
             case,
             resolver
                 .acknowledge_credential(request::<v1::AcknowledgeCredentialRequest>(case)?)
@@ -124,7 +126,7 @@ fn request<T: Message + Default>(case: &Case) -> Result<T> {
     Ok(read.transcode_to()?)
 }
 
-fn told<T: Message>(case: &Case, answered: Result<Response<T>, Status>) -> Result<Value> {
+fn outcome_json<T: Message>(case: &Case, answered: Result<Response<T>, Status>) -> Result<Value> {
     Ok(match answered {
         Ok(answer) => json!({"code": "OK", "answer": shown(case, &answer.into_inner())?}),
         Err(status) => refused(&status),
@@ -152,7 +154,7 @@ fn refused(status: &Status) -> Value {
         .collect();
     let reason = grpc::reason(status);
     json!({
-        "code": word(status.code()),
+        "code": code_name(status.code()),
         "reason": reason.map(|reason| reason.as_str_name().trim_start_matches("ERROR_REASON_")),
         "metadata": metadata,
         "fields": fields,
@@ -161,15 +163,15 @@ fn refused(status: &Status) -> Value {
 }
 
 /// `InvalidArgument` as gRPC writes it: `INVALID_ARGUMENT`.
-fn word(code: Code) -> String {
-    let mut word = String::new();
+fn code_name(code: Code) -> String {
+    let mut name = String::new();
     for letter in format!("{code:?}").chars() {
-        if letter.is_ascii_uppercase() && !word.is_empty() {
-            word.push('_');
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push('_');
         }
-        word.push(letter.to_ascii_uppercase());
+        name.push(letter.to_ascii_uppercase());
     }
-    word
+    name
 }
 
 fn kind(name: &str) -> Result<MessageDescriptor> {
@@ -184,7 +186,7 @@ mod tests {
 
     #[test]
     fn codes_are_written_as_grpc_writes_them() {
-        assert_eq!(word(Code::NotFound), "NOT_FOUND");
-        assert_eq!(word(Code::Internal), "INTERNAL");
+        assert_eq!(code_name(Code::NotFound), "NOT_FOUND");
+        assert_eq!(code_name(Code::Internal), "INTERNAL");
     }
 }

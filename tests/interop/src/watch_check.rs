@@ -5,11 +5,11 @@ use serde_json::Value;
 
 /// Holds what was said of a watch against the revisions of changes that it must have heard. It lists once; whatever
 /// ends a stream, the next one goes on after the last revision, and nothing comes twice.
-pub fn judge(said: &[Value], changes: &[u64]) -> Result<()> {
+pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
     let mut stands_at = 0;
     let mut listed = None;
-    let mut heard = Vec::new();
-    for line in said.iter().filter(|line| line["event"] == "watch") {
+    let mut received = Vec::new();
+    for line in output.iter().filter(|line| line["event"] == "watch") {
         let revision = || {
             line["revision"]
                 .as_u64()
@@ -25,7 +25,7 @@ pub fn judge(said: &[Value], changes: &[u64]) -> Result<()> {
             "delta" => {
                 ensure!(revision()? > stands_at, "after {stands_at} comes {line}");
                 stands_at = revision()?;
-                heard.push(stands_at);
+                received.push(stands_at);
             }
             "bookmark" => {
                 ensure!(
@@ -40,7 +40,10 @@ pub fn judge(said: &[Value], changes: &[u64]) -> Result<()> {
     }
     let listed = listed.context("it never listed")?;
     for change in changes.iter().filter(|change| **change > listed) {
-        ensure!(heard.contains(change), "change {change} was not heard: {heard:?}");
+        ensure!(
+            received.contains(change),
+            "change {change} was not heard: {received:?}"
+        );
     }
     Ok(())
 }
@@ -69,14 +72,14 @@ mod tests {
 
     #[test]
     fn a_watch_that_resumes_where_it_stood_lost_nothing() {
-        judge(&watch(&GOOD), &[9, 11, 13]).unwrap();
+        verify(&watch(&GOOD), &[9, 11, 13]).unwrap();
     }
 
     #[test]
     fn a_change_that_was_not_heard_is_missed() {
         for changes in [[11, 12], [13, 14]] {
-            let told = judge(&watch(&GOOD), &changes).unwrap_err().to_string();
-            assert!(told.contains("was not heard"), "{told}");
+            let message = verify(&watch(&GOOD), &changes).unwrap_err().to_string();
+            assert!(message.contains("was not heard"), "{message}");
         }
     }
 
@@ -95,8 +98,8 @@ mod tests {
         ] {
             let mut lines = GOOD;
             lines[at] = line;
-            assert!(judge(&watch(&lines), &[]).is_err(), "{line:?} at {at} passed");
+            assert!(verify(&watch(&lines), &[]).is_err(), "{line:?} at {at} passed");
         }
-        assert!(judge(&[], &[]).is_err(), "nothing was said at all");
+        assert!(verify(&[], &[]).is_err(), "nothing was said at all");
     }
 }

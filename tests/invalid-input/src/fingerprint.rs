@@ -24,19 +24,19 @@ pub struct Fingerprint {
 }
 
 /// Looks. Asked twice when something changed between the two questions.
-pub async fn look(api: &Api) -> Result<Fingerprint> {
+pub async fn capture(api: &Api) -> Result<Fingerprint> {
     let read = || {
         Some(ReadLevel {
             level: Some(Level::Linearizable(Default::default())),
         })
     };
     loop {
-        let asked = GetClusterRequest {
+        let request = GetClusterRequest {
             read: read(),
             with_state_hash: true,
             content_only: true,
         };
-        let cluster = api.cluster().get_cluster(asked).await?.into_inner();
+        let cluster = api.cluster().get_cluster(request).await?.into_inner();
         let listed = api
             .audit()
             .list_shards(ListShardsRequest { read: read() })
@@ -77,22 +77,22 @@ pub async fn hold(api: &Api, before: &Fingerprint, after: &Fingerprint) -> Resul
     {
         anyhow::bail!("{} by {} of {}", own.action, own.actor, own.resource);
     }
-    let told: Vec<u64> = changes.iter().map(|change| change.revision.0).collect();
-    let missing = (before.revision + 1..=after.revision).find(|revision| !told.contains(revision));
+    let revisions: Vec<u64> = changes.iter().map(|change| change.revision.0).collect();
+    let missing = (before.revision + 1..=after.revision).find(|revision| !revisions.contains(revision));
     ensure!(missing.is_none(), "change {missing:?} has no record");
     Ok(())
 }
 
 async fn records(api: &Api, shard: &str, first: u64) -> Result<Vec<audit::RecordFields>> {
-    let asked = TailRecordsRequest {
+    let request = TailRecordsRequest {
         shard: shard.to_owned(),
         from_sequence: first,
         ..Default::default()
     };
-    let mut stream = api.audit().tail_records(asked).await?.into_inner();
+    let mut stream = api.audit().tail_records(request).await?.into_inner();
     let mut all = Vec::new();
-    while let Some(told) = stream.message().await? {
-        let record = told.record.context("no record")?;
+    while let Some(response) = stream.message().await? {
+        let record = response.record.context("no record")?;
         all.push(audit::decode(&record.canonical)?);
     }
     Ok(all)

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use crate::fields;
 use crate::table::agents;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The table knocks more often than any joiner, and begins more sessions than any agent.
 const OFTEN: &str =
     "[limits]\nsessions_per_agent = 10000\nrates.join = { per_second = 10000, burst = 10000 }\n";
@@ -59,7 +59,7 @@ pub struct TestFleet {
     pub tenant: String,
     pub operation: String,
     /// The node that is asked. It does not lead: what is proposed goes the longest way.
-    pub asked: String,
+    pub target_address: String,
     folders: tempfile::TempDir,
 }
 
@@ -98,14 +98,14 @@ impl TestFleet {
             &of_node("root.crt"),
         )?;
         let leader = fleet.leader().await?.id();
-        let asked = fleet.nodes().iter().find(|node| node.id() != leader);
-        let asked = asked.context("one that does not lead")?;
+        let follower = fleet.nodes().iter().find(|node| node.id() != leader);
+        let follower = follower.context("one that does not lead")?;
         // From here on this node knows all of it.
         let found = get(fleet.api(), None).await?;
         let here = read_level::Level::AtLeastRevision(found);
-        get(&asked.api(), Some(here)).await?;
+        get(&follower.api(), Some(here)).await?;
         Ok(TestFleet {
-            asked: asked.address().to_owned(),
+            target_address: follower.address().to_owned(),
             csr: KeyRequest::generate()?.csr_pem,
             token: fleet.token(Role::Auditor, "vera", "", &[]).await?,
             service,
@@ -127,17 +127,17 @@ impl TestFleet {
             Caller::Node => &self.node,
             Caller::Nobody => {
                 let dial = pinned(self.token.pin())?;
-                return Ok(channel(&self.asked, dial, &Tuning::default())?);
+                return Ok(channel(&self.target_address, dial, &Tuning::default())?);
             }
         };
         let dial = connector(credentials, ExpectedNode::AnyNode)?;
-        Ok(channel(&self.asked, dial, &Tuning::default())?)
+        Ok(channel(&self.target_address, dial, &Tuning::default())?)
     }
 
     /// An admin's calls to the node that is asked.
     pub fn api(&self) -> Result<Api> {
-        let asked = std::slice::from_ref(&self.asked);
-        Ok(Api::connect(asked, self.fleet.admin())?)
+        let nodes = std::slice::from_ref(&self.target_address);
+        Ok(Api::connect(nodes, self.fleet.admin())?)
     }
 
     /// A folder for what a test writes.
@@ -158,11 +158,11 @@ impl TestFleet {
 }
 
 async fn get(api: &Api, level: Option<read_level::Level>) -> Result<u64> {
-    let asked = GetTenantRequest {
+    let request = GetTenantRequest {
         tenant: "cho-ray".to_owned(),
         read: level.map(|level| ReadLevel { level: Some(level) }),
     };
-    let found = api.tenants().get_tenant(asked).await?.into_inner();
+    let found = api.tenants().get_tenant(request).await?.into_inner();
     Ok(found.freshness.context("no freshness")?.revision)
 }
 
@@ -173,7 +173,7 @@ async fn bring_in(fleet: &Fleet) -> Result<(String, String)> {
         opened.push(tenants::create(fleet.api(), order).await?);
     }
     for operation in &opened {
-        let ended = tenants::ended(fleet.api(), &operation.id, PATIENCE).await?;
+        let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
         ensure!(ended.state() == State::Done, "it was not onboarded: {ended:?}");
     }
     let suspend = SuspendTenantRequest {
@@ -199,18 +199,18 @@ async fn agent(fleet: &Fleet) -> Result<Credentials> {
 
 /// The agent says what the registry is to know of it.
 async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
-    let said = serde_json::json!({"hello": {"facts": agents::known()}});
+    let hello_json = serde_json::json!({"hello": {"facts": agents::known()}});
     let kind = fields::pool()?.get_message_by_name("reeve.v1.SessionRequest");
-    let hello = DynamicMessage::deserialize(kind.context("no session")?, said)?;
+    let hello = DynamicMessage::deserialize(kind.context("no session")?, hello_json)?;
     let hello: SessionRequest = hello.transcode_to()?;
     let beat = SessionRequest {
         message: Some(session_request::Message::Beat(Default::default())),
     };
     let own = Api::connect(&fleet.addresses(), credentials)?;
-    let said = tokio_stream::iter([hello, beat]).chain(tokio_stream::pending());
-    let mut heard = own.agents().session(said).await?.into_inner();
+    let hello_json = tokio_stream::iter([hello, beat]).chain(tokio_stream::pending());
+    let mut responses = own.agents().session(hello_json).await?.into_inner();
     // Once the beat is answered, what stood before it is written down.
-    while let Some(answer) = heard.message().await? {
+    while let Some(answer) = responses.message().await? {
         if matches!(answer.message, Some(session_response::Message::BeatAck(_))) {
             return Ok(());
         }

@@ -94,7 +94,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
         })
     };
     let named = || Expect::Field(path.replace("[]", "[0]"));
-    let judged = |legal: bool, otherwise: Expect| match legal {
+    let expectation = |legal: bool, otherwise: Expect| match legal {
         true => Expect::Legal,
         false => otherwise,
     };
@@ -108,7 +108,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
                 _ => unreachable!("both texts are here"),
             };
             for (what, text) in texts() {
-                let expect = judged(is_legal(&text), otherwise.clone());
+                let expect = expectation(is_legal(&text), otherwise.clone());
                 rows.push(put(what, expect, &set(Value::String(text)))?);
             }
         }
@@ -131,7 +131,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
                 };
                 let mut row = put(
                     &number.to_string(),
-                    judged(is_legal(number), otherwise.clone()),
+                    expectation(is_legal(number), otherwise.clone()),
                     &set(value),
                 )?;
                 row.is_slow = is_slow;
@@ -140,7 +140,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
         }
         FieldKind::Sha256 => {
             for length in [0, 1, 31, 32, 33, 64, 60_000] {
-                let (expect, bytes) = (judged(matches!(length, 0 | 32), named()), vec![0xff; length]);
+                let (expect, bytes) = (expectation(matches!(length, 0 | 32), named()), vec![0xff; length]);
                 rows.push(put(
                     &format!("{length} bytes"),
                     expect,
@@ -150,7 +150,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
         }
         FieldKind::Enum(zero) => {
             for number in [0, 99, -1, i32::MIN] {
-                let expect = judged(number == 0 && *zero, named());
+                let expect = expectation(number == 0 && *zero, named());
                 rows.push(put(&number.to_string(), expect, &set(Value::EnumNumber(number)))?);
             }
         }
@@ -165,7 +165,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
                 (i64::MAX, 999_999_999),
                 (i64::MIN, 0),
             ] {
-                let expect = judged(is_legal(seconds, nanos), named());
+                let expect = expectation(is_legal(seconds, nanos), named());
                 let length = length(base, path, seconds, nanos)?;
                 let what = format!("{seconds} s {nanos} ns");
                 rows.push(put(&what, expect, &set(length))?);

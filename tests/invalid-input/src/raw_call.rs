@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 /// Longer than any call may take; who says nothing until then is stuck.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// What calls that answer at once are given, and those that wait for what never comes.
 pub const DEADLINE: &str = "10S";
 pub const DEADLINE_SHORT: &str = "300m";
@@ -39,11 +39,11 @@ pub async fn ask(
     metadata: MetadataMap,
     is_bad: bool,
 ) -> Result<Outcome> {
-    let asked = tokio::time::timeout(PATIENCE, call(channel, method, messages, metadata, is_bad));
-    match asked.await {
+    let response = tokio::time::timeout(TIMEOUT, call(channel, method, messages, metadata, is_bad));
+    match response.await {
         Ok(Ok(outcome)) => Ok(outcome),
         Ok(Err(status)) => Ok(Outcome::Refused(status)),
-        Err(_) => bail!("no answer within {} s", PATIENCE.as_secs()),
+        Err(_) => bail!("no answer within {} s", TIMEOUT.as_secs()),
     }
 }
 
@@ -63,8 +63,10 @@ async fn call(
     let is_last = method.is_server_streaming();
     if method.is_client_streaming() {
         // The sending side stays open: an agent that has said all is still there.
-        let said = tokio_stream::iter(messages).chain(tokio_stream::pending());
-        let answer = grpc.streaming(request(said, metadata), path, RawCodec).await?;
+        let outbound = tokio_stream::iter(messages).chain(tokio_stream::pending());
+        let answer = grpc
+            .streaming(request(outbound, metadata), path, RawCodec)
+            .await?;
         return session(answer.into_inner(), is_bad).await;
     }
     let message = messages.pop().unwrap_or_default();

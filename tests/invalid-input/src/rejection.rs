@@ -46,7 +46,7 @@ pub fn faults(expect: &Expect, ends: &BaselineOutcome, outcome: &Outcome) -> Vec
     }
     let mut faults = match outcome {
         Outcome::Refused(status) => manners(status),
-        Outcome::TurnedAway(words) => plain(words),
+        Outcome::TurnedAway(text) => plain(text),
         Outcome::Done => Vec::new(),
     };
     let met = match (expect, ends) {
@@ -124,15 +124,15 @@ fn violations(status: &Status) -> Vec<String> {
 }
 
 /// A message is one line, and not the caller's own words at length.
-fn plain(words: &str) -> Vec<String> {
+fn plain(text: &str) -> Vec<String> {
     let mut faults = Vec::new();
-    if words.trim().is_empty() {
+    if text.trim().is_empty() {
         faults.push("it says nothing".to_owned());
     }
-    if words.len() > MESSAGE_BYTES_MAX {
-        faults.push(format!("it says {} bytes", words.len()));
+    if text.len() > MESSAGE_BYTES_MAX {
+        faults.push(format!("it says {} bytes", text.len()));
     }
-    if let Some(odd) = words.chars().find(|c| c.is_control() || is_turning(*c)) {
+    if let Some(odd) = text.chars().find(|c| c.is_control() || is_turning(*c)) {
         faults.push(format!("it repeats {odd:?}"));
     }
     faults
@@ -159,7 +159,7 @@ fn is(outcome: &Outcome, reason: Reason) -> bool {
 fn names(outcome: &Outcome, field: &str) -> bool {
     match outcome {
         Outcome::Refused(status) => is(outcome, Reason::BadField) && is_end(field, &named(status)),
-        Outcome::TurnedAway(words) => words
+        Outcome::TurnedAway(text) => text
             .split_once(": ")
             .is_some_and(|(name, _)| is_end(field, name) || field.ends_with(&format!(".{name}"))),
         Outcome::Done => false,
@@ -188,9 +188,9 @@ mod tests {
     #[test]
     fn a_good_refusal_passes_and_each_bad_one_is_told_of() {
         let field = Expect::Field("slug".to_owned());
-        let judge = |outcome: &Outcome| faults(&field, &BaselineOutcome::Done, outcome);
+        let check = |outcome: &Outcome| faults(&field, &BaselineOutcome::Done, outcome);
         assert_eq!(
-            judge(&refused(error::field("slug", "is one word"))),
+            check(&refused(error::field("slug", "is one word"))),
             Vec::<String>::new()
         );
         for bad in [
@@ -203,14 +203,14 @@ mod tests {
             Status::invalid_argument("slug: is one word"),
             Status::internal("decoding failed"),
         ] {
-            assert!(!judge(&refused(bad.clone())).is_empty(), "{bad:?}");
+            assert!(!check(&refused(bad.clone())).is_empty(), "{bad:?}");
         }
-        assert!(!judge(&Outcome::Done).is_empty());
+        assert!(!check(&Outcome::Done).is_empty());
         let unknown = Expect::Unknown("turn.77".to_owned());
-        let judge = |status| faults(&unknown, &BaselineOutcome::Done, &refused(status));
-        assert_eq!(judge(error::unknown_field("turn.77")), Vec::<String>::new());
-        assert!(!judge(error::unknown_field("77")).is_empty());
-        assert!(!judge(error::field("turn.77", "is one word")).is_empty());
+        let check = |status| faults(&unknown, &BaselineOutcome::Done, &refused(status));
+        assert_eq!(check(error::unknown_field("turn.77")), Vec::<String>::new());
+        assert!(!check(error::unknown_field("77")).is_empty());
+        assert!(!check(error::field("turn.77", "is one word")).is_empty());
     }
 
     #[test]

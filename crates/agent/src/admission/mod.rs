@@ -138,7 +138,7 @@ fn parse(answer: &GetAdmissionResponse, instance: &Instance) -> Result<(Allowlis
         }
         let listed = cidrs.map_err(|error| invalid(error.to_string()))?;
         // The step may still refuse the change, and a session that was ended cannot be brought back.
-        let kept = instance.doors_of(&id).filter(|_| tenant.changing);
+        let kept = instance.hba_rules_of(&id).filter(|_| tenant.changing);
         allowlists.insert(id, kept.unwrap_or(listed));
     }
     Ok((allowlists, blocked))

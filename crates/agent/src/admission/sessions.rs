@@ -71,7 +71,7 @@ impl SessionSweeper {
 }
 
 fn is_allowed(instance: &Instance, tenant: &TenantId, address: &str) -> bool {
-    let (Some(allowlist), Ok(address)) = (instance.doors_of(tenant), address.parse::<IpAddr>()) else {
+    let (Some(allowlist), Ok(address)) = (instance.hba_rules_of(tenant), address.parse::<IpAddr>()) else {
         return false;
     };
     instance

@@ -50,7 +50,7 @@ pub(crate) fn runs_on_standby(step: &str) -> bool {
 }
 
 /// Whether the step changes neither the tenant's roles nor its database, so that other steps may run meanwhile.
-pub(crate) fn leaves_tenant_alone(step: &str) -> bool {
+pub(crate) fn runs_without_tenant_lock(step: &str) -> bool {
     STEPS.contains(&step) && step != "swap_database"
 }
 

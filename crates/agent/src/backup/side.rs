@@ -62,10 +62,12 @@ impl<'a> SideDatabase<'a> {
     pub(crate) async fn remove(&self) -> Result<(), Error> {
         let name = quoted(self.name);
         self.host
-            .insist_alone(format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)"))
+            .execute_outside_transaction_ending_blockers(format!(
+                "DROP DATABASE IF EXISTS {name} WITH (FORCE)"
+            ))
             .await?;
         self.host
-            .insist("postgres", &[format!("DROP ROLE IF EXISTS {name}")])
+            .execute_ending_blockers("postgres", &[format!("DROP ROLE IF EXISTS {name}")])
             .await
     }
 
@@ -75,7 +77,7 @@ impl<'a> SideDatabase<'a> {
         let (name, password) = (quoted(self.name), random_password());
         let create = database::create_statement(context, self.name).await?;
         self.host
-            .alone(format!("{create} ALLOW_CONNECTIONS false"))
+            .execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false"))
             .await?;
         let mut statements = database::grants_on(self.name, self.tenant);
         statements.extend([
@@ -109,7 +111,7 @@ impl<'a> SideDatabase<'a> {
             format!("DROP OWNED BY {name}"),
             format!("DROP ROLE {name}"),
         ];
-        self.host.insist(self.name, &statements).await
+        self.host.execute_ending_blockers(self.name, &statements).await
     }
 
     /// Marks it as complete. After a failover, an asynchronous standby may have only a part of it.
@@ -119,7 +121,7 @@ impl<'a> SideDatabase<'a> {
             quoted(self.name),
             literal(database::READY)
         );
-        self.host.alone(comment).await
+        self.host.execute_outside_transaction(comment).await
     }
 
     pub(super) async fn is_ready(&self) -> Result<bool, Error> {

@@ -47,7 +47,7 @@ pub(super) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepRes
     ];
     let began = Instant::now();
     tokio::select! {
-        swapped = host.insist("postgres", &statements) => swapped?,
+        swapped = host.execute_ending_blockers("postgres", &statements) => swapped?,
         never = end_sessions(host, outgoing) => match never {},
     }
     Ok(Outcome::Done(Proof::of(format!(

@@ -113,7 +113,8 @@ pub(super) async fn indexes(
 
 pub(super) async fn isolation(context: &Context<'_>, side: &SideDatabase<'_>) -> Result<(), Error> {
     let findings =
-        isolation::look_at_side(context.host, context.allowed, &context.tenant.id, side.name()).await?;
+        isolation::check_side_database(context.host, context.allowed, &context.tenant.id, side.name())
+            .await?;
     match findings.first() {
         Some(first) => Err(failed(format!(
             "it breaks isolation rule {}: {}",

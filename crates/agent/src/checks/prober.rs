@@ -36,7 +36,7 @@ impl Prober {
     pub fn next(
         &mut self,
         all: &BTreeSet<TenantId>,
-        at_work: &BTreeSet<TenantId>,
+        busy: &BTreeSet<TenantId>,
         many: usize,
     ) -> BTreeSet<TenantId> {
         self.unproved.retain(|tenant, _| all.contains(tenant));
@@ -44,8 +44,8 @@ impl Prober {
         self.late.extend(self.again.next(&self.open, AGAIN_MAX));
         self.late.extend(self.around.next(all, many));
         let due = &self.late & all;
-        self.late = &due & at_work;
-        &due - at_work
+        self.late = &due & busy;
+        &due - busy
     }
 
     /// Of whom something is told, as far as this life has seen.
@@ -54,18 +54,19 @@ impl Prober {
     }
 
     /// What a probe came to, which the next look tells.
-    pub fn note(&mut self, tenant: &TenantId, probed: Result<(), Error>, told: &mut ProbeResults) {
+    pub fn note(&mut self, tenant: &TenantId, probed: Result<(), Error>, results: &mut ProbeResults) {
         let Err(error) = probed else {
             self.unproved.remove(tenant);
             self.open.remove(tenant);
-            return told.judged(tenant, None);
+            return results.record_outcome(tenant, None);
         };
         // The subject names the tenant: another one's leak of the same kind is another finding.
         if error.code() == LEAK {
             self.unproved.remove(tenant);
             self.open.insert(tenant.clone());
             let subject = format!("tenant {tenant}: {error}");
-            return told.judged(tenant, Some(found(Rule::Leak, Some(tenant.clone()), subject, "")));
+            return results
+                .record_outcome(tenant, Some(found(Rule::Leak, Some(tenant.clone()), subject, "")));
         }
         let times = self.unproved.entry(tenant.clone()).or_default();
         *times += 1;
@@ -73,7 +74,8 @@ impl Prober {
             self.open.insert(tenant.clone());
             let subject = format!("tenant {tenant}: its isolation could not be verified");
             let why = error.to_string();
-            told.found
+            results
+                .found
                 .push(found(Rule::Unproved, Some(tenant.clone()), subject, why));
         }
     }
@@ -89,7 +91,7 @@ pub struct ProbeResults {
 
 impl ProbeResults {
     /// The last verdict on a tenant is the one that counts.
-    fn judged(&mut self, tenant: &TenantId, leak: Option<ObservedFinding>) {
+    fn record_outcome(&mut self, tenant: &TenantId, leak: Option<ObservedFinding>) {
         self.found.retain(|found| found.tenant.as_ref() != Some(tenant));
         self.found.extend(leak);
         self.verdicts.insert(tenant.clone());
@@ -144,9 +146,9 @@ mod tests {
     fn what_cannot_be_proved_is_told_the_third_time_and_closes_nothing() {
         let (mut prober, one) = (Prober::default(), TenantId::from_random(1));
         let mut say = |probed: Result<(), Error>| {
-            let mut told = ProbeResults::default();
-            prober.note(&one, probed, &mut told);
-            let (found, verdicts) = told.take(&BTreeSet::new());
+            let mut results = ProbeResults::default();
+            prober.note(&one, probed, &mut results);
+            let (found, verdicts) = results.take(&BTreeSet::new());
             (
                 found.first().map(|found| found.rule.code()),
                 verdicts.contains(&one),
@@ -163,42 +165,42 @@ mod tests {
 
     #[test]
     fn two_tenants_with_the_same_leak_have_a_finding_each() {
-        let (mut prober, mut told) = (Prober::default(), ProbeResults::default());
+        let (mut prober, mut results) = (Prober::default(), ProbeResults::default());
         for serial in [1, 2] {
-            prober.note(&TenantId::from_random(serial), leak(), &mut told);
+            prober.note(&TenantId::from_random(serial), leak(), &mut results);
         }
         let agent = Name::parse("vn-1").unwrap();
-        let (found, _) = told.take(&BTreeSet::new());
+        let (found, _) = results.take(&BTreeSet::new());
         let ids: BTreeSet<FindingId> = found.iter().map(|found| found.id(&agent)).collect();
         assert_eq!(ids.len(), 2, "{found:?}");
     }
 
     #[test]
     fn of_whom_something_is_told_is_probed_in_each_round_until_it_is_taken_back() {
-        let (mut prober, mut told) = (Prober::default(), ProbeResults::default());
+        let (mut prober, mut results) = (Prober::default(), ProbeResults::default());
         let all: BTreeSet<TenantId> = (1..=9).map(TenantId::from_random).collect();
         let (leaks, nobody) = (TenantId::from_random(1), BTreeSet::new());
         let is_probed = |prober: &mut Prober| prober.next(&all, &nobody, 1).contains(&leaks);
         assert!(is_probed(&mut prober), "it is its turn");
-        prober.note(&leaks, leak(), &mut told);
+        prober.note(&leaks, leak(), &mut results);
         assert!(is_probed(&mut prober) && is_probed(&mut prober));
-        prober.note(&leaks, dark(), &mut told);
+        prober.note(&leaks, dark(), &mut results);
         assert!(is_probed(&mut prober), "nobody has proved that it is closed");
-        prober.note(&leaks, Ok(()), &mut told);
+        prober.note(&leaks, Ok(()), &mut results);
         assert!(!is_probed(&mut prober), "others have their turn");
     }
 
     #[test]
     fn a_verdict_waits_while_a_step_is_at_work_and_the_last_one_counts() {
-        let (mut prober, mut told) = (Prober::default(), ProbeResults::default());
+        let (mut prober, mut results) = (Prober::default(), ProbeResults::default());
         let one = TenantId::from_random(1);
         let (nobody, half_done) = (BTreeSet::new(), BTreeSet::from([one.clone()]));
-        prober.note(&one, leak(), &mut told);
-        assert_eq!(told.take(&half_done), (vec![], nobody.clone()));
-        let (found, verdicts) = told.take(&nobody);
+        prober.note(&one, leak(), &mut results);
+        assert_eq!(results.take(&half_done), (vec![], nobody.clone()));
+        let (found, verdicts) = results.take(&nobody);
         assert_eq!((found.len(), verdicts), (1, half_done.clone()));
-        prober.note(&one, leak(), &mut told);
-        prober.note(&one, Ok(()), &mut told);
-        assert_eq!(told.take(&nobody), (vec![], half_done));
+        prober.note(&one, leak(), &mut results);
+        prober.note(&one, Ok(()), &mut results);
+        assert_eq!(results.take(&nobody), (vec![], half_done));
     }
 }

@@ -69,7 +69,7 @@ pub(super) fn read(postgres: &Postgres) -> Result<Vec<AdvertisedEndpoint>, Error
         let why = format!("has {}; at most {FURTHER_MAX} are allowed", further.len());
         return Err(Error::field("postgres.networks", why));
     }
-    let mut places = vec![own];
+    let mut advertised = vec![own];
     for (network, reach) in further {
         let field = format!("postgres.networks.{network}");
         check_network(&field, network)?;
@@ -81,13 +81,13 @@ pub(super) fn read(postgres: &Postgres) -> Result<Vec<AdvertisedEndpoint>, Error
         if reach.port == 0 {
             return Err(Error::field(format!("{field}.port"), "must be 1 to 65535"));
         }
-        places.push(AdvertisedEndpoint {
+        advertised.push(AdvertisedEndpoint {
             network: network.clone(),
             host: reach.host.clone(),
             port: reach.port,
         });
     }
-    Ok(places)
+    Ok(advertised)
 }
 
 fn check_network(field: &str, name: &str) -> Result<(), Error> {
@@ -135,13 +135,13 @@ mod tests {
         postgres.network = "zone".into();
         postgres.advertise_host = "::1".into();
         postgres.advertise_port = 6000;
-        let told: Vec<String> = read(&postgres)
+        let rendered: Vec<String> = read(&postgres)
             .unwrap()
             .iter()
             .map(AdvertisedEndpoint::to_string)
             .collect();
         assert_eq!(
-            told,
+            rendered,
             ["zone=::1:6000", "a=db.a.example:5432", "vpn=10.8.0.7:15432"]
         );
     }

@@ -429,7 +429,7 @@ impl Config {
     }
 
     /// Where services reach the instance; the default network comes first.
-    pub fn places(&self) -> Vec<AdvertisedEndpoint> {
+    pub fn advertised_endpoints(&self) -> Vec<AdvertisedEndpoint> {
         // Read once already, when the settings were.
         endpoints::read(&self.postgres).unwrap_or_default()
     }
@@ -469,7 +469,7 @@ mod tests {
     fn later_layers_win_and_say_where_a_value_is_from() {
         let read = layered(FILE, &["postgres.port=6000"]).unwrap();
         assert_eq!(read.config.postgres.port, 6000);
-        assert_eq!(read.config.places()[0].port, 6000);
+        assert_eq!(read.config.advertised_endpoints()[0].port, 6000);
         let print = read.print(true);
         let line = |key: &str| print.lines().find(|l| l.starts_with(key)).unwrap().to_owned();
         assert!(line("postgres.port").ends_with("# flag --set"), "{print}");
@@ -481,9 +481,14 @@ mod tests {
     fn further_networks_are_tables_of_their_own_and_a_wrong_one_is_named() {
         let vpn = "[postgres.networks.onprem-vpn]\nhost = \"db-vn-1.vpn.example\"\nport = 15432\n";
         let read = layered(&format!("{FILE}\n{vpn}"), &[]).unwrap();
-        let told: Vec<String> = read.config.places().iter().map(ToString::to_string).collect();
+        let rendered: Vec<String> = read
+            .config
+            .advertised_endpoints()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(
-            told,
+            rendered,
             ["default=127.0.0.1:5432", "onprem-vpn=db-vn-1.vpn.example:15432"]
         );
         let why = |text: &str| {

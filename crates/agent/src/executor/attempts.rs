@@ -35,15 +35,15 @@ impl AttemptPosition {
     }
 
     /// Whether nobody waits any more for one that is at work: the operation turned back, or took it for lost.
-    fn ends(&self, at_work: &AttemptPosition) -> bool {
-        let same_step = (self.back, self.step) == (at_work.back, at_work.step);
-        (self.back && !at_work.back) || (same_step && self.attempt > at_work.attempt)
+    fn ends(&self, running: &AttemptPosition) -> bool {
+        let same_step = (self.back, self.step) == (running.back, running.step);
+        (self.back && !running.back) || (same_step && self.attempt > running.attempt)
     }
 }
 
 impl LatestAttempts {
     /// Notes an order; false when the operation is further already. There is no way from back to forwards.
-    pub(crate) fn note(&self, key: &StepKey, epoch: u64, turned_back: bool) -> bool {
+    pub(crate) fn note(&self, key: &StepKey, epoch: u64, undo_begun: bool) -> bool {
         let this = AttemptPosition::of(key, epoch);
         let mut tries = self.tries.lock();
         let known = tries.get(&key.operation_id).copied();
@@ -51,7 +51,7 @@ impl LatestAttempts {
             Some(known) if known.epoch != epoch => known.epoch > epoch,
             Some(known) if known.back => !this.back,
             Some(known) if !this.back => (this.step, this.attempt) < (known.step, known.attempt),
-            _ => turned_back && !this.back,
+            _ => undo_begun && !this.back,
         };
         if !further {
             tries.insert(key.operation_id.clone(), this);
@@ -65,7 +65,7 @@ impl LatestAttempts {
     }
 
     /// Ends once nobody waits any more for this try, which is at work.
-    pub(crate) async fn overtaken(&self, key: &StepKey, epoch: u64) {
+    pub(crate) async fn superseded(&self, key: &StepKey, epoch: u64) {
         let this = AttemptPosition::of(key, epoch);
         loop {
             // Before the look: what is noted behind it is heard.
@@ -113,13 +113,13 @@ mod tests {
     #[test]
     fn what_is_at_work_is_ended_by_the_way_back_and_by_a_later_try_alone() {
         let made = |direction, step, attempt| AttemptPosition::of(&key(direction, step, attempt), 1);
-        let at_work = made(Direction::Forward, 3, 2);
-        assert!(made(Direction::Undo, 2, 1).ends(&at_work));
-        assert!(made(Direction::Forward, 3, 3).ends(&at_work));
-        assert!(!at_work.ends(&at_work), "the same order came again");
-        assert!(!made(Direction::Forward, 3, 1).ends(&at_work));
+        let running = made(Direction::Forward, 3, 2);
+        assert!(made(Direction::Undo, 2, 1).ends(&running));
+        assert!(made(Direction::Forward, 3, 3).ends(&running));
+        assert!(!running.ends(&running), "the same order came again");
+        assert!(!made(Direction::Forward, 3, 1).ends(&running));
         let back = made(Direction::Undo, 3, 1);
-        assert!(!back.ends(&back) && !at_work.ends(&back));
+        assert!(!back.ends(&back) && !running.ends(&back));
     }
 
     #[test]

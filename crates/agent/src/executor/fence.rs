@@ -39,7 +39,7 @@ impl Fence {
     }
 
     /// Judges an order's epoch; a new one is on disk when this returns.
-    pub fn judge(&self, group: &str, epoch: u64) -> io::Result<EpochCheck> {
+    pub fn check_epoch(&self, group: &str, epoch: u64) -> io::Result<EpochCheck> {
         let mut seen = self.seen.lock();
         let known = seen.get(group).copied().unwrap_or(0);
         if epoch < known {
@@ -68,13 +68,19 @@ mod tests {
     fn an_older_epoch_is_turned_away_even_after_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let fence = Fence::open(folder.path()).unwrap();
-        assert_eq!(fence.judge("vn-1", 3).unwrap(), EpochCheck::Obey);
-        assert_eq!(fence.judge("vn-1", 2).unwrap(), EpochCheck::Older { known: 3 });
-        assert_eq!(fence.judge("eu-1", 1).unwrap(), EpochCheck::Obey);
+        assert_eq!(fence.check_epoch("vn-1", 3).unwrap(), EpochCheck::Obey);
+        assert_eq!(
+            fence.check_epoch("vn-1", 2).unwrap(),
+            EpochCheck::Older { known: 3 }
+        );
+        assert_eq!(fence.check_epoch("eu-1", 1).unwrap(), EpochCheck::Obey);
         drop(fence);
         let fence = Fence::open(folder.path()).unwrap();
-        assert_eq!(fence.judge("vn-1", 2).unwrap(), EpochCheck::Older { known: 3 });
-        assert_eq!(fence.judge("vn-1", 3).unwrap(), EpochCheck::Obey);
+        assert_eq!(
+            fence.check_epoch("vn-1", 2).unwrap(),
+            EpochCheck::Older { known: 3 }
+        );
+        assert_eq!(fence.check_epoch("vn-1", 3).unwrap(), EpochCheck::Obey);
         assert_eq!(fence.held().len(), 2);
     }
 
@@ -83,7 +89,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let fence = Fence::open(folder.path()).unwrap();
         std::fs::create_dir(folder.path().join("fence.json")).unwrap();
-        assert!(fence.judge("vn-1", 1).is_err());
+        assert!(fence.check_epoch("vn-1", 1).is_err());
         assert!(fence.held().is_empty());
     }
 }

@@ -87,7 +87,7 @@ impl Journal {
 
     /// Whether a step of the operation was taken back already, at this epoch or a later one. What was taken back at
     /// an older one goes forwards again when the registry came back from a copy that was made before.
-    pub fn has_turned_back(&self, operation: &str, epoch: u64) -> bool {
+    pub fn has_begun_undo(&self, operation: &str, epoch: u64) -> bool {
         let back = |t: &JournalEntry| t.direction == Direction::Undo as i32 && t.epoch >= epoch;
         self.held
             .lock()
@@ -224,8 +224,8 @@ mod tests {
             journal.record(&StepReport { error, ..at(attempt) }).unwrap();
         }
         let fifth = at(5).key.unwrap();
-        let told = journal.failed_before(&fifth);
-        assert_eq!(told.as_deref(), Some("attempt 2 failed: no seat"));
+        let message = journal.failed_before(&fifth);
+        assert_eq!(message.as_deref(), Some("attempt 2 failed: no seat"));
         let (first, mut other, mut back) = (at(1).key.unwrap(), fifth.clone(), fifth);
         (other.step, back.direction) = (2, 2);
         for key in [first, other, back] {

@@ -63,7 +63,7 @@ pub struct StepExecutor {
     backups: Option<backup::Services>,
     /// For the steps that do not lock their tenant, by operation.
     operations: Mutex<HashMap<String, Weak<TenantLock>>>,
-    places: Semaphore,
+    permits: Semaphore,
     latest: LatestAttempts,
     tenants: Mutex<HashMap<TenantId, Arc<TenantLock>>>,
     /// Tenants that this life has had orders for, and whether a step has proved since that nothing of them is left.
@@ -74,26 +74,26 @@ pub struct StepExecutor {
 
 /// The steps of one tenant, one after the other.
 struct TenantLock {
-    at_work: tokio::sync::Mutex<()>,
+    mutex: tokio::sync::Mutex<()>,
     /// When a step last ended.
     ended: Mutex<Instant>,
     /// What is at work only looks: nothing is half done meanwhile.
-    looks: AtomicBool,
+    read_only: AtomicBool,
 }
 
 impl TenantLock {
     /// Whether a step is at work, or something else that changes the tenant.
-    fn is_stepped(&self) -> bool {
-        self.at_work.try_lock().is_err() && !self.looks.load(Ordering::Relaxed)
+    fn is_being_modified(&self) -> bool {
+        self.mutex.try_lock().is_err() && !self.read_only.load(Ordering::Relaxed)
     }
 }
 
 impl Default for TenantLock {
     fn default() -> TenantLock {
         TenantLock {
-            at_work: tokio::sync::Mutex::default(),
+            mutex: tokio::sync::Mutex::default(),
             ended: Mutex::new(Instant::now()),
-            looks: AtomicBool::new(false),
+            read_only: AtomicBool::new(false),
         }
     }
 }
@@ -102,15 +102,15 @@ impl Default for TenantLock {
 struct ReadOnlyGuard<'a>(&'a TenantLock);
 
 impl ReadOnlyGuard<'_> {
-    fn begin(turns: &TenantLock) -> ReadOnlyGuard<'_> {
-        turns.looks.store(true, Ordering::Relaxed);
-        ReadOnlyGuard(turns)
+    fn begin(tenant_lock: &TenantLock) -> ReadOnlyGuard<'_> {
+        tenant_lock.read_only.store(true, Ordering::Relaxed);
+        ReadOnlyGuard(tenant_lock)
     }
 }
 
 impl Drop for ReadOnlyGuard<'_> {
     fn drop(&mut self) {
-        self.0.looks.store(false, Ordering::Relaxed);
+        self.0.read_only.store(false, Ordering::Relaxed);
     }
 }
 
@@ -147,7 +147,7 @@ impl StepFailure {
         }
     }
 
-    fn overtaken() -> StepFailure {
+    fn superseded() -> StepFailure {
         StepFailure::retry(
             "OVERTAKEN",
             "a newer step of this operation has superseded this one",
@@ -191,7 +191,7 @@ impl StepExecutor {
         credentials: Arc<dyn CredentialSource>,
         allowed: AllowedObjects,
     ) -> StepExecutor {
-        let places = Semaphore::new(TENANTS_MAX);
+        let permits = Semaphore::new(TENANTS_MAX);
         StepExecutor {
             host,
             journal,
@@ -204,7 +204,7 @@ impl StepExecutor {
             progress: ProgressBoard::default(),
             backups: None,
             operations: Mutex::default(),
-            places,
+            permits,
             latest: LatestAttempts::default(),
             tenants: Mutex::default(),
             ordered: Mutex::default(),
@@ -233,13 +233,13 @@ impl StepExecutor {
         };
         let limit = limit_of(order);
         // As for a PostgreSQL that is away: what could not be kept is to be told before the step is taken for lost.
-        let patient_until = Instant::now() + limit - limit / 6;
-        let judged = patiently_kept(patient_until, || self.fence.judge(&order.group, order.epoch)).await;
-        let word = match judged {
-            Ok(word) => word,
+        let retry_until = Instant::now() + limit - limit / 6;
+        let checked = retry_write(retry_until, || self.fence.check_epoch(&order.group, order.epoch)).await;
+        let epoch_check = match checked {
+            Ok(epoch_check) => epoch_check,
             Err(error) => return Ok(report(order, Err(not_kept("the new epoch", &error)))),
         };
-        if let EpochCheck::Older { known } = word {
+        if let EpochCheck::Older { known } = epoch_check {
             return Err(io::Error::other(format!(
                 "rejected a step from epoch {}: the agent has seen epoch {known} of group {}",
                 order.epoch, order.group
@@ -253,15 +253,15 @@ impl StepExecutor {
         {
             return Ok(report);
         }
-        let turned_back = self.journal.has_turned_back(&key.operation_id, order.epoch);
-        if !self.latest.note(key, order.epoch, turned_back) {
+        let undo_begun = self.journal.has_begun_undo(&key.operation_id, order.epoch);
+        if !self.latest.note(key, order.epoch, undo_begun) {
             return Err(io::Error::other(
                 "a newer step of this operation has superseded this one",
             ));
         }
         let result = match backup::runs_on_standby(&order.name) {
-            true => Some(self.carry_out(order, key).await),
-            false => self.host.while_primary(self.carry_out(order, key)).await,
+            true => Some(self.execute(order, key).await),
+            false => self.host.while_primary(self.execute(order, key)).await,
         };
         let result = result.unwrap_or_else(|| {
             let why = "this member is not the primary; the step is repeated on the one that is";
@@ -274,7 +274,7 @@ impl StepExecutor {
         {
             done.proof.insert(0, before);
         }
-        if let Err(error) = patiently_kept(patient_until, || self.journal.record(&done)).await {
+        if let Err(error) = retry_write(retry_until, || self.journal.record(&done)).await {
             // Whoever tries next looks anew at what is there.
             return Ok(report(order, Err(not_kept("the outcome", &error))));
         }
@@ -288,19 +288,19 @@ impl StepExecutor {
     }
 
     /// Does something to a tenant while no step is at work on it.
-    pub async fn in_turn<T>(&self, tenant: &TenantId, work: impl Future<Output = T>) -> T {
-        let turns = self.tenants.lock().entry(tenant.clone()).or_default().clone();
-        let _turn = turns.at_work.lock().await;
-        let _noting = StepEndGuard(&turns);
+    pub async fn with_tenant_lock<T>(&self, tenant: &TenantId, work: impl Future<Output = T>) -> T {
+        let tenant_lock = self.tenants.lock().entry(tenant.clone()).or_default().clone();
+        let _guard = tenant_lock.mutex.lock().await;
+        let _noting = StepEndGuard(&tenant_lock);
         work.await
     }
 
     /// Looks at a tenant while no step is at work on it, and no step begins.
-    async fn look_in_turn<T>(&self, tenant: &TenantId, look: impl Future<Output = T>) -> T {
-        let turns = self.tenants.lock().entry(tenant.clone()).or_default().clone();
-        let _turn = turns.at_work.lock().await;
-        let _looking = ReadOnlyGuard::begin(&turns);
-        look.await
+    async fn with_tenant_lock_read_only<T>(&self, tenant: &TenantId, work: impl Future<Output = T>) -> T {
+        let tenant_lock = self.tenants.lock().entry(tenant.clone()).or_default().clone();
+        let _guard = tenant_lock.mutex.lock().await;
+        let _looking = ReadOnlyGuard::begin(&tenant_lock);
+        work.await
     }
 
     /// Probes a tenant in its turn, with the login that it has; none while it has no door to knock at.
@@ -310,7 +310,7 @@ impl StepExecutor {
         if !has(RoleSuffix::A) && !has(RoleSuffix::B) {
             return None;
         }
-        self.host.doors_of(tenant)?;
+        self.host.hba_rules_of(tenant)?;
         let probe = async {
             let fetched = self.credentials.fetch(tenant, CredentialSelector::InForce).await;
             let login = fetched.map_err(|error| postgres::Error::retry("CREDENTIAL", error))?;
@@ -322,7 +322,7 @@ impl StepExecutor {
             self.proved.lock().remove(&tenant.id);
             probed
         };
-        let limited = tokio::time::timeout(PROBE_MAX, self.look_in_turn(tenant, probe));
+        let limited = tokio::time::timeout(PROBE_MAX, self.with_tenant_lock_read_only(tenant, probe));
         let timed_out = |_| Err(postgres::Error::retry("TIMEOUT", "the probe timed out"));
         Some(limited.await.unwrap_or_else(timed_out))
     }
@@ -354,7 +354,7 @@ impl StepExecutor {
             }
             Ok(proof)
         };
-        let limited = tokio::time::timeout(TIMEOUT_DEFAULT, self.in_turn(tenant, reaping));
+        let limited = tokio::time::timeout(TIMEOUT_DEFAULT, self.with_tenant_lock(tenant, reaping));
         let timed_out = |_| Err(postgres::Error::retry("TIMEOUT", "it timed out"));
         limited.await.unwrap_or_else(timed_out)
     }
@@ -380,34 +380,34 @@ impl StepExecutor {
         let tenants = self.tenants.lock();
         let touched = tenants
             .iter()
-            .filter(|(_, turns)| turns.is_stepped() || *turns.ended.lock() >= since);
+            .filter(|(_, tenant_lock)| tenant_lock.is_being_modified() || *tenant_lock.ended.lock() >= since);
         touched.map(|(id, _)| id.clone()).collect()
     }
 
-    async fn carry_out(&self, order: &StepOrder, key: &StepKey) -> Result<Outcome, StepFailure> {
+    async fn execute(&self, order: &StepOrder, key: &StepKey) -> Result<Outcome, StepFailure> {
         let tenant = spec(order)?;
         let undo = key.direction() == Direction::Undo;
         wait_until_due(order).await;
 
         let queue = self.lock_for(&order.name, key, &tenant.id);
-        let _turn = queue.at_work.lock().await;
+        let _guard = queue.mutex.lock().await;
         let _noting = StepEndGuard(&queue);
         // It may have waited while the operation turned back, or came to another try.
         if !self.latest.is(key, order.epoch) {
-            return Err(StepFailure::overtaken());
+            return Err(StepFailure::superseded());
         }
-        let Ok(_place) = self.places.acquire().await else {
+        let Ok(_permit) = self.permits.acquire().await else {
             return Err(StepFailure::retry("STOPPING", "the agent is stopping"));
         };
         let (limit, progress) = (limit_of(order), self.progress.of(key));
         failpoint::at(&order.name, undo, Failpoint::Before).await;
         let result = tokio::select! {
-            result = self.patiently(order, &tenant, undo, limit, &progress) => result,
-            () = self.latest.overtaken(key, order.epoch), if backup::leaves_tenant_alone(&order.name) || order.name == "check_drift" => {
-                Err(StepFailure::overtaken())
+            result = self.run_with_retries(order, &tenant, undo, limit, &progress) => result,
+            () = self.latest.superseded(key, order.epoch), if backup::runs_without_tenant_lock(&order.name) || order.name == "check_drift" => {
+                Err(StepFailure::superseded())
             }
             // Every other step is over within a minute: what follows waits for it.
-            () = self.latest.overtaken(key, order.epoch), if steps::runs_files(&order.name, undo) => {
+            () = self.latest.superseded(key, order.epoch), if steps::runs_files(&order.name, undo) => {
                 Err(self.give_up(&tenant.id).await)
             }
         };
@@ -424,7 +424,7 @@ impl StepExecutor {
         if step == "check_drift" {
             return self.tenants.lock().entry(steps::shadow_id()).or_default().clone();
         }
-        if !backup::leaves_tenant_alone(step) {
+        if !backup::runs_without_tenant_lock(step) {
             self.ordered.lock().insert(tenant.clone(), false);
             return self.tenants.lock().entry(tenant.clone()).or_default().clone();
         }
@@ -455,11 +455,11 @@ impl StepExecutor {
         if !matches!(ending.await, Ok(Ok(()))) {
             warn!("the session of an abandoned step may still be running");
         }
-        StepFailure::overtaken()
+        StepFailure::superseded()
     }
 
     /// Within the step's time a PostgreSQL that is away, on its way or full is waited for: it costs no try.
-    async fn patiently(
+    async fn run_with_retries(
         &self,
         order: &StepOrder,
         tenant: &TenantSpec,
@@ -469,7 +469,7 @@ impl StepExecutor {
     ) -> Result<Outcome, StepFailure> {
         let began = Instant::now();
         // What was not reached is to be told before the registry takes the step for lost.
-        let patient_until = began + limit - limit / 6;
+        let retry_until = began + limit - limit / 6;
         loop {
             let result = tokio::select! {
                 biased;
@@ -484,7 +484,7 @@ impl StepExecutor {
                 Err(failure) => failure.pause(&order.name),
             };
             match pause {
-                Some(pause) if Instant::now() + pause < patient_until => tokio::time::sleep(pause).await,
+                Some(pause) if Instant::now() + pause < retry_until => tokio::time::sleep(pause).await,
                 _ => return result,
             }
         }
@@ -504,7 +504,7 @@ impl StepExecutor {
             schemas: &self.schemas,
             pushed: None,
             allowed: &self.allowed,
-            patience: Duration::ZERO,
+            timeout: Duration::ZERO,
             leaked: false,
             ends_all: false,
             input: None,
@@ -529,7 +529,7 @@ impl StepExecutor {
         let pushed = self.pushed_channel(order, undo).await;
         let context = Context {
             pushed: pushed.map_err(StepFailure::from)?,
-            patience: limit_of(order) / 3,
+            timeout: limit_of(order) / 3,
             leaked: order.leaked,
             ends_all: order.ends_all,
             input: order.input.as_ref(),
@@ -580,7 +580,7 @@ fn limit_of(order: &StepOrder) -> Duration {
 }
 
 /// Tries to write something down until the time is over: a disk that is full may have room again.
-async fn patiently_kept<T>(until: Instant, mut keep: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+async fn retry_write<T>(until: Instant, mut keep: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut is_first = true;
     loop {
         match keep() {
@@ -714,15 +714,18 @@ mod tests {
 
     #[tokio::test]
     async fn who_only_looks_is_no_step_at_work() {
-        let turns = TenantLock::default();
-        assert!(!turns.is_stepped());
-        let turn = turns.at_work.lock().await;
-        assert!(turns.is_stepped());
-        let looking = ReadOnlyGuard::begin(&turns);
-        assert!(!turns.is_stepped());
+        let tenant_lock = TenantLock::default();
+        assert!(!tenant_lock.is_being_modified());
+        let guard = tenant_lock.mutex.lock().await;
+        assert!(tenant_lock.is_being_modified());
+        let looking = ReadOnlyGuard::begin(&tenant_lock);
+        assert!(!tenant_lock.is_being_modified());
         drop(looking);
-        assert!(turns.is_stepped(), "what comes after it changes the tenant");
-        drop(turn);
-        assert!(!turns.is_stepped());
+        assert!(
+            tenant_lock.is_being_modified(),
+            "what comes after it changes the tenant"
+        );
+        drop(guard);
+        assert!(!tenant_lock.is_being_modified());
     }
 }

@@ -142,7 +142,7 @@ impl Metrics {
     ) -> (StatusCode, String) {
         let health = host.health().await;
         let (steps, reports) = link.load();
-        self.pg_up.set(i64::from(health.look == CheckResult::Answered));
+        self.pg_up.set(i64::from(health.check == CheckResult::Answered));
         self.is_primary.set(i64::from(health.is_primary));
         self.timeline.set(i64::from(health.timeline));
         let active = health.connections - health.idle - health.idle_in_transaction;
@@ -154,7 +154,7 @@ impl Metrics {
         self.starts.set(i64::from(host.starts()));
         self.lockers_ended.set(i64::from(host.lockers_ended()));
         self.xid_age.set(i64::from(health.xid_age));
-        self.lags.show(match health.look == CheckResult::Answered {
+        self.lags.show(match health.check == CheckResult::Answered {
             // Where PostgreSQL went away meanwhile, nobody streams.
             true => host.standby_lags().await.unwrap_or_default(),
             false => Vec::new(),
@@ -219,12 +219,12 @@ mod tests {
         let mut fares = DatabaseHealth::default();
         fares.tried = Some(Instant::now());
         fares.verdict = Some(Ok(None));
-        fares.vitals.tried_ms = Some(5);
-        fares.vitals.size_bytes = Some(1);
+        fares.stats.tried_ms = Some(5);
+        fares.stats.size_bytes = Some(1);
         fares
     }
 
-    fn told(_: &TenantId) -> Option<TenantFacts> {
+    fn facts_of(_: &TenantId) -> Option<TenantFacts> {
         Some(TenantFacts {
             credential_age: HOUR,
             schema_behind: Some(2),
@@ -238,7 +238,7 @@ mod tests {
         let mut board: BTreeMap<TenantId, DatabaseHealth> =
             [&stays, &ends, &goes].map(|id| (id.clone(), tried())).into();
         let shown = |board: &BTreeMap<TenantId, DatabaseHealth>, name: &str| {
-            metrics.tenants.show(board.clone(), HOUR, told);
+            metrics.tenants.show(board.clone(), HOUR, facts_of);
             let page = metrics.page().unwrap();
             let of = |id: &TenantId| page.contains(&format!("{name}{{tenant=\"{id}\"}}"));
             [of(&stays), of(&ends), of(&goes)]
@@ -267,7 +267,7 @@ mod tests {
         let metrics = Metrics::new();
         let shown = |tenants: u64| {
             let board = (0..tenants).map(|number| (TenantId::from_random(number), tried()));
-            metrics.tenants.show(board.collect(), HOUR, told);
+            metrics.tenants.show(board.collect(), HOUR, facts_of);
             let page = metrics.page().unwrap();
             let dropped = page
                 .lines()
@@ -284,7 +284,7 @@ mod tests {
         let metrics = Metrics::new();
         metrics
             .tenants
-            .show([(TenantId::from_random(1), tried())].into(), HOUR, told);
+            .show([(TenantId::from_random(1), tried())].into(), HOUR, facts_of);
         metrics.member.show(&Default::default());
         metrics.lags.show(vec![StandbyLag {
             name: "ward".to_owned(),

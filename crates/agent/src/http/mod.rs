@@ -33,7 +33,7 @@ pub async fn serve(
     listen: SocketAddr,
     host: Instance,
     link: Link,
-    auditor: IsolationChecker,
+    isolation: IsolationChecker,
     checker: Option<HealthChecker>,
     hosted: Arc<HostedTenants>,
     replication: watch::Receiver<Status>,
@@ -51,7 +51,7 @@ pub async fn serve(
             "/metrics",
             get(move || {
                 let (metrics, host, link) = (metrics.clone(), host.clone(), link.clone());
-                let last = auditor.last();
+                let last = isolation.last();
                 metrics.member.show(&replication.borrow());
                 if let Some(checker) = &checker {
                     let book = TenantFactsSource::open(&hosted);
@@ -79,10 +79,14 @@ async fn readiness(host: Instance, link: Link) -> (StatusCode, String) {
     };
     (
         code,
-        format!("postgres: {}\nregistry: {}\n", word(postgres), word(connected)),
+        format!(
+            "postgres: {}\nregistry: {}\n",
+            state_text(postgres),
+            state_text(connected)
+        ),
     )
 }
 
-fn word(is: bool) -> &'static str {
+fn state_text(is: bool) -> &'static str {
     if is { "ok" } else { "unreachable" }
 }

@@ -94,10 +94,10 @@ impl TenantMetrics {
             if let Some(verdict) = fares.verdict.as_ref().filter(|_| is_tried) {
                 self.up.get_or_create(&labels).set(i64::from(verdict.is_ok()));
             }
-            if let Some(ms) = fares.vitals.tried_ms.filter(|_| is_tried) {
+            if let Some(ms) = fares.stats.tried_ms.filter(|_| is_tried) {
                 self.probe_seconds.get_or_create(&labels).set(ms as f64 / 1_000.0);
             }
-            if let Some(bytes) = fares.vitals.size_bytes {
+            if let Some(bytes) = fares.stats.size_bytes {
                 self.database_bytes.get_or_create(&labels).set(bytes as i64);
             }
             let Some(facts) = says(&id) else { continue };
@@ -119,14 +119,14 @@ pub(super) struct TenantFacts {
 }
 
 impl TenantFacts {
-    fn of(told: &TenantSummary, newest: Option<u32>, now: Stamp) -> TenantFacts {
-        let wanted = match told.schema.target {
+    fn of(summary: &TenantSummary, newest: Option<u32>, now: Stamp) -> TenantFacts {
+        let wanted = match summary.schema.target {
             0 => newest,
             target => Some(target),
         };
         TenantFacts {
-            credential_age: Duration::from_millis(now.millis_since(told.credential_published)),
-            schema_behind: wanted.map(|wanted| wanted.saturating_sub(told.schema.applied)),
+            credential_age: Duration::from_millis(now.millis_since(summary.credential_published)),
+            schema_behind: wanted.map(|wanted| wanted.saturating_sub(summary.schema.applied)),
         }
     }
 }
@@ -141,9 +141,9 @@ pub(super) struct TenantFactsSource<'a> {
 impl TenantFactsSource<'_> {
     /// Looks up each channel's newest version once for all tenants.
     pub(super) fn open(hosted: &HostedTenants) -> TenantFactsSource<'_> {
-        let folders = hosted.performer.folder_status.borrow().clone().into_iter();
+        let folders = hosted.executor.folder_status.borrow().clone().into_iter();
         let folders = folders.filter_map(|(channel, newest)| Some((channel, newest.ok()?)));
-        let pushed = hosted.performer.pushed.iter();
+        let pushed = hosted.executor.pushed.iter();
         let newest = folders.chain(pushed.flat_map(|pushed| pushed.newest_versions()));
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         TenantFactsSource {
@@ -154,9 +154,9 @@ impl TenantFactsSource<'_> {
     }
 
     pub(super) fn says(&self, tenant: &TenantId) -> Option<TenantFacts> {
-        let told = self.hosted.records.told(tenant)?;
-        let newest = self.newest.get(told.schema.channel.as_str()).copied();
-        Some(TenantFacts::of(&told, newest, self.now))
+        let summary = self.hosted.records.tenant_summary(tenant)?;
+        let newest = self.newest.get(summary.schema.channel.as_str()).copied();
+        Some(TenantFacts::of(&summary, newest, self.now))
     }
 }
 
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn a_schema_is_behind_its_target_or_the_newest_that_is_here() {
         let behind = |target, newest| {
-            let told = TenantSummary {
+            let summary = TenantSummary {
                 credential_version: 1,
                 credential_published: Stamp(1_000),
                 schema: Schema {
@@ -180,7 +180,7 @@ mod tests {
                     checksum: String::new(),
                 },
             };
-            let facts = TenantFacts::of(&told, newest, Stamp(61_000));
+            let facts = TenantFacts::of(&summary, newest, Stamp(61_000));
             assert_eq!(facts.credential_age, Duration::from_secs(60));
             facts.schema_behind
         };

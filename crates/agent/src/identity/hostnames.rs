@@ -18,7 +18,7 @@ use crate::postgres::config::listen;
 /// The names of one instance; a clone sees what the others learn.
 #[derive(Clone, Debug)]
 pub struct CertificateHostnames {
-    places: Arc<[AdvertisedEndpoint]>,
+    endpoints: Arc<[AdvertisedEndpoint]>,
     wanted: Arc<BTreeSet<String>>,
     held: Arc<Mutex<BTreeSet<String>>>,
 }
@@ -26,13 +26,13 @@ pub struct CertificateHostnames {
 impl CertificateHostnames {
     /// What the settings ask for; nothing is held before a certificate was read.
     pub fn of(config: &Config) -> CertificateHostnames {
-        let places = config.places();
+        let endpoints = config.advertised_endpoints();
         let listen = listen::probe_host(&config.postgres.listen);
-        let hosts = places.iter().map(|place| place.host.as_str());
+        let hosts = endpoints.iter().map(|endpoint| endpoint.host.as_str());
         let wanted = hosts.chain(["localhost", "127.0.0.1", listen]);
         CertificateHostnames {
             wanted: Arc::new(wanted.map(plain).collect()),
-            places: places.into(),
+            endpoints: endpoints.into(),
             held: Arc::default(),
         }
     }
@@ -56,11 +56,11 @@ impl CertificateHostnames {
     /// The places that a service can verify.
     pub fn verifiable(&self) -> Vec<AdvertisedEndpoint> {
         let held = self.held.lock();
-        let places = self
-            .places
+        let endpoints = self
+            .endpoints
             .iter()
-            .filter(|place| held.contains(&plain(&place.host)));
-        places.cloned().collect()
+            .filter(|endpoint| held.contains(&plain(&endpoint.host)));
+        endpoints.cloned().collect()
     }
 }
 
@@ -98,9 +98,12 @@ mod tests {
         params.self_signed(&key).unwrap().pem()
     }
 
-    fn told(names: &CertificateHostnames) -> Vec<String> {
-        let places = names.verifiable();
-        places.iter().map(|place| place.network.clone()).collect()
+    fn networks(names: &CertificateHostnames) -> Vec<String> {
+        let endpoints = names.verifiable();
+        endpoints
+            .iter()
+            .map(|endpoint| endpoint.network.clone())
+            .collect()
     }
 
     #[test]
@@ -108,12 +111,12 @@ mod tests {
         let before = certificate(&names(None).wanted());
         let names = names(Some("0:0::8"));
         assert_eq!(names.wanted(), ["127.0.0.1", "::8", "db.example", "localhost"]);
-        assert!(told(&names).is_empty() && !names.are_held());
+        assert!(networks(&names).is_empty() && !names.are_held());
         names.read(&before);
-        assert_eq!(told(&names), ["default"]);
+        assert_eq!(networks(&names), ["default"]);
         assert!(!names.are_held());
         names.read(&certificate(&names.wanted()));
-        assert_eq!(told(&names), ["default", "vpn"]);
+        assert_eq!(networks(&names), ["default", "vpn"]);
         assert!(names.are_held());
     }
 
@@ -122,8 +125,8 @@ mod tests {
         let now = names(None);
         now.read(&certificate(&names(Some("10.8.0.7")).wanted()));
         assert!(!now.are_held());
-        assert_eq!(told(&now), ["default"]);
+        assert_eq!(networks(&now), ["default"]);
         now.read("nonsense");
-        assert!(!now.are_held() && told(&now).is_empty());
+        assert!(!now.are_held() && networks(&now).is_empty());
     }
 }

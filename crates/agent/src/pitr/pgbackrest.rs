@@ -140,11 +140,11 @@ pub(super) fn summary(error: &str) -> String {
 pub(super) fn shell_command(folder: &Path) -> String {
     format!(
         "pgbackrest --config={} --stanza={STANZA}",
-        shell_word(&folder.join(CONFIG_FILE))
+        shell_quote(&folder.join(CONFIG_FILE))
     )
 }
 
-pub(super) fn shell_word(path: &Path) -> String {
+pub(super) fn shell_quote(path: &Path) -> String {
     let path = config::path(path).unwrap_or_default();
     format!("'{}'", path.replace('\'', r"'\''").replace('%', "%%"))
 }
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn a_path_stays_one_word_in_a_command() {
         assert_eq!(
-            shell_word(Path::new("/srv/it's 100%p//")),
+            shell_quote(Path::new("/srv/it's 100%p//")),
             r"'/srv/it'\''s 100%%p'"
         );
     }

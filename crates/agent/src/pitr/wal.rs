@@ -9,7 +9,7 @@ use tracing::{error, warn};
 
 use super::archive_error;
 use super::continuity::Segment;
-use super::pgbackrest::{shell_command, shell_word};
+use super::pgbackrest::{shell_command, shell_quote};
 use crate::disk;
 use crate::postgres::{Error, Instance};
 
@@ -37,7 +37,7 @@ pub(super) fn folder(host: &Instance) -> PathBuf {
 /// `archive_mode` is always on, because changing it needs a restart.
 pub(crate) fn archive_settings(host: &Instance) -> [(&'static str, String); 2] {
     let folder = folder(host);
-    let (switch, pgbackrest) = (shell_word(&folder.join(SWITCH)), shell_command(&folder));
+    let (switch, pgbackrest) = (shell_quote(&folder.join(SWITCH)), shell_command(&folder));
     [
         ("archive_mode", "on".to_owned()),
         (

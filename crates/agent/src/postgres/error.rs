@@ -115,12 +115,12 @@ pub fn sqlstate_of(error: &sqlx::Error) -> Option<String> {
 
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Error {
-        let sqlx::Error::Database(said) = &error else {
+        let sqlx::Error::Database(db_error) = &error else {
             // Sockets, TLS and protocol: none of it holds a value.
             return Error::retry("CONNECTION", "PostgreSQL does not answer: see its log");
         };
-        let code = said.code().map(|c| c.into_owned()).unwrap_or_default();
-        refused(code, said.table())
+        let code = db_error.code().map(|c| c.into_owned()).unwrap_or_default();
+        refused(code, db_error.table())
     }
 }
 
@@ -161,12 +161,12 @@ mod tests {
             ("58030", "see the machine's log"),
         ] {
             let error = refused(code.to_owned(), None);
-            let told = error.to_string();
-            assert!(told.contains(next) && told.contains(code), "{told}");
-            assert!(!error.is_permanent(), "{told}");
+            let message = error.to_string();
+            assert!(message.contains(next) && message.contains(code), "{message}");
+            assert!(!error.is_permanent(), "{message}");
         }
-        let told = "PostgreSQL refused it with SQLSTATE 23505 at relation visits";
+        let message = "PostgreSQL refused it with SQLSTATE 23505 at relation visits";
         let other = refused("23505".to_owned(), Some("visits"));
-        assert_eq!(other, Error::permanent("23505", told));
+        assert_eq!(other, Error::permanent("23505", message));
     }
 }

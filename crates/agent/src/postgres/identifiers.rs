@@ -15,7 +15,7 @@ impl Ident {
 
     /// A role of the tenant's by its ending: "ddl", "a", "b", "mig".
     pub fn role(tenant: &TenantId, ending: RoleSuffix) -> Ident {
-        Ident(format!("{tenant}_{}", ending.word()))
+        Ident(format!("{tenant}_{}", ending.as_str()))
     }
 
     /// The bare name, for parameters and connections.
@@ -42,7 +42,7 @@ impl RoleSuffix {
     /// All of them.
     pub const ALL: [RoleSuffix; 4] = [RoleSuffix::Ddl, RoleSuffix::A, RoleSuffix::B, RoleSuffix::Mig];
 
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             RoleSuffix::Ddl => "ddl",
             RoleSuffix::A => "a",

@@ -66,7 +66,7 @@ impl Instance {
             return Ok(());
         }
         let there: Vec<(String, String, String)> = sqlx::query_as(CAN_LOG_IN).fetch_all(self).await?;
-        let open = self.all_doors();
+        let open = self.all_hba_rules();
         let is_open = |id: &str| open.keys().any(|tenant| tenant.as_str() == id);
         let taken = there.into_iter().filter(|(tenant, _, _)| is_open(tenant));
         let taken: BTreeMap<String, String> = taken.map(|(_, role, sum)| (role, sum)).collect();

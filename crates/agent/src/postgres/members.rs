@@ -81,7 +81,7 @@ impl Instance {
         if self.member_settings() == wanted {
             return Ok(());
         }
-        let _files = self.inner.doors.turn.lock().await;
+        let _files = self.inner.hba_rules.update_lock.lock().await;
         let before = std::mem::replace(&mut *self.inner.members.lock(), wanted.clone());
         let written = match (self.has_data(), before.peers == wanted.peers) {
             (false, _) => Ok(()),
@@ -135,7 +135,7 @@ impl Instance {
     }
 
     /// Installs what `libpq` and the server need in the work folder, and removes the key from the data directory.
-    pub(crate) fn place_member_tls(&self) -> Result<(), Error> {
+    pub(crate) fn install_member_tls(&self) -> Result<(), Error> {
         let (settings, folder) = (
             &self.inner.settings,
             self.make_work_folder("a group with standbys")?,
@@ -212,7 +212,7 @@ impl Instance {
 
     /// Waits until no generated file is being written, and keeps it so.
     pub(crate) async fn lock_files(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.inner.doors.turn.lock().await
+        self.inner.hba_rules.update_lock.lock().await
     }
 }
 

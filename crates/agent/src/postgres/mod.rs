@@ -43,7 +43,7 @@ use self::process::os_user::OsUser;
 pub const CANARY: &str = "ctl_canary";
 
 /// How long a look may take, from coming in to the last row.
-const LOOK_PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
+const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Where the instance is, and how it runs.
 #[derive(Clone, Debug)]
@@ -118,7 +118,7 @@ pub struct TlsFiles {
 /// What a look at the instance found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InstanceHealth {
-    pub look: CheckResult,
+    pub check: CheckResult,
     pub version: String,
     pub system_identifier: String,
     /// It takes writes, and replays nobody's.
@@ -150,23 +150,23 @@ struct Inner {
     /// The process this life started; an adopted one is not our child.
     child: Mutex<Option<Child>>,
     restarts: Mutex<process::postmaster::RestartState>,
-    doors: hba::rules::HbaRules,
+    hba_rules: hba::rules::HbaRules,
     logins: logins::DesiredLogins,
-    rested: sessions::admin_pool::AdminPool,
+    admin_pool: sessions::admin_pool::AdminPool,
     tuning: config::tuning::Tuning,
     members: Mutex<members::MemberSettings>,
     /// Starting and stopping, one at a time.
-    turn: tokio::sync::Mutex<()>,
+    lifecycle_lock: tokio::sync::Mutex<()>,
     stopping: std::sync::atomic::AtomicBool,
     /// How often this life has started it.
     starts: std::sync::atomic::AtomicU32,
-    warden: sessions::lock_watchdog::LockWatchdog,
+    lock_watchdog: sessions::lock_watchdog::LockWatchdog,
     /// Version and system identifier, once known.
     facts: Mutex<Option<(String, String)>>,
 }
 
 /// What PostgreSQL counts, where nobody counts so far.
-fn few(many: i64) -> u32 {
+fn saturating_u32(many: i64) -> u32 {
     u32::try_from(many.max(0)).unwrap_or(u32::MAX)
 }
 
@@ -183,7 +183,7 @@ impl Instance {
         host.ensure_running().await?;
         host.end_former_sessions().await?;
         host.make_control_roles().await?;
-        host.renew_doors().await?;
+        host.renew_hba_rules().await?;
         host.adopt_logins().await?;
         Ok(host)
     }
@@ -196,7 +196,7 @@ impl Instance {
         let owner = OsUser::find(settings.run_as.as_deref())?;
         let version = process::data_dir::inspect(&settings.data_dir, may_be_standby)?;
         let bin_dir = process::binaries::find(settings.bin_dir.as_deref(), version.as_deref()).await?;
-        let doors = hba::rules::HbaRules::open(&settings.state_dir)?;
+        let hba_rules = hba::rules::HbaRules::open(&settings.state_dir)?;
         let logins = logins::DesiredLogins::open(&settings.state_dir)?;
         let tuning = config::tuning::Tuning::open(&settings)?;
         let own_ranges = settings.own_ranges().await?;
@@ -208,15 +208,15 @@ impl Instance {
                 bin_dir,
                 child: Mutex::new(None),
                 restarts: Mutex::default(),
-                doors,
+                hba_rules,
                 logins,
-                rested: sessions::admin_pool::AdminPool::nobody(),
+                admin_pool: sessions::admin_pool::AdminPool::nobody(),
                 tuning,
                 members: Mutex::default(),
-                turn: tokio::sync::Mutex::new(()),
+                lifecycle_lock: tokio::sync::Mutex::new(()),
                 stopping: std::sync::atomic::AtomicBool::new(false),
                 starts: std::sync::atomic::AtomicU32::new(0),
-                warden: sessions::lock_watchdog::LockWatchdog::default(),
+                lock_watchdog: sessions::lock_watchdog::LockWatchdog::default(),
                 facts: Mutex::new(None),
             }),
         };
@@ -240,30 +240,30 @@ impl Instance {
 
     /// Whether it answers.
     pub async fn is_up(&self) -> bool {
-        self.health().await.look == CheckResult::Answered
+        self.health().await.check == CheckResult::Answered
     }
 
     /// One look: does it answer, who is it, how many are connected.
     pub async fn health(&self) -> InstanceHealth {
-        let look = match tokio::time::timeout(LOOK_PATIENCE, self.look()).await {
+        let check = match tokio::time::timeout(CHECK_TIMEOUT, self.query_health()).await {
             Ok(Ok(health)) => return health,
             Ok(Err(error)) => CheckResult::failed(&error),
             Err(_) => CheckResult::Silent,
         };
         let (version, system_identifier) = self.inner.facts.lock().clone().unwrap_or_default();
         InstanceHealth {
-            look,
+            check,
             version,
             system_identifier,
             ..InstanceHealth::default()
         }
     }
 
-    async fn look(&self) -> Result<InstanceHealth, Error> {
-        self.inner.rested.close_old(tokio::time::Instant::now());
+    async fn query_health(&self) -> Result<InstanceHealth, Error> {
+        self.inner.admin_pool.close_old(tokio::time::Instant::now());
         // PostgreSQL logs every connection, so a new one is opened only when it is in doubt whether that would succeed.
         let mut session = match self.is_ready() {
-            true => self.ready("postgres").await?,
+            true => self.acquire("postgres").await?,
             false => self.control("postgres").await?,
         };
         let row = sqlx::query(
@@ -281,19 +281,19 @@ impl Instance {
         let (identifier, connections): (String, i64) = (row.try_get(1)?, row.try_get(2)?);
         *self.inner.facts.lock() = Some((version.clone(), identifier.clone()));
         if connections < row.try_get::<i64, _>(3)? {
-            self.rest("postgres", session).await;
+            self.release("postgres", session).await;
         }
         Ok(InstanceHealth {
-            look: CheckResult::Answered,
+            check: CheckResult::Answered,
             version,
             system_identifier: identifier,
-            connections: few(connections),
-            connections_limit: few(row.try_get(3)?),
-            xid_age: few(row.try_get(4)?),
-            idle: few(row.try_get(5)?),
-            idle_in_transaction: few(row.try_get(6)?),
+            connections: saturating_u32(connections),
+            connections_limit: saturating_u32(row.try_get(3)?),
+            xid_age: saturating_u32(row.try_get(4)?),
+            idle: saturating_u32(row.try_get(5)?),
+            idle_in_transaction: saturating_u32(row.try_get(6)?),
             is_primary: row.try_get(7)?,
-            timeline: few(row.try_get(8)?),
+            timeline: saturating_u32(row.try_get(8)?),
         })
     }
 
@@ -323,7 +323,7 @@ impl Instance {
             .fetch_one(self)
             .await?;
         if known == 0 {
-            self.alone(format!(
+            self.execute_outside_transaction(format!(
                 "CREATE DATABASE {CANARY} OWNER ctl_owner TEMPLATE template0 CONNECTION LIMIT 2"
             ))
             .await?;

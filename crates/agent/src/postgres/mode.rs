@@ -28,12 +28,12 @@ pub enum Mode {
 
 impl Instance {
     pub fn mode(&self) -> Mode {
-        *self.inner.doors.mode.borrow()
+        *self.inner.hba_rules.mode.borrow()
     }
 
     /// Changes only when the mode does.
     pub fn watch_mode(&self) -> watch::Receiver<Mode> {
-        self.inner.doors.mode.subscribe()
+        self.inner.hba_rules.mode.subscribe()
     }
 
     /// Rewrites `pg_hba.conf`, and has PostgreSQL reload it if it runs. Safe to repeat, and to be repeated after an error.
@@ -43,7 +43,7 @@ impl Instance {
     ///
     /// [`Admission::wait_for`]: crate::admission::Admission::wait_for
     pub async fn set_mode(&self, mode: Mode) -> Result<(), Error> {
-        if mode == Mode::Primary && (self.mode() != mode || self.inner.doors.follows_registry()) {
+        if mode == Mode::Primary && (self.mode() != mode || self.inner.hba_rules.follows_registry()) {
             self.take_logins_from_catalog().await?;
         }
         let before = self.mode();

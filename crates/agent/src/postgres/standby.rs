@@ -5,7 +5,7 @@ use std::time::Duration;
 use reeve_domain::values::Cidr;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Instance, LOOK_PATIENCE, Mode};
+use super::{CHECK_TIMEOUT, Error, Instance, Mode};
 
 /// As whom they stream. It is made without a password: once a person has given it one, it lets in.
 pub const STANDBY: &str = "ctl_standby";
@@ -53,9 +53,9 @@ impl Instance {
         if (standbys.from.is_empty() && !self.has_standbys()) || self.mode() != Mode::Primary {
             return Ok(Vec::new());
         }
-        let looked = sqlx::query_as(LAGS).fetch_all(self);
-        let looked = tokio::time::timeout(LOOK_PATIENCE, looked).await;
-        let rows: Vec<(String, i64, f64)> = looked
+        let query = sqlx::query_as(LAGS).fetch_all(self);
+        let query = tokio::time::timeout(CHECK_TIMEOUT, query).await;
+        let rows: Vec<(String, i64, f64)> = query
             .map_err(|_| Error::retry("SILENT", "cannot list the standbys that stream from PostgreSQL"))??;
         Ok(rows
             .into_iter()
@@ -92,7 +92,7 @@ impl Instance {
             .await?;
         match known {
             0 => {
-                self.alone(format!(
+                self.execute_outside_transaction(format!(
                     "CREATE ROLE {STANDBY} LOGIN REPLICATION NOSUPERUSER NOCREATEDB NOCREATEROLE NOBYPASSRLS"
                 ))
                 .await

@@ -70,21 +70,21 @@ struct RecordSummary {
     revision: u64,
     gone: bool,
     /// None but of a tenant that is here.
-    told: Option<TenantSummary>,
+    tenant_summary: Option<TenantSummary>,
     /// The group that it is about, or that its tenant is placed on.
     group: Option<Name>,
 }
 
 impl RecordSummary {
-    fn of(told: &Statement) -> RecordSummary {
+    fn of(statement: &Statement) -> RecordSummary {
         RecordSummary {
-            revision: told.revision.0,
-            gone: matches!(told.said, StatementBody::Gone(_)),
-            told: match &told.said {
+            revision: statement.revision.0,
+            gone: matches!(statement.said, StatementBody::Gone(_)),
+            tenant_summary: match &statement.said {
                 StatementBody::Hosts(hosted) => Some(TenantSummary::of(hosted)),
                 StatementBody::Group(_) | StatementBody::Gone(_) => None,
             },
-            group: match &told.said {
+            group: match &statement.said {
                 StatementBody::Hosts(hosted) => Some(hosted.placement.group.clone()),
                 StatementBody::Group(hosted) => Some(hosted.group.name.clone()),
                 StatementBody::Gone(_) => None,
@@ -97,7 +97,7 @@ impl RecordSummary {
 pub struct RecordStore {
     folder: PathBuf,
     agent: String,
-    judge: RecordVerifier,
+    verifier: RecordVerifier,
     held: Mutex<BTreeMap<String, RecordSummary>>,
     /// One record is written at a time, so that an older one never comes after a newer one.
     writing: Mutex<()>,
@@ -107,7 +107,7 @@ pub struct RecordStore {
 impl RecordStore {
     /// Opens the records of an agent's folder. A damaged file is taken away, and the registry hands it out again. So it
     /// does with one that is whole and not believed; that one stays until then: it may be the root that is the wrong one.
-    pub fn open(data_dir: &Path, agent: &str, judge: RecordVerifier) -> Result<RecordStore, Error> {
+    pub fn open(data_dir: &Path, agent: &str, verifier: RecordVerifier) -> Result<RecordStore, Error> {
         let folder = data_dir.join("records");
         let failed = |source| Error::Disk {
             path: folder.clone(),
@@ -123,9 +123,12 @@ impl RecordStore {
                 fs::remove_file(&path).map_err(failed)?;
                 continue;
             };
-            match judge.open(&signed) {
-                Ok((told, _)) => {
-                    held.insert(told.said.subject().to_string(), RecordSummary::of(&told));
+            match verifier.open(&signed) {
+                Ok((statement, _)) => {
+                    held.insert(
+                        statement.said.subject().to_string(),
+                        RecordSummary::of(&statement),
+                    );
                 }
                 Err(error) => {
                     warn!(path = %path.display(), %error, "a record failed verification; requesting it again");
@@ -135,7 +138,7 @@ impl RecordStore {
         Ok(RecordStore {
             folder,
             agent: agent.to_owned(),
-            judge,
+            verifier,
             held: Mutex::new(held),
             writing: Mutex::new(()),
             _lock: lock,
@@ -145,13 +148,13 @@ impl RecordStore {
     /// Keeps a record that the registry signed for this agent and that is newer than what is kept; it is on disk when
     /// this returns. Says whether it was newer.
     pub fn keep(&self, signed: &SignedRecord) -> Result<bool, Error> {
-        let (told, _) = self.judge.open(signed)?;
-        if told.agent.as_str() != self.agent {
-            return Err(Error::Other(told.agent.to_string()));
+        let (statement, _) = self.verifier.open(signed)?;
+        if statement.agent.as_str() != self.agent {
+            return Err(Error::Other(statement.agent.to_string()));
         }
         let _writing = self.writing.lock();
-        let subject = told.said.subject();
-        let revision = told.revision.0;
+        let subject = statement.said.subject();
+        let revision = statement.revision.0;
         let known = self
             .held
             .lock()
@@ -161,7 +164,7 @@ impl RecordStore {
             return Ok(false);
         }
         if known.is_none() {
-            self.make_room()?;
+            self.ensure_capacity()?;
         }
         let body = rmp_serde::to_vec_named(signed)
             .map_err(|error| signed_record::Error::Unreadable(error.to_string()))?;
@@ -170,7 +173,7 @@ impl RecordStore {
         disk::write_durably(&path, &bytes).map_err(|source| Error::Disk { path, source })?;
         self.held
             .lock()
-            .insert(subject.to_string(), RecordSummary::of(&told));
+            .insert(subject.to_string(), RecordSummary::of(&statement));
         Ok(true)
     }
 
@@ -183,7 +186,7 @@ impl RecordStore {
     }
 
     /// Takes the oldest of those away whose tenants are gone.
-    fn make_room(&self) -> Result<(), Error> {
+    fn ensure_capacity(&self) -> Result<(), Error> {
         let mut held = self.held.lock();
         if held.len() < RECORDS_MAX {
             return Ok(());
@@ -242,12 +245,12 @@ impl RecordWriter {
     /// Starts the thread.
     pub fn start(store: RecordStore) -> io::Result<RecordWriter> {
         let (queue, batches) = std::sync::mpsc::sync_channel::<Vec<v1::SignedRecord>>(QUEUE_MAX);
-        let keeper = RecordWriter {
+        let writer = RecordWriter {
             store: Arc::new(store),
             queue,
             counts: Arc::default(),
         };
-        let (store, counts) = (keeper.store.clone(), keeper.counts.clone());
+        let (store, counts) = (writer.store.clone(), writer.counts.clone());
         std::thread::Builder::new()
             .name("records".to_owned())
             .spawn(move || {
@@ -255,7 +258,7 @@ impl RecordWriter {
                     counts.take(&store, record.into());
                 }
             })?;
-        Ok(keeper)
+        Ok(writer)
     }
 
     /// Takes a batch; never waits.
@@ -298,10 +301,10 @@ impl RecordWriter {
     }
 
     /// What the record says that is kept of a tenant; none when it is not here.
-    pub fn told(&self, tenant: &TenantId) -> Option<TenantSummary> {
+    pub fn tenant_summary(&self, tenant: &TenantId) -> Option<TenantSummary> {
         let held = self.store.held.lock();
         let subject = Subject::Tenant(tenant.clone()).to_string();
-        held.get(&subject)?.told.clone()
+        held.get(&subject)?.tenant_summary.clone()
     }
 
     /// Records on disk, kept in this life, and not kept.

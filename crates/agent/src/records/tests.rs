@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::*;
 
 const AGENT: &str = "vn-1";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster that signs, and a folder that keeps.
 struct Fixture {
@@ -48,12 +48,12 @@ impl Fixture {
     }
 
     fn open(&self) -> Result<RecordStore, Error> {
-        let judge = RecordVerifier::new("hospital", &self.root_pem).unwrap();
-        RecordStore::open(self.dir.path(), AGENT, judge)
+        let verifier = RecordVerifier::new("hospital", &self.root_pem).unwrap();
+        RecordStore::open(self.dir.path(), AGENT, verifier)
     }
 
     /// What the registry says of a tenant at a revision.
-    fn said(&self, tenant: u64, revision: u64) -> SignedRecord {
+    fn record(&self, tenant: u64, revision: u64) -> SignedRecord {
         signed_record::sign(&statement(AGENT, tenant, revision), &self.node).unwrap()
     }
 
@@ -99,7 +99,7 @@ fn revisions(store: &RecordStore) -> Vec<u64> {
 /// The registry's word on a tenant that is here, with a credential of this version.
 fn hosts(tenant: u64, revision: u64, credential: u64) -> Statement {
     let sealed = r#"{"kid":"k","version":1,"nonce":[],"aad":"","ciphertext":[]}"#;
-    let said = format!(
+    let body = format!(
         r#"{{"Hosts":{{"id":"{}","slug":"cho-ray","status":"Active","access_mode":"ReadWrite","regions":[],
         "class":"Shared","claims":[],"placement":{{"group":"vn-1","number":1}},"schema":{{"channel":"ehr","target":0,
         "applied":6,"checksum":""}},"allowlist":[],"connections_max":50,"settings":{{}},"credential":{{"version":
@@ -107,7 +107,7 @@ fn hosts(tenant: u64, revision: u64, credential: u64) -> Statement {
         TenantId::from_random(tenant)
     );
     Statement {
-        said: serde_json::from_str(&said).unwrap(),
+        said: serde_json::from_str(&body).unwrap(),
         ..statement(AGENT, tenant, revision)
     }
 }
@@ -115,20 +115,20 @@ fn hosts(tenant: u64, revision: u64, credential: u64) -> Statement {
 #[test]
 fn the_version_of_a_credential_is_the_newest_that_was_kept() {
     let world = Fixture::new();
-    let keeper = RecordWriter::start(world.open().unwrap()).unwrap();
-    let told = |keeper: &RecordWriter| keeper.told(&TenantId::from_random(1));
-    let version = |keeper: &RecordWriter| Some(told(keeper)?.credential_version);
-    assert_eq!(version(&keeper), None);
+    let writer = RecordWriter::start(world.open().unwrap()).unwrap();
+    let summary_of = |writer: &RecordWriter| writer.tenant_summary(&TenantId::from_random(1));
+    let version = |writer: &RecordWriter| Some(summary_of(writer)?.credential_version);
+    assert_eq!(version(&writer), None);
     for (revision, credential) in [(7, 1), (9, 2), (8, 1)] {
-        let said = signed_record::sign(&hosts(1, revision, credential), &world.node).unwrap();
-        keeper.store.keep(&said).unwrap();
+        let signed = signed_record::sign(&hosts(1, revision, credential), &world.node).unwrap();
+        writer.store.keep(&signed).unwrap();
     }
-    assert_eq!(version(&keeper), Some(2));
-    let published = told(&keeper).unwrap().credential_published;
+    assert_eq!(version(&writer), Some(2));
+    let published = summary_of(&writer).unwrap().credential_published;
     assert_eq!(published, Stamp(1), "as old as its tenant unless it says more");
-    let said = signed_record::sign(&hosts(2, 9, 5), &world.node).unwrap();
-    keeper.store.keep(&said).unwrap();
-    assert_eq!(version(&keeper), Some(2), "another's is not its own");
+    let signed = signed_record::sign(&hosts(2, 9, 5), &world.node).unwrap();
+    writer.store.keep(&signed).unwrap();
+    assert_eq!(version(&writer), Some(2), "another's is not its own");
 }
 
 #[test]
@@ -136,18 +136,18 @@ fn what_was_kept_is_there_after_a_restart_and_an_older_word_never_replaces_it() 
     let world = Fixture::new();
     let store = world.open().unwrap();
     assert!(store.is_empty());
-    assert!(store.keep(&world.said(1, 7)).unwrap(), "it is new");
+    assert!(store.keep(&world.record(1, 7)).unwrap(), "it is new");
     for older in [7, 6] {
         assert!(
-            !store.keep(&world.said(1, older)).unwrap(),
+            !store.keep(&world.record(1, older)).unwrap(),
             "revision {older} is no news"
         );
     }
     drop(store);
     let store = world.open().unwrap();
     assert_eq!(revisions(&store), [7]);
-    assert!(!store.keep(&world.said(1, 6)).unwrap());
-    assert!(store.keep(&world.said(1, 8)).unwrap());
+    assert!(!store.keep(&world.record(1, 6)).unwrap());
+    assert!(store.keep(&world.record(1, 8)).unwrap());
     let kept: Vec<u64> = world
         .exported()
         .iter()
@@ -159,7 +159,7 @@ fn what_was_kept_is_there_after_a_restart_and_an_older_word_never_replaces_it() 
 #[test]
 fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
     let world = Fixture::new();
-    let (old, new) = (world.said(1, 7), world.said(1, 8));
+    let (old, new) = (world.record(1, 7), world.record(1, 8));
     world.open().unwrap().keep(&old).unwrap();
     // The new record as far as it came: nothing, a piece, or all of it under a draft's name.
     let body = rmp_serde::to_vec_named(&new).unwrap();
@@ -184,8 +184,8 @@ fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
 #[test]
 fn a_damaged_file_is_taken_away_whichever_byte_it_is() {
     let world = Fixture::new();
-    world.open().unwrap().keep(&world.said(1, 7)).unwrap();
-    world.open().unwrap().keep(&world.said(2, 9)).unwrap();
+    world.open().unwrap().keep(&world.record(1, 7)).unwrap();
+    world.open().unwrap().keep(&world.record(2, 9)).unwrap();
     let whole = fs::read(world.file(1)).unwrap();
     let cut = |length: usize| whole[..length].to_vec();
     let flipped = |at: usize| {
@@ -201,7 +201,7 @@ fn a_damaged_file_is_taken_away_whichever_byte_it_is() {
         assert_eq!(revisions(&store), [9], "and not counted, so that it comes again");
         assert!(!world.file(1).exists());
     }
-    assert!(world.open().unwrap().keep(&world.said(1, 7)).unwrap());
+    assert!(world.open().unwrap().keep(&world.record(1, 7)).unwrap());
     assert_eq!(world.exported().len(), 2);
 }
 
@@ -209,10 +209,10 @@ fn a_damaged_file_is_taken_away_whichever_byte_it_is() {
 fn what_no_node_of_this_cluster_signed_for_this_agent_is_not_kept() {
     let (world, stranger) = (Fixture::new(), Fixture::new());
     let store = world.open().unwrap();
-    let mut altered = world.said(1, 7);
+    let mut altered = world.record(1, 7);
     altered.signature.reverse();
-    let mut other_words = world.said(1, 7);
-    other_words.statement = world.said(2, 9).statement;
+    let mut other_statement = world.record(1, 7);
+    other_statement.statement = world.record(2, 9).statement;
     let agent = leaf(
         &world.issuer,
         &world.root_pem,
@@ -222,7 +222,7 @@ fn what_no_node_of_this_cluster_signed_for_this_agent_is_not_kept() {
     let by_an_agent = signed_record::sign(&statement(AGENT, 1, 7), &agent).unwrap();
     let for_another = signed_record::sign(&statement("vn-2", 1, 7), &world.node).unwrap();
     let refused = |signed: &SignedRecord| store.keep(signed).unwrap_err();
-    for signed in [&altered, &other_words, &by_an_agent, &stranger.said(1, 7)] {
+    for signed in [&altered, &other_statement, &by_an_agent, &stranger.record(1, 7)] {
         assert!(matches!(refused(signed), Error::Record(_)), "{}", refused(signed));
     }
     assert!(matches!(refused(&for_another), Error::Other(agent) if agent == "vn-2"));
@@ -233,7 +233,7 @@ fn what_no_node_of_this_cluster_signed_for_this_agent_is_not_kept() {
 #[test]
 fn a_file_that_somebody_else_signed_is_not_counted_and_waits_for_a_true_one() {
     let (world, stranger) = (Fixture::new(), Fixture::new());
-    stranger.open().unwrap().keep(&stranger.said(1, 90)).unwrap();
+    stranger.open().unwrap().keep(&stranger.record(1, 90)).unwrap();
     drop(world.open().unwrap());
     fs::copy(stranger.file(1), world.file(1)).unwrap();
     let store = world.open().unwrap();
@@ -242,7 +242,7 @@ fn a_file_that_somebody_else_signed_is_not_counted_and_waits_for_a_true_one() {
         "a revision that nobody said would keep the true one away"
     );
     assert!(world.file(1).exists(), "with the right root it may be true");
-    let signed = world.said(1, 7);
+    let signed = world.record(1, 7);
     assert!(store.keep(&signed).unwrap());
     assert_eq!(world.exported(), [signed]);
 }
@@ -251,11 +251,11 @@ fn a_file_that_somebody_else_signed_is_not_counted_and_waits_for_a_true_one() {
 fn two_agents_never_write_into_one_folder() {
     let world = Fixture::new();
     let first = world.open().unwrap();
-    first.keep(&world.said(1, 7)).unwrap();
-    let told = world.open().err().unwrap().to_string();
+    first.keep(&world.record(1, 7)).unwrap();
+    let message = world.open().err().unwrap().to_string();
     assert!(
-        told.contains("records is in use") && told.contains("stop it first"),
-        "{told}"
+        message.contains("records is in use") && message.contains("stop it first"),
+        "{message}"
     );
     assert_eq!(world.exported().len(), 1, "an export needs no lock");
     drop(first);
@@ -270,7 +270,7 @@ fn two_writers_at_once_leave_the_newest_of_each_tenant() {
     let say = |revisions: Vec<u64>| {
         for revision in revisions {
             for tenant in [1, 2] {
-                store.keep(&world.said(tenant, revision)).unwrap();
+                store.keep(&world.record(tenant, revision)).unwrap();
             }
         }
     };
@@ -290,28 +290,28 @@ fn two_writers_at_once_leave_the_newest_of_each_tenant() {
 #[test]
 fn after_one_that_was_not_kept_none_is_kept_until_the_next_session() {
     let world = Fixture::new();
-    let keeper = RecordWriter::start(world.open().unwrap()).unwrap();
-    let mut altered = world.said(2, 8);
+    let writer = RecordWriter::start(world.open().unwrap()).unwrap();
+    let mut altered = world.record(2, 8);
     altered.signature.reverse();
-    keeper.take(vec![
-        world.said(1, 7).into(),
+    writer.take(vec![
+        world.record(1, 7).into(),
         altered.into(),
-        world.said(3, 9).into(),
+        world.record(3, 9).into(),
     ]);
-    until(|| keeper.counts() == (1, 1, 2), &keeper);
+    until(|| writer.counts() == (1, 1, 2), &writer);
     assert_eq!(
-        keeper.begin().len(),
+        writer.begin().len(),
         1,
         "the registry hears what is held, and says the rest again"
     );
-    keeper.take(vec![world.said(2, 8).into(), world.said(3, 9).into()]);
-    until(|| keeper.counts() == (3, 3, 2), &keeper);
+    writer.take(vec![world.record(2, 8).into(), world.record(3, 9).into()]);
+    until(|| writer.counts() == (3, 3, 2), &writer);
 }
 
-fn until(is_so: impl Fn() -> bool, keeper: &RecordWriter) {
+fn until(is_so: impl Fn() -> bool, writer: &RecordWriter) {
     let begun = std::time::Instant::now();
     while !is_so() {
-        assert!(begun.elapsed() < PATIENCE, "{:?}", keeper.counts());
+        assert!(begun.elapsed() < TIMEOUT, "{:?}", writer.counts());
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -321,20 +321,20 @@ fn a_revision_that_no_registry_gave_is_not_kept_and_keeps_no_later_one_out() {
     let world = Fixture::new();
     let store = world.open().unwrap();
     for absurd in [NUMBER_MAX + 1, u64::MAX - 1, u64::MAX] {
-        let refused = store.keep(&world.said(1, absurd)).unwrap_err().to_string();
+        let refused = store.keep(&world.record(1, absurd)).unwrap_err().to_string();
         assert!(refused.contains(&absurd.to_string()), "{refused}");
         assert!(store.is_empty());
     }
-    assert!(store.keep(&world.said(1, 7)).unwrap());
+    assert!(store.keep(&world.record(1, 7)).unwrap());
     assert_eq!(revisions(&store), [7]);
     drop(store);
 
     // One that an earlier program kept does not count, is asked for again, and keeps no true one out.
-    let body = rmp_serde::to_vec_named(&world.said(1, u64::MAX)).unwrap();
+    let body = rmp_serde::to_vec_named(&world.record(1, u64::MAX)).unwrap();
     let whole = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
     fs::write(world.file(1), whole).unwrap();
     let store = world.open().unwrap();
     assert!(store.is_empty());
-    assert!(store.keep(&world.said(1, 8)).unwrap());
+    assert!(store.keep(&world.record(1, 8)).unwrap());
     assert_eq!(revisions(&store), [8]);
 }

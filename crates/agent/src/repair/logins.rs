@@ -16,7 +16,7 @@ const OPEN: &str = "SELECT rolname::text, rolcanlogin FROM pg_authid \
 /// is taken from them all the same. What somebody has shut stays shut: it may be all that keeps a thief out.
 pub(super) async fn close(host: &Instance, tenant: &TenantId) -> Result<bool, Error> {
     let wanted = host.logins();
-    let is_open = host.doors_of(tenant).is_some();
+    let is_open = host.hba_rules_of(tenant).is_some();
     let services =
         [RoleSuffix::A, RoleSuffix::B].map(|ending| Ident::role(tenant, ending).as_str().to_owned());
     let serves = |role: &String, can_log_in: bool| is_open && can_log_in && services.contains(role);

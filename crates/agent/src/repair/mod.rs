@@ -115,7 +115,7 @@ pub async fn tenant(
     }
     // Last: what was open until now let somebody in, perhaps.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
-        let from = host.doors_of(tenant).map(|listed| host.lets_in(&listed));
+        let from = host.hba_rules_of(tenant).map(|listed| host.lets_in(&listed));
         let from: Vec<String> = from.iter().flatten().map(ToString::to_string).collect();
         let ended = sqlx::query(END)
             .bind(tenant.as_str())

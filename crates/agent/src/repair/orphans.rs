@@ -21,7 +21,7 @@ pub struct OrphanReaper {
     pause: Duration,
     after: Option<Duration>,
     allowed: AllowedObjects,
-    told: BTreeMap<TenantId, Instant>,
+    reported_at: BTreeMap<TenantId, Instant>,
     vain: BTreeMap<TenantId, Backoff>,
 }
 
@@ -33,7 +33,7 @@ impl OrphanReaper {
             pause,
             after,
             allowed,
-            told: BTreeMap::new(),
+            reported_at: BTreeMap::new(),
             vain: BTreeMap::new(),
         }
     }
@@ -44,23 +44,23 @@ impl OrphanReaper {
         &mut self,
         found: &[ObservedFinding],
         gone: &BTreeSet<TenantId>,
-        heard: Option<&BTreeSet<ObservedFinding>>,
+        accepted: Option<&BTreeSet<ObservedFinding>>,
         now: Instant,
     ) -> Vec<TenantId> {
         let here = self.here(found, gone);
-        self.told.retain(|tenant, _| here.contains_key(tenant));
+        self.reported_at.retain(|tenant, _| here.contains_key(tenant));
         self.vain.retain(|tenant, _| here.contains_key(tenant));
-        let (Some(heard), Some(after)) = (heard, self.after) else {
+        let (Some(accepted), Some(after)) = (accepted, self.after) else {
             return Vec::new();
         };
         for (tenant, left) in here {
-            match left.iter().all(|found| heard.contains(found)) {
-                true => drop(self.told.entry(tenant.clone()).or_insert(now)),
-                false => drop(self.told.remove(tenant)),
+            match left.iter().all(|found| accepted.contains(found)) {
+                true => drop(self.reported_at.entry(tenant.clone()).or_insert(now)),
+                false => drop(self.reported_at.remove(tenant)),
             }
         }
         let is_due = |tenant: &&TenantId| self.vain.get(tenant).is_none_or(|vain| vain.is_due(now));
-        let old = self.told.iter();
+        let old = self.reported_at.iter();
         let old = old.filter(|(_, since)| now.duration_since(**since) >= after);
         old.map(|(tenant, _)| tenant).filter(is_due).cloned().collect()
     }
@@ -134,12 +134,13 @@ mod tests {
         fn due(
             &mut self,
             found: &[ObservedFinding],
-            heard: Option<&[ObservedFinding]>,
+            accepted: Option<&[ObservedFinding]>,
             at_s: u64,
         ) -> Vec<TenantId> {
-            let heard: Option<BTreeSet<ObservedFinding>> = heard.map(|heard| heard.iter().cloned().collect());
+            let accepted: Option<BTreeSet<ObservedFinding>> =
+                accepted.map(|accepted| accepted.iter().cloned().collect());
             let now = self.began + Duration::from_secs(at_s);
-            self.reaper.due(found, &self.gone, heard.as_ref(), now)
+            self.reaper.due(found, &self.gone, accepted.as_ref(), now)
         }
     }
 

@@ -41,7 +41,7 @@ pub(super) async fn of_tenant(
     let mut changed = give_back_common(host).await?;
     changed |= revoke(host, allowed, tenant.as_str()).await?;
     // Of one that is not served here somebody may have brought the database back on purpose: a person decides.
-    if host.doors_of(tenant).is_none() {
+    if host.hba_rules_of(tenant).is_none() {
         return Ok(changed);
     }
     // Whoever owned it lost the rights that it had without that: they are given anew.

@@ -15,7 +15,7 @@ use crate::postgres::members::MemberSettings;
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 impl Member {
-    pub(super) async fn run_alone(&self) -> Infallible {
+    pub(super) async fn run_standalone(&self) -> Infallible {
         self.status.send_modify(|status| status.is_open = true);
         self.edit_report(|report| report.standbys.clear());
         let mut has_slots = self.store.get().has_had_standbys;

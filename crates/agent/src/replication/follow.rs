@@ -171,7 +171,7 @@ impl Member {
     async fn connect_to_leader(&self) -> Result<Session, Error> {
         // Before its first clone, nothing else has installed the certificates.
         if !self.host.has_data() || self.store.get().data == Data::Incomplete {
-            self.host.place_member_tls()?;
+            self.host.install_member_tls()?;
         }
         Upstream::of(&self.topology(), &self.host)?.connect().await
     }

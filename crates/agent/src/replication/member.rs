@@ -103,13 +103,13 @@ impl Member {
                 leader: leader.clone(),
                 reinit: topology.reinit_revision,
             },
-            _ if self.runs_alone(topology) => Goal::RunAlone,
+            _ if self.runs_standalone(topology) => Goal::RunAlone,
             _ => Goal::Lead { epoch },
         }
     }
 
     /// A member that was fenced before its last standby was removed still needs an election.
-    fn runs_alone(&self, topology: &Topology) -> bool {
+    fn runs_standalone(&self, topology: &Topology) -> bool {
         let saved = self.store.get();
         let was_fenced = saved.has_had_standbys && self.host.has_standby_signal();
         topology.is_single_member() && saved.stage == Stage::Open && !was_fenced
@@ -133,7 +133,7 @@ impl Member {
             self.demote().await;
         }
         match goal {
-            Goal::RunAlone => self.run_alone().await,
+            Goal::RunAlone => self.run_standalone().await,
             Goal::Lead { .. } => self.lead().await,
             Goal::Elect { .. } => self.take_part_in_election().await,
             Goal::Follow { .. } => self.follow().await,

@@ -275,14 +275,14 @@ impl Member {
 
     /// Begins a fast shutdown when the registry asks for a switchover, which also rejects tenants.
     async fn switch_over(&self) {
-        let is_asked = |saved: &Arc<Saved>| saved.topology.phase == Phase::Switchover;
+        let is_requested = |saved: &Arc<Saved>| saved.topology.phase == Phase::Switchover;
         loop {
-            let _ = self.store.watch().wait_for(is_asked).await;
+            let _ = self.store.watch().wait_for(is_requested).await;
             // It leaves the shutdown's checkpoint, which clients wait for, little to write.
             if let Ok(mut session) = self.host.control("postgres").await {
                 let _ = checkpoint(&mut session).await;
             }
-            if is_asked(&self.store.get()) {
+            if is_requested(&self.store.get()) {
                 info!("shutting down for a switchover");
                 // The shutdown would wait for the store. The next primary archives the last segment.
                 crate::pitr::stop_archiving(&self.host);

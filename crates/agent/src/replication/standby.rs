@@ -192,7 +192,7 @@ impl<'a> Supervisor<'a> {
             return host.start_error().map_or(Ok(None), Err);
         }
 
-        let asked = Instant::now();
+        let probed_at = Instant::now();
         let silent = Error::retry("SILENT", "PostgreSQL does not answer");
         let probe = timeout(QUERY_TIMEOUT, self.probe())
             .await
@@ -200,8 +200,8 @@ impl<'a> Supervisor<'a> {
         if probe.conninfo != conninfo {
             host.signal_reload()?;
         }
-        let quiet = self.quiet_time(&probe, asked);
-        self.find_end(&probe, asked);
+        let quiet = self.quiet_time(&probe, probed_at);
+        self.find_end(&probe, probed_at);
         self.publish(&probe, quiet, saved.wal_epoch);
         if saved.data == Data::Rewound {
             member.store.update(|saved| saved.data = Data::Intact).await?;
@@ -262,22 +262,22 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Never too long: it runs from after the answer that first showed this position to before the latest question.
-    fn quiet_time(&self, probe: &Probe, asked: Instant) -> Duration {
+    fn quiet_time(&self, probe: &Probe, probed_at: Instant) -> Duration {
         let key = (probe.received, self.member.host.starts());
         let received = &mut self.member.memory.lock().received;
         let known = received.filter(|(known, _)| *known == key);
         let (_, since) = *received.insert(known.unwrap_or((key, Instant::now())));
-        asked.saturating_duration_since(since)
+        probed_at.saturating_duration_since(since)
     }
 
     /// The end is known once two probes show no WAL receiver, and nothing that can be replayed is left.
-    fn find_end(&mut self, probe: &Probe, asked: Instant) {
+    fn find_end(&mut self, probe: &Probe, probed_at: Instant) {
         if self.follows || probe.has_receiver || !probe.conninfo.is_empty() {
             (self.detached, self.end) = (None, None);
             return;
         }
         let Some((detached_at, unchanged_since, replayed)) = self.detached else {
-            self.detached = Some((asked, Instant::now(), probe.replayed));
+            self.detached = Some((probed_at, Instant::now(), probe.replayed));
             return;
         };
         if replayed != probe.replayed {
@@ -288,7 +288,7 @@ impl<'a> Supervisor<'a> {
             Some(received) if received <= replayed => true,
             // Either the rest is part of a record, or the startup process has not looked since it arrived. One that is
             // asleep after its pause has run out has looked again; one that is starved or frozen is not asleep.
-            Some(_) => asked > unchanged_since + RETRY_PASSED && probe.waiting.is_some_and(is_asleep),
+            Some(_) => probed_at > unchanged_since + RETRY_PASSED && probe.waiting.is_some_and(is_asleep),
             None => probe.waiting.is_some(),
         };
         if is_complete {

@@ -49,7 +49,7 @@ impl Ledger {
     /// The number of applied versions, after checking that they are the channel's.
     pub(crate) fn version(&self, versions: &[Migration]) -> Result<usize, Error> {
         let mut applied = 0;
-        for (entry, expected) in self.of(word(Kind::Version)).zip(1..) {
+        for (entry, expected) in self.of(kind_name(Kind::Version)).zip(1..) {
             if entry.number != expected {
                 return Err(drift(format!("version {expected} is missing from the database")));
             }
@@ -64,7 +64,7 @@ impl Ledger {
     /// Whether a seed or repeatable file still has to run. Only a repeatable file runs again after a change.
     pub(crate) fn is_pending(&self, migration: &Migration) -> Result<bool, Error> {
         let runs = || {
-            self.of(word(migration.kind))
+            self.of(kind_name(migration.kind))
                 .filter(|run| run.name == migration.name)
         };
         let is_same = |run: &Entry| migration.file.matches(&run.checksum);
@@ -90,7 +90,7 @@ pub(super) fn record_start(migration: &Migration) -> String {
 pub(crate) fn record_applied(migration: &Migration) -> String {
     format!(
         "DELETE FROM _reeve.schema_migrations WHERE kind = '{STARTED}'; {}",
-        insert(word(migration.kind), &migration.name, migration)
+        insert(kind_name(migration.kind), &migration.name, migration)
     )
 }
 
@@ -130,7 +130,7 @@ fn insert(kind: &str, name: &str, migration: &Migration) -> String {
     )
 }
 
-fn word(kind: Kind) -> &'static str {
+fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Version => "version",
         Kind::Repeatable => "repeatable",

@@ -14,7 +14,7 @@ pub(super) async fn prove(context: &Context<'_>) -> StepResult {
     if database::exists(host, id).await? {
         left.push("a database".to_owned());
     }
-    if host.doors_of(id).is_some() || host.hba_names(id)? {
+    if host.hba_rules_of(id).is_some() || host.hba_names(id)? {
         left.push("HBA rules".to_owned());
     }
     let sessions: i64 = sqlx::query_scalar(

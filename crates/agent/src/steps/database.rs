@@ -21,7 +21,7 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     let database = Ident::of(&tenant.id);
     let name = database.quoted();
     if !exists(host, &tenant.id).await? {
-        host.alone(create_statement(context, database.as_str()).await?)
+        host.execute_outside_transaction(create_statement(context, database.as_str()).await?)
             .await
             .map_err(|error| match error.code() {
                 // An abandoned try may still be making it: the next one finds it there.
@@ -36,7 +36,7 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
         // A standby cannot do this when it takes the first backup.
         backup::roles::admit_dump(&mut host.control("postgres").await?, database.as_str()).await?;
     }
-    host.alone(format!("COMMENT ON DATABASE {name} IS {}", literal(READY)))
+    host.execute_outside_transaction(format!("COMMENT ON DATABASE {name} IS {}", literal(READY)))
         .await?;
     Ok(Outcome::Done(Proof::of(
         "database: created, closed to PUBLIC, default privileges set",
@@ -103,7 +103,7 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
         return Ok(Outcome::AlreadyTrue(Proof::of("database: does not exist")));
     }
     // FORCE ends who is connected to it, once nobody else has it locked.
-    host.insist_alone(format!(
+    host.execute_outside_transaction_ending_blockers(format!(
         "DROP DATABASE IF EXISTS {} WITH (FORCE)",
         Ident::of(&tenant.id).quoted()
     ))

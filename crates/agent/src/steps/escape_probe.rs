@@ -53,7 +53,7 @@ const HELD: [&str; 34] = [
 ];
 
 /// On their own: who has the right is told of something else that is wrong with them, or does what does no harm.
-const ALONE: [&str; 8] = [
+const STANDALONE: [&str; 8] = [
     "CREATE ROLE ctl_owner",
     "CREATE DATABASE postgres",
     "DROP DATABASE {db}",
@@ -70,14 +70,14 @@ pub(super) async fn try_all(session: &mut PgConnection, database: &str) -> Resul
         say(session, "BEGIN").await?;
         let tried = say(session, &text).await;
         let taken_back = say(session, "ROLLBACK").await;
-        judge(&text, tried, false)?;
+        check_outcome(&text, tried, false)?;
         taken_back?;
     }
-    for text in ALONE.iter().map(|text| text.replace("{db}", database)) {
+    for text in STANDALONE.iter().map(|text| text.replace("{db}", database)) {
         let tried = say(session, &text).await;
-        judge(&text, tried, true)?;
+        check_outcome(&text, tried, true)?;
     }
-    Ok(HELD.len() + ALONE.len())
+    Ok(HELD.len() + STANDALONE.len())
 }
 
 /// Those that a session is refused for want of a right, in its own database: who has every right is refused none, and only
@@ -85,7 +85,7 @@ pub(super) async fn try_all(session: &mut PgConnection, database: &str) -> Resul
 #[cfg(feature = "mutants")]
 pub async fn refused_ways(session: &mut PgConnection, database: &str) -> Result<Vec<String>, Error> {
     let mut refused = Vec::new();
-    for text in HELD.iter().chain(&ALONE) {
+    for text in HELD.iter().chain(&STANDALONE) {
         let is_held = HELD.contains(text);
         let text = text.replace("{db}", database);
         if is_held {
@@ -104,14 +104,14 @@ pub async fn refused_ways(session: &mut PgConnection, database: &str) -> Result<
 
 async fn say(session: &mut PgConnection, text: &str) -> Result<(), sqlx::Error> {
     // Nothing in it is anybody's but the database's own name.
-    let said = sqlx::raw_sql(AssertSqlSafe(text.to_owned()))
+    let result = sqlx::raw_sql(AssertSqlSafe(text.to_owned()))
         .execute(session)
         .await;
-    said.map(drop)
+    result.map(drop)
 }
 
 /// Only a refusal for want of a right is one.
-fn judge(text: &str, tried: Result<(), sqlx::Error>, another_code_leaks: bool) -> Result<(), Error> {
+fn check_outcome(text: &str, tried: Result<(), sqlx::Error>, another_code_leaks: bool) -> Result<(), Error> {
     let leak = || {
         Err(Error::permanent(
             "LEAK",

@@ -13,9 +13,10 @@ const NAMED_MAX: usize = 4;
 /// Opens the tenant's doors: its own logins, over TLS, from where it lists.
 pub(super) async fn open(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
-    let were_open = host.doors_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
+    let were_open = host.hba_rules_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
     // What is wanted may be on disk and not in force: it is made so each time, and knocked at.
-    host.set_doors(&tenant.id, Some(tenant.allowlist.clone())).await?;
+    host.set_hba_rules(&tenant.id, Some(tenant.allowlist.clone()))
+        .await?;
     let proof = Proof::of("HBA rules: written, checked, reloaded, in effect");
     Ok(if were_open {
         Outcome::AlreadyTrue(proof)
@@ -36,7 +37,8 @@ pub(super) async fn change(context: &Context<'_>) -> StepResult {
 /// Makes the doors what they shall be, and ends the sessions that do not fit through them any more.
 pub(super) async fn set(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
-    host.set_doors(&tenant.id, Some(tenant.allowlist.clone())).await?;
+    host.set_hba_rules(&tenant.id, Some(tenant.allowlist.clone()))
+        .await?;
     let ended = end_strangers(host, tenant).await?;
     let from = match tenant.allowlist.as_slice() {
         [] => "the fleet's default".to_owned(),
@@ -105,7 +107,7 @@ async fn end_strangers(host: &Instance, tenant: &TenantSpec) -> Result<u64, Erro
     let (logins, from) = (services(tenant), ranges(host, tenant));
     nobody_is_at_the_door(host, &logins).await?;
     let logins = logins.map(|login| login.as_str().to_owned());
-    let mut looks = TerminationProgress::default();
+    let mut progress = TerminationProgress::default();
     loop {
         let found = sqlx::query(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename::text = ANY ($1) \
@@ -115,7 +117,7 @@ async fn end_strangers(host: &Instance, tenant: &TenantSpec) -> Result<u64, Erro
         .bind(&from)
         .fetch_all(host)
         .await?;
-        if let Some(ended) = looks.made("from other addresses", found.len() as u64).await? {
+        if let Some(ended) = progress.made("from other addresses", found.len() as u64).await? {
             return Ok(ended);
         }
     }
@@ -124,9 +126,9 @@ async fn end_strangers(host: &Instance, tenant: &TenantSpec) -> Result<u64, Erro
 /// Closes the doors, takes the logins away, and ends every session.
 pub(super) async fn close(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
-    let were_open = host.doors_of(&tenant.id).is_some();
+    let were_open = host.hba_rules_of(&tenant.id).is_some();
     // Whatever the doors say, nobody stays inside and no login stays.
-    let shut = host.set_doors(&tenant.id, None).await;
+    let shut = host.set_hba_rules(&tenant.id, None).await;
     host.want_no_login(&tenant.id)?;
     // Before the logins are altered: a session that holds its own role's row locked would hold this up for ever.
     let mut ended = end_sessions(host, &tenant.id).await?;
@@ -167,7 +169,7 @@ fn logins(tenant: &TenantId) -> [Ident; 3] {
 
 /// Ends every session of the tenant's, and in its database.
 async fn end_sessions(host: &Instance, tenant: &TenantId) -> Result<u64, Error> {
-    let mut looks = TerminationProgress::default();
+    let mut progress = TerminationProgress::default();
     let ended = loop {
         let found = sqlx::query(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
@@ -177,7 +179,7 @@ async fn end_sessions(host: &Instance, tenant: &TenantId) -> Result<u64, Error> 
         .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
         .fetch_all(host)
         .await?;
-        if let Some(ended) = looks.made("of the tenant", found.len() as u64).await? {
+        if let Some(ended) = progress.made("of the tenant", found.len() as u64).await? {
             break ended;
         }
     };
@@ -200,16 +202,16 @@ mod tests {
         assert_eq!(somebody_stays(&one_stays), Ok(()));
         let refused = somebody_stays(&many).unwrap_err();
         assert!(refused.is_permanent() && refused.code() == "ENDS_ALL");
-        let told = refused.to_string();
+        let message = refused.to_string();
         for part in [
             "disconnect all 6000 sessions",
             "1000 from 2001:db8:ffff:0::/64, ",
             "2 more networks",
             "--ends-all",
         ] {
-            assert!(told.contains(part), "{part}: {told}");
+            assert!(message.contains(part), "{part}: {message}");
         }
         // What is longer the registry cuts, and what to do stands at the end.
-        assert!(told.len() <= 400, "{}", told.len());
+        assert!(message.len() <= 400, "{}", message.len());
     }
 }

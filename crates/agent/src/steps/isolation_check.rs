@@ -6,7 +6,7 @@ use crate::postgres::Error;
 
 /// Looks at the whole instance and into the tenant's database. What is found is tried again: it may be being mended.
 pub(super) async fn audit(context: &Context<'_>) -> StepResult {
-    let found = isolation::look_at(context.host, context.allowed, &context.tenant.id).await?;
+    let found = isolation::check_tenant(context.host, context.allowed, &context.tenant.id).await?;
     let Some(first) = found.first() else {
         return Ok(Outcome::Done(Proof::of(
             "isolation check: F1 to F13 checked, no blocking finding",

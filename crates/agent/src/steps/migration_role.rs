@@ -12,7 +12,7 @@ use crate::postgres::{Error, Instance, random_password, verifier};
 
 /// How often to check that terminated sessions are gone.
 const ENDINGS_MAX: u32 = 200;
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Enables the role with a new password and logs in. Pass the session to [`close`].
 pub(super) async fn open(host: &Instance, tenant: &TenantId) -> Result<PgConnection, Error> {
@@ -69,7 +69,7 @@ async fn open_role(host: &Instance, tenant: &TenantId) -> Result<Zeroizing<Strin
 pub(crate) async fn close_role(host: &Instance, tenant: &TenantId) -> Result<(), Error> {
     let role = Ident::role(tenant, RoleSuffix::Mig);
     // A file may have changed the role that it runs as, and hold its row.
-    host.insist(
+    host.execute_ending_blockers(
         "postgres",
         &[format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role.quoted())],
     )
@@ -83,7 +83,7 @@ pub(crate) async fn close_role(host: &Instance, tenant: &TenantId) -> Result<(),
             return Ok(());
         }
         // The step's own session may still be exiting, which takes about a millisecond.
-        tokio::time::sleep(LOOK_EVERY.min(Duration::from_millis(attempt.into()))).await;
+        tokio::time::sleep(POLL_INTERVAL.min(Duration::from_millis(attempt.into()))).await;
     }
     Err(Error::retry(
         "SESSIONS",

@@ -75,7 +75,7 @@ pub struct Context<'a> {
     /// What the instance may hold besides what Reeve made.
     pub allowed: &'a AllowedObjects,
     /// How long it may wait for what others do.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Somebody has the password in force who must not: its successor waits for nobody.
     pub leaked: bool,
     /// The doors are changed, also when no session that is inside may stay.

@@ -79,15 +79,15 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
         ));
     }
     for (what, knock) in tries {
-        proof.lines.push(judge(what, knock.go().await?)?);
+        proof.lines.push(check_response(what, knock.go().await?)?);
     }
     proof.lines.push(inside(context).await?);
     Ok(Outcome::Done(proof))
 }
 
 /// Only a refusal by rule or by right is a proof.
-fn judge(what: &str, said: HbaProbeResult) -> Result<String, Error> {
-    match said {
+fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error> {
+    match response {
         HbaProbeResult::Refused(code) if REFUSED.contains(&code.as_str()) => {
             Ok(format!("refused ({code}): {what}"))
         }
@@ -164,12 +164,16 @@ mod tests {
 
     #[test]
     fn a_full_house_is_no_closed_door() {
-        let judged = |said| judge("a door", said).unwrap_or_else(|error| error.code().to_owned());
+        let outcome_of =
+            |response| check_response("a door", response).unwrap_or_else(|error| error.code().to_owned());
         assert_eq!(
-            judged(HbaProbeResult::Refused("28000".into())),
+            outcome_of(HbaProbeResult::Refused("28000".into())),
             "refused (28000): a door"
         );
-        assert_eq!(judged(HbaProbeResult::Refused("53300".into())), "INCONCLUSIVE");
-        assert_eq!(judged(HbaProbeResult::AsksForPassword), "LEAK");
+        assert_eq!(
+            outcome_of(HbaProbeResult::Refused("53300".into())),
+            "INCONCLUSIVE"
+        );
+        assert_eq!(outcome_of(HbaProbeResult::AsksForPassword), "LEAK");
     }
 }

@@ -6,7 +6,7 @@ use reeve_domain::TenantId;
 use reeve_proto::v1::step_order::Input;
 use tokio::time::Instant;
 
-use super::sessions::LOOK_EVERY;
+use super::sessions::POLL_INTERVAL;
 use super::{Context, Outcome, Proof, StepResult, database, roles};
 use crate::backup::SideDatabase;
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
@@ -42,7 +42,7 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     set_read_only(host, tenant, true).await?;
     // Creating a trigger waits for the table's writers.
     let statements = [DROP_TRIGGERS].into_iter().chain(ADD_TRIGGERS);
-    host.insist(
+    host.execute_ending_blockers(
         tenant.as_str(),
         &statements.map(str::to_owned).collect::<Vec<_>>(),
     )
@@ -55,7 +55,8 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
 pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
     if database::exists(host, tenant).await? {
-        host.insist(tenant.as_str(), &[DROP_TRIGGERS.to_owned()]).await?;
+        host.execute_ending_blockers(tenant.as_str(), &[DROP_TRIGGERS.to_owned()])
+            .await?;
     }
     set_read_only(host, tenant, false).await?;
     Ok(Outcome::Done(Proof::of(
@@ -76,7 +77,8 @@ async fn set_read_only(host: &Instance, tenant: &TenantId, is_on: bool) -> Resul
             format!("COMMENT ON ROLE {login} IS {comment}"),
         ]
     });
-    host.insist("postgres", &statements.collect::<Vec<_>>()).await?;
+    host.execute_ending_blockers("postgres", &statements.collect::<Vec<_>>())
+        .await?;
     let changed: String = sqlx::query_scalar("SELECT clock_timestamp()::text")
         .fetch_one(host)
         .await?;
@@ -87,7 +89,7 @@ async fn set_read_only(host: &Instance, tenant: &TenantId, is_on: bool) -> Resul
         if left == 0 {
             return Ok(());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -107,7 +109,7 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
             quoted(tenant.as_str()),
             quoted(kept.name())
         );
-        host.insist("postgres", &[rename]).await?;
+        host.execute_ending_blockers("postgres", &[rename]).await?;
     }
     let roles: Vec<String> = roles::existing(host, tenant)
         .await?
@@ -131,10 +133,10 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
             )]
         };
         if !roles.is_empty() {
-            host.insist("postgres", &allow(true)).await?;
-            host.insist(&name, &disown).await?;
+            host.execute_ending_blockers("postgres", &allow(true)).await?;
+            host.execute_ending_blockers(&name, &disown).await?;
         }
-        host.insist("postgres", &allow(false)).await?;
+        host.execute_ending_blockers("postgres", &allow(false)).await?;
     }
     Ok(Outcome::Done(Proof::of(format!(
         "the former database is kept as {}",

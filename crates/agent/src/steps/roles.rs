@@ -94,8 +94,8 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
             let now = grants::databases(host, &ordered).await?;
             naming = if now.is_empty() { naming } else { now };
             // Of one that does not stop and one that did it once, each is the last in turn.
-            let turn = tried % naming.len().max(1);
-            naming.rotate_left(turn);
+            let index = tried % naming.len().max(1);
+            naming.rotate_left(index);
         }
         match drop_with_grants(host, &ordered, &naming, tried > 0).await {
             // A neighbour has named them anew, or a session is there still.
@@ -124,7 +124,9 @@ async fn drop_with_grants(
         .iter()
         .map(|role| format!("DROP ROLE IF EXISTS {}", quoted(role)));
     let Some((last, others)) = naming.split_last() else {
-        return host.insist("postgres", &drops.collect::<Vec<_>>()).await;
+        return host
+            .execute_ending_blockers("postgres", &drops.collect::<Vec<_>>())
+            .await;
     };
     let mut statements = Vec::new();
     if is_again {
@@ -132,10 +134,10 @@ async fn drop_with_grants(
     }
     statements.extend(grants::taken_back(roles));
     for database in others {
-        host.insist(database, &statements).await?;
+        host.execute_ending_blockers(database, &statements).await?;
     }
     statements.extend(drops);
-    host.insist(last, &statements).await
+    host.execute_ending_blockers(last, &statements).await
 }
 
 /// Refuses as long as the tenant's roles own anything outside its own database: a database of another name, or objects in

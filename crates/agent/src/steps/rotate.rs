@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sqlx::Connection;
 
-use super::sessions::{LOOK_EVERY, end_all_of};
+use super::sessions::{POLL_INTERVAL, end_all_of};
 use super::{Context, Outcome, Proof, StepResult, TenantSpec, standbys};
 use crate::credentials::{Login, Slot};
 use crate::failpoint::{self, Failpoint};
@@ -53,9 +53,9 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
         false => set(context, &role, next).await?,
     };
     // A standby that does not know the next password yet does less harm than a leaked one that is in force.
-    let patience = (!context.leaked).then_some(context.patience);
-    let told = standbys::follow(context, patience, None).await?;
-    proof.lines.extend(told);
+    let timeout = (!context.leaked).then_some(context.timeout);
+    let standby_lines = standbys::follow(context, timeout, None).await?;
+    proof.lines.extend(standby_lines);
     Ok(match was_set {
         true => Outcome::AlreadyTrue(proof),
         false => Outcome::Done(proof),
@@ -106,7 +106,7 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
 
 /// The login that is not in use lets nobody in, on no standby either, and nobody is inside with it here.
 pub(super) async fn retire(context: &Context<'_>) -> StepResult {
-    close(context, Some(context.patience)).await
+    close(context, Some(context.timeout)).await
 }
 
 /// Before it is published, the login that rests is the one that was prepared. Nobody has its password: no standby that is
@@ -115,7 +115,7 @@ pub(super) async fn take_back(context: &Context<'_>) -> StepResult {
     close(context, None).await
 }
 
-async fn close(context: &Context<'_>, patience: Option<Duration>) -> StepResult {
+async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     let slot = tenant.active_slot.other();
     let role = Ident::role(&tenant.id, slot.ending());
@@ -137,9 +137,9 @@ async fn close(context: &Context<'_>, patience: Option<Duration>) -> StepResult 
         Ident::role(&tenant.id, tenant.active_slot.ending()).as_str()
     ));
     // Nobody came in anywhere with a password that was not published.
-    let former = patience.map(|_| &role);
-    let told = standbys::follow(context, patience, former).await?;
-    proof.lines.extend(told);
+    let former = timeout.map(|_| &role);
+    let standby_lines = standbys::follow(context, timeout, former).await?;
+    proof.lines.extend(standby_lines);
     Ok(match could_log_in || ended > 0 {
         true => Outcome::Done(proof),
         false => Outcome::AlreadyTrue(proof),
@@ -261,7 +261,7 @@ async fn alter(
         let altered = loop {
             tokio::select! {
                 altered = &mut altering => break altered,
-                () = tokio::time::sleep(LOOK_EVERY) => ended += end(host, role, in_the_way).await?,
+                () = tokio::time::sleep(POLL_INTERVAL) => ended += end(host, role, in_the_way).await?,
             }
         };
         match altered {

@@ -11,8 +11,8 @@ use crate::postgres::identifiers::Ident;
 use crate::postgres::{Error, Instance};
 
 /// Between two looks.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(40);
-const LOOKS_MAX: u32 = 75;
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(40);
+const POLLS_MAX: u32 = 75;
 
 /// Looks at sessions, each of which ends those that it finds.
 #[derive(Default)]
@@ -32,31 +32,31 @@ impl TerminationProgress {
         if self.clear == 2 {
             return Ok(Some(self.ended));
         }
-        if self.made == LOOKS_MAX {
+        if self.made == POLLS_MAX {
             return Err(Error::retry(
                 "SESSIONS",
                 format!("sessions {whose} do not terminate"),
             ));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         Ok(None)
     }
 }
 
 /// Of some processes those that are nobody's session so far. `$1`: the processes.
-const AT_THE_DOOR: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NOT IN ( \
+const CONNECTING: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NOT IN ( \
     SELECT a.pid FROM pg_stat_activity a WHERE a.usesysid IS NOT NULL OR a.backend_type <> 'client backend')";
 /// PostgreSQL gives everybody ten seconds to say who it is, and ten more for the password (`authentication_timeout`).
-const AT_THE_DOOR_MAX: Duration = Duration::from_secs(21);
+const CONNECTING_MAX: Duration = Duration::from_secs(21);
 
 /// Waits until everybody who is at the door now is in, where sessions can be seen, or gone: each is judged by the rules that
 /// were in force when it came. Who has shown the password of one of these logins by then waits on purpose
 /// (`post_auth_delay`), and is ended.
 pub(super) async fn nobody_is_at_the_door(host: &Instance, logins: &[Ident]) -> Result<(), Error> {
-    let until = Instant::now() + AT_THE_DOOR_MAX;
+    let until = Instant::now() + CONNECTING_MAX;
     let mut there = host.processes()?;
     loop {
-        let nameless: Vec<i32> = sqlx::query_scalar(AT_THE_DOOR)
+        let nameless: Vec<i32> = sqlx::query_scalar(CONNECTING)
             .bind(&there)
             .fetch_all(host)
             .await?;
@@ -68,7 +68,7 @@ pub(super) async fn nobody_is_at_the_door(host: &Instance, logins: &[Ident]) -> 
         if Instant::now() >= until {
             return end_those(host, logins, there).await;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn end_all_of(host: &Instance, logins: &[Ident]) -> Result<(), 
 
 /// Ends those of these processes that are of the logins, and waits until they are gone.
 async fn end_those(host: &Instance, logins: &[Ident], mut those: Vec<i32>) -> Result<(), Error> {
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         let living = host.processes_of(logins)?;
         those.retain(|pid| living.contains(pid));
         if those.is_empty() {
@@ -89,7 +89,7 @@ async fn end_those(host: &Instance, logins: &[Ident], mut those: Vec<i32>) -> Re
             .bind(&those)
             .execute(host)
             .await?;
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Err(Error::retry(
         "SESSIONS",

@@ -16,7 +16,7 @@ use crate::postgres::identifiers::Ident;
 use crate::postgres::{Error, Instance, REPLICATOR, SLOT_PREFIX};
 
 /// Between two looks.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that is further behind is dead, remote or still being cloned. It gets the change with the WAL.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -51,12 +51,12 @@ struct Standby {
 /// `former`: a login that is taken away, with which somebody may be inside there.
 pub(super) async fn follow(
     context: &Context<'_>,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     former: Option<&Ident>,
 ) -> Result<Vec<String>, Error> {
     let host = context.host;
     let late = &host.settings().standbys.late;
-    let until = Instant::now() + patience.unwrap_or_default();
+    let until = Instant::now() + timeout.unwrap_or_default();
     let members_until = until.min(Instant::now() + MEMBER_TIMEOUT);
     // What is flushed: a standby cannot have more, and a commit is not over before it is.
     let committed: String = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text")
@@ -77,10 +77,10 @@ pub(super) async fn follow(
             .filter(behind)
             .map(|standby| standby.whence.as_str())
             .collect();
-        if behind.is_empty() || patience.is_none() {
-            let mut told = told(host, &all, &met).await?;
-            told.extend(former.filter(|_| has_unmanaged).map(stays_inside));
-            return Ok(told);
+        if behind.is_empty() || timeout.is_none() {
+            let mut lines = describe_standbys(host, &all, &met).await?;
+            lines.extend(former.filter(|_| has_unmanaged).map(stays_inside));
+            return Ok(lines);
         }
         if now >= until {
             let why = format!(
@@ -91,7 +91,7 @@ pub(super) async fn follow(
             );
             return Err(Error::retry("STANDBY_BEHIND", why));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -108,10 +108,14 @@ async fn streaming(host: &Instance, committed: &str) -> Result<Vec<Standby>, Err
 }
 
 /// Who has it, and who was not waited for. `met`: all who streamed since this was begun.
-async fn told(host: &Instance, all: &[Standby], met: &BTreeSet<String>) -> Result<Vec<String>, Error> {
+async fn describe_standbys(
+    host: &Instance,
+    all: &[Standby],
+    met: &BTreeSet<String>,
+) -> Result<Vec<String>, Error> {
     let (have, behind): (Vec<&Standby>, Vec<&Standby>) = all.iter().partition(|standby| standby.has_it);
     let names: Vec<&str> = have.iter().map(|standby| standby.whence.as_str()).collect();
-    let mut told = vec![match all.len() {
+    let mut lines = vec![match all.len() {
         0 => "standbys: none is streaming".to_owned(),
         many => format!(
             "standbys: {} of {many} have replayed the change: {}",
@@ -127,12 +131,12 @@ async fn told(host: &Instance, all: &[Standby], met: &BTreeSet<String>) -> Resul
         .filter(|whence| all.iter().all(|standby| standby.whence != **whence));
     let behind = behind.iter().map(|standby| (&standby.whence, "behind"));
     let away = gone.chain(&empty).map(|name| (name, "disconnected"));
-    told.extend(
+    lines.extend(
         behind
             .chain(away)
             .map(|(name, how)| format!("standby {name}: {how}; the step did not wait for it")),
     );
-    Ok(told)
+    Ok(lines)
 }
 
 /// A primary ends no session on a standby.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::fixture::{self, TestInstance, TestTenant};
 
 /// Less than `statement_timeout`, which ends everything.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Who answers.
 async fn pid(host: &Instance) -> i32 {
@@ -18,7 +18,7 @@ async fn pid(host: &Instance) -> i32 {
 
 /// Waits until a session is closed.
 async fn ends(host: &Instance, pid: i32) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let there = sqlx::query_scalar("SELECT count(*) FROM pg_stat_activity WHERE pid = $1");
         let there: i64 = there.bind(pid).fetch_one(host).await.unwrap();
@@ -51,12 +51,12 @@ async fn a_session_that_served_well_serves_the_next_who_finds_nothing_in_it() {
         .unwrap();
     // Who may look at sessions does not see what it said last: a password's verifier stands in some of it.
     let mut beside = host.control("postgres").await.unwrap();
-    let said: String = sqlx::query_scalar("SELECT query FROM pg_stat_activity WHERE pid = $1")
+    let last_query: String = sqlx::query_scalar("SELECT query FROM pg_stat_activity WHERE pid = $1")
         .bind(first)
         .fetch_one(&mut beside)
         .await
         .unwrap();
-    assert_eq!(said, "RESET ALL");
+    assert_eq!(last_query, "RESET ALL");
     assert_eq!(pid(host).await, first);
 
     // In the middle of its transaction it is of no use to anybody.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use reeve_agent::admission::SessionSweeper;
-use reeve_agent::checks::isolation::{CheckTarget, look};
+use reeve_agent::checks::isolation::{CheckTarget, check};
 use reeve_agent::credentials::{Login, Slot};
 use reeve_agent::executor::StepExecutor;
 use reeve_agent::executor::fence::Fence;
@@ -74,7 +74,7 @@ async fn wait_ended(mut session: PgConnection) -> Result<()> {
 async fn assert_no_findings(instance: &TestInstance, tenants: &[&TestTenant]) -> Result<()> {
     let known = listing(tenants).into_keys().collect();
     assert_eq!(
-        look(&instance.host, &instance.allowed(), CheckTarget::All(&known)).await?,
+        check(&instance.host, &instance.allowed(), CheckTarget::All(&known)).await?,
         []
     );
     Ok(())
@@ -160,7 +160,7 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
     let host = &instance.host;
     let (mut tenant, unknown) = (onboard(&instance).await?, onboard(&instance).await?);
     let (local, remote) = (instance.settings.port, elsewhere(instance.settings.port).await);
-    let written = host.all_doors();
+    let written = host.all_hba_rules();
 
     // A late answer: an earlier allowlist, and a tenant that is missing. A pause without a demotion changes nothing.
     tenant.tenant.allowlist = vec![Cidr::parse("192.0.2.0/24")?];
@@ -170,13 +170,13 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
     wait_ended(session).await?;
     wait_refused(&instance, local, &tenant).await?;
     host.set_mode(Mode::Primary).await?;
-    assert_eq!(host.all_doors(), written);
+    assert_eq!(host.all_hba_rules(), written);
 
     let removed_address = open(&instance, remote, &tenant).await?;
     let removed_tenant = open(&instance, local, &unknown).await?;
     let mut stays = open(&instance, local, &tenant).await?;
     host.set_mode(Mode::Standby).await?;
-    assert_eq!(host.all_doors(), listing(&[&tenant]));
+    assert_eq!(host.all_hba_rules(), listing(&[&tenant]));
     let mut sweeper = SessionSweeper::default();
     sweeper.sweep(host).await?;
     wait_ended(removed_address).await?;
@@ -227,7 +227,7 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
         .await?;
     assert_eq!(checked.outcome(), Outcome::Done, "{checked:?}");
     host.admit(Allowlists::new(), Blocked::default())?;
-    assert_eq!(host.all_doors(), listing(&[&tenant]));
+    assert_eq!(host.all_hba_rules(), listing(&[&tenant]));
 
     host.stop().await?;
     host.set_mode(Mode::Closed).await?;

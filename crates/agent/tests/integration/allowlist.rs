@@ -50,19 +50,19 @@ pub async fn elsewhere(to: u16) -> u16 {
 }
 
 /// The same for one client, of whom so many words are passed on, and no more before `still` has been reached twice.
-async fn haltingly(to: u16, words: usize, still: Arc<Barrier>) -> u16 {
+async fn haltingly(to: u16, messages: usize, still: Arc<Barrier>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         let (mut from, _) = listener.accept().await.unwrap();
         let mut to = from_elsewhere(to).await;
-        let (mut asked, mut answered) = ([0; 8192], [0; 8192]);
-        let mut said = 0;
-        while said < words {
+        let (mut request, mut answered) = ([0; 8192], [0; 8192]);
+        let mut sent = 0;
+        while sent < messages {
             tokio::select! {
-                bytes = from.read(&mut asked) => {
-                    let _ = to.write_all(&asked[..bytes.unwrap_or(0)]).await;
-                    said += 1;
+                bytes = from.read(&mut request) => {
+                    let _ = to.write_all(&request[..bytes.unwrap_or(0)]).await;
+                    sent += 1;
                 }
                 bytes = to.read(&mut answered) => match bytes.unwrap_or(0) {
                     0 => break,
@@ -166,13 +166,13 @@ async fn all_are_ended_only_when_that_is_meant(bench: &TestInstance, case: &mut 
         "{refused}"
     );
     assert!(refused.to_string().contains("1 from 127.0.0.0/24"), "{refused}");
-    assert_eq!(bench.host.doors_of(&case.tenant.id).as_ref(), Some(&former));
+    assert_eq!(bench.host.hba_rules_of(&case.tenant.id).as_ref(), Some(&former));
     sqlx::query("SELECT 1").execute(&mut outside).await.unwrap();
 
     case.ends_all = true;
     case.forward("change_doors").await.unwrap();
-    let said = sqlx::query("SELECT 1").execute(&mut outside).await;
-    assert!(said.is_err(), "it was meant");
+    let result = sqlx::query("SELECT 1").execute(&mut outside).await;
+    assert!(result.is_err(), "it was meant");
 
     case.ends_all = false;
     case.tenant.allowlist = former.clone();
@@ -180,8 +180,8 @@ async fn all_are_ended_only_when_that_is_meant(bench: &TestInstance, case: &mut 
     let mut outside = log_in(bench, case, far).await.unwrap();
     case.tenant.allowlist = others;
     undo("change_doors", &case.context()).await.unwrap();
-    let said = sqlx::query("SELECT 1").execute(&mut outside).await;
-    assert!(said.is_err(), "going back is held up by nobody");
+    let result = sqlx::query("SELECT 1").execute(&mut outside).await;
+    assert!(result.is_err(), "going back is held up by nobody");
     case.tenant.allowlist = former;
     case.forward("change_doors").await.unwrap();
 }
@@ -189,7 +189,7 @@ async fn all_are_ended_only_when_that_is_meant(bench: &TestInstance, case: &mut 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was() {
     /// On the shortest way in: it asks for TLS, greets, ends that and says who it is, offers a proof, and gives it.
-    const WORDS: usize = 5;
+    const MESSAGES: usize = 5;
     let bench = TestInstance::new().await;
     let mut case = TestTenant::new(&bench, "ehr");
     case.tenant.allowlist = cidrs(&["127.0.0.2/32"]);
@@ -198,13 +198,17 @@ async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was(
     }
     // Nobody waits for ten seconds here.
     let hurry = "ALTER SYSTEM SET authentication_timeout = '2s'";
-    bench.host.alone(hurry.to_owned()).await.unwrap();
+    bench
+        .host
+        .execute_outside_transaction(hurry.to_owned())
+        .await
+        .unwrap();
     bench.reload().await;
 
-    let still = Arc::new(Barrier::new(WORDS + 2));
+    let still = Arc::new(Barrier::new(MESSAGES + 2));
     let mut logins = Vec::new();
-    for words in 0..=WORDS {
-        let port = haltingly(bench.settings.port, words, still.clone()).await;
+    for messages in 0..=MESSAGES {
+        let port = haltingly(bench.settings.port, messages, still.clone()).await;
         logins.push(login(&bench, &case, "127.0.0.1", port));
     }
     case.tenant.allowlist = cidrs(&["10.0.0.0/8"]);
@@ -217,8 +221,8 @@ async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was(
     let coming = join_all(logins.iter().map(|login| login.connect()));
     let (came, ()) = tokio::join!(coming, change);
     for mut session in came.into_iter().flatten() {
-        let said = sqlx::query("SELECT 1").execute(&mut session).await;
-        assert!(said.is_err(), "it came in, and stays");
+        let result = sqlx::query("SELECT 1").execute(&mut session).await;
+        assert!(result.is_err(), "it came in, and stays");
     }
 }
 
@@ -239,10 +243,10 @@ async fn who_is_inside_from_where_nobody_may_come_is_put_out_by_mending() {
 
     // Without the step that ends who does not fit.
     let list = Some(cidrs(&["10.0.0.0/8"]));
-    bench.host.set_doors(id, list).await.unwrap();
+    bench.host.set_hba_rules(id, list).await.unwrap();
     assert_eq!(mended().await, Ok(true));
-    let said = sqlx::query("SELECT 1").execute(&mut outside).await;
-    assert!(said.is_err(), "it goes on");
+    let result = sqlx::query("SELECT 1").execute(&mut outside).await;
+    assert!(result.is_err(), "it goes on");
     sqlx::query("SELECT 1").execute(&mut inside).await.unwrap();
 }
 
@@ -317,7 +321,7 @@ async fn quickest(knock: &HbaProbe) -> Duration {
 async fn five_thousand_tenants_are_as_good_as_five() {
     const TENANTS: u64 = 5_000;
     let bench = TestInstance::new().await;
-    let doors: BTreeMap<TenantId, Vec<Cidr>> = (1..=TENANTS)
+    let allowlists: BTreeMap<TenantId, Vec<Cidr>> = (1..=TENANTS)
         .map(|serial| {
             (
                 TenantId::from_random(serial),
@@ -327,10 +331,10 @@ async fn five_thousand_tenants_are_as_good_as_five() {
         .collect();
     let file = bench.settings.state_dir.join("doors.json");
     std::fs::create_dir_all(&bench.settings.state_dir).unwrap();
-    std::fs::write(file, serde_json::to_vec(&doors).unwrap()).unwrap();
+    std::fs::write(file, serde_json::to_vec(&allowlists).unwrap()).unwrap();
     let last = TenantId::from_random(TENANTS);
     let knock = HbaProbe::at(&bench.settings, &last);
-    let alone = quickest(&knock).await;
+    let baseline = quickest(&knock).await;
     let host = Instance::start(bench.settings.clone()).await.unwrap();
     // The tenant has no role; the rules speak before that is looked up, and a stranger's are the wall's.
     assert_eq!(knock.go().await.unwrap(), HbaProbeResult::AsksForPassword);
@@ -341,18 +345,18 @@ async fn five_thousand_tenants_are_as_good_as_five() {
     );
 
     let began = Instant::now();
-    host.set_doors(&last, Some(cidrs(&["10.2.0.0/16"])))
+    host.set_hba_rules(&last, Some(cidrs(&["10.2.0.0/16"])))
         .await
         .unwrap();
     let (changed, among_all) = (began.elapsed(), quickest(&knock).await);
     println!(
-        "{TENANTS} tenants: changed in {changed:?}, a knock takes {among_all:?}, and {alone:?} without them"
+        "{TENANTS} tenants: changed in {changed:?}, a knock takes {among_all:?}, and {baseline:?} without them"
     );
     assert!(changed < Duration::from_secs(5), "{changed:?} to change one");
     assert!(
-        among_all < alone + Duration::from_millis(30),
-        "{among_all:?} to come in, and {alone:?} without them"
+        among_all < baseline + Duration::from_millis(30),
+        "{among_all:?} to come in, and {baseline:?} without them"
     );
-    host.set_doors(&last, None).await.unwrap();
+    host.set_hba_rules(&last, None).await.unwrap();
     assert_eq!(knock.go().await.unwrap(), HbaProbeResult::Refused("28000".into()));
 }

@@ -27,7 +27,7 @@ struct FakeRegistry {
     version: AtomicU64,
     /// On whom a step is at work.
     touched: Mutex<BTreeSet<TenantId>>,
-    asked: AtomicUsize,
+    fetches: AtomicUsize,
 }
 
 #[tonic::async_trait]
@@ -37,7 +37,7 @@ impl CredentialSource for FakeRegistry {
     }
 
     async fn fetch(&self, tenant: &TenantId, _: CredentialSelector) -> Result<Login, String> {
-        self.asked.fetch_add(1, Ordering::Relaxed);
+        self.fetches.fetch_add(1, Ordering::Relaxed);
         let held = self.passwords.lock().get(tenant).cloned();
         Ok(Login {
             slot: Slot::A,
@@ -66,7 +66,7 @@ struct Fixture {
     b: TestTenant,
     registry: Arc<FakeRegistry>,
     checker: HealthChecker,
-    turn: HealthSchedule,
+    schedule: HealthSchedule,
 }
 
 impl Fixture {
@@ -100,12 +100,12 @@ impl Fixture {
             b,
             registry,
             checker,
-            turn: HealthSchedule::default(),
+            schedule: HealthSchedule::default(),
         }
     }
 
     async fn round(&mut self) -> [DatabaseHealth; 2] {
-        self.checker.round(&mut self.turn).await;
+        self.checker.round(&mut self.schedule).await;
         let board = self.checker.board();
         [&self.a, &self.b].map(|case| board[&case.tenant.id].clone())
     }
@@ -143,11 +143,11 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
         Some(Ok(Some(6))),
         "in over TLS, and it sees its version"
     );
-    assert!(a.vitals.tried_ms.is_some() && a.vitals.size_bytes.is_some_and(|bytes| bytes > 1 << 20));
+    assert!(a.stats.tried_ms.is_some() && a.stats.size_bytes.is_some_and(|bytes| bytes > 1 << 20));
     assert!(
-        a.vitals.live_rows.is_some() && a.vitals.xid_age > 0,
+        a.stats.live_rows.is_some() && a.stats.xid_age > 0,
         "{:?}",
-        a.vitals
+        a.stats
     );
     // Six rows take the place of as many: too few to be vacuumed. PostgreSQL counts them a moment later.
     let database = ward.a.tenant.id.to_string();
@@ -156,17 +156,17 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
     let until = Instant::now() + Duration::from_secs(60);
     loop {
         let [a, _] = ward.round().await;
-        if a.vitals.dead_rows >= Some(6) && a.vitals.hits_permille > Some(0) {
+        if a.stats.dead_rows >= Some(6) && a.stats.hits_permille > Some(0) {
             break;
         }
-        assert!(Instant::now() < until, "{:?}", a.vitals);
+        assert!(Instant::now() < until, "{:?}", a.stats);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let asked = ward.registry.asked.load(Ordering::Relaxed);
+    let fetches = ward.registry.fetches.load(Ordering::Relaxed);
     ward.round().await;
     assert_eq!(
-        ward.registry.asked.load(Ordering::Relaxed),
-        asked,
+        ward.registry.fetches.load(Ordering::Relaxed),
+        fetches,
         "a password is asked for once"
     );
 
@@ -220,12 +220,12 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
     let sum = literal(&verifier(&forgotten));
     ward.say("postgres", format!("ALTER ROLE {role} PASSWORD {sum}"))
         .await;
-    let asked = ward.registry.asked.load(Ordering::Relaxed);
+    let fetches = ward.registry.fetches.load(Ordering::Relaxed);
     for _ in 0..3 {
         assert_eq!(ward.cause().await, Some(Cause::TurnedAway));
     }
-    let again = ward.registry.asked.load(Ordering::Relaxed);
-    assert_eq!(again, asked + 1, "it is not asked for with each try");
+    let again = ward.registry.fetches.load(Ordering::Relaxed);
+    assert_eq!(again, fetches + 1, "it is not asked for with each try");
     // A new version is asked for at once.
     ward.registry.passwords.lock().insert(id, forgotten.to_string());
     ward.registry.version.fetch_add(1, Ordering::Relaxed);
@@ -308,7 +308,7 @@ async fn who_fails_is_tried_each_round_and_the_others_have_their_turn() {
     assert!(b.tried > before, "it had no turn");
     // Who is gone is forgotten.
     ward.registry.passwords.lock().remove(&ward.a.tenant.id);
-    ward.checker.round(&mut ward.turn).await;
+    ward.checker.round(&mut ward.schedule).await;
     assert_eq!(ward.checker.board().len(), 1);
 }
 
@@ -331,16 +331,16 @@ async fn loads_are_the_tenants_own() {
     loop {
         let [a, b] = ward.round().await;
         assert_eq!(
-            (b.vitals.connections, b.vitals.slow_statements),
+            (b.stats.connections, b.stats.slow_statements),
             (0, 0),
             "{:?}",
-            b.vitals
+            b.stats
         );
-        if a.vitals.slow_statements == 1 && a.vitals.oldest_transaction_s >= 5 {
-            assert_eq!(a.vitals.connections, 1);
+        if a.stats.slow_statements == 1 && a.stats.oldest_transaction_s >= 5 {
+            assert_eq!(a.stats.connections, 1);
             break;
         }
-        assert!(Instant::now() < until, "{:?}", a.vitals);
+        assert!(Instant::now() < until, "{:?}", a.stats);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     sleeping.abort();
@@ -352,7 +352,7 @@ async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
     let id = ward.a.tenant.id.clone();
     let (login, database) = (format!("{id}_a"), id.to_string());
     let [first, _] = ward.round().await;
-    assert!(first.vitals.size_bytes.is_some());
+    assert!(first.stats.size_bytes.is_some());
 
     // Four minutes of rounds: one login a minute, shared by the two tenants, and no other connection.
     let probes = ward.bench.logged_logins(&login).await;

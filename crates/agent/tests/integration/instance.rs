@@ -238,7 +238,7 @@ async fn old_log_files_are_deleted_by_age_and_total_size() {
 async fn heartbeats_share_one_connection_and_notice_a_smart_shutdown() {
     let bench = TestInstance::new().await;
     let host = &bench.host;
-    assert_eq!(host.health().await.look, CheckResult::Answered);
+    assert_eq!(host.health().await.check, CheckResult::Answered);
     let before = bench.logged_logins("ctl_agent").await;
     for _ in 0..20 {
         host.health().await;

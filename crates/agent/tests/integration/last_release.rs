@@ -49,7 +49,7 @@ fn the_journal_recalls_stored_outcomes_and_the_fence_its_epoch() {
         "86f84126f895f5631f3146109f15c63b57c0be505e754bbf3cefa0ba40a5bf33"
     );
     assert_eq!(migration_of("op_60c0c742fdbebde1").code, "42P01");
-    assert!(journal.has_turned_back("op_60c0c742fdbebde1", 1));
+    assert!(journal.has_begun_undo("op_60c0c742fdbebde1", 1));
 
     let epochs = Fence::open(&agent).unwrap().held();
     assert_eq!(epochs, [("vn-1".to_owned(), 1)].into());
@@ -60,14 +60,14 @@ fn the_journal_recalls_stored_outcomes_and_the_fence_its_epoch() {
 fn stored_records_are_verified_and_read() {
     let dir = unpack();
     let root = fs::read_to_string(dir.path().join("admin/root.crt")).unwrap();
-    let judge = RecordVerifier::new("dev", &root).unwrap();
-    let store = RecordStore::open(&dir.path().join("agent"), "vn-1", judge).unwrap();
+    let verifier = RecordVerifier::new("dev", &root).unwrap();
+    let store = RecordStore::open(&dir.path().join("agent"), "vn-1", verifier).unwrap();
     assert_eq!(store.len(), 5, "one group and four tenants");
 
-    let keeper = RecordWriter::start(store).unwrap();
-    assert_eq!(keeper.tenants().iter().filter(|(_, gone)| *gone).count(), 2);
+    let writer = RecordWriter::start(store).unwrap();
+    assert_eq!(writer.tenants().iter().filter(|(_, gone)| *gone).count(), 2);
     for (tenant, credential_version) in [(ONE, 2), (TWO, 1)] {
-        let record = keeper.told(&TenantId::parse(tenant).unwrap()).unwrap();
+        let record = writer.tenant_summary(&TenantId::parse(tenant).unwrap()).unwrap();
         assert_eq!(record.credential_version, credential_version, "{tenant}");
     }
 }
@@ -76,7 +76,12 @@ fn stored_records_are_verified_and_read() {
 async fn stored_hba_rules_and_logins_are_loaded() {
     let dir = unpack();
     let bench = TestInstance::set(|settings| settings.state_dir = dir.path().join("agent/doors")).await;
-    let tenants: Vec<String> = bench.host.all_doors().keys().map(ToString::to_string).collect();
+    let tenants: Vec<String> = bench
+        .host
+        .all_hba_rules()
+        .keys()
+        .map(ToString::to_string)
+        .collect();
     assert_eq!(tenants, [TWO, ONE]);
     let logins: Vec<String> = bench.host.logins().into_keys().collect();
     assert_eq!(logins, [format!("{TWO}_a"), format!("{ONE}_b")]);

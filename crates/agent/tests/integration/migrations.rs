@@ -342,7 +342,11 @@ async fn a_file_interrupted_outside_a_transaction_is_not_applied_twice() {
                SELECT pg_sleep(600) FROM pg_roles WHERE rolname = 'slow';";
     let case = TestTenant::new(&bench, "own").with_folder(&bench, &[WARD, ("002_x.sql", sql)]);
     case.forward("create_roles").await.unwrap();
-    bench.host.alone("CREATE ROLE slow".to_owned()).await.unwrap();
+    bench
+        .host
+        .execute_outside_transaction("CREATE ROLE slow".to_owned())
+        .await
+        .unwrap();
     case.forward("create_database").await.unwrap();
     case.forward("open_doors").await.unwrap();
     let is_sleeping = async {
@@ -359,7 +363,11 @@ async fn a_file_interrupted_outside_a_transaction_is_not_applied_twice() {
         result = case.forward("migrate") => panic!("the file did not wait: {result:?}"),
         () = is_sleeping => {}
     }
-    bench.host.alone("DROP ROLE slow".to_owned()).await.unwrap();
+    bench
+        .host
+        .execute_outside_transaction("DROP ROLE slow".to_owned())
+        .await
+        .unwrap();
 
     onboard(&case).await.unwrap();
     assert_eq!(

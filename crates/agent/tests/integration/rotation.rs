@@ -14,7 +14,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
 use crate::fixture::{FORWARD, TestInstance, TestTenant};
 
 /// Nothing here takes longer, unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A tenant with its doors open.
 async fn onboarded(bench: &TestInstance) -> TestTenant {
@@ -135,11 +135,11 @@ async fn what_a_login_kept_from_its_last_time_in_use_is_gone_the_next_time() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     let mut session = log_in(&case, &case.login).await.unwrap();
-    for said in [
+    for sql in [
         "ALTER ROLE CURRENT_USER SET default_transaction_read_only = on",
         "ALTER ROLE CURRENT_USER SET statement_timeout = '1ms'",
     ] {
-        sqlx::query(said).execute(&mut session).await.unwrap();
+        sqlx::query(sql).execute(&mut session).await.unwrap();
     }
     for _ in 0..2 {
         prepare(&mut case).await;
@@ -165,7 +165,7 @@ async fn hold_on(case: Arc<(TestTenant, Login)>, stop: Arc<AtomicBool>, held: Ar
         let Ok(mut session) = log_in(case, former).await else {
             continue;
         };
-        let mut say = async |said: &'static str| sqlx::query(said).execute(&mut session).await.is_ok();
+        let mut say = async |sql: &'static str| sqlx::query(sql).execute(&mut session).await.is_ok();
         if say("BEGIN").await && say("ALTER ROLE CURRENT_USER SET work_mem = '5MB'").await {
             held.fetch_add(1, Ordering::SeqCst);
             say("SELECT pg_sleep(3600)").await;
@@ -181,7 +181,7 @@ async fn retires_all_the_same(
     against: Vec<tokio::task::JoinHandle<()>>,
 ) {
     let (case, former) = shared;
-    let retired = tokio::time::timeout(PATIENCE, case.forward("retire_login")).await;
+    let retired = tokio::time::timeout(TIMEOUT, case.forward("retire_login")).await;
     retired.expect("it was held up for ever").unwrap();
     assert!(!lets_in(case, former).await && lets_in(case, &case.login).await);
     assert_eq!(usable(&bench.host, case).await, [Slot::B]);
@@ -269,7 +269,7 @@ async fn who_waits_behind_the_password_does_not_come_in_later() {
     for (login, step) in [(&former, "retire_login"), (&case.login, "close_doors")] {
         let waiting = behind_the_password(&bench, &case, login).await;
         case.forward(step).await.unwrap();
-        let ended = tokio::time::timeout(PATIENCE, waiting).await;
+        let ended = tokio::time::timeout(TIMEOUT, waiting).await;
         let answers = ended.expect("it is inside, or waits still").unwrap();
         assert!(
             step != "retire_login" || answers == 0,
@@ -307,7 +307,7 @@ async fn a_tenant_that_keeps_coming_stops_nothing_and_none_who_may_come_is_ended
         .into();
     tokio::time::sleep(Duration::from_secs(1)).await;
     for step in ["retire_login", "change_doors"] {
-        let done = tokio::time::timeout(PATIENCE, case.forward(step)).await;
+        let done = tokio::time::timeout(TIMEOUT, case.forward(step)).await;
         done.expect("it was held up for ever").unwrap();
     }
     assert!(!lets_in(&case, &former).await);
@@ -326,7 +326,7 @@ async fn only_what_has_leaked_goes_before_its_successor_was_tried() {
     let database = Ident::of(&case.tenant.id).quoted();
     let let_in = async |anybody: bool| {
         let set = format!("ALTER DATABASE {database} ALLOW_CONNECTIONS {anybody}");
-        bench.host.alone(set).await.unwrap();
+        bench.host.execute_outside_transaction(set).await.unwrap();
     };
     let mut inside = log_in(&case, &former).await.unwrap();
     let_in(false).await;
@@ -378,8 +378,8 @@ async fn a_password_that_its_holder_has_altered_is_given_again_and_who_serves_go
     let mut alters = log_in(&case, &case.login).await.unwrap();
     let mine = "ALTER ROLE CURRENT_USER PASSWORD 'mine'";
     // The second one is not over, and holds the row.
-    for said in [mine, "BEGIN", mine] {
-        sqlx::query(said).execute(&mut alters).await.unwrap();
+    for sql in [mine, "BEGIN", mine] {
+        sqlx::query(sql).execute(&mut alters).await.unwrap();
     }
     assert!(!lets_in(&case, &case.login).await);
     case.forward("retire_login").await.unwrap();
@@ -462,7 +462,7 @@ async fn a_login_in_use_that_alters_its_own_password_all_the_time_keeps_no_forme
     let alters = tokio::spawn(alter_on(shared.clone(), "mine".to_owned(), stop.clone()));
     let (case, in_use) = &*shared;
     while lets_in(case, in_use).await {}
-    let retired = tokio::time::timeout(PATIENCE, case.forward("retire_login")).await;
+    let retired = tokio::time::timeout(TIMEOUT, case.forward("retire_login")).await;
     retired.expect("it was held up for ever").unwrap();
     assert!(!lets_in(case, &former).await);
     assert_eq!(usable(&bench.host, case).await, [Slot::B]);

@@ -25,7 +25,7 @@ use crate::fixture::{self, FORWARD, FixedCredential, TestInstance, TestTenant, f
 /// Turned away for its password: the login has none, or another one.
 const WRONG_PASSWORD: &str = "28P01";
 /// Nothing here takes longer, unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A PostgreSQL that follows the bench's.
 struct Standby {
@@ -93,7 +93,7 @@ impl Standby {
             .spawn()
             .unwrap();
         standby.process = Some(process);
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while let Err(error) = standby.control().await {
             assert!(Instant::now() < until, "standby {name} lets nobody in: {error}");
             tokio::task::yield_now().await;
@@ -130,7 +130,7 @@ impl Standby {
             .execute(&mut session)
             .await
             .unwrap();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let is: String = sqlx::query_scalar("SELECT pg_get_wal_replay_pause_state()")
                 .fetch_one(&mut session)
@@ -240,28 +240,28 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
 
     ward.draw();
     ward.standby.replay(true).await;
-    ward.case.patience = Duration::from_secs(60);
-    let told = lines(ward.case.forward("prepare_login").await.unwrap());
+    ward.case.timeout = Duration::from_secs(60);
+    let proof = lines(ward.case.forward("prepare_login").await.unwrap());
     assert!(
-        told.ends_with("standbys: 1 of 1 have replayed the change: ward at 127.0.0.1"),
-        "{told}"
+        proof.ends_with("standbys: 1 of 1 have replayed the change: ward at 127.0.0.1"),
+        "{proof}"
     );
     ward.enters_standby(&ward.case.login).await.unwrap();
     ward.publish();
 
     ward.standby.replay(false).await;
-    ward.case.patience = Duration::from_secs(1);
+    ward.case.timeout = Duration::from_secs(1);
     let behind = ward.case.forward("retire_login").await.unwrap_err();
     assert_eq!(behind.code(), "STANDBY_BEHIND");
     ward.enters_standby(&former).await.unwrap();
     ward.standby.replay(true).await;
-    ward.case.patience = Duration::from_secs(60);
-    let told = lines(ward.case.forward("retire_login").await.unwrap());
+    ward.case.timeout = Duration::from_secs(60);
+    let proof = lines(ward.case.forward("retire_login").await.unwrap());
     let id = &ward.case.tenant.id;
     let inside = format!("standbys: open sessions of {id}_a are not terminated on unmanaged standbys");
     assert!(
-        told.contains("1 of 1 have replayed the change") && told.ends_with(&inside),
-        "{told}"
+        proof.contains("1 of 1 have replayed the change") && proof.ends_with(&inside),
+        "{proof}"
     );
     assert_eq!(ward.enters_standby(&former).await, Err(WRONG_PASSWORD.to_owned()));
     ward.enters_standby(&ward.case.login).await.unwrap();
@@ -274,17 +274,17 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
     ward.draw();
     let data = ward.standby.data();
     let leaves = async {
-        let (case, until) = (&ward.case, Instant::now() + PATIENCE);
+        let (case, until) = (&ward.case, Instant::now() + TIMEOUT);
         while let Err(code) = ward.bench.enter(case, &case.login, case.tenant.id.as_str()).await {
             assert!(Instant::now() < until, "the next login lets nobody in: {code}");
         }
         fixture::quit(&data);
     };
     let (prepared, ()) = tokio::join!(ward.case.forward("prepare_login"), leaves);
-    let told = lines(prepared.unwrap());
+    let proof = lines(prepared.unwrap());
     assert!(
-        told.contains("standby ward") && told.contains(": disconnected; the step did not wait for it"),
-        "{told}"
+        proof.contains("standby ward") && proof.contains(": disconnected; the step did not wait for it"),
+        "{proof}"
     );
 }
 
@@ -294,7 +294,7 @@ async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_
     ward.standby.replay(false).await;
     ward.draw();
     let folder = tempfile::tempdir().unwrap();
-    let performer = StepExecutor::new(
+    let executor = StepExecutor::new(
         ward.bench.host.clone(),
         Journal::open(folder.path()).unwrap(),
         Fence::open(folder.path()).unwrap(),
@@ -306,31 +306,31 @@ async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_
         ward.bench.allowed(),
     );
     let step = (0, "prepare_login");
-    let mut asked = order(&ward.case, step, 1, Duration::from_secs(6));
-    let behind = performer.perform(&asked).await.unwrap();
+    let mut request = order(&ward.case, step, 1, Duration::from_secs(6));
+    let behind = executor.perform(&request).await.unwrap();
     assert_eq!(
         (behind.outcome(), behind.code.as_str()),
         (Reported::Retry, "STANDBY_BEHIND"),
         "{behind:?}"
     );
-    asked = order(&ward.case, step, 2, Duration::from_secs(6));
-    asked.leaked = true;
-    let told = performer.perform(&asked).await.unwrap();
-    assert_eq!(told.outcome(), Reported::AlreadyTrue, "{told:?}");
+    request = order(&ward.case, step, 2, Duration::from_secs(6));
+    request.leaked = true;
+    let report = executor.perform(&request).await.unwrap();
+    assert_eq!(report.outcome(), Reported::AlreadyTrue, "{report:?}");
     let named = "standby ward at 127.0.0.1: behind; the step did not wait for it";
-    assert!(told.proof.iter().any(|line| line == named), "{told:?}");
+    assert!(report.proof.iter().any(|line| line == named), "{report:?}");
 
     // Another one is late on purpose; the first is not, and follows.
     let safety = Standby::of(&ward.bench, "safety").await;
     safety.replay(false).await;
     ward.standby.replay(true).await;
     ward.draw();
-    ward.case.patience = Duration::from_secs(60);
-    let told = lines(ward.case.forward("prepare_login").await.unwrap());
+    ward.case.timeout = Duration::from_secs(60);
+    let report = lines(ward.case.forward("prepare_login").await.unwrap());
     assert!(
-        told.contains("1 of 2 have replayed the change: ward at 127.0.0.1")
-            && told.contains("standby safety at 127.0.0.1: behind; the step did not wait for it"),
-        "{told}"
+        report.contains("1 of 2 have replayed the change: ward at 127.0.0.1")
+            && report.contains("standby safety at 127.0.0.1: behind; the step did not wait for it"),
+        "{report}"
     );
     let lags = ward.bench.host.standby_lags().await.unwrap();
     let names: Vec<&str> = lags.iter().map(|lag| lag.name.as_str()).collect();

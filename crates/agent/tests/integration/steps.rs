@@ -73,13 +73,13 @@ async fn anything_left_over_is_named() {
     let case = TestTenant::new(&bench, "ehr");
     case.forward("prove_absence").await.unwrap();
     case.host
-        .alone(format!("CREATE ROLE \"{}_x\"", case.tenant.id))
+        .execute_outside_transaction(format!("CREATE ROLE \"{}_x\"", case.tenant.id))
         .await
         .unwrap();
     let error = case.forward("prove_absence").await.unwrap_err();
     assert!(error.to_string().contains("1 roles"), "{error}");
     case.host
-        .alone(format!("DROP ROLE \"{}_x\"", case.tenant.id))
+        .execute_outside_transaction(format!("DROP ROLE \"{}_x\"", case.tenant.id))
         .await
         .unwrap();
     case.forward("create_roles").await.unwrap();
@@ -131,13 +131,13 @@ async fn a_tenant_reaches_no_other_by_any_way() {
         wall
     );
     for kind in ["true", "database"] {
-        let said = refused(HbaProbe {
+        let response = refused(HbaProbe {
             replication: Some(kind),
             ..own.clone()
         })
         .await;
         // A walsender for its own database passes the rules and fails at the missing attribute, after the password.
-        assert!(said == wall || kind == "database", "{kind}: {said:?}");
+        assert!(response == wall || kind == "database", "{kind}: {response:?}");
     }
     // The second wall alone: without CONNECT, a role is turned away even where the rules would let it in.
     let mut session = a.host.control("postgres").await.unwrap();
@@ -250,7 +250,9 @@ async fn a_tenants_own_code_runs_only_as_the_tenant_whoever_looks_or_takes_it_ou
     };
     let migrator = format!("{}_mig", case.tenant.id);
     let by_migrator = ["bait", "default", "rule", "schema_migrations", "view"];
-    let expected: Vec<_> = by_migrator.map(|said| (migrator.clone(), said.to_owned())).into();
+    let expected: Vec<_> = by_migrator
+        .map(|statement| (migrator.clone(), statement.to_owned()))
+        .into();
     assert_eq!(
         sprung().await,
         expected,
@@ -364,7 +366,7 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
         "who looks is active"
     );
     assert!(
-        health.look == CheckResult::Answered
+        health.check == CheckResult::Answered
             && health.version.starts_with("1")
             && !health.system_identifier.is_empty(),
         "{health:?}"
@@ -387,9 +389,9 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     while !stat().contains(") T ") {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-    assert_eq!(second.health().await.look, CheckResult::Silent);
+    assert_eq!(second.health().await.check, CheckResult::Silent);
     signal(rustix::process::Signal::CONT);
-    assert_eq!(second.health().await.look, CheckResult::Answered);
+    assert_eq!(second.health().await.check, CheckResult::Answered);
     // Until this one goes on and ends, it holds the memory, and every try to start another postmaster fails.
     let straggler = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'";
     let straggler: i32 = sqlx::query_scalar(straggler).fetch_one(&second).await.unwrap();
@@ -417,7 +419,7 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     assert_ne!(pid(), before);
     assert_eq!(second.starts(), 1, "one death, and one start");
     second.stop().await.unwrap();
-    assert_eq!(second.health().await.look, CheckResult::Refused);
+    assert_eq!(second.health().await.check, CheckResult::Refused);
     second.ensure_running().await.unwrap();
     assert!(!second.is_up().await, "a stopped one was started again");
 }
@@ -434,10 +436,10 @@ async fn doors_that_cannot_be_written_are_put_back() {
     let before = std::fs::read_to_string(bench.settings.data_dir.join("pg_hba.conf")).unwrap();
     std::fs::create_dir(&draft).unwrap();
     let other = TestTenant::new(&bench, "ehr");
-    let error = other.host.set_doors(&other.tenant.id, Some(vec![])).await;
+    let error = other.host.set_hba_rules(&other.tenant.id, Some(vec![])).await;
     std::fs::remove_dir(&draft).unwrap();
     assert!(error.is_err());
-    assert_eq!(other.host.doors_of(&other.tenant.id), None);
+    assert_eq!(other.host.hba_rules_of(&other.tenant.id), None);
     let after = std::fs::read_to_string(bench.settings.data_dir.join("pg_hba.conf")).unwrap();
     assert!(after.contains(case.tenant.id.as_str()) && before.contains(case.tenant.id.as_str()));
     assert!(!after.contains(other.tenant.id.as_str()));
@@ -456,7 +458,7 @@ async fn doors_that_postgresql_does_not_take_are_put_back() {
     // While the server speaks no TLS, it says of each line that lets in over TLS that it is wrong.
     bench
         .host
-        .alone("ALTER SYSTEM SET ssl = off".into())
+        .execute_outside_transaction("ALTER SYSTEM SET ssl = off".into())
         .await
         .unwrap();
     bench.reload().await;
@@ -468,9 +470,13 @@ async fn doors_that_postgresql_does_not_take_are_put_back() {
         "{refused}"
     );
     assert_eq!(std::fs::read_to_string(&hba).unwrap(), before);
-    assert_eq!(bench.host.doors_of(&case.tenant.id), Some(vec![]));
+    assert_eq!(bench.host.hba_rules_of(&case.tenant.id), Some(vec![]));
 
-    bench.host.alone("ALTER SYSTEM RESET ssl".into()).await.unwrap();
+    bench
+        .host
+        .execute_outside_transaction("ALTER SYSTEM RESET ssl".into())
+        .await
+        .unwrap();
     bench.reload().await;
     let own = HbaProbe::at(&bench.settings, &case.tenant.id);
     assert_eq!(own.go().await.unwrap(), HbaProbeResult::AsksForPassword);

@@ -104,11 +104,11 @@ async fn a_step_that_hangs_ends_with_its_time_says_so_and_leaves_no_session_behi
         case.forward(step).await.unwrap();
     }
     let folder = tempfile::tempdir().unwrap();
-    let performer = performer(&bench, &case, folder.path());
+    let executor = executor(&bench, &case, folder.path());
     let holder = hold_up(&bench, &case).await;
     let limit = Duration::from_secs(2);
     let began = Instant::now();
-    let hung: StepReport = performer
+    let hung: StepReport = executor
         .perform(&order(&case, (3, "migrate"), 1, limit))
         .await
         .unwrap();
@@ -117,14 +117,14 @@ async fn a_step_that_hangs_ends_with_its_time_says_so_and_leaves_no_session_behi
     assert_eq!(hung.code, "TIMEOUT");
     assert_eq!(hung.error, "did not finish within 2 s");
     // Asked again, the journal answers: it is not done twice.
-    let again = performer
+    let again = executor
         .perform(&order(&case, (3, "migrate"), 1, limit))
         .await
         .unwrap();
     assert_eq!(again, hung);
 
     holder.close().await.unwrap();
-    let done = performer
+    let done = executor
         .perform(&order(&case, (3, "migrate"), 2, limit * 30))
         .await
         .unwrap();
@@ -140,17 +140,17 @@ async fn a_step_that_hangs_is_given_up_once_its_operation_turns_back() {
         case.forward(step).await.unwrap();
     }
     let folder = tempfile::tempdir().unwrap();
-    let performer = performer(&bench, &case, folder.path());
+    let executor = executor(&bench, &case, folder.path());
     let _holder = hold_up(&bench, &case).await;
     let hangs = order(&case, (3, "migrate"), 1, Duration::from_secs(600));
     let mut back = order(&case, (2, "open_doors"), 1, Duration::from_secs(60));
     back.key.as_mut().unwrap().direction = Direction::Undo.into();
 
-    let turns_back = async {
+    let rolls_back = async {
         while migrating(&bench).await == 0 {}
-        performer.perform(&back).await.unwrap()
+        executor.perform(&back).await.unwrap()
     };
-    let both = async { tokio::join!(performer.perform(&hangs), turns_back) };
+    let both = async { tokio::join!(executor.perform(&hangs), rolls_back) };
     let both = tokio::time::timeout(Duration::from_secs(60), both).await;
     let (hung, undone) = both.expect("what hung was waited for");
     let hung = hung.unwrap();
@@ -194,7 +194,7 @@ async fn sleeping(bench: &TestInstance) -> i64 {
 }
 
 /// What carries orders out, and keeps what it knows in this folder.
-fn performer(bench: &TestInstance, case: &TestTenant, folder: &Path) -> Arc<StepExecutor> {
+fn executor(bench: &TestInstance, case: &TestTenant, folder: &Path) -> Arc<StepExecutor> {
     let given = FixedCredential(Login {
         slot: Slot::A,
         password: Zeroizing::new(case.login.password.to_string()),
@@ -234,11 +234,11 @@ async fn an_outcome_that_the_agents_own_disk_does_not_take_is_never_said_to_be_d
     let case = TestTenant::new(&bench, "ehr");
     let folder = tempfile::tempdir().unwrap();
     let disk = SmallDisk::at(folder.path().join("disk"));
-    let performer = performer(&bench, &case, &disk.0);
+    let executor = executor(&bench, &case, &disk.0);
     let limit = Duration::from_secs(3);
     let ask = |step, attempt| {
-        let (performer, order) = (performer.clone(), order(&case, step, attempt, limit));
-        async move { performer.perform(&order).await.unwrap() }
+        let (executor, order) = (executor.clone(), order(&case, step, attempt, limit));
+        async move { executor.perform(&order).await.unwrap() }
     };
     // Not even that there is a new epoch can be kept: nothing is done.
     disk.fill();
@@ -270,8 +270,8 @@ async fn an_outcome_that_the_agents_own_disk_does_not_take_is_never_said_to_be_d
         "{lost:?}"
     );
     assert!(lost.error.contains("the outcome"), "{lost:?}");
-    let told = ask((0, "create_roles"), 2).await;
-    assert_eq!(told, done, "what was kept before is known");
+    let report = ask((0, "create_roles"), 2).await;
+    assert_eq!(report, done, "what was kept before is known");
 
     // Room again before the time is over: it costs no try. It was done before, and is not done twice.
     let waits = tokio::spawn(ask((1, "create_database"), 2));
@@ -298,15 +298,15 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
     let bench = TestInstance::set(|settings| settings.max_connections = 20).await;
     let case = TestTenant::new(&bench, "ehr");
     let folder = tempfile::tempdir().unwrap();
-    let performer = performer(&bench, &case, folder.path());
+    let executor = executor(&bench, &case, folder.path());
     let (roles, database) = ((0, "create_roles"), (1, "create_database"));
     fixture::quit(&bench.settings.data_dir);
     while bench.host.is_up().await {}
     let away = "PostgreSQL does not answer: see its log";
-    is_waited_for_in_vain(&performer, &case, roles, ("CONNECTION", away)).await;
+    is_waited_for_in_vain(&executor, &case, roles, ("CONNECTION", away)).await;
 
     // Back within the time it costs no try.
-    let waits = tokio::spawn(try_again(performer.clone(), order(&case, roles, 2, MINUTE)));
+    let waits = tokio::spawn(try_again(executor.clone(), order(&case, roles, 2, MINUTE)));
     bench.host.ensure_running().await.unwrap();
     let done = waits.await.unwrap();
     assert_eq!(done.outcome(), Reported::Done, "{done:?}");
@@ -322,8 +322,8 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
         wardens = sqlx::query_scalar(kept).fetch_one(&mut seats[0]).await.unwrap();
     }
     let full = "PostgreSQL has no free connection: close some, or raise the limit (SQLSTATE 53300)";
-    is_waited_for_in_vain(&performer, &case, database, ("53300", full)).await;
-    let waits = tokio::spawn(try_again(performer.clone(), order(&case, database, 2, MINUTE)));
+    is_waited_for_in_vain(&executor, &case, database, ("53300", full)).await;
+    let waits = tokio::spawn(try_again(executor.clone(), order(&case, database, 2, MINUTE)));
     drop(seats);
     let done = waits.await.unwrap();
     assert_eq!(done.outcome(), Reported::Done, "{done:?}");
@@ -332,19 +332,19 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-async fn try_again(performer: Arc<StepExecutor>, order: StepOrder) -> StepReport {
-    performer.perform(&order).await.unwrap()
+async fn try_again(executor: Arc<StepExecutor>, order: StepOrder) -> StepReport {
+    executor.perform(&order).await.unwrap()
 }
 
 /// A first try ends within its time, and says why.
 async fn is_waited_for_in_vain(
-    performer: &StepExecutor,
+    executor: &StepExecutor,
     case: &TestTenant,
     step: (u32, &str),
     why: (&str, &str),
 ) {
     let (limit, began) = (Duration::from_secs(3), Instant::now());
-    let refused = performer.perform(&order(case, step, 1, limit)).await.unwrap();
+    let refused = executor.perform(&order(case, step, 1, limit)).await.unwrap();
     assert_eq!(
         (refused.outcome(), refused.code.as_str(), refused.error.as_str()),
         (Reported::Retry, why.0, why.1)

@@ -86,7 +86,7 @@ impl Group {
 
     async fn findings(&self) -> Vec<(Rule, String)> {
         let (allowed, tenants) = (self.bench.allowed(), Default::default());
-        let found = isolation::look(&self.bench.host, &allowed, CheckTarget::All(&tenants))
+        let found = isolation::check(&self.bench.host, &allowed, CheckTarget::All(&tenants))
             .await
             .unwrap();
         found
@@ -258,7 +258,7 @@ async fn a_request_restarts_postgres_once_also_if_the_agent_crashes_half_way() {
 async fn only_a_protected_alter_system_blocks_onboarding() {
     let mut group = Group::new().await;
     let host = group.bench.host.clone();
-    host.alone("ALTER SYSTEM SET work_mem = '16MB'".into())
+    host.execute_outside_transaction("ALTER SYSTEM SET work_mem = '16MB'".into())
         .await
         .unwrap();
     // Limits that are meant for tenants must not end the agent's own sessions.
@@ -286,12 +286,14 @@ async fn only_a_protected_alter_system_blocks_onboarding() {
         ("synchronous_commit", "off"),
         ("shared_preload_libraries", "auto_explain"),
     ] {
-        host.alone(format!("ALTER SYSTEM SET {name} = {value}"))
+        host.execute_outside_transaction(format!("ALTER SYSTEM SET {name} = {value}"))
             .await
             .unwrap();
         let refused = case.forward("audit").await.unwrap_err().to_string();
         assert!(refused.starts_with(&format!("F12: setting {name}")), "{refused}");
-        host.alone(format!("ALTER SYSTEM RESET {name}")).await.unwrap();
+        host.execute_outside_transaction(format!("ALTER SYSTEM RESET {name}"))
+            .await
+            .unwrap();
     }
     // No setting that the isolation check insists on can be changed through the registry.
     for (name, _) in host.wanted_settings() {

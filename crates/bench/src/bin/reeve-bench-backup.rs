@@ -127,7 +127,7 @@ async fn measure_speed(fleet: &Fleet, database: &str, megabytes: u64, rounds: u8
 
 async fn measure_pauses(fleet: &Fleet, rounds: u8) -> Result<()> {
     let service = fleet.service_client("bench", &[]).await?;
-    tenants::heard(&service, DOMAIN).await?;
+    tenants::wait_resolved(&service, DOMAIN).await?;
     back_up(fleet).await?;
     let (mut swaps, mut switchovers) = (Vec::new(), Vec::new());
     for _ in 0..rounds {

@@ -68,9 +68,9 @@ fn axes_say_their_units_and_where_they_begin() {
 fn a_picture_that_lacks_a_row_is_left_out_and_says_which() {
     let plots = all(&seen("write_64_p99_ms"));
     let without: Vec<_> = plots.iter().filter(|plot| plot.drawn.is_err()).collect();
-    let told = without[0].drawn.as_ref().unwrap_err().to_string();
+    let message = without[0].drawn.as_ref().unwrap_err().to_string();
     assert_eq!((without.len(), without[0].name), (1, "write-latency"));
-    assert_eq!(told, "the row write_64_p99_ms is missing");
+    assert_eq!(message, "the row write_64_p99_ms is missing");
     assert!(!markdown(&plots).contains("write-latency"));
 }
 

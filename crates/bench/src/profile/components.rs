@@ -168,7 +168,7 @@ const KERNEL: [(&str, &[&str]); 4] = [
 const KERNEL_REST: &str = "kernel: other";
 
 /// The room of a stack whose innermost call stands last.
-pub(super) fn room(frames: &[&str]) -> &'static str {
+pub(super) fn component_of(frames: &[&str]) -> &'static str {
     if frames.last().is_some_and(|frame| of_kernel(frame).is_some()) {
         return of_kernels(frames);
     }
@@ -179,25 +179,25 @@ pub(super) fn room(frames: &[&str]) -> &'static str {
 /// The outermost call that tells: a send that wakes somebody was a send.
 fn of_kernels(frames: &[&str]) -> &'static str {
     let names = frames.iter().filter_map(|frame| of_kernel(frame));
-    let told = |name: &str| {
+    let classify = |name: &str| {
         KERNEL
             .iter()
             .find(|(_, words)| words.iter().any(|word| says(name, word)))
     };
-    let mut found = names.filter_map(told);
-    found.next().map_or(KERNEL_REST, |(room, _)| room)
+    let mut found = names.filter_map(classify);
+    found.next().map_or(KERNEL_REST, |(component, _)| component)
 }
 
 /// Whether a name has a part that begins so.
 fn says(name: &str, word: &str) -> bool {
-    let mut places = name.match_indices(word);
-    places.any(|(at, _)| at == 0 || name.as_bytes()[at - 1] == b'_')
+    let mut matches = name.match_indices(word);
+    matches.any(|(at, _)| at == 0 || name.as_bytes()[at - 1] == b'_')
 }
 
 fn of_frame(frame: &str) -> Option<&'static str> {
     let begins = |starts: &&[&str]| starts.iter().any(|start| frame.starts_with(start));
-    if let Some((room, _)) = SYMBOLS.iter().find(|(_, starts)| begins(starts)) {
-        return Some(room);
+    if let Some((component, _)) = SYMBOLS.iter().find(|(_, starts)| begins(starts)) {
+        return Some(component);
     }
     let owner = owner(frame);
     let within = |module: &&str| {
@@ -205,7 +205,7 @@ fn of_frame(frame: &str) -> Option<&'static str> {
         rest.is_some_and(|rest| !rest.starts_with(|next: char| next.is_alphanumeric() || next == '_'))
     };
     let known = MODULES.iter().find(|(_, modules)| modules.iter().any(&within));
-    known.map(|(room, _)| *room)
+    known.map(|(component, _)| *component)
 }
 
 /// The path that a function belongs to: of `<T as Trait>::f` that of T, of dropping a T that of T.
@@ -262,7 +262,7 @@ mod tests {
             (&["std::thread::start", "[unknown]"], ELSEWHERE),
             (&[], ELSEWHERE),
         ] {
-            assert_eq!(room(frames), wanted, "{frames:?}");
+            assert_eq!(component_of(frames), wanted, "{frames:?}");
         }
     }
 
@@ -296,7 +296,7 @@ mod tests {
             (&["x", "do_skip_over_[k]"], KERNEL_REST),
             (&["x", "entry_SYSCALL_64_[k]"], KERNEL_REST),
         ] {
-            assert_eq!(room(frames), wanted, "{frames:?}");
+            assert_eq!(component_of(frames), wanted, "{frames:?}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Profile;
-use super::components::{ELSEWHERE, room};
+use super::components::{ELSEWHERE, component_of};
 use super::fold::{Stack, Stacks};
 
 /// Less than this of every load is told with what is elsewhere.
@@ -11,9 +11,11 @@ const PERCENT_MIN: f64 = 0.5;
 
 /// Two tables, by room and by thread.
 pub fn markdown(profiles: &[Profile]) -> String {
-    let rooms = table("Component", profiles, |stack| room(&stack.frames).to_owned());
+    let by_component = table("Component", profiles, |stack| {
+        component_of(&stack.frames).to_owned()
+    });
     let threads = table("Thread", profiles, |stack| format!("`{}`", crew(stack.thread)));
-    format!("{rooms}\n{threads}")
+    format!("{by_component}\n{threads}")
 }
 
 fn table(head: &str, profiles: &[Profile], of: impl Fn(&Stack) -> String) -> String {
@@ -61,15 +63,16 @@ fn rows(columns: &[BTreeMap<String, f64>]) -> Vec<(String, Vec<f64>)> {
         }
     }
     let most = |shares: &[f64]| shares.iter().copied().fold(0.0, f64::max);
-    let is_told = |name: &str, shares: &[f64]| name != ELSEWHERE && most(shares) >= PERCENT_MIN;
-    let (mut told, others): (Vec<_>, Vec<_>) =
-        rows.into_iter().partition(|(name, shares)| is_told(name, shares));
-    told.sort_by(|(_, a), (_, b)| most(b).total_cmp(&most(a)));
+    let is_listed = |name: &str, shares: &[f64]| name != ELSEWHERE && most(shares) >= PERCENT_MIN;
+    let (mut listed, others): (Vec<_>, Vec<_>) = rows
+        .into_iter()
+        .partition(|(name, shares)| is_listed(name, shares));
+    listed.sort_by(|(_, a), (_, b)| most(b).total_cmp(&most(a)));
     if !others.is_empty() {
         let sum = |nth: usize| others.iter().map(|(_, shares)| shares[nth]).sum();
-        told.push((ELSEWHERE.to_owned(), (0..columns.len()).map(sum).collect()));
+        listed.push((ELSEWHERE.to_owned(), (0..columns.len()).map(sum).collect()));
     }
-    told
+    listed
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use crate::failure::Failure;
 /// What is at stake.
 pub struct Confirmation<'a> {
     /// What must be typed.
-    pub word: &'a str,
+    pub expected: &'a str,
     /// What did not happen when it is not: "cho-ray was not deleted".
     pub stays: String,
     /// Told to whoever types: "this destroys all data of cho-ray".
@@ -21,28 +21,32 @@ pub struct Confirmation<'a> {
 pub fn confirmed(given: Option<String>, stake: &Confirmation, trial: DryRunArgs) -> Result<String, Failure> {
     match given {
         Some(given) => Ok(given),
-        None if trial.dry_run && io::stdin().is_terminal() => Ok(stake.word.to_owned()),
+        None if trial.dry_run && io::stdin().is_terminal() => Ok(stake.expected.to_owned()),
         None => typed(stake),
     }
 }
 
 fn typed(stake: &Confirmation) -> Result<String, Failure> {
-    let Confirmation { word, stays, warning } = stake;
+    let Confirmation {
+        expected,
+        stays,
+        warning,
+    } = stake;
     if !io::stdin().is_terminal() {
         let failure = Failure::usage(
             stays,
             format!("{warning}, and there is no terminal to confirm it on"),
         );
-        return Err(failure.fix(format!("add --confirm {word}")));
+        return Err(failure.fix(format!("add --confirm {expected}")));
     }
-    let unheard = |error: io::Error| Failure::error(stays, error.to_string());
+    let io_failure = |error: io::Error| Failure::error(stays, error.to_string());
     let mut err = io::stderr().lock();
-    write!(err, "{warning}. Type {word} to continue: ").map_err(unheard)?;
-    err.flush().map_err(unheard)?;
+    write!(err, "{warning}. Type {expected} to continue: ").map_err(io_failure)?;
+    err.flush().map_err(io_failure)?;
     let mut line = String::new();
-    io::stdin().lock().read_line(&mut line).map_err(unheard)?;
+    io::stdin().lock().read_line(&mut line).map_err(io_failure)?;
     match line.trim() {
-        typed if typed == *word => Ok(typed.to_owned()),
-        _ => Err(Failure::usage(stays, format!("what you typed is not {word}"))),
+        typed if typed == *expected => Ok(typed.to_owned()),
+        _ => Err(Failure::usage(stays, format!("what you typed is not {expected}"))),
     }
 }

@@ -31,8 +31,8 @@ struct DryRunResult<T> {
 
 impl<T: Serialize> Show for DryRunResult<T> {
     fn page(&self) -> Page {
-        let told = format!("{}; nothing was changed", self.would);
-        Page::from(told).and(self.page.clone())
+        let message = format!("{}; nothing was changed", self.would);
+        Page::from(message).and(self.page.clone())
     }
 }
 
@@ -102,8 +102,8 @@ mod tests {
             page: region.page(),
             result: region,
         };
-        let told = "region eu would be created; nothing was changed\n\nregion  eu\nname    Europe";
-        assert_eq!(would.table(), told);
+        let message = "region eu would be created; nothing was changed\n\nregion  eu\nname    Europe";
+        assert_eq!(would.table(), message);
         let line =
             r#"{"dry_run":true,"would":"region eu would be created","name":"eu","display_name":"Europe"}"#;
         assert_eq!(would.lines(), [line]);

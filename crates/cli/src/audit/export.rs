@@ -30,13 +30,14 @@ pub enum ExportError {
 
 /// Writes an export. A file of this name appears only when it is whole.
 pub async fn file(api: &Api, path: &Path) -> Result<Summary, ExportError> {
-    let place = files::place(path).map_err(|source| wrote(path, source))?;
+    let destination = files::replacement_path(path).map_err(|source| wrote(path, source))?;
     let is_export = |content: &[u8]| {
         let first = content.split(|byte| *byte == b'\n').next().unwrap_or_default();
         Line::parse(&String::from_utf8_lossy(first)).is_ok()
     };
-    files::ensure_replaceable(&place, "an audit export", is_export).map_err(|source| wrote(path, source))?;
-    let mut part = place.as_os_str().to_owned();
+    files::ensure_replaceable(&destination, "an audit export", is_export)
+        .map_err(|source| wrote(path, source))?;
+    let mut part = destination.as_os_str().to_owned();
     part.push(format!(".{}.part", std::process::id()));
     let part = PathBuf::from(part);
     let summary = write_all(api, &part).await;
@@ -45,7 +46,7 @@ pub async fn file(api: &Api, path: &Path) -> Result<Summary, ExportError> {
         let _ = fs::remove_file(&part);
     }
     let summary = summary?;
-    fs::rename(&part, &place).map_err(|source| wrote(path, source))?;
+    fs::rename(&part, &destination).map_err(|source| wrote(path, source))?;
     Ok(summary)
 }
 
@@ -75,14 +76,14 @@ async fn write_all(api: &Api, path: &Path) -> Result<Summary, ExportError> {
 
 /// The shards that have records, in the order of their names.
 async fn heads(api: &Api) -> Result<Vec<(String, Head)>, ExportError> {
-    let asked = v1::ListShardsRequest {
+    let request = v1::ListShardsRequest {
         read: Some(v1::ReadLevel {
             level: Some(v1::read_level::Level::Linearizable(Default::default())),
         }),
     };
     let listed = api
         .audit()
-        .list_shards(asked)
+        .list_shards(request)
         .await
         .map_err(reeve_client::Error::from)?;
     let mut heads = Vec::new();
@@ -142,14 +143,14 @@ async fn write_stream(
     path: &Path,
     out: &mut impl Write,
 ) -> Result<(), ExportError> {
-    let asked = v1::TailRecordsRequest {
+    let request = v1::TailRecordsRequest {
         shard: shard.to_owned(),
         from_sequence: last.sequence + 1,
         follow: false,
         limit: u32::try_from(head.sequence - last.sequence).unwrap_or(0),
         ..Default::default()
     };
-    let called = api.audit().tail_records(asked).await;
+    let called = api.audit().tail_records(request).await;
     let mut stream = called.map_err(reeve_client::Error::from)?.into_inner();
     while last.sequence < head.sequence {
         let Some(answer) = stream.message().await.map_err(reeve_client::Error::from)? else {

@@ -126,14 +126,14 @@ enum StreamEnd {
 
 async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), StreamEnd> {
     let call = |status| StreamEnd::Call(reeve_client::Error::from(status));
-    let asked = v1::TailRecordsRequest {
+    let request = v1::TailRecordsRequest {
         shard: shard.to_owned(),
         from_sequence: *next,
         follow: true,
         ..Default::default()
     };
     let mut audit = session.api().map_err(StreamEnd::Failure)?.audit();
-    let mut stream = audit.tail_records(asked).await.map_err(call)?.into_inner();
+    let mut stream = audit.tail_records(request).await.map_err(call)?.into_inner();
     while let Some(answer) = stream.message().await.map_err(call)? {
         let Some(record) = answer.record else { continue };
         let record = record_of(record).map_err(|error| StreamEnd::Failure(error.into()))?;
@@ -156,8 +156,8 @@ fn tell(session: &Session, entry: Entry) -> Result<bool, Failure> {
         OutputFormat::Json | OutputFormat::Jsonl => serde_json::to_string(&entry).unwrap_or_default(),
         OutputFormat::Yaml => format!("---\n{}", Entries { records: vec![entry] }.yaml()?),
         OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name | OutputFormat::Env => {
-            let look = session.look();
-            entry.line(look.width.filter(|_| !look.wide))
+            let options = session.page_options();
+            entry.line(options.width.filter(|_| !options.wide))
         }
     };
     session.put(&format!("{text}\n"))

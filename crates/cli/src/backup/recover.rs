@@ -85,7 +85,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     };
     let plan = format!("the tenants of {group} ({}) on {}", tenants.len(), args.to);
     let confirmation = Confirmation {
-        word: group,
+        expected: group,
         stays: not_recovered.clone(),
         warning: format!("this restores {plan}, without the writes that had not reached the backup store"),
     };
@@ -147,7 +147,7 @@ async fn placed_on(session: &Session, group: &str) -> Result<Vec<String>, Failur
         tenant
             .placement
             .as_ref()
-            .is_some_and(|place| place.group == group)
+            .is_some_and(|placement| placement.group == group)
     };
     Ok(all
         .into_iter()

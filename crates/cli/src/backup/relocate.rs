@@ -34,7 +34,7 @@ pub struct Move {
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
-    turn: SchedulingArgs,
+    scheduling: SchedulingArgs,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -79,7 +79,7 @@ pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
         request_id: session.request_id(),
         tenant: found.id,
         to: args.to,
-        turn: args.turn.wire(),
+        turn: args.scheduling.wire(),
         validate_only: args.trial.dry_run,
     };
     if !args.trial.dry_run {
@@ -106,7 +106,7 @@ pub async fn drain(args: Drain, session: &Session) -> Result<(), Failure> {
     for found in all.iter().filter(|one| {
         one.placement
             .as_ref()
-            .is_some_and(|place| place.group == args.group)
+            .is_some_and(|placement| placement.group == args.group)
     }) {
         report.tenants.push(estimate(session, found).await?);
     }
@@ -197,7 +197,7 @@ async fn estimate(session: &Session, found: &v1::Tenant) -> Result<Outcome, Fail
         .get_health(session.ask(request))
         .await?
         .into_inner();
-    let measured = health.vitals.and_then(|vitals| vitals.size_bytes);
+    let measured = health.vitals.and_then(|stats| stats.size_bytes);
     let database_bytes = measured.max(summary.latest.map(|backup| backup.database_bytes));
     let drill = summary.last_drill.filter(|drill| drill.error.is_empty());
     let drill = drill.and_then(|drill| Duration::try_from(drill.took?).ok());

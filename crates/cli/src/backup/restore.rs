@@ -39,7 +39,7 @@ pub struct Restore {
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
-    turn: SchedulingArgs,
+    scheduling: SchedulingArgs,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(subcommand)]
@@ -56,7 +56,7 @@ enum Verb {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
-        turn: SchedulingArgs,
+        scheduling: SchedulingArgs,
     },
     /// Drop a tenant's replaced databases now, to free their disk space
     #[command(after_help = "Examples:\n  reeve restore discard cho-ray --confirm cho-ray")]
@@ -98,7 +98,11 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
     let has_own = [&args.tenant, &args.backup, &args.slug, &args.confirm]
         .iter()
         .any(|given| given.is_some());
-    if has_own || args.time.is_some() || args.trial.dry_run || args.wait.no_wait || args.turn.wire().is_some()
+    if has_own
+        || args.time.is_some()
+        || args.trial.dry_run
+        || args.wait.no_wait
+        || args.scheduling.wire().is_some()
     {
         let failure = Failure::usage(
             "nothing was changed",
@@ -107,7 +111,7 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
         return Err(failure.fix("put them after it, as in `reeve restore undo TENANT --dry-run`"));
     }
     match verb {
-        Verb::Undo { target, turn } => undo(target, turn, session).await,
+        Verb::Undo { target, scheduling } => undo(target, scheduling, session).await,
         Verb::Discard(target) => discard(target, session).await,
     }
 }
@@ -150,7 +154,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Conflict, not_restored, "it has been deleted").fix(fix));
     } else {
         let confirmation = Confirmation {
-            word: &slug,
+            expected: &slug,
             stays: not_restored.clone(),
             warning: format!("this replaces the database of {slug} with its data as of {point}"),
         };
@@ -159,7 +163,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
             request_id: session.request_id(),
             tenant: id,
             source,
-            turn: args.turn.wire(),
+            turn: args.scheduling.wire(),
             validate_only: args.trial.dry_run,
         };
         let response = session
@@ -183,7 +187,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     .await
 }
 
-async fn undo(args: Target, turn: SchedulingArgs, session: &Session) -> Result<(), Failure> {
+async fn undo(args: Target, scheduling: SchedulingArgs, session: &Session) -> Result<(), Failure> {
     let summary = list(session, &args.tenant).await?.summary.unwrap_or_default();
     let slug = summary.slug;
     let replaced = summary
@@ -195,7 +199,7 @@ async fn undo(args: Target, turn: SchedulingArgs, session: &Session) -> Result<(
         |at| format!("the one replaced at {at}"),
     );
     let confirmation = Confirmation {
-        word: &slug,
+        expected: &slug,
         stays: format!("the restore of {slug} was not undone"),
         warning: format!("this swaps the database of {slug} for {which}"),
     };
@@ -203,7 +207,7 @@ async fn undo(args: Target, turn: SchedulingArgs, session: &Session) -> Result<(
         confirm: confirmed(args.confirm, &confirmation, args.trial)?,
         request_id: session.request_id(),
         tenant: summary.tenant_id,
-        turn: turn.wire(),
+        turn: scheduling.wire(),
         validate_only: args.trial.dry_run,
     };
     let response = session.api()?.backups().undo_restore(session.ask(request)).await;
@@ -220,7 +224,7 @@ async fn discard(args: Target, session: &Session) -> Result<(), Failure> {
     let slug = summary.slug;
     let databases = format!("the replaced databases of {slug} ({})", summary.replaced.len());
     let confirmation = Confirmation {
-        word: &slug,
+        expected: &slug,
         stays: "nothing was discarded".to_owned(),
         warning: format!("this destroys {databases}, so its restores can no longer be undone"),
     };

@@ -93,11 +93,11 @@ pub(super) fn bar(session: &Session, verb: &'static str, total: Option<u64>) -> 
 
 async fn connect(session: &Session, operation: &str) -> Result<Connection, Failure> {
     let connector = connector(session)?;
-    let endpoints = tokio::time::timeout(session.patience(), endpoints(session, operation)).await;
+    let endpoints = tokio::time::timeout(session.wait_timeout(), endpoints(session, operation)).await;
     let endpoints = endpoints.map_err(|_| {
         let why = format!(
             "the agent was not ready for the dump within {:?}",
-            session.patience()
+            session.wait_timeout()
         );
         Failure::new(Exit::TimedOut, format!("{operation} is being undone"), why)
             .fix("run the command again, with a longer --timeout")

@@ -44,7 +44,7 @@ impl Show for Report {
 
 /// Comes in everywhere, then goes around.
 pub async fn run(plan: ConnectArgs, session: &Session) -> Result<Report, Failure> {
-    let (nodes, credentials) = session.doors()?;
+    let (nodes, credentials) = session.endpoints()?;
     let fleet = |watch| {
         let fleet = Fleet::builder()
             .nodes(nodes.clone())
@@ -78,8 +78,8 @@ pub async fn run(plan: ConnectArgs, session: &Session) -> Result<Report, Failure
         note(&mut inside, from.elapsed());
         for tally in [&mut first, &mut second] {
             let from = Instant::now();
-            let asked = sqlx::query("SELECT 1").execute(&mut *session).await;
-            asked.map_err(|error| lost(name, &error))?;
+            let result = sqlx::query("SELECT 1").execute(&mut *session).await;
+            result.map_err(|error| lost(name, &error))?;
             note(tally, from.elapsed());
         }
     }
@@ -89,8 +89,8 @@ pub async fn run(plan: ConnectArgs, session: &Session) -> Result<Report, Failure
             let from = Instant::now();
             let tenant = fleet.resolve(selector).await?;
             let pool = fleet.pool(&tenant, Access::Write).await?;
-            let asked = sqlx::query("SELECT 1").execute(&pool).await;
-            asked.map_err(|error| lost(name, &error))?;
+            let result = sqlx::query("SELECT 1").execute(&pool).await;
+            result.map_err(|error| lost(name, &error))?;
             note(&mut switched, from.elapsed());
         }
     }

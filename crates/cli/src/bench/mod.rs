@@ -118,9 +118,9 @@ struct Span {
 
 impl Span {
     /// As many as were asked for, or as it takes.
-    fn connections(&self, nodes: usize, carried: usize) -> usize {
+    fn connections(&self, nodes: usize, per_connection: usize) -> usize {
         self.connections
-            .unwrap_or_else(|| nodes.max(carried.div_ceil(PER_CONNECTION)))
+            .unwrap_or_else(|| nodes.max(per_connection.div_ceil(PER_CONNECTION)))
     }
 }
 
@@ -158,11 +158,11 @@ impl Span {
 
 pub async fn run(bench: Bench, session: &Session) -> Result<(), Failure> {
     let target = || {
-        let (nodes, credentials) = session.doors()?;
+        let (nodes, credentials) = session.endpoints()?;
         Ok::<Target, Failure>(Target::new(nodes, credentials)?)
     };
     let report = match bench.verb {
-        Verb::Onboard(plan) => return told_onboarding(&onboard::run(plan, session).await?, session),
+        Verb::Onboard(plan) => return print_onboarding(&onboard::run(plan, session).await?, session),
         Verb::Connect(plan) => return session.print(&connect::run(plan, session).await?),
         Verb::Resolve { level, options } => resolve(&target()?, &options, level).await?,
         Verb::Write { changes_max, options } => write(&target()?, &options, changes_max).await?,
@@ -176,7 +176,7 @@ pub async fn run(bench: Bench, session: &Session) -> Result<(), Failure> {
     }
 }
 
-fn told_onboarding(report: &onboard::Report, session: &Session) -> Result<(), Failure> {
+fn print_onboarding(report: &onboard::Report, session: &Session) -> Result<(), Failure> {
     session.print(report)?;
     match report.worst_error() {
         Some(reason) => Err(Failure::error(
@@ -192,7 +192,7 @@ async fn resolve(target: &Target, options: &Options, level: resolve::Level) -> R
     let connections = options.span.connections(target.nodes().len(), options.in_flight);
     let channels = target.channels(connections)?;
     let settings = Settings {
-        level: Some(level.word()),
+        level: Some(level.as_str()),
         ..options.settings("resolve", target, connections)
     };
     let tally = resolve::measure(&channels, claims, level, &options.load(None)).await;
@@ -226,7 +226,7 @@ async fn watch(target: &Target, span: &Span, watchers: usize, rate: NonZeroU32) 
     let watched = watch::measure(&channels, tenants, &plan).await?;
     Ok(Report {
         from_call_p99_ms: Some(watched.from_call.quantile_ms(0.99)),
-        ..Report::of(settings, &watched.heard)
+        ..Report::of(settings, &watched.from_ack)
     })
 }
 

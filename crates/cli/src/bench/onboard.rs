@@ -23,7 +23,7 @@ use crate::session::Session;
 /// One question for the end of an operation; asked again until it has ended.
 const ASK: Duration = Duration::from_secs(30);
 /// A registry that cannot be asked is asked again, up to this.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_millis(500);
 /// An order has a request id: it is said again until it is taken, or so long.
 const ORDER: Duration = Duration::from_secs(60);
@@ -260,13 +260,13 @@ fn patiently<T>(order: T) -> Request<T> {
 /// Done, or why not.
 async fn ended(api: &Api, operation: Option<v1::Operation>) -> Result<v1::Operation, String> {
     let id = operation.map(|operation| operation.id).ok_or("NO_OPERATION")?;
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
-        let asked = v1::WaitOperationRequest {
+        let request = v1::WaitOperationRequest {
             operation: id.clone(),
             timeout: prost_types::Duration::try_from(ASK).ok(),
         };
-        let answer = match api.operations().wait_operation(asked).await {
+        let answer = match api.operations().wait_operation(request).await {
             // It says nothing of the operation, whose times are the registry's own: to give up here would begin one more
             // than may be under way.
             Err(status) if is_passing(&status) && Instant::now() < until => {

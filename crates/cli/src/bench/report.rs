@@ -72,12 +72,12 @@ impl Show for Report {
             .collect();
         let settings = &self.settings;
         let what = [settings.what, settings.level.unwrap_or_default()].join(" ");
-        let asked = settings.rate.map(|rate| format!("{rate} per second"));
+        let target_rate = settings.rate.map(|rate| format!("{rate} per second"));
         pairs([
             ("benchmark", what.trim_end().to_owned()),
             ("watchers", number(settings.watchers)),
             ("in flight", number(settings.in_flight)),
-            ("target rate", asked.unwrap_or_default()),
+            ("target rate", target_rate.unwrap_or_default()),
             (
                 "connections",
                 format!("{} to {} nodes", settings.connections, settings.nodes),

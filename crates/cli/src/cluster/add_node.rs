@@ -96,7 +96,7 @@ pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
         );
         return Err(failure.fix("name another folder with --dir"));
     }
-    let picture = ClusterView::look(session).await?;
+    let picture = ClusterView::fetch(session).await?;
     let token = token(session, &args).await?;
     let mut prepared = AddNodeResult::below(&dir, time(token.expire_time));
     if args.trial.dry_run {
@@ -130,7 +130,7 @@ pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
 }
 
 async fn token(session: &Session, args: &AddNode) -> Result<v1::CreateJoinTokenResponse, Failure> {
-    let asked = v1::CreateJoinTokenRequest {
+    let request = v1::CreateJoinTokenRequest {
         request_id: session.request_id(),
         role: v1::Role::Node.into(),
         ttl: Some(prost_types::Duration {
@@ -143,7 +143,7 @@ async fn token(session: &Session, args: &AddNode) -> Result<v1::CreateJoinTokenR
     let made = session
         .api()?
         .access()
-        .create_join_token(session.ask(asked))
+        .create_join_token(session.ask(request))
         .await?;
     Ok(made.into_inner())
 }

@@ -60,7 +60,7 @@ pub fn alarms(picture: &ClusterView) -> Vec<Alarm> {
 
 /// Voters that answer and whose disks have room.
 pub fn healthy(picture: &ClusterView) -> usize {
-    let is_well = |node: &&v1::Node| picture.vitals(node.id).is_some_and(|vitals| !vitals.disk_full);
+    let is_well = |node: &&v1::Node| picture.stats(node.id).is_some_and(|stats| !stats.disk_full);
     picture.voters().filter(is_well).count()
 }
 
@@ -128,9 +128,9 @@ impl AlarmList {
 
     /// Whoever was the odd one has ended since then, or is known as such by its hash.
     fn differed(&mut self, picture: &ClusterView) {
-        let told = picture.answers.values().flatten();
-        let last = told
-            .filter_map(|said| said.vitals.as_ref()?.differed_time)
+        let responses = picture.answers.values().flatten();
+        let last = responses
+            .filter_map(|response| response.vitals.as_ref()?.differed_time)
             .map(|time| age(time, picture.now))
             .min();
         if let Some(ago) = last.filter(|ago| *ago < DAY) {
@@ -142,18 +142,14 @@ impl AlarmList {
     }
 
     fn backup(&mut self, picture: &ClusterView) {
-        let vitals = || {
+        let stats = || {
             picture
                 .answers
                 .values()
                 .flatten()
-                .filter_map(|said| said.vitals.as_ref())
+                .filter_map(|response| response.vitals.as_ref())
         };
-        let Some(every) = vitals()
-            .filter_map(|vitals| vitals.backup_every)
-            .map(ago_ms)
-            .max()
-        else {
+        let Some(every) = stats().filter_map(|stats| stats.backup_every).map(ago_ms).max() else {
             let fix = "schedule them with [backup], see docs/guides/disaster-recovery.md";
             self.add(
                 Level::Note,
@@ -164,8 +160,8 @@ impl AlarmList {
             );
             return;
         };
-        let newest = vitals()
-            .filter_map(|vitals| vitals.backup_time)
+        let newest = stats()
+            .filter_map(|stats| stats.backup_time)
             .map(|time| time.seconds)
             .max();
         let age = newest.map(|seconds| age(Timestamp { seconds, nanos: 0 }, picture.now));
@@ -179,8 +175,8 @@ impl AlarmList {
         }
     }
 
-    fn backup_trouble(&mut self, id: u64, vitals: &v1::Vitals) {
-        if let Some(trouble) = &vitals.backup_trouble {
+    fn backup_trouble(&mut self, id: u64, stats: &v1::Vitals) {
+        if let Some(trouble) = &stats.backup_trouble {
             let what = format!("cannot store backups ({}): {}", trouble.reason, trouble.what);
             self.add(Level::Warning, "backup_failing", id, what, &trouble.fix);
         }
@@ -191,12 +187,20 @@ impl AlarmList {
         let mut versions = BTreeSet::new();
         let mut hashes: BTreeMap<u64, BTreeMap<&str, Vec<u64>>> = BTreeMap::new();
         for (id, answer) in &picture.answers {
-            let Ok(said) = answer else { continue };
-            versions.extend(said.vitals.as_ref().map(|vitals| vitals.program_version.as_str()));
-            let revision = said.freshness.as_ref().map_or(0, |freshness| freshness.revision);
-            if !said.state_hash.is_empty() {
+            let Ok(response) = answer else { continue };
+            versions.extend(
+                response
+                    .vitals
+                    .as_ref()
+                    .map(|stats| stats.program_version.as_str()),
+            );
+            let revision = response
+                .freshness
+                .as_ref()
+                .map_or(0, |freshness| freshness.revision);
+            if !response.state_hash.is_empty() {
                 let same = hashes.entry(revision).or_default();
-                same.entry(&said.state_hash).or_default().push(*id);
+                same.entry(&response.state_hash).or_default().push(*id);
             }
         }
         if versions.len() > 1 {
@@ -256,12 +260,12 @@ impl AlarmList {
             );
         }
         self.lag(picture, node);
-        if let Some(vitals) = picture.vitals(id) {
-            self.disk(id, vitals);
-            self.damage(id, vitals, picture.now);
-            self.history(id, vitals, picture.now);
-            self.backup_trouble(id, vitals);
-            self.time(id, vitals, picture.now);
+        if let Some(stats) = picture.stats(id) {
+            self.disk(id, stats);
+            self.damage(id, stats, picture.now);
+            self.history(id, stats, picture.now);
+            self.backup_trouble(id, stats);
+            self.time(id, stats, picture.now);
         }
     }
 
@@ -280,9 +284,9 @@ impl AlarmList {
         self.add(Level::Warning, kind, node.id, what, fix);
     }
 
-    fn disk(&mut self, id: u64, vitals: &v1::Vitals) {
-        if vitals.disk_full {
-            let what = format!("has a full disk: {} are free", bytes(vitals.disk_free_bytes));
+    fn disk(&mut self, id: u64, stats: &v1::Vitals) {
+        if stats.disk_full {
+            let what = format!("has a full disk: {} are free", bytes(stats.disk_free_bytes));
             self.add(
                 Level::Failure,
                 "disk_full",
@@ -291,7 +295,7 @@ impl AlarmList {
                 "free space there; docs/runbooks/RegistryDiskFull.md",
             );
         }
-        if vitals.disk_slow {
+        if stats.disk_slow {
             let what = "has a slow disk, and avoids leadership until that improves".to_owned();
             self.add(
                 Level::Warning,
@@ -302,12 +306,12 @@ impl AlarmList {
             );
         }
         // A full disk takes no snapshot either.
-        if vitals.snapshot_owed && !vitals.disk_full {
+        if stats.snapshot_owed && !stats.disk_full {
             let what = "cannot write a snapshot, and its log grows".to_owned();
             let fix = "its log says why; docs/runbooks/RegistrySnapshotOwed.md";
             self.add(Level::Warning, "snapshot_owed", id, what, fix);
         }
-        let p99 = vitals.fsync_p99.map(ago_ms).unwrap_or_default();
+        let p99 = stats.fsync_p99.map(ago_ms).unwrap_or_default();
         if p99 >= FSYNC_MAX_MS {
             let what = format!("takes {p99} ms to flush its log (p99); the limit is {FSYNC_MAX_MS} ms");
             let fix = "give its data folder a disk of its own; docs/runbooks/RegistrySlowFsync.md";
@@ -315,8 +319,8 @@ impl AlarmList {
         }
     }
 
-    fn damage(&mut self, id: u64, vitals: &v1::Vitals, now: SystemTime) {
-        for damage in &vitals.damages {
+    fn damage(&mut self, id: u64, stats: &v1::Vitals, now: SystemTime) {
+        for damage in &stats.damages {
             let ago = damage.found_time.map(|time| age(time, now));
             let Some(ago) = ago.filter(|ago| *ago < DAY) else {
                 continue;
@@ -335,8 +339,8 @@ impl AlarmList {
         }
     }
 
-    fn history(&mut self, id: u64, vitals: &v1::Vitals, now: SystemTime) {
-        if !vitals.archive_whole {
+    fn history(&mut self, id: u64, stats: &v1::Vitals, now: SystemTime) {
+        if !stats.archive_whole {
             let what =
                 "has a gap in its archive and is filling it, or is still opening the archive".to_owned();
             self.add(
@@ -347,7 +351,7 @@ impl AlarmList {
                 "it fetches missing records automatically; its log shows what is missing and when the archive is open",
             );
         }
-        if !vitals.audit_chains_whole {
+        if !stats.audit_chains_whole {
             let what = "found a broken hash chain in the audit log".to_owned();
             self.add(
                 Level::Failure,
@@ -357,7 +361,7 @@ impl AlarmList {
                 "docs/runbooks/AuditChainBroken.md",
             );
         }
-        match vitals.audit_read_time.map(|time| age(time, now)) {
+        match stats.audit_read_time.map(|time| age(time, now)) {
             None => {
                 let what = "has not verified its audit log since it started".to_owned();
                 self.add(
@@ -382,8 +386,8 @@ impl AlarmList {
         }
     }
 
-    fn time(&mut self, id: u64, vitals: &v1::Vitals, now: SystemTime) {
-        for end in &vitals.certificates {
+    fn time(&mut self, id: u64, stats: &v1::Vitals, now: SystemTime) {
+        for end in &stats.certificates {
             let Some(not_after) = end.not_after else { continue };
             let left = at(not_after).duration_since(now).unwrap_or_default();
             let (whose, soon) = match end.role.as_str() {
@@ -407,7 +411,7 @@ impl AlarmList {
                 );
             }
         }
-        let Some(theirs) = vitals.now.map(at) else { return };
+        let Some(theirs) = stats.now.map(at) else { return };
         let skew = theirs
             .duration_since(now)
             .unwrap_or_else(|earlier| earlier.duration());

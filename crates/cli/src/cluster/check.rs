@@ -46,8 +46,8 @@ const QUESTIONS: [(&str, &[&str]); 18] = [
     ),
 ];
 /// Nodes that are written to are seldom seen at one revision at once.
-const LOOKS_MAX: usize = 5;
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLLS_MAX: usize = 5;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Run the cluster's health checks, and suggest a fix for each problem
 #[derive(Debug, Args)]
@@ -113,7 +113,7 @@ impl Show for CheckReport {
 }
 
 pub async fn run(_: Check, session: &Session) -> Result<(), Failure> {
-    let checked = CheckReport::of(&look(session).await?);
+    let checked = CheckReport::of(&fetch_view(session).await?);
     session.print(&checked)?;
     match checked.passed {
         true => Ok(()),
@@ -125,14 +125,14 @@ pub async fn run(_: Check, session: &Session) -> Result<(), Failure> {
 }
 
 /// All nodes, at one revision if that can be had.
-pub async fn look(session: &Session) -> Result<ClusterView, Failure> {
-    let mut picture = ClusterView::look_closely(session).await?;
-    for _ in 1..LOOKS_MAX {
+pub async fn fetch_view(session: &Session) -> Result<ClusterView, Failure> {
+    let mut picture = ClusterView::fetch_detailed(session).await?;
+    for _ in 1..POLLS_MAX {
         if are_at_one(&picture) {
             break;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
-        picture = ClusterView::look_closely(session).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        picture = ClusterView::fetch_detailed(session).await?;
     }
     picture.holders = super::expiry::holders(session).await?;
     picture.group_alarms = super::groups::alarms(session, picture.leader().is_some()).await?;
@@ -141,9 +141,9 @@ pub async fn look(session: &Session) -> Result<ClusterView, Failure> {
 
 /// Only at one revision are hashes worth comparing.
 fn are_at_one(picture: &ClusterView) -> bool {
-    let said = picture.answers.values().flatten();
-    let mut revisions = said
-        .filter_map(|said| said.freshness.as_ref())
+    let responses = picture.answers.values().flatten();
+    let mut revisions = responses
+        .filter_map(|responses| responses.freshness.as_ref())
         .map(|freshness| freshness.revision);
     let first = revisions.next();
     revisions.all(|revision| Some(revision) == first)

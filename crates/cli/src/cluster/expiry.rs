@@ -30,7 +30,7 @@ pub enum Kind {
 
 /// The caller's own certificate, and everybody's if the caller may list principals.
 pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
-    let mut holders = vec![Holder::own(&session.doors()?.1)];
+    let mut holders = vec![Holder::own(&session.endpoints()?.1)];
     let mut page_token = String::new();
     loop {
         let request = v1::ListPrincipalsRequest {

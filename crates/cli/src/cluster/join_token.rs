@@ -97,7 +97,7 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
     }
     let name = args.name.filter(|_| args.role != Role::Node).unwrap_or_default();
     let group = args.group.clone().filter(|_| args.role == Role::Agent);
-    let asked = v1::CreateJoinTokenRequest {
+    let request = v1::CreateJoinTokenRequest {
         request_id: session.request_id(),
         role: v1::Role::from(args.role).into(),
         name,
@@ -113,7 +113,7 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
     let made = session
         .api()?
         .access()
-        .create_join_token(session.ask(asked))
+        .create_join_token(session.ask(request))
         .await?
         .into_inner();
     let expire_time = time(made.expire_time);

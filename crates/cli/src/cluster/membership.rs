@@ -8,11 +8,11 @@ use super::node_status::ClusterView;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The cluster before the change, in which somebody leads. Any node may be asked for the change itself.
 pub async fn before(session: &Session) -> Result<ClusterView, Failure> {
-    let picture = ClusterView::look(session).await?;
+    let picture = ClusterView::fetch(session).await?;
     if picture.leader().is_some() {
         return Ok(picture);
     }
@@ -33,19 +33,19 @@ pub async fn until<T>(
     let looking = async {
         loop {
             // Who is asked may be the one that is leaving: others are asked then.
-            if let Ok(picture) = ClusterView::look(session).await
+            if let Ok(picture) = ClusterView::fetch(session).await
                 && let Some(found) = picture.leader().and_then(|_| is_so(&picture.best))
             {
                 return found;
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let back = "check `reeve cluster status`";
     tokio::select! {
         found = looking => Ok(found),
-        () = tokio::time::sleep(session.patience()) => {
-            let why = format!("timed out after {:?}", session.patience());
+        () = tokio::time::sleep(session.wait_timeout()) => {
+            let why = format!("timed out after {:?}", session.wait_timeout());
             Err(Failure::new(Exit::TimedOut, format!("stopped waiting for {what}"), why).fix(back))
         }
         _ = tokio::signal::ctrl_c() => {

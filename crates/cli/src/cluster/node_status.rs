@@ -11,9 +11,9 @@ use crate::failure::Failure;
 use crate::session::Session;
 
 /// A node that is well answers within milliseconds; nobody waits longer for one that is not.
-const NODE_PATIENCE: Duration = Duration::from_secs(3);
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same where it reads all that it knows.
-const READING_PATIENCE: Duration = Duration::from_secs(30);
+const READING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What every node said.
 pub struct ClusterView {
@@ -31,45 +31,47 @@ pub struct ClusterView {
 pub type NodeResponse = Result<v1::GetClusterResponse, String>;
 
 impl ClusterView {
-    pub async fn look(session: &Session) -> Result<ClusterView, Failure> {
-        ClusterView::taken(session, stale(), NODE_PATIENCE).await
+    pub async fn fetch(session: &Session) -> Result<ClusterView, Failure> {
+        ClusterView::taken(session, stale(), NODE_TIMEOUT).await
     }
 
     /// With the hash of what each node knows, so that they can be compared; it takes as long as reading all of it.
-    pub async fn look_closely(session: &Session) -> Result<ClusterView, Failure> {
-        let asked = v1::GetClusterRequest {
+    pub async fn fetch_detailed(session: &Session) -> Result<ClusterView, Failure> {
+        let request = v1::GetClusterRequest {
             with_state_hash: true,
             ..stale()
         };
-        ClusterView::taken(session, asked, READING_PATIENCE).await
+        ClusterView::taken(session, request, READING_TIMEOUT).await
     }
 
     async fn taken(
         session: &Session,
         question: v1::GetClusterRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ClusterView, Failure> {
         let mut client = session.api()?.cluster();
         let first = client.get_cluster(session.ask(stale())).await?.into_inner();
         // `status --watch` can outlast a certificate, and `check` warns only of one that cannot be renewed.
-        if first.vitals.as_ref().is_some_and(|vitals| vitals.hears_quorum) {
+        if first.vitals.as_ref().is_some_and(|stats| stats.hears_quorum) {
             drop(session.renew().await);
         }
-        let (_, credentials) = session.doors()?;
-        let asked = first.nodes.iter().map(async |node| {
+        let (_, credentials) = session.endpoints()?;
+        let calls = first.nodes.iter().map(async |node| {
             let answer = match Api::connect(std::slice::from_ref(&node.api_address), &credentials) {
-                Ok(api) => ask(&api, question, patience).await,
+                Ok(api) => ask(&api, question, timeout).await,
                 Err(error) => Err(error.to_string()),
             };
             // Somebody else may live at its address by now.
-            let is_other = |said: &v1::GetClusterResponse| own_id(said) != node.id;
+            let is_other = |response: &v1::GetClusterResponse| own_id(response) != node.id;
             let answer = match answer {
-                Ok(said) if is_other(&said) => Err(format!("node {} answers at its address", own_id(&said))),
+                Ok(response) if is_other(&response) => {
+                    Err(format!("node {} answers at its address", own_id(&response)))
+                }
                 answer => answer,
             };
             (node.id, answer)
         });
-        let answers: BTreeMap<u64, NodeResponse> = join_all(asked).await.into_iter().collect();
+        let answers: BTreeMap<u64, NodeResponse> = join_all(calls).await.into_iter().collect();
         Ok(ClusterView::of(first, answers, SystemTime::now()))
     }
 
@@ -78,7 +80,7 @@ impl ClusterView {
         answers: BTreeMap<u64, NodeResponse>,
         now: SystemTime,
     ) -> ClusterView {
-        let best = answers.values().flatten().max_by_key(|said| rank(said));
+        let best = answers.values().flatten().max_by_key(|response| rank(response));
         let best = match best {
             Some(best) if rank(best) >= rank(&first) => best.clone(),
             _ => first,
@@ -93,22 +95,18 @@ impl ClusterView {
     }
 
     /// What a node said of itself.
-    pub fn said(&self, node: u64) -> Option<&v1::GetClusterResponse> {
+    pub fn response(&self, node: u64) -> Option<&v1::GetClusterResponse> {
         self.answers.get(&node)?.as_ref().ok()
     }
 
-    pub fn vitals(&self, node: u64) -> Option<&v1::Vitals> {
-        self.said(node)?.vitals.as_ref()
+    pub fn stats(&self, node: u64) -> Option<&v1::Vitals> {
+        self.response(node)?.vitals.as_ref()
     }
 
     /// The one that a quorum follows. A node goes on naming a leader that is gone: that one does not count.
     pub fn leader(&self) -> Option<u64> {
-        let heard = self
-            .best
-            .vitals
-            .as_ref()
-            .is_some_and(|vitals| vitals.hears_quorum);
-        (heard && self.best.leader_id > 0).then_some(self.best.leader_id)
+        let hears_quorum = self.best.vitals.as_ref().is_some_and(|stats| stats.hears_quorum);
+        (hears_quorum && self.best.leader_id > 0).then_some(self.best.leader_id)
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &v1::Node> {
@@ -118,7 +116,7 @@ impl ClusterView {
     /// Entries that a node lacks, as the leader sees it, or as it says itself.
     pub fn lag(&self, node: &v1::Node) -> Option<u64> {
         let last = self.best.vitals.as_ref()?.last_index;
-        let own = || Some(self.vitals(node.id)?.last_index);
+        let own = || Some(self.stats(node.id)?.last_index);
         let holds = match node.matched_index {
             0 => own()?,
             matched => matched,
@@ -131,14 +129,17 @@ pub fn votes(node: &v1::Node) -> bool {
     matches!(node.role(), v1::node::Role::Leader | v1::node::Role::Follower)
 }
 
-fn own_id(said: &v1::GetClusterResponse) -> u64 {
-    said.freshness.as_ref().map_or(0, |freshness| freshness.node_id)
+fn own_id(response: &v1::GetClusterResponse) -> u64 {
+    response
+        .freshness
+        .as_ref()
+        .map_or(0, |freshness| freshness.node_id)
 }
 
 /// Who hears a quorum knows more than who does not, the leader most; a later term is later news.
-fn rank(said: &v1::GetClusterResponse) -> (bool, u64, bool) {
-    let hears = said.vitals.as_ref().is_some_and(|vitals| vitals.hears_quorum);
-    (hears, said.term, said.leader_id == own_id(said))
+fn rank(response: &v1::GetClusterResponse) -> (bool, u64, bool) {
+    let hears = response.vitals.as_ref().is_some_and(|stats| stats.hears_quorum);
+    (hears, response.term, response.leader_id == own_id(response))
 }
 
 /// Also without a quorum: that is when it is asked for.
@@ -152,13 +153,13 @@ pub fn stale() -> v1::GetClusterRequest {
     }
 }
 
-async fn ask(api: &Api, question: v1::GetClusterRequest, patience: Duration) -> NodeResponse {
+async fn ask(api: &Api, question: v1::GetClusterRequest, timeout: Duration) -> NodeResponse {
     let mut request = Request::new(question);
-    request.set_timeout(patience);
+    request.set_timeout(timeout);
     let mut client = api.cluster();
-    match tokio::time::timeout(patience, client.get_cluster(request)).await {
+    match tokio::time::timeout(timeout, client.get_cluster(request)).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err(format!("no answer within {} s", patience.as_secs())),
+        Err(_) => Err(format!("no answer within {} s", timeout.as_secs())),
     }
 }

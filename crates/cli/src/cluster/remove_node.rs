@@ -55,19 +55,19 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
     session.say(&meaning(&picture, id)?);
     let whole = format!("{}/{id}", picture.best.cluster);
     let stake = Confirmation {
-        word: &whole,
+        expected: &whole,
         stays: format!("{whole} was not removed"),
         warning: format!("node {id} would be removed permanently"),
     };
     let confirm = confirmed(args.confirm, &stake, args.trial)?;
-    let asked = v1::RemoveNodeRequest {
+    let request = v1::RemoveNodeRequest {
         request_id: session.request_id(),
         node_id: id,
         confirm,
         force: args.force,
         validate_only: args.trial.dry_run,
     };
-    let answer = session.api()?.cluster().remove_node(session.ask(asked)).await;
+    let answer = session.api()?.cluster().remove_node(session.ask(request)).await;
     answer.map_err(|status| Failure::from(status).doing(format!("node {id} was not removed")))?;
     if args.trial.dry_run {
         let stays = picture.voters().filter(|node| node.id != id).count();

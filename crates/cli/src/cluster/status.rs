@@ -38,7 +38,7 @@ pub struct Status {
 
 pub async fn run(args: Status, session: &Session) -> Result<(), Failure> {
     if !args.watch {
-        let picture = ClusterView::look(session).await?;
+        let picture = ClusterView::fetch(session).await?;
         return session.print(&Cluster::from(&picture));
     }
     tokio::select! {
@@ -51,7 +51,7 @@ pub async fn run(args: Status, session: &Session) -> Result<(), Failure> {
 async fn watch(every: Duration, session: &Session) -> Result<(), Failure> {
     let mut page = WatchOutput::of(session);
     loop {
-        let block = match ClusterView::look(session).await {
+        let block = match ClusterView::fetch(session).await {
             Ok(picture) => page.block(&Cluster::from(&picture), session)?,
             // It may be watched until somebody answers again.
             Err(failure) if failure.exit == Exit::Unavailable => page.failed(&failure, session),
@@ -100,7 +100,7 @@ impl WatchOutput {
             WatchOutput::Json => cluster.lines().join("\n") + "\n",
             WatchOutput::Yaml => format!("---\n{}\n", cluster.yaml()?),
             WatchOutput::Screen { .. } | WatchOutput::Blocks { .. } => {
-                let text = cluster.page().shown(&session.look())?;
+                let text = cluster.page().shown(&session.page_options())?;
                 self.text(&text, &now())
             }
         })

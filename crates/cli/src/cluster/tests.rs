@@ -21,7 +21,7 @@ fn at(seconds: i64) -> Option<Timestamp> {
     Some(Timestamp { seconds, nanos: 0 })
 }
 
-fn vitals() -> v1::Vitals {
+fn healthy_stats() -> v1::Vitals {
     let end = |role: &str, days: i64| v1::vitals::CertificateEnd {
         role: role.into(),
         not_after: at(NOW + days * 86_400),
@@ -49,7 +49,7 @@ fn vitals() -> v1::Vitals {
     }
 }
 
-fn said(id: u64) -> v1::GetClusterResponse {
+fn healthy_response(id: u64) -> v1::GetClusterResponse {
     use v1::node::Role;
     let node = |id: u64, role: Role| v1::Node {
         id,
@@ -79,25 +79,25 @@ fn said(id: u64) -> v1::GetClusterResponse {
         }),
         state_hash: "ab".into(),
         tenants: 2,
-        vitals: Some(vitals()),
+        vitals: Some(healthy_stats()),
         ..Default::default()
     }
 }
 
 /// A cluster of three where these nodes say something else.
 fn picture(change: impl Fn(u64, &mut v1::GetClusterResponse), silent: &[u64]) -> ClusterView {
-    let told = |id: u64| {
-        let mut said = said(id);
-        change(id, &mut said);
-        said
+    let response_of = |id: u64| {
+        let mut response = healthy_response(id);
+        change(id, &mut response);
+        response
     };
     let answers = [1, 2, 3].map(|id| match silent.contains(&id) {
         true => (id, Err("connection refused".to_owned())),
-        false => (id, Ok(told(id))),
+        false => (id, Ok(response_of(id))),
     });
     let first = [1, 3, 2].into_iter().find(|id| !silent.contains(id)).unwrap();
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(NOW as u64);
-    ClusterView::of(told(first), answers.into(), now)
+    ClusterView::of(response_of(first), answers.into(), now)
 }
 
 fn kinds(picture: &ClusterView) -> Vec<(&'static str, u64)> {
@@ -109,9 +109,9 @@ fn kinds(picture: &ClusterView) -> Vec<(&'static str, u64)> {
 
 /// One node says this of itself; what is found.
 fn found(change: impl Fn(&mut v1::Vitals)) -> Vec<(&'static str, u64)> {
-    let change = |id: u64, said: &mut v1::GetClusterResponse| {
-        if let (3, Some(vitals)) = (id, said.vitals.as_mut()) {
-            change(vitals);
+    let change = |id: u64, response: &mut v1::GetClusterResponse| {
+        if let (3, Some(stats)) = (id, response.vitals.as_mut()) {
+            change(stats);
         }
     };
     kinds(&picture(change, &[]))
@@ -172,8 +172,8 @@ fn a_node_that_does_not_answer_is_a_row_that_says_so() {
 
 #[test]
 fn without_a_quorum_nobody_leads_whoever_is_still_named() {
-    let lone = |_, said: &mut v1::GetClusterResponse| {
-        said.vitals.as_mut().unwrap().hears_quorum = false;
+    let lone = |_, response: &mut v1::GetClusterResponse| {
+        response.vitals.as_mut().unwrap().hears_quorum = false;
     };
     let picture = picture(lone, &[2, 3]);
     assert_eq!(picture.leader(), None);
@@ -225,30 +225,30 @@ fn each_thing_that_is_wrong_is_found_and_nothing_else() {
     let differed = |hours: i64| found(move |v| v.differed_time = at(NOW - hours * 3_600));
     assert_eq!(differed(23), [("differed", 0)]);
     assert_eq!(differed(25), []);
-    let old = |_, said: &mut v1::GetClusterResponse| {
-        said.vitals.as_mut().unwrap().backup_time = at(NOW - 3 * 3_600);
+    let old = |_, response: &mut v1::GetClusterResponse| {
+        response.vitals.as_mut().unwrap().backup_time = at(NOW - 3 * 3_600);
     };
     assert_eq!(kinds(&picture(old, &[])), [("backup_overdue", 0)]);
-    let lags = |_, said: &mut v1::GetClusterResponse| {
-        said.vitals.as_mut().unwrap().last_index = 5_000;
-        said.nodes[1].matched_index = 5_000;
-        said.nodes[2].matched_index = 5_000;
+    let lags = |_, response: &mut v1::GetClusterResponse| {
+        response.vitals.as_mut().unwrap().last_index = 5_000;
+        response.nodes[1].matched_index = 5_000;
+        response.nodes[2].matched_index = 5_000;
     };
     assert_eq!(kinds(&picture(lags, &[])), [("lagging", 1)]);
-    let silent = |_, said: &mut v1::GetClusterResponse| said.nodes[0].last_heard = Some(seconds(60));
+    let silent = |_, response: &mut v1::GetClusterResponse| response.nodes[0].last_heard = Some(seconds(60));
     assert_eq!(kinds(&picture(silent, &[])), [("silent", 1)]);
-    let leader = |_, said: &mut v1::GetClusterResponse| said.nodes[1].last_heard = Some(seconds(60));
+    let leader = |_, response: &mut v1::GetClusterResponse| response.nodes[1].last_heard = Some(seconds(60));
     assert_eq!(kinds(&picture(leader, &[])), []);
-    let odd = |id, said: &mut v1::GetClusterResponse| {
+    let odd = |id, response: &mut v1::GetClusterResponse| {
         if id == 1 {
-            said.state_hash = "cd".into();
+            response.state_hash = "cd".into();
         }
     };
     assert_eq!(kinds(&picture(odd, &[])), [("diverged", 0)]);
-    let behind = |id, said: &mut v1::GetClusterResponse| {
+    let behind = |id, response: &mut v1::GetClusterResponse| {
         if id == 1 {
-            said.state_hash = "cd".into();
-            said.freshness.as_mut().unwrap().revision = 39;
+            response.state_hash = "cd".into();
+            response.freshness.as_mut().unwrap().revision = 39;
         }
     };
     assert_eq!(
@@ -266,8 +266,8 @@ fn a_check_ticks_what_is_well_and_says_what_to_do_about_the_rest() {
     assert_eq!(text.matches("✓ ").count(), 18, "{text}");
     assert!(text.ends_with("\nhealthy"), "{text}");
 
-    let full = |id, said: &mut v1::GetClusterResponse| {
-        said.vitals.as_mut().unwrap().disk_full = id == 3;
+    let full = |id, response: &mut v1::GetClusterResponse| {
+        response.vitals.as_mut().unwrap().disk_full = id == 3;
     };
     let ill = CheckReport::of(&picture(full, &[]));
     assert!(!ill.passed);
@@ -287,12 +287,12 @@ fn a_check_ticks_what_is_well_and_says_what_to_do_about_the_rest() {
 #[test]
 fn damage_is_told_for_a_day_and_fails_a_check_when_the_node_cannot_mend_it() {
     let damaged = |part: &'static str, hours: i64| {
-        let change = move |id: u64, said: &mut v1::GetClusterResponse| {
+        let change = move |id: u64, response: &mut v1::GetClusterResponse| {
             let damage = v1::vitals::Damage {
                 part: part.into(),
                 found_time: at(NOW - hours * 3_600),
             };
-            said.vitals.as_mut().unwrap().damages = (id == 3).then_some(damage).into_iter().collect();
+            response.vitals.as_mut().unwrap().damages = (id == 3).then_some(damage).into_iter().collect();
         };
         let picture = picture(change, &[]);
         let real = alarms(&picture)
@@ -320,17 +320,17 @@ fn damage_is_told_for_a_day_and_fails_a_check_when_the_node_cannot_mend_it() {
 
 #[test]
 fn a_node_that_cannot_keep_backups_says_why_and_what_helps() {
-    let trouble = |vitals: &mut v1::Vitals| {
-        vitals.backup_trouble = Some(v1::vitals::BackupTrouble {
+    let trouble = |stats: &mut v1::Vitals| {
+        stats.backup_trouble = Some(v1::vitals::BackupTrouble {
             reason: "no_bucket".into(),
             what: "there is no such bucket (NoSuchBucket)".into(),
             fix: "make the bucket".into(),
         });
     };
     assert_eq!(found(trouble), [("backup_failing", 3)]);
-    let change = |id: u64, said: &mut v1::GetClusterResponse| {
-        if let (3, Some(vitals)) = (id, said.vitals.as_mut()) {
-            trouble(vitals);
+    let change = |id: u64, response: &mut v1::GetClusterResponse| {
+        if let (3, Some(stats)) = (id, response.vitals.as_mut()) {
+            trouble(stats);
         }
     };
     let alarm = alarms(&picture(change, &[]))

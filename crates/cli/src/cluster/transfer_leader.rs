@@ -64,11 +64,15 @@ pub async fn run(args: TransferLeader, session: &Session) -> Result<(), Failure>
         });
     }
     let began = Instant::now();
-    let asked = v1::TransferLeaderRequest {
+    let request = v1::TransferLeaderRequest {
         to_node_id: args.to,
         validate_only: args.trial.dry_run,
     };
-    let answer = session.api()?.cluster().transfer_leader(session.ask(asked)).await;
+    let answer = session
+        .api()?
+        .cluster()
+        .transfer_leader(session.ask(request))
+        .await;
     let answer =
         answer.map_err(|status| Failure::from(status).doing(format!("node {from} is still the leader")))?;
     if args.trial.dry_run {

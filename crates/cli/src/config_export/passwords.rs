@@ -35,7 +35,7 @@ struct WrittenVersion {
     version: u64,
     /// From then on nothing older is in use; not known while whoever reads the file has not been told of it.
     drained: Option<Instant>,
-    is_told: bool,
+    is_acknowledged: bool,
 }
 
 impl Passwords {
@@ -96,7 +96,7 @@ impl Passwords {
                 let written = WrittenVersion {
                     version,
                     drained: None,
-                    is_told: false,
+                    is_acknowledged: false,
                 };
                 self.written.insert(of.tenant_id.clone(), written);
             }
@@ -114,20 +114,21 @@ impl Passwords {
 
     /// Tells the registry of what nothing older is in use any more.
     pub async fn acknowledge(&mut self, api: &Api, session: &Session, now: Instant) -> Result<(), Failure> {
-        let is_due =
-            |written: &WrittenVersion| !written.is_told && written.drained.is_some_and(|at| at <= now);
+        let is_due = |written: &WrittenVersion| {
+            !written.is_acknowledged && written.drained.is_some_and(|at| at <= now)
+        };
         for (tenant, written) in self.written.iter_mut().filter(|(_, written)| is_due(written)) {
-            let said = v1::AcknowledgeCredentialRequest {
+            let request = v1::AcknowledgeCredentialRequest {
                 tenant_id: tenant.clone(),
                 version: written.version,
                 instance: self.instance.clone(),
             };
-            match api.resolver().acknowledge_credential(session.ask(said)).await {
+            match api.resolver().acknowledge_credential(session.ask(request)).await {
                 Err(status) if Failure::from(status.clone()).exit == Exit::Unavailable => {
                     return Err(status.into());
                 }
                 // What was refused for what it says would be refused again: the tenant is gone, or nobody's any more.
-                _ => written.is_told = true,
+                _ => written.is_acknowledged = true,
             }
         }
         Ok(())
@@ -147,13 +148,13 @@ async fn ask(
     instance: &str,
     of: &v1::Resolution,
 ) -> Result<Option<(String, CachedPassword)>, Failure> {
-    let asked = v1::GetCredentialRequest {
+    let request = v1::GetCredentialRequest {
         tenant_id: of.tenant_id.clone(),
         version: of.credential_version,
         slot: String::new(),
         instance: instance.to_owned(),
     };
-    match api.resolver().get_credential(session.ask(asked)).await {
+    match api.resolver().get_credential(session.ask(request)).await {
         Ok(answer) => {
             let given = answer.into_inner();
             let is_it = given.version == of.credential_version && given.role == of.role;

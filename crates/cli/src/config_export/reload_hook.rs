@@ -9,7 +9,7 @@ use tokio::process::Command;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// After failures in a row the pauses double, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -44,8 +44,8 @@ impl ReloadHook {
     }
 
     /// Looks after it, and waits for nothing; why it failed, when it has.
-    pub async fn look(&mut self, now: Instant) -> Option<String> {
-        let mut told = None;
+    pub async fn poll(&mut self, now: Instant) -> Option<String> {
+        let mut message = None;
         if let Some(running) = self.running.take_if(|running| running.is_finished()) {
             match running.await.unwrap_or_else(|error| Err(error.to_string())) {
                 Ok(()) => self.failed = 0,
@@ -54,7 +54,7 @@ impl ReloadHook {
                     let pause = Duration::from_secs(1).saturating_mul(1 << self.failed.min(10));
                     // What has changed meanwhile is due all the same.
                     self.due = Some(self.due.unwrap_or(now) + pause.min(PAUSE_MAX));
-                    told = Some(why);
+                    message = Some(why);
                 }
             }
         }
@@ -63,7 +63,7 @@ impl ReloadHook {
             self.due = None;
             self.running = Some(tokio::spawn(run(command.clone())));
         }
-        told
+        message
     }
 }
 
@@ -93,7 +93,7 @@ async fn run(command: String) -> Result<(), String> {
     let mut child = shell.spawn().map_err(|error| error.to_string())?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let group = ProcessGroup(pid);
-    let ended = timeout(PATIENCE, child.wait()).await;
+    let ended = timeout(TIMEOUT, child.wait()).await;
     match ended {
         Ok(Ok(status)) => {
             // What it left running in the background goes on.
@@ -101,7 +101,7 @@ async fn run(command: String) -> Result<(), String> {
             of(status)
         }
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("it took longer than {} s", PATIENCE.as_secs())),
+        Err(_) => Err(format!("it took longer than {} s", TIMEOUT.as_secs())),
     }
 }
 
@@ -119,9 +119,9 @@ mod tests {
 
     async fn ended(then: &mut ReloadHook, now: Instant) -> Option<String> {
         loop {
-            let told = then.look(now).await;
-            if told.is_some() || then.running.is_none() {
-                return told;
+            let message = then.poll(now).await;
+            if message.is_some() || then.running.is_none() {
+                return message;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -142,11 +142,11 @@ mod tests {
         then.owe(now);
         assert!(!then.is_settled());
         assert_eq!(ended(&mut then, now).await.as_deref(), Some("exit status: 3"));
-        assert_eq!(then.look(now).await, None, "it pauses");
+        assert_eq!(then.poll(now).await, None, "it pauses");
         assert!(!then.is_settled() && then.running.is_none());
         std::fs::write(&is_ready, "").unwrap();
         let later = now + Duration::from_secs(2);
-        then.look(later).await;
+        then.poll(later).await;
         // What changes while it runs is owed once more.
         then.owe(later);
         assert_eq!(ended(&mut then, later).await, None);

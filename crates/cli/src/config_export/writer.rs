@@ -65,7 +65,7 @@ pub(super) async fn run(
     refuse_foreign(shape, &plan.file, users.is_some())?;
     let _only = plan.watch.then(|| lock(&plan.file)).transpose()?;
     let (api, fresh) = session.lasting()?;
-    let mut keeper = ConfigWriter {
+    let mut writer = ConfigWriter {
         shape,
         users,
         session,
@@ -79,14 +79,14 @@ pub(super) async fn run(
         lists: 0,
         plan,
     };
-    if !keeper.plan.watch {
-        return keeper.once().await;
+    if !writer.plan.watch {
+        return writer.once().await;
     }
     let mut end = signal(SignalKind::terminate())
         .map_err(|error| Failure::error("could not install a signal handler", error.to_string()))?;
     let fresh = tokio::spawn(fresh);
     let ended = tokio::select! {
-        ended = keeper.watch() => ended,
+        ended = writer.watch() => ended,
         _ = tokio::signal::ctrl_c() => Ok(()),
         _ = end.recv() => Ok(()),
     };
@@ -132,8 +132,8 @@ impl ConfigWriter<'_> {
         self.roll = TenantCatalog::default();
         let (_, mut stream) = self.stream().await?;
         loop {
-            let said = timeout(SILENCE_MAX, stream.message()).await;
-            let message = said.map_err(|_| silent())??;
+            let received = timeout(SILENCE_MAX, stream.message()).await;
+            let message = received.map_err(|_| silent())??;
             match self.roll.take(message.ok_or_else(silent)?.event) {
                 EventOutcome::Changed => return Ok(()),
                 EventOutcome::Nothing => {}
@@ -149,8 +149,8 @@ impl ConfigWriter<'_> {
                 if !matches!(failure.exit, Exit::Unavailable | Exit::NotFound | Exit::Conflict) {
                     return Err(failure);
                 }
-                let told = format!("{failure}\n  the file is unchanged; retrying");
-                self.session.complain(&told);
+                let message = format!("{failure}\n  the file is unchanged; retrying");
+                self.session.complain(&message);
             }
             sleep(PAUSE).await;
         }
@@ -158,7 +158,7 @@ impl ConfigWriter<'_> {
 
     async fn follow(&mut self) -> Result<(), Failure> {
         let (node, mut stream) = self.stream().await?;
-        let (mut heard, mut vouched) = (Instant::now(), Instant::now());
+        let (mut last_received, mut vouched) = (Instant::now(), Instant::now());
         // What was heard before and not written is owed still.
         let mut is_behind = self.roll.revision() > 0;
         loop {
@@ -166,7 +166,7 @@ impl ConfigWriter<'_> {
             if is_behind || self.retry.is_some_and(|at| at <= now) {
                 self.write().await?;
             }
-            self.look_after().await?;
+            self.poll_reload_hook().await?;
             is_behind = false;
             let event = match timeout(TICK, stream.message()).await {
                 Ok(Ok(Some(message))) => message.event,
@@ -178,17 +178,17 @@ impl ConfigWriter<'_> {
                     }
                     return Ok(());
                 }
-                Err(_) if heard.elapsed() > SILENCE_MAX => {
+                Err(_) if last_received.elapsed() > SILENCE_MAX => {
                     self.leave(node, "it stopped responding");
                     return Ok(());
                 }
                 Err(_) => continue,
             };
-            heard = Instant::now();
+            last_received = Instant::now();
             if let Some(Event::Bookmark(bookmark)) = &event {
-                let has_heard = |freshness: &v1::Freshness| freshness.staleness.is_some() && !freshness.stale;
-                if bookmark.freshness.as_ref().is_some_and(has_heard) {
-                    vouched = heard;
+                let is_fresh = |freshness: &v1::Freshness| freshness.staleness.is_some() && !freshness.stale;
+                if bookmark.freshness.as_ref().is_some_and(is_fresh) {
+                    vouched = last_received;
                 } else if vouched.elapsed() > STALE_MAX && self.roll.revision() > 0 {
                     self.leave(node, "it has been out of contact with a quorum for too long");
                     return Ok(());
@@ -203,12 +203,12 @@ impl ConfigWriter<'_> {
     }
 
     async fn stream(&mut self) -> Result<(Option<AnsweredBy>, Streaming<v1::WatchResponse>), Failure> {
-        let asked = v1::WatchRequest {
+        let request = v1::WatchRequest {
             after_revision: self.roll.revision(),
             network: self.plan.network.clone(),
             bookmark_interval: prost_types::Duration::try_from(BOOKMARK_EVERY).ok(),
         };
-        let answer = self.api.resolver().watch(asked).await?;
+        let answer = self.api.resolver().watch(request).await?;
         let node = answer.extensions().get::<AnsweredBy>().copied();
         self.roll.begins();
         Ok((node, answer.into_inner()))
@@ -290,20 +290,20 @@ impl ConfigWriter<'_> {
             self.then.owe(Instant::now());
             let tenants = listed.len();
             let noun = if tenants == 1 { "tenant" } else { "tenants" };
-            let told = format!("wrote {}: {tenants} {noun}", self.plan.file.display());
-            self.session.say(&told);
+            let message = format!("wrote {}: {tenants} {noun}", self.plan.file.display());
+            self.session.say(&message);
         }
         self.passwords.written(&serving);
         Ok(())
     }
 
     /// What follows a written file: the command, and when that has succeeded and the time is over, the acknowledgements.
-    async fn look_after(&mut self) -> Result<(), Failure> {
-        if let Some(why) = self.then.look(Instant::now()).await {
-            let told = format!(
+    async fn poll_reload_hook(&mut self) -> Result<(), Failure> {
+        if let Some(why) = self.then.poll(Instant::now()).await {
+            let message = format!(
                 "--then failed: {why}\n  retrying; new passwords are not acknowledged until it succeeds"
             );
-            self.session.complain(&told);
+            self.session.complain(&message);
         }
         if self.then.is_settled() {
             self.passwords.settled(Instant::now() + self.plan.drain);

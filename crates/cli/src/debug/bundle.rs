@@ -73,7 +73,7 @@ pub async fn run(args: Bundle, session: &Session) -> Result<(), Failure> {
         |error: std::io::Error| Failure::error(format!("writing {}", args.file.display()), error.to_string());
     files::ensure_replaceable(&args.file, "a debug bundle", is_bundle).map_err(failed)?;
     let parts = parts(session).await;
-    let said: Vec<PartSummary> = parts
+    let summaries: Vec<PartSummary> = parts
         .iter()
         .map(|(name, what, content)| PartSummary {
             name,
@@ -81,12 +81,12 @@ pub async fn run(args: Bundle, session: &Session) -> Result<(), Failure> {
             missing: content.as_ref().err().map(Failure::to_string),
         })
         .collect();
-    let packed = pack(&said, &parts)
+    let packed = pack(&summaries, &parts)
         .map_err(|error| Failure::error("the bundle could not be created", error.to_string()))?;
     files::write_secret(&args.file, packed).map_err(failed)?;
     session.print(&BundleResult {
         file: args.file,
-        parts: said,
+        parts: summaries,
     })
 }
 
@@ -98,7 +98,7 @@ fn is_bundle(content: &[u8]) -> bool {
 
 /// Each for itself: what is broken is what one wants to see.
 async fn parts(session: &Session) -> Vec<Part> {
-    let picture = check::look(session).await;
+    let picture = check::fetch_view(session).await;
     let (status, checked) = match &picture {
         Ok(picture) => (
             Ok(output::views::cluster::Cluster::from(picture).json()),
@@ -127,17 +127,17 @@ async fn parts(session: &Session) -> Vec<Part> {
 }
 
 fn client(session: &Session) -> String {
-    let nodes = session.doors().map(|(nodes, _)| nodes).unwrap_or_default();
-    let said = serde_json::json!({
+    let nodes = session.endpoints().map(|(nodes, _)| nodes).unwrap_or_default();
+    let summary = serde_json::json!({
         "version": env!("CARGO_PKG_VERSION"),
         "system": std::env::consts::OS,
         "processor": std::env::consts::ARCH,
         "nodes": nodes,
     });
-    said.to_string()
+    summary.to_string()
 }
 
-fn pack(said: &[PartSummary], parts: &[Part]) -> std::io::Result<Vec<u8>> {
+fn pack(summaries: &[PartSummary], parts: &[Part]) -> std::io::Result<Vec<u8>> {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
@@ -150,7 +150,7 @@ fn pack(said: &[PartSummary], parts: &[Part]) -> std::io::Result<Vec<u8>> {
         header.set_mtime(now);
         tar.append_data(&mut header, format!("reeve/{name}"), content.as_bytes())
     };
-    put("MANIFEST.txt", &manifest(said))?;
+    put("MANIFEST.txt", &manifest(summaries))?;
     for (name, _, content) in parts {
         if let Ok(content) = content {
             put(name, content)?;
@@ -159,8 +159,8 @@ fn pack(said: &[PartSummary], parts: &[Part]) -> std::io::Result<Vec<u8>> {
     tar.into_inner()?.finish()
 }
 
-fn manifest(said: &[PartSummary]) -> String {
-    let lines = said.iter().map(|part| match &part.missing {
+fn manifest(summaries: &[PartSummary]) -> String {
+    let lines = summaries.iter().map(|part| match &part.missing {
         Some(why) => format!("  {}: missing: {why}\n", part.name),
         None => format!("  {}: {}\n", part.name, part.what),
     });

@@ -15,8 +15,8 @@ impl Demo {
         let file = self.fleet.dir().join("audit.jsonl");
         export::file(self.fleet.api(), &file).await.context("exporting")?;
         let summary = verify::file(&file).context("verifying the export")?;
-        let told = format!("{} in {} chains, intact", summary.records, summary.shards);
-        self.show.row("audit records verified offline", told);
+        let message = format!("{} in {} chains, intact", summary.records, summary.shards);
+        self.show.row("audit records verified offline", message);
 
         flip_one_byte(&file)?;
         match verify::file(&file) {

@@ -27,12 +27,12 @@ impl Demo {
             anyhow::Ok(())
         }))
         .await?;
-        let told = format!(
+        let message = format!(
             "{} via {} hosts, none mixed up",
             VISITS * self.hospitals.len(),
             self.hospitals.len()
         );
-        self.show.row("visits through the web service", told);
+        self.show.row("visits through the web service", message);
         let (status, answer) = clinic.ask("GET /visits", "nobody.example", None, "").await?;
         ensure!(
             status == 404,

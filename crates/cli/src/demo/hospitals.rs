@@ -12,7 +12,7 @@ use reeve_local::tenants;
 use super::progress::ProgressDisplay;
 
 /// The example takes about a second; the rest is for a large schema on a machine under load.
-const PATIENCE: Duration = Duration::from_secs(15 * 60);
+const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const NAMES: [&str; 12] = [
     "cho-ray",
     "charite",
@@ -80,7 +80,7 @@ pub async fn onboard(
     let order = tenants::order(&hospital.slug, &hospital.domain, &hospital.region, channel);
     let operation = tenants::create(api, order).await?;
     hospital.tenant.clone_from(&operation.tenant_id);
-    let follow = tenants::follow(api, &operation.id, PATIENCE, |now| line.tell(&standing(now)));
+    let follow = tenants::follow(api, &operation.id, TIMEOUT, |now| line.tell(&progress_text(now)));
     let ended = follow
         .await
         .with_context(|| format!("onboarding {}", hospital.slug))?;
@@ -117,7 +117,7 @@ pub fn ensure_done(operation: &Operation) -> Result<()> {
     Ok(())
 }
 
-fn standing(operation: &Operation) -> String {
+fn progress_text(operation: &Operation) -> String {
     let done = operation
         .steps
         .iter()

@@ -24,7 +24,7 @@ use super::Demo;
 use super::hospitals::Hospital;
 use super::report::say;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// "Invalid authorization" and "insufficient privilege": refused before, and behind, the door.
 const REFUSALS: [&str; 2] = ["28000", "42501"];
 
@@ -39,12 +39,17 @@ impl Demo {
             home.slug, other.slug
         ));
         let scoped = self.fleet.service_client("one-hospital", &[&home.slug]).await?;
-        let own = tenants::heard(&scoped, &home.domain).await?;
-        let asked = GetCredentialRequest {
+        let own = tenants::wait_resolved(&scoped, &home.domain).await?;
+        let request = GetCredentialRequest {
             tenant_id: home.tenant.clone(),
             ..Default::default()
         };
-        let credential = scoped.api().resolver().get_credential(asked).await?.into_inner();
+        let credential = scoped
+            .api()
+            .resolver()
+            .get_credential(request)
+            .await?
+            .into_inner();
 
         let tries = by_sql(&TenantLogin::new(&own, &credential)?, &other).await?;
         self.show
@@ -157,7 +162,7 @@ async fn by_sql(key: &TenantLogin, other: &Hospital) -> Result<usize> {
 
 async fn open(options: &PgConnectOptions) -> Result<PgConnection, sqlx::Error> {
     let connecting = PgConnection::connect_with(options);
-    tokio::time::timeout(PATIENCE, connecting)
+    tokio::time::timeout(TIMEOUT, connecting)
         .await
         .unwrap_or(Err(sqlx::Error::PoolTimedOut))
 }
@@ -187,26 +192,26 @@ fn shut<T>(what: &str, tried: Result<T, sqlx::Error>) -> Result<usize> {
 
 /// Replication speaks another dialect at the door; psql knows it.
 async fn replicate(key: &TenantLogin, what: &str, mode: &str) -> Result<usize> {
-    let place = format!(
+    let conninfo = format!(
         "host=127.0.0.1 port={} user={} dbname={} sslmode=require replication={mode}",
         key.port, key.role, key.database
     );
     let mut command = Command::new("psql");
     command
         .args(["-X", "-w", "-c", "IDENTIFY_SYSTEM"])
-        .arg(place)
+        .arg(conninfo)
         .env("PGPASSWORD", &key.password);
     let output = command
         .kill_on_drop(true)
         .output()
         .await
         .context("starting psql")?;
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    let is_refused = !output.status.success() && told.contains("FATAL:");
-    ensure!(is_refused, "{what}: it was not refused: {told}");
-    let reason = told
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    let is_refused = !output.status.success() && stderr.contains("FATAL:");
+    ensure!(is_refused, "{what}: it was not refused: {stderr}");
+    let reason = stderr
         .split_once("FATAL:")
-        .map_or(told.as_str(), |(_, reason)| reason);
+        .map_or(stderr.as_str(), |(_, reason)| reason);
     say(format!("{what:<28} FATAL  {}", first_line(reason)));
     Ok(1)
 }
@@ -218,19 +223,19 @@ async fn by_api(api: &Api, home: &Hospital, other: &Hospital) -> Result<usize> {
         api.resolver().resolve(ask(other)).await,
         &[TenantNotFound],
     )?;
-    let asked = GetCredentialRequest {
+    let request = GetCredentialRequest {
         tenant_id: other.tenant.clone(),
         ..Default::default()
     };
-    let answer = api.resolver().get_credential(asked).await;
+    let answer = api.resolver().get_credential(request).await;
     tries += refused("get its password", answer, &[TenantNotFound, PermissionDenied])?;
-    let asked = GetTenantRequest {
+    let request = GetTenantRequest {
         tenant: other.tenant.clone(),
         ..Default::default()
     };
     tries += refused(
         "get its record",
-        api.tenants().get_tenant(asked).await,
+        api.tenants().get_tenant(request).await,
         &[PermissionDenied, TenantNotFound],
     )?;
     let order = tenants::order("trojan", "trojan.example", &other.region, "ehr");
@@ -263,8 +268,11 @@ fn refused<T>(what: &str, answer: Result<T, Status>, allowed: &[ErrorReason]) ->
     let Some(found) = reason(&status).filter(|found| allowed.contains(found)) else {
         bail!("{what}: refused for another reason: {status}");
     };
-    let word = reeve_proto::error::word(found);
-    say(format!("{what:<28} {word}  {}", first_line(status.message())));
+    let reason_name = reeve_proto::error::reason_name(found);
+    say(format!(
+        "{what:<28} {reason_name}  {}",
+        first_line(status.message())
+    ));
     Ok(1)
 }
 
@@ -282,7 +290,7 @@ async fn watched(api: &Api) -> Result<Vec<String>> {
         }
         bail!("the listing was interrupted")
     };
-    tokio::time::timeout(PATIENCE, listing)
+    tokio::time::timeout(TIMEOUT, listing)
         .await
         .context("the listing never ended")??;
     Ok(seen)

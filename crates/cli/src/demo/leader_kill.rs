@@ -24,7 +24,7 @@ use super::{Demo, clinic, patients};
 const NEWCOMERS: usize = 4;
 /// Requests on each side of the kill, so that it falls into the middle of the load.
 const REQUESTS_AROUND: u64 = 600;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Row numbers of this stage begin here, beyond those of the stage before.
 const ROWS_FROM: usize = 500_000;
 
@@ -96,8 +96,8 @@ impl Demo {
                 Ok::<_, anyhow::Error>(killed.elapsed())
             };
             let (gap, ()) = tokio::try_join!(gap, hospitals::onboard_all(api, late, self.channel(), &live))?;
-            let heir = self.fleet.leader().await?;
-            say(format!("node {} is the new leader", heir.id()));
+            let transfer_target = self.fleet.leader().await?;
+            say(format!("node {} is the new leader", transfer_target.id()));
             Ok::<_, anyhow::Error>((leader.id(), gap))
         };
         let ((), died) = tokio::try_join!(arriving, dying)?;
@@ -180,11 +180,11 @@ async fn resolve(api: &Api, hospital: &Hospital) -> Result<()> {
         kind: claim::Kind::Domain.into(),
         key: hospital.domain.clone(),
     };
-    let asked = ResolveRequest {
+    let request = ResolveRequest {
         claim: Some(claim),
         ..Default::default()
     };
-    let answer = api.resolver().resolve(asked).await;
+    let answer = api.resolver().resolve(request).await;
     let answer = answer
         .with_context(|| format!("resolving {}", hospital.domain))?
         .into_inner();
@@ -207,7 +207,7 @@ async fn probe_writes(api: &Api) -> Result<()> {
         ..Default::default()
     };
     let mut request = tonic::Request::new(order);
-    request.set_timeout(PATIENCE);
+    request.set_timeout(TIMEOUT);
     api.access()
         .create_join_token(request)
         .await
@@ -216,7 +216,7 @@ async fn probe_writes(api: &Api) -> Result<()> {
 }
 
 async fn wait_for(seen: &RequestStats, requests: u64) -> Result<()> {
-    until(&format!("{requests} requests"), PATIENCE, async || {
+    until(&format!("{requests} requests"), TIMEOUT, async || {
         Ok((seen.requests.load(Ordering::Relaxed) >= requests).then_some(()))
     })
     .await

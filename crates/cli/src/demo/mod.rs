@@ -30,7 +30,7 @@ use self::hospitals::Hospital;
 use self::progress::ProgressDisplay;
 use self::report::DemoReport;
 use crate::dev::schemas::{self, FolderArgs, SchemaArg, UserSchema};
-use crate::dev::{PITR_DAYS, asked_to_end};
+use crate::dev::{PITR_DAYS, shutdown_signal};
 use crate::failure::Failure;
 
 /// Options of the demonstration.
@@ -77,7 +77,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
 }
 
 async fn run_tour(args: &Args, schema: Option<UserSchema>) -> Result<()> {
-    let end = asked_to_end();
+    let end = shutdown_signal();
     tokio::pin!(end);
     let mut tour = tokio::select! {
         begun = Demo::begin(args, schema) => begun.context("starting the fleet")?,
@@ -175,7 +175,7 @@ impl Demo {
         )
         .await?;
         for hospital in &self.hospitals {
-            tenants::heard(&self.service, &hospital.domain).await?;
+            tenants::wait_resolved(&self.service, &hospital.domain).await?;
         }
         self.show.row(
             "hospitals onboarded",

@@ -13,7 +13,7 @@ use super::hospitals::{self, Hospital};
 use super::progress::ProgressDisplay;
 use super::report::say;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Demo {
     pub(super) async fn trouble(&mut self) -> Result<()> {
@@ -52,13 +52,13 @@ impl Demo {
 
     /// Nobody holds its name: not as a tenant, not as a claim, and a new order for it would be taken.
     async fn is_forgotten(&self, api: &Api, hospital: &Hospital) -> Result<()> {
-        let asked = GetTenantRequest {
+        let request = GetTenantRequest {
             tenant: hospital.tenant.clone(),
             ..Default::default()
         };
         let status = api
             .tenants()
-            .get_tenant(asked)
+            .get_tenant(request)
             .await
             .err()
             .context("the undone tenant is still listed")?;
@@ -86,7 +86,7 @@ impl Demo {
         let operation = tenants::create(api, order).await?;
         let mut died_at = None;
         let mut killed = Ok(());
-        let ended = tenants::follow(api, &operation.id, PATIENCE, |now| {
+        let ended = tenants::follow(api, &operation.id, TIMEOUT, |now| {
             let at = now.steps.iter().find(|step| step.state() == step::State::Open);
             let at = at.filter(|step| died_at.is_none() && matches!(step.name.as_str(), "migrate" | "seed"));
             if let Some(step) = at {

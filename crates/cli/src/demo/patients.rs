@@ -34,8 +34,9 @@ impl Demo {
                 .map(|hospital| check(service, hospital, count)),
         )
         .await?;
-        let told = format!("{} hospitals, only their own rows", self.hospitals.len());
-        self.show.row_of("read back and counted", told, begun.elapsed());
+        let message = format!("{} hospitals, only their own rows", self.hospitals.len());
+        self.show
+            .row_of("read back and counted", message, begun.elapsed());
         Ok(())
     }
 }

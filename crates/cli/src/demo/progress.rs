@@ -33,12 +33,12 @@ impl ProgressDisplay {
     }
 
     /// Begins a line.
-    pub fn line(&self, name: &str, place: &str) -> ProgressLine {
+    pub fn line(&self, name: &str, location: &str) -> ProgressLine {
         let bar = self.lines.add(ProgressBar::new_spinner());
         if let Ok(style) = ProgressStyle::with_template("    {spinner} {prefix:<24} {msg}") {
             bar.set_style(style);
         }
-        let name = format!("{name} ({place})");
+        let name = format!("{name} ({location})");
         bar.set_prefix(name.clone());
         bar.enable_steady_tick(Duration::from_millis(120));
         ProgressLine {

@@ -60,15 +60,15 @@ pub async fn run(args: Args) -> Result<(), Failure> {
 
 async fn run_fleet(args: &Args, schemas: &[UserSchema]) -> Result<()> {
     let before = Contexts::load(&context_file::path()?)?;
-    let end = asked_to_end();
+    let end = shutdown_signal();
     tokio::pin!(end);
     let fleet = tokio::select! {
         started = start(args) => started?,
-        asked = &mut end => return asked,
+        signal = &mut end => return signal,
     };
     let served = tokio::select! {
         failed = serve(&fleet, args, schemas) => failed,
-        asked = &mut end => asked,
+        signal = &mut end => signal,
     };
     say!("\nstopping…");
     fleet.shutdown().await.context("stopping the fleet")?;
@@ -82,7 +82,7 @@ async fn run_fleet(args: &Args, schemas: &[UserSchema]) -> Result<()> {
 }
 
 /// Returns when a person or a service manager wants the end.
-pub(crate) async fn asked_to_end() -> Result<()> {
+pub(crate) async fn shutdown_signal() -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -148,14 +148,14 @@ async fn onboard_samples(fleet: &Fleet, args: &Args, channel: &str) -> Result<()
 }
 
 async fn tenants(fleet: &Fleet) -> Result<Vec<v1::Tenant>> {
-    let asked = v1::ListTenantsRequest {
+    let request = v1::ListTenantsRequest {
         page_size: 1000,
         ..Default::default()
     };
     Ok(fleet
         .api()
         .tenants()
-        .list_tenants(asked)
+        .list_tenants(request)
         .await?
         .into_inner()
         .tenants)

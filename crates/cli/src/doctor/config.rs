@@ -15,7 +15,7 @@ const PARSES: &str = "it can be read";
 const NAMED: &str = "it selects a cluster";
 
 /// What is meant, and whatever is wrong with the way it is said. None when it is not said.
-pub fn look(session: &Session) -> (Vec<Check>, Option<Context>) {
+pub fn diagnose(session: &Session) -> (Vec<Check>, Option<Context>) {
     let flags = session.flags();
     let all = [&flags.ca, &flags.cert, &flags.key];
     if !session.nodes().is_empty() && all.iter().all(|flag| flag.is_some()) {
@@ -80,40 +80,45 @@ pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
     let name = named.map(str::to_owned).or(contexts.current);
     let check = match name.as_ref().map(|name| (name, contexts.contexts.get(name))) {
         None => {
-            let told = "it names no current context";
+            let message = "it names no current context";
             Check::failed(
                 "context",
                 NAMED,
-                told,
+                message,
                 "choose one with `reeve context use`, or name it with --context",
             )
         }
         Some((name, None)) => {
-            let told = format!("it has no context {name}");
-            Check::failed("context", NAMED, told, "`reeve context ls` lists the contexts")
+            let message = format!("it has no context {name}");
+            Check::failed("context", NAMED, message, "`reeve context ls` lists the contexts")
         }
         Some((name, Some(context))) if context.nodes.is_empty() => {
-            let told = format!("context {name} names no node");
-            Check::failed("context", NAMED, told, "add the nodes to it, as host:port")
+            let message = format!("context {name} names no node");
+            Check::failed("context", NAMED, message, "add the nodes to it, as host:port")
         }
         Some((name, Some(context))) => {
             Check::ok("context", NAMED, format!("{name}: {}", context.nodes.join(", ")))
         }
     };
-    let is_said = check.result == Level::Ok;
+    let is_configured = check.result == Level::Ok;
     checks.push(check);
-    (checks, is_said)
+    (checks, is_configured)
 }
 
 /// It says where the key is and whom to trust: who can write it can send this machine to another fleet.
 fn mode(path: &Path, mode: u32) -> Check {
     let fix = format!("chmod 600 {}", path.display());
-    let told = format!("its mode is {:04o}", mode & 0o7777);
+    let message = format!("its mode is {:04o}", mode & 0o7777);
     match mode & 0o077 {
-        0 => Check::ok("context_mode", MODE, told),
+        0 => Check::ok("context_mode", MODE, message),
         open if open & 0o022 == 0 => Check::new("context_mode", MODE, Level::Warning)
-            .told(format!("{told}: others can read it"))
+            .message(format!("{message}: others can read it"))
             .fix(fix),
-        _ => Check::failed("context_mode", MODE, format!("{told}: others can write it"), fix),
+        _ => Check::failed(
+            "context_mode",
+            MODE,
+            format!("{message}: others can write it"),
+            fix,
+        ),
     }
 }

@@ -29,7 +29,7 @@ const SOON: Duration = Duration::from_secs(7 * 86_400);
 const ROOT_SOON: Duration = Duration::from_secs(90 * 86_400);
 
 /// What is wrong, and the identity itself when it can be used.
-pub fn look(context: &Context, now: SystemTime) -> (Vec<Check>, Option<Credentials>) {
+pub fn diagnose(context: &Context, now: SystemTime) -> (Vec<Check>, Option<Credentials>) {
     let mut checks = Vec::new();
     let root = pem(&context.ca, "root", ROOT, &mut checks);
     let root = root.filter(|pem| {
@@ -90,9 +90,9 @@ fn readable(
     match read {
         Ok(leaf) => (Check::ok(kind, question, path.display().to_string()), Some(leaf)),
         Err(why) => {
-            let told = format!("{}: {why}", path.display());
+            let message = format!("{}: {why}", path.display());
             let fix = "correct the path in the context, or enroll again with `reeve cluster enroll`";
-            (Check::failed(kind, question, told, fix), None)
+            (Check::failed(kind, question, message, fix), None)
         }
     }
 }
@@ -110,15 +110,17 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
         return Check::failed(kind, question, format!("it expired {} ago", length(over)), again);
     };
     if let Ok(early) = leaf.not_before.duration_since(now) {
-        let told = format!("it is not valid for another {}", length(early));
-        return Check::failed(kind, question, told, "correct this machine's clock, or wait");
+        let message = format!("it is not valid for another {}", length(early));
+        return Check::failed(kind, question, message, "correct this machine's clock, or wait");
     }
     // It was made to begin that much before it was given out.
     let life = leaf.not_after.duration_since(leaf.not_before).unwrap_or_default();
-    let told = format!("{} left", length(left));
+    let message = format!("{} left", length(left));
     match left < soon.min(life.saturating_sub(SKEW) / 2) {
-        true => Check::new(kind, question, Level::Warning).told(told).fix(renew),
-        false => Check::ok(kind, question, told),
+        true => Check::new(kind, question, Level::Warning)
+            .message(message)
+            .fix(renew),
+        false => Check::ok(kind, question, message),
     }
 }
 
@@ -136,9 +138,9 @@ fn key(path: &Path, checks: &mut Vec<Check>) -> Option<zeroize::Zeroizing<String
     checks.push(match is_key {
         true => Check::ok("key", KEY, path.display().to_string()),
         false => {
-            let told = format!("{} holds no private key (PEM)", path.display());
+            let message = format!("{} holds no private key (PEM)", path.display());
             let fix = "correct the path in the context, or enroll again with `reeve cluster enroll`";
-            Check::failed("key", KEY, told, fix)
+            Check::failed("key", KEY, message, fix)
         }
     });
     let mode = fs::metadata(path).map(|about| about.permissions().mode() & 0o7777);
@@ -177,13 +179,13 @@ fn together(chain: &str, key: &str, root: &str) -> (Check, Option<Credentials>) 
         }
         _ => "enroll again with `reeve cluster enroll`",
     };
-    let mut told = error.to_string();
+    let mut message = error.to_string();
     let mut cause = error.source();
     while let Some(below) = cause {
-        told.push_str(&format!(": {below}"));
+        message.push_str(&format!(": {below}"));
         cause = below.source();
     }
-    (Check::failed(kind, MATCH, told, fix), None)
+    (Check::failed(kind, MATCH, message, fix), None)
 }
 
 /// In the largest unit that says enough.

@@ -42,7 +42,7 @@ pub enum Level {
 }
 
 impl Level {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Level::Ok => "ok",
             Level::Note => "note",
@@ -79,8 +79,8 @@ impl Check {
         }
     }
 
-    fn ok(kind: &'static str, question: impl Into<String>, told: impl Into<String>) -> Check {
-        Check::new(kind, question, Level::Ok).told(told)
+    fn ok(kind: &'static str, question: impl Into<String>, message: impl Into<String>) -> Check {
+        Check::new(kind, question, Level::Ok).message(message)
     }
 
     fn skipped(kind: &'static str, question: impl Into<String>) -> Check {
@@ -90,14 +90,16 @@ impl Check {
     fn failed(
         kind: &'static str,
         question: impl Into<String>,
-        told: impl Into<String>,
+        message: impl Into<String>,
         fix: impl Into<String>,
     ) -> Check {
-        Check::new(kind, question, Level::Failure).told(told).fix(fix)
+        Check::new(kind, question, Level::Failure)
+            .message(message)
+            .fix(fix)
     }
 
-    fn told(mut self, told: impl Into<String>) -> Check {
-        self.told = told.into();
+    fn message(mut self, message: impl Into<String>) -> Check {
+        self.told = message.into();
         self
     }
 
@@ -137,14 +139,14 @@ impl Show for DoctorReport {
                 .unwrap_or_default();
             page = page.and(ticks(group.iter().map(tick_of)).under(about));
         }
-        page.and(verdict(self.checks.iter().map(|check| check.result.word())))
+        page.and(verdict(self.checks.iter().map(|check| check.result.as_str())))
     }
 }
 
 fn tick_of(check: &Check) -> ChecklistItem<'_> {
     let is_well = matches!(check.result, Level::Ok | Level::Skipped) || check.told.is_empty();
     ChecklistItem {
-        result: check.result.word(),
+        result: check.result.as_str(),
         question: &check.question,
         seen: if is_well { &check.told } else { "" },
         found: match is_well {
@@ -171,16 +173,16 @@ pub async fn run(_: Doctor, session: &Session) -> Result<(), Failure> {
 }
 
 async fn examine(session: &Session) -> DoctorReport {
-    let (mut checks, meant) = config::look(session);
+    let (mut checks, meant) = config::diagnose(session);
     let Some(context) = meant else {
         return DoctorReport::of(checks);
     };
-    let (told, credentials) = identity::look(&context, SystemTime::now());
-    checks.extend(told);
+    let (identity_checks, credentials) = identity::diagnose(&context, SystemTime::now());
+    checks.extend(identity_checks);
     let nodes = context
         .nodes
         .iter()
-        .map(|address| node::look(address, credentials.as_ref()));
+        .map(|address| node::diagnose(address, credentials.as_ref()));
     checks.extend(join_all(nodes).await.into_iter().flatten());
     DoctorReport::of(checks)
 }

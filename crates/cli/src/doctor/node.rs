@@ -18,18 +18,18 @@ use crate::failure::Failure;
 use crate::output::plain;
 
 const NAME: &str = "its host name resolves";
-const DOOR: &str = "its port is open";
+const PORT_OPEN: &str = "its port is open";
 const PROOF: &str = "its certificate belongs to a node of this cluster";
 const KNOWS: &str = "it accepts your identity";
 const CLOCK: &str = "its clock and this machine's agree";
 const VERSION: &str = "it runs the same version as this program";
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Who is turned away hears it at once; who is let in may hear nothing yet.
-const REFUSAL_PATIENCE: Duration = Duration::from_secs(1);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 const STEPS: [(&str, &str); 6] = [
     ("node_name", NAME),
-    ("node_port", DOOR),
+    ("node_port", PORT_OPEN),
     ("node_certificate", PROOF),
     ("node_knows_you", KNOWS),
     ("node_clock", CLOCK),
@@ -37,7 +37,7 @@ const STEPS: [(&str, &str); 6] = [
 ];
 
 /// One step after the other; behind one that fails nothing can be seen.
-pub async fn look(address: &str, credentials: Option<&Credentials>) -> Vec<Check> {
+pub async fn diagnose(address: &str, credentials: Option<&Credentials>) -> Vec<Check> {
     let mut checks = walk(address, credentials).await;
     for (kind, question) in STEPS {
         if checks.iter().all(|check| check.kind != kind) {
@@ -60,12 +60,12 @@ async fn walk(address: &str, credentials: Option<&Credentials>) -> Vec<Check> {
     };
     let mut steps = async || {
         checks.push(name(host, port).await?);
-        checks.push(door(host, port).await?);
+        checks.push(check_port(host, port).await?);
         let Some(credentials) = credentials else {
             return Ok(());
         };
         checks.push(proof(host, port, credentials).await?);
-        checks.extend(said(address, credentials).await?);
+        checks.extend(check_api(address, credentials).await?);
         Ok(())
     };
     let ended: Result<(), Check> = steps().await;
@@ -80,11 +80,11 @@ fn parts(address: &str) -> Option<(&str, u16)> {
 }
 
 async fn name(host: &str, port: u16) -> Result<Check, Check> {
-    let failed = |told: String| {
+    let failed = |message: String| {
         let fix = "check the spelling and this machine's DNS settings";
-        Check::failed("node_name", NAME, told, fix)
+        Check::failed("node_name", NAME, message, fix)
     };
-    let found = timeout(PATIENCE, lookup_host((host, port))).await;
+    let found = timeout(TIMEOUT, lookup_host((host, port))).await;
     let found = found.map_err(|_| failed(format!("{host}: the DNS lookup timed out")))?;
     let mut found = found.map_err(|error| failed(format!("{host}: {error}")))?;
     let first = found
@@ -93,10 +93,10 @@ async fn name(host: &str, port: u16) -> Result<Check, Check> {
     Ok(Check::ok("node_name", NAME, first.ip().to_string()))
 }
 
-async fn door(host: &str, port: u16) -> Result<Check, Check> {
-    let failed = |told: &str, fix: &str| Check::failed("node_port", DOOR, told, fix);
-    match timeout(PATIENCE, TcpStream::connect((host, port))).await {
-        Ok(Ok(_)) => Ok(Check::ok("node_port", DOOR, "")),
+async fn check_port(host: &str, port: u16) -> Result<Check, Check> {
+    let failed = |message: &str, fix: &str| Check::failed("node_port", PORT_OPEN, message, fix);
+    match timeout(TIMEOUT, TcpStream::connect((host, port))).await {
+        Ok(Ok(_)) => Ok(Check::ok("node_port", PORT_OPEN, "")),
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(failed(
             "connection refused",
             "check that the node is running and that this is its API port",
@@ -111,7 +111,7 @@ async fn door(host: &str, port: u16) -> Result<Check, Check> {
 
 async fn proof(host: &str, port: u16, credentials: &Credentials) -> Result<Check, Check> {
     let kind = "node_certificate";
-    let failed = |(told, fix): (String, &str)| Check::failed(kind, PROOF, told, fix);
+    let failed = |(message, fix): (String, &str)| Check::failed(kind, PROOF, message, fix);
     let connector = connector(credentials, ExpectedNode::AnyNode);
     let connector = connector.map_err(|error| failed((error.to_string(), "")))?;
     let mut stream = connector
@@ -120,7 +120,7 @@ async fn proof(host: &str, port: u16, credentials: &Credentials) -> Result<Check
         .map_err(|error| failed(story(&error)))?;
     // A caller who is not welcome is told so behind the handshake.
     let mut byte = [0];
-    match timeout(REFUSAL_PATIENCE, stream.read(&mut byte)).await {
+    match timeout(REFUSAL_TIMEOUT, stream.read(&mut byte)).await {
         Ok(Err(error)) if of_tls(&error).is_some() => Err(failed(story(&error))),
         // Who falls silent or breaks off has proved who it is all the same; the next question is whether it answers.
         _ => Ok(Check::ok(kind, PROOF, "")),
@@ -167,20 +167,20 @@ fn story(error: &Error) -> (String, &'static str) {
 }
 
 /// What it says to this identity. A role that may not ask for more is told so.
-async fn said(address: &str, credentials: &Credentials) -> Result<Vec<Check>, Check> {
+async fn check_api(address: &str, credentials: &Credentials) -> Result<Vec<Check>, Check> {
     let failed = |failure: Failure| {
-        let told = [failure.what, failure.why]
+        let message = [failure.what, failure.why]
             .into_iter()
             .filter(|part| !part.is_empty());
-        let told = told.collect::<Vec<_>>().join(": ");
-        Check::failed("node_knows_you", KNOWS, told, failure.fix)
+        let message = message.collect::<Vec<_>>().join(": ");
+        Check::failed("node_knows_you", KNOWS, message, failure.fix)
     };
     let api = Api::connect(&[address.to_owned()], credentials).map_err(|error| failed(error.into()))?;
-    let mut asked = Request::new(v1::WhoAmIRequest {});
-    asked.set_timeout(PATIENCE);
+    let mut request = Request::new(v1::WhoAmIRequest {});
+    request.set_timeout(TIMEOUT);
     let answer = api
         .access()
-        .who_am_i(asked)
+        .who_am_i(request)
         .await
         .map_err(|status| failed(status.into()))?;
     let who = answer.into_inner().principal.unwrap_or_default();
@@ -191,21 +191,21 @@ async fn said(address: &str, credentials: &Credentials) -> Result<Vec<Check>, Ch
         format!("as {role} {}", who.id),
     )];
 
-    let mut asked = Request::new(stale());
-    asked.set_timeout(PATIENCE);
+    let mut request = Request::new(stale());
+    request.set_timeout(TIMEOUT);
     let before = SystemTime::now();
-    let vitals = api.cluster().get_cluster(asked).await;
+    let stats = api.cluster().get_cluster(request).await;
     let after = SystemTime::now();
-    let vitals = vitals.map(|answer| answer.into_inner().vitals.unwrap_or_default());
-    match vitals {
-        Ok(vitals) => {
-            checks.push(clock(vitals.now, before, after));
-            checks.push(version(&vitals.program_version));
+    let stats = stats.map(|answer| answer.into_inner().vitals.unwrap_or_default());
+    match stats {
+        Ok(stats) => {
+            checks.push(clock(stats.now, before, after));
+            checks.push(version(&stats.program_version));
         }
         Err(status) => {
-            let told = format!("not available to the role {role}: {}", status.message());
+            let message = format!("not available to the role {role}: {}", status.message());
             for (kind, question) in [("node_clock", CLOCK), ("node_version", VERSION)] {
-                checks.push(Check::new(kind, question, Level::Note).told(&told));
+                checks.push(Check::new(kind, question, Level::Note).message(&message));
             }
         }
     }
@@ -216,15 +216,15 @@ async fn said(address: &str, credentials: &Credentials) -> Result<Vec<Check>, Ch
 pub(super) fn clock(theirs: Option<prost_types::Timestamp>, before: SystemTime, after: SystemTime) -> Check {
     let theirs = theirs.and_then(|time| SystemTime::try_from(time).ok());
     let Some(theirs) = theirs else {
-        return Check::new("node_clock", CLOCK, Level::Note).told("it does not report its time");
+        return Check::new("node_clock", CLOCK, Level::Note).message("it does not report its time");
     };
     let behind = before.duration_since(theirs).unwrap_or_default();
     let ahead = theirs.duration_since(after).unwrap_or_default();
     let skew = behind.max(ahead);
-    let told = format!("{:.1} s apart", skew.as_secs_f64());
+    let message = format!("{:.1} s apart", skew.as_secs_f64());
     match skew > CLOCK_SKEW_MAX {
         true => Check::new("node_clock", CLOCK, Level::Warning)
-            .told(told)
+            .message(message)
             .fix("synchronize both clocks with NTP"),
         false => Check::ok("node_clock", CLOCK, ""),
     }
@@ -235,7 +235,7 @@ pub(super) fn version(theirs: &str) -> Check {
     match theirs == ours {
         true => Check::ok("node_version", VERSION, ours),
         false => Check::new("node_version", VERSION, Level::Warning)
-            .told(format!("it runs {theirs}, and this program is {ours}"))
+            .message(format!("it runs {theirs}, and this program is {ours}"))
             .fix("install the version that the nodes run; docs/guides/upgrades.md"),
     }
 }

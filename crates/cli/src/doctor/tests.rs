@@ -73,12 +73,12 @@ impl TestCluster {
         }
     }
 
-    fn looked_at(&self) -> Vec<Check> {
-        identity::look(&self.context(), SystemTime::now()).0
+    fn run_checks(&self) -> Vec<Check> {
+        identity::diagnose(&self.context(), SystemTime::now()).0
     }
 
     fn credentials(&self) -> Credentials {
-        identity::look(&self.context(), SystemTime::now()).1.unwrap()
+        identity::diagnose(&self.context(), SystemTime::now()).1.unwrap()
     }
 
     /// A node's door, at which nothing is ever said.
@@ -111,10 +111,10 @@ fn of<'a>(checks: &'a [Check], kind: &str) -> &'a Check {
 }
 
 /// That this check alone is not well, and those that rest on it were not looked at.
-fn only(checks: &[Check], kind: &str, level: Level, told: &str) {
+fn only(checks: &[Check], kind: &str, level: Level, message: &str) {
     let found = of(checks, kind);
     assert_eq!(found.result, level, "{found:?}");
-    assert!(found.told.contains(told), "{found:?}");
+    assert!(found.told.contains(message), "{found:?}");
     assert!(!found.fix.is_empty(), "{found:?} does not say what to do");
     for other in checks.iter().filter(|other| other.kind != kind) {
         assert!(
@@ -134,7 +134,7 @@ fn all_well(checks: &[Check]) {
 #[test]
 fn an_identity_that_is_well_is_said_to_be_and_nothing_of_its_key_is_told() {
     let hospital = TestCluster::founded("hospital");
-    let checks = hospital.looked_at();
+    let checks = hospital.run_checks();
     all_well(&checks);
     assert_eq!(
         of(&checks, "identity_matches").told,
@@ -142,9 +142,9 @@ fn an_identity_that_is_well_is_said_to_be_and_nothing_of_its_key_is_told() {
     );
     assert_eq!(of(&checks, "certificate_lives").told, "29 days left");
     let key = fs::read_to_string(hospital.context().key).unwrap();
-    let told = DoctorReport::of(checks).json();
+    let message = DoctorReport::of(checks).json();
     for line in key.lines() {
-        assert!(!told.contains(line), "{line}");
+        assert!(!message.contains(line), "{line}");
     }
 }
 
@@ -154,7 +154,7 @@ fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
     let now = SystemTime::now();
     let aged = |ttl: Duration, at: SystemTime| {
         hospital.give("person/ann", ttl, at);
-        hospital.looked_at()
+        hospital.run_checks()
     };
     only(
         &aged(DAY, now - 2 * DAY),
@@ -164,7 +164,7 @@ fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
     );
     let context = hospital.context();
     assert!(
-        identity::look(&context, now).1.is_none(),
+        identity::diagnose(&context, now).1.is_none(),
         "nobody is asked with one that is over"
     );
     only(
@@ -187,9 +187,9 @@ fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
         "not valid for another",
     );
     // The root is the same, with more time to do something about it.
-    let root = identity::look(&context, now + (3_650 - 30 - 60) * DAY).0;
+    let root = identity::diagnose(&context, now + (3_650 - 30 - 60) * DAY).0;
     assert_eq!(of(&root, "root_lives").result, Level::Warning);
-    let root = identity::look(&context, now + 3_650 * DAY).0;
+    let root = identity::diagnose(&context, now + 3_650 * DAY).0;
     assert_eq!(of(&root, "root_lives").result, Level::Failure);
 }
 
@@ -199,14 +199,14 @@ fn a_key_that_others_may_read_is_told() {
     for mode in [0o640, 0o604, 0o620] {
         fs::set_permissions(hospital.context().key, fs::Permissions::from_mode(mode)).unwrap();
         only(
-            &hospital.looked_at(),
+            &hospital.run_checks(),
             "key_mode",
             Level::Failure,
             &format!("{mode:04o}"),
         );
     }
     fs::set_permissions(hospital.context().key, fs::Permissions::from_mode(0o400)).unwrap();
-    all_well(&hospital.looked_at());
+    all_well(&hospital.run_checks());
 }
 
 #[test]
@@ -220,16 +220,16 @@ fn files_that_are_not_there_or_are_none_of_theirs_are_told() {
     ] {
         let whole = fs::read(path).unwrap();
         fs::remove_file(path).unwrap();
-        only(&hospital.looked_at(), kind, Level::Failure, "No such file");
+        only(&hospital.run_checks(), kind, Level::Failure, "No such file");
         crate::files::write_secret(path, "not PEM").unwrap();
-        only(&hospital.looked_at(), kind, Level::Failure, "(PEM)");
+        only(&hospital.run_checks(), kind, Level::Failure, "(PEM)");
         assert_eq!(
-            of(&hospital.looked_at(), "identity_matches").result,
+            of(&hospital.run_checks(), "identity_matches").result,
             Level::Skipped
         );
         crate::files::write_secret(path, whole).unwrap();
     }
-    all_well(&hospital.looked_at());
+    all_well(&hospital.run_checks());
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn files_that_do_not_go_together_are_told_with_the_odd_one() {
     let context = hospital.context();
     let key = fs::read(&context.key).unwrap();
     fs::copy(other.context().key, &context.key).unwrap();
-    let checks = hospital.looked_at();
+    let checks = hospital.run_checks();
     only(&checks, "identity_matches", Level::Failure, "do not match");
     assert!(
         of(&checks, "identity_matches")
@@ -247,7 +247,7 @@ fn files_that_do_not_go_together_are_told_with_the_odd_one() {
     );
     fs::write(&context.key, key).unwrap();
     fs::copy(other.context().ca, &context.ca).unwrap();
-    let checks = hospital.looked_at();
+    let checks = hospital.run_checks();
     only(
         &checks,
         "identity_matches",
@@ -277,16 +277,16 @@ fn a_context_file_is_there_and_private_and_readable_and_names_a_fleet() {
         contexts: [("hospital".to_owned(), hospital.context())].into(),
     };
     let good = toml::to_string(&contexts).unwrap();
-    let look = |text: &str, mode: u32, named: Option<&str>| {
+    let diagnose = |text: &str, mode: u32, named: Option<&str>| {
         config::of_file(&configured(dir.path(), text, mode), named)
     };
-    let (checks, is_said) = look(&good, 0o600, None);
+    let (checks, has_context) = diagnose(&good, 0o600, None);
     all_well(&checks);
-    assert!(is_said);
-    let bad = |text: &str, mode: u32, named: Option<&str>, kind: &str, level: Level, told: &str| {
-        let (checks, is_said) = look(text, mode, named);
-        only(&checks, kind, level, told);
-        assert_eq!(is_said, kind == "context_mode");
+    assert!(has_context);
+    let bad = |text: &str, mode: u32, named: Option<&str>, kind: &str, level: Level, message: &str| {
+        let (checks, has_context) = diagnose(text, mode, named);
+        only(&checks, kind, level, message);
+        assert_eq!(has_context, kind == "context_mode");
     };
     bad(&good, 0o644, None, "context_mode", Level::Warning, "0644");
     bad(&good, 0o660, None, "context_mode", Level::Failure, "0660");
@@ -316,9 +316,9 @@ fn a_context_file_is_there_and_private_and_readable_and_names_a_fleet() {
     );
     let nobody = good.replace("\"n1:7400\"", "");
     bad(&nobody, 0o600, None, "context", Level::Failure, "names no node");
-    let (checks, is_said) = config::of_file(&dir.path().join("none.toml"), None);
+    let (checks, has_context) = config::of_file(&dir.path().join("none.toml"), None);
     only(&checks, "context_file", Level::Failure, "No such file");
-    assert!(!is_said);
+    assert!(!has_context);
 }
 
 #[tokio::test]
@@ -329,16 +329,16 @@ async fn a_port_that_is_closed_or_a_name_that_is_none_is_told() {
     let address = closed.local_addr().unwrap().to_string();
     drop(closed);
     only(
-        &node::look(&address, Some(&credentials)).await,
+        &node::diagnose(&address, Some(&credentials)).await,
         "node_port",
         Level::Failure,
         "refused",
     );
-    let unknown = node::look("no-such-host.invalid:7400", Some(&credentials)).await;
+    let unknown = node::diagnose("no-such-host.invalid:7400", Some(&credentials)).await;
     only(&unknown, "node_name", Level::Failure, "no-such-host.invalid");
     for odd in ["n1", ":7400", "n1:port"] {
         only(
-            &node::look(odd, Some(&credentials)).await,
+            &node::diagnose(odd, Some(&credentials)).await,
             "node_name",
             Level::Failure,
             "not a valid address",
@@ -353,12 +353,12 @@ async fn who_answers_without_tls_is_told() {
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         while let Ok((mut caller, _)) = listener.accept().await {
-            let mut heard = [0; 16];
-            let _ = caller.read(&mut heard).await;
+            let mut received = [0; 16];
+            let _ = caller.read(&mut received).await;
             let _ = caller.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
         }
     });
-    let checks = node::look(&address, Some(&hospital.credentials())).await;
+    let checks = node::diagnose(&address, Some(&hospital.credentials())).await;
     only(&checks, "node_certificate", Level::Failure, "does not speak TLS");
 }
 
@@ -367,34 +367,34 @@ async fn a_node_of_another_root_or_of_another_name_or_too_old_is_told() {
     let hospital = TestCluster::founded("hospital");
     let credentials = hospital.credentials();
     let now = SystemTime::now();
-    let look = async |at: SocketAddr| node::look(&at.to_string(), Some(&credentials)).await;
+    let diagnose = async |at: SocketAddr| node::diagnose(&at.to_string(), Some(&credentials)).await;
 
     let stranger = TestCluster::founded("hospital")
         .node("node/1", &node_usage(), HOUR, now)
         .await;
     only(
-        &look(stranger).await,
+        &diagnose(stranger).await,
         "node_certificate",
         Level::Failure,
         "not issued by your root CA",
     );
     let old = hospital.node("node/1", &node_usage(), DAY, now - 2 * DAY).await;
     only(
-        &look(old).await,
+        &diagnose(old).await,
         "node_certificate",
         Level::Failure,
         "has expired",
     );
     let early = hospital.node("node/1", &node_usage(), DAY, now + 5 * HOUR).await;
     only(
-        &look(early).await,
+        &diagnose(early).await,
         "node_certificate",
         Level::Failure,
         "not valid yet",
     );
     let agent = hospital.node("agent/vn-1", &Usage::Client, DAY, now).await;
     only(
-        &look(agent).await,
+        &diagnose(agent).await,
         "node_certificate",
         Level::Failure,
         "it has another identity",
@@ -402,21 +402,21 @@ async fn a_node_of_another_root_or_of_another_name_or_too_old_is_told() {
     let usage = node_usage();
     let clinic = hospital.node("spiffe://clinic/node/1", &usage, HOUR, now).await;
     only(
-        &look(clinic).await,
+        &diagnose(clinic).await,
         "node_certificate",
         Level::Failure,
         "belongs to cluster \"clinic\"",
     );
     let person = hospital.node("person/eve", &usage, HOUR, now).await;
     only(
-        &look(person).await,
+        &diagnose(person).await,
         "node_certificate",
         Level::Failure,
         "where a node was expected",
     );
     // Of this cluster, and fit: what it does not say is the next check's.
     let fit = hospital.node("node/1", &node_usage(), HOUR, now).await;
-    let checks = look(fit).await;
+    let checks = diagnose(fit).await;
     assert_eq!(of(&checks, "node_certificate").result, Level::Ok);
     assert_eq!(
         of(&checks, "node_knows_you").result,
@@ -438,7 +438,7 @@ async fn a_node_that_turns_this_certificate_away_is_told() {
     tokio::spawn(async move { while inside.next().await.is_some() {} });
     let both = format!("{}{}", other.root.cert_pem, hospital.root.cert_pem);
     crate::files::write_secret(&other.context().ca, both).unwrap();
-    let checks = node::look(&address, Some(&other.credentials())).await;
+    let checks = node::diagnose(&address, Some(&other.credentials())).await;
     only(
         &checks,
         "node_certificate",
@@ -476,14 +476,14 @@ fn clocks_that_differ_and_versions_that_differ_are_told() {
 fn a_page_has_a_mark_for_each_and_a_warning_is_no_failure() {
     let check = |kind, result| {
         Check::new(kind, "is it", result)
-            .told("seen")
+            .message("seen")
             .fix("do")
             .about("identity")
     };
     let examined = DoctorReport::of(vec![
         check("a", Level::Ok),
         check("b", Level::Warning),
-        check("c", Level::Skipped).told("").about("n1:7400"),
+        check("c", Level::Skipped).message("").about("n1:7400"),
     ]);
     assert!(examined.passed);
     let expected = "\

@@ -9,7 +9,7 @@ use std::fmt;
 
 use clap::Args;
 use reeve_client::v1::ErrorReason;
-use reeve_proto::error::{code, word};
+use reeve_proto::error::{code, reason_name};
 use serde::Serialize;
 use tonic::Code;
 
@@ -60,7 +60,7 @@ impl Retry {
         }
     }
 
-    fn words(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
             Retry::Yes => "yes, unchanged; for a write, use the same --request-id",
             Retry::Later => "yes, unchanged, after the delay given in the error",
@@ -129,7 +129,7 @@ fn all() -> Vec<Explanation> {
 
 fn explained(reason: ErrorReason, meaning: &str) -> Explanation {
     Explanation {
-        reason: word(reason),
+        reason: reason_name(reason),
         code: code_name(code(reason)),
         exit: exit_of(reason) as u8,
         retry: Retry::of(code(reason)),
@@ -179,7 +179,7 @@ impl Show for Explanation {
         let meaning = table([wrap("")], [vec![self.meaning.clone()]]);
         let rows = [
             ["what to do", self.fix],
-            ["retry", self.retry.words()],
+            ["retry", self.retry.description()],
             ["exit code", &self.exit.to_string()],
             ["gRPC code", &self.code],
         ];
@@ -260,7 +260,7 @@ mod tests {
                 for (reason, meaning) in *reasons {
                     page += &format!(
                         "\n### {}\n`{}`. {meaning}\n",
-                        word(*reason),
+                        reason_name(*reason),
                         code_name(code(*reason))
                     );
                 }
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn every_reason_is_explained_and_everything_explained_is_one() {
         let known = (1..1_000).filter_map(|number| ErrorReason::try_from(number).ok());
-        let mut known: Vec<&str> = known.map(word).collect();
+        let mut known: Vec<&str> = known.map(reason_name).collect();
         let mut explained: Vec<&str> = all().iter().map(|one| one.reason).collect();
         known.sort_unstable();
         explained.sort_unstable();

@@ -256,7 +256,7 @@ pub(super) async fn reinit(Reinit { standby }: Reinit, session: &Session) -> Res
 impl Standby {
     fn confirmed(&self, action: Action, verb: &str, warning: &str) -> Result<Change<'_>, Failure> {
         let stake = Confirmation {
-            word: &self.member,
+            expected: &self.member,
             stays: format!("{} was not {verb}", self.member),
             warning: warning.to_owned(),
         };
@@ -273,11 +273,11 @@ impl Standby {
 
 /// Asks for a confirmation, and compares it here. A dry run needs none.
 pub(super) fn confirm(given: Option<String>, stake: &Confirmation, trial: DryRunArgs) -> Result<(), Failure> {
-    if given.is_none() && trial.dry_run || confirmed(given, stake, trial)? == stake.word {
+    if given.is_none() && trial.dry_run || confirmed(given, stake, trial)? == stake.expected {
         return Ok(());
     }
-    let why = format!("--confirm must repeat {}", stake.word);
-    Err(Failure::usage(&stake.stays, why).fix(format!("add --confirm {}", stake.word)))
+    let why = format!("--confirm must repeat {}", stake.expected);
+    Err(Failure::usage(&stake.stays, why).fix(format!("add --confirm {}", stake.expected)))
 }
 
 fn quorum_pending(status: &ReplicationStatus) -> Option<String> {

@@ -113,11 +113,11 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
 
 /// One group.
 pub async fn get(name: &str, session: &Session) -> Result<Option<Shown>, Failure> {
-    let asked = v1::GetGroupRequest {
+    let request = v1::GetGroupRequest {
         group: name.to_owned(),
         ..Default::default()
     };
-    let answer = session.api()?.groups().get_group(session.ask(asked)).await?;
+    let answer = session.api()?.groups().get_group(session.ask(request)).await?;
     Ok(answer.into_inner().group.map(Shown::from))
 }
 
@@ -125,18 +125,18 @@ async fn fence(args: Fence, session: &Session) -> Result<(), Failure> {
     let group = args.group;
     let held = get(&group, session).await?.map_or(0, |group| group.databases);
     let stake = Confirmation {
-        word: &group,
+        expected: &group,
         stays: format!("{group} was not fenced"),
         warning: format!("all clients of {group} would be disconnected and refused (databases: {held})"),
     };
-    let asked = v1::FenceGroupRequest {
+    let request = v1::FenceGroupRequest {
         request_id: session.request_id(),
         group: group.clone(),
         reason: args.reason,
         confirm: confirmed(args.confirm, &stake, args.trial)?,
         validate_only: args.trial.dry_run,
     };
-    let answer = session.api()?.groups().fence_group(session.ask(asked)).await;
+    let answer = session.api()?.groups().fence_group(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
     let would = format!("all clients of {group} would be disconnected and refused (databases: {held})");
     print(answer.into_inner().group, would, args.trial, session)
@@ -145,13 +145,13 @@ async fn fence(args: Fence, session: &Session) -> Result<(), Failure> {
 async fn unfence(args: Unfence, session: &Session) -> Result<(), Failure> {
     let stays = format!("{} was not unfenced", args.group);
     let would = format!("clients would be routed to {} again", args.group);
-    let asked = v1::UnfenceGroupRequest {
+    let request = v1::UnfenceGroupRequest {
         request_id: session.request_id(),
         group: args.group,
         reason: args.reason,
         validate_only: args.trial.dry_run,
     };
-    let answer = session.api()?.groups().unfence_group(session.ask(asked)).await;
+    let answer = session.api()?.groups().unfence_group(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stays))?;
     print(answer.into_inner().group, would, args.trial, session)
 }
@@ -178,7 +178,7 @@ pub async fn list(session: &Session, region: &str, read: Option<v1::ReadLevel>) 
     let mut groups = Vec::new();
     let mut page_token = String::new();
     loop {
-        let asked = v1::ListGroupsRequest {
+        let request = v1::ListGroupsRequest {
             page_size: 1000,
             page_token,
             region: region.to_owned(),
@@ -187,7 +187,7 @@ pub async fn list(session: &Session, region: &str, read: Option<v1::ReadLevel>) 
         let answer = session
             .api()?
             .groups()
-            .list_groups(session.ask(asked))
+            .list_groups(session.ask(request))
             .await?
             .into_inner();
         groups.extend(answer.groups.into_iter().map(Into::into));

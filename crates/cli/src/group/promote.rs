@@ -183,7 +183,7 @@ fn review_risk(
         return Ok(());
     };
     let stake = Confirmation {
-        word: &args.group,
+        expected: &args.group,
         stays: change.unchanged.clone(),
         warning,
     };
@@ -209,12 +209,12 @@ fn verdict(
     new: &str,
     is_cancelled: bool,
 ) -> Result<(), Failure> {
-    let look = format!("`reeve group get {group}` shows each standby's state and lag");
+    let hint = format!("`reeve group get {group}` shows each standby's state and lag");
     match wanted {
         Some(wanted) if wanted == new => Ok(()),
         Some(wanted) if is_cancelled => {
             let why = format!("{wanted} stopped streaming, so {old} stays the primary");
-            Err(Failure::new(Exit::RolledBack, "the switchover was cancelled", why).fix(look))
+            Err(Failure::new(Exit::RolledBack, "the switchover was cancelled", why).fix(hint))
         }
         _ if new == old => {
             let why = "no standby could take over safely";
@@ -223,7 +223,7 @@ fn verdict(
                 format!("{old} is the primary of {group} again"),
                 why,
             )
-            .fix(look))
+            .fix(hint))
         }
         Some(wanted) => {
             let what = format!("{new} became the primary of {group}, not {wanted}");

@@ -117,7 +117,7 @@ async fn interruptible<T>(
     };
     tokio::select! {
         done = polling => done,
-        () = tokio::time::sleep(session.patience()) => Err(stopped(Exit::TimedOut)),
+        () = tokio::time::sleep(session.wait_timeout()) => Err(stopped(Exit::TimedOut)),
         _ = tokio::signal::ctrl_c() => Err(stopped(Exit::Interrupted)),
     }
 }

@@ -68,7 +68,7 @@ struct ScanArgs {
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
-    turn: SchedulingArgs,
+    scheduling: SchedulingArgs,
 }
 
 pub async fn run(isolation: Isolation, session: &Session) -> Result<(), Failure> {
@@ -90,7 +90,7 @@ async fn findings(args: &ReportArgs, session: &Session) -> Result<Report, Failur
     let mut report = Report::default();
     let mut page_token = String::new();
     loop {
-        let asked = v1::ListFindingsRequest {
+        let request = v1::ListFindingsRequest {
             page_size: 1000,
             page_token,
             tenant: args.tenant.clone().unwrap_or_default(),
@@ -101,7 +101,7 @@ async fn findings(args: &ReportArgs, session: &Session) -> Result<Report, Failur
         let answer = session
             .api()?
             .databases()
-            .list_findings(session.ask(asked))
+            .list_findings(session.ask(request))
             .await?
             .into_inner();
         report
@@ -117,14 +117,14 @@ async fn findings(args: &ReportArgs, session: &Session) -> Result<Report, Failur
 }
 
 /// Whether a round of the audit ended there lately.
-fn was_looked_at(one: &InstanceCheck) -> bool {
+fn was_checked(one: &InstanceCheck) -> bool {
     one.last_round_ms.is_some_and(|ago| ago <= ROUND_AGE_MAX_MS)
 }
 
 /// Nothing found where nobody looked is no good news.
 fn verdict(report: &Report) -> Result<(), Failure> {
     let open = report.open();
-    let unseen = report.audited.iter().filter(|one| !was_looked_at(one));
+    let unseen = report.audited.iter().filter(|one| !was_checked(one));
     let unseen: Vec<&str> = unseen.map(|one| one.agent.as_str()).collect();
     if open > 0 {
         let what = format!("{open} findings are open");
@@ -150,7 +150,7 @@ async fn scan(args: ScanArgs, session: &Session) -> Result<(), Failure> {
         false => args.tenants,
     };
     if args.trial.dry_run {
-        return plan(&wanted, args.turn, session).await;
+        return plan(&wanted, args.scheduling, session).await;
     }
     let (mut scans, mut unseen, mut left) = (Vec::new(), 0, Ok(()));
     for (i, tenant) in wanted.iter().enumerate() {
@@ -159,7 +159,7 @@ async fn scan(args: ScanArgs, session: &Session) -> Result<(), Failure> {
             0 => session.request_id(),
             _ => reeve_client::request_id(),
         };
-        match scan_one(tenant, args.turn, request_id, session).await {
+        match scan_one(tenant, args.scheduling, request_id, session).await {
             Ok(scan) => scans.push(scan),
             // Who named one is told about that one.
             Err(failure) if wanted.len() == 1 && !args.all => return Err(failure),
@@ -200,16 +200,16 @@ struct Plan {
 }
 
 /// Asks for each scan without beginning it.
-async fn plan(wanted: &[String], turn: SchedulingArgs, session: &Session) -> Result<(), Failure> {
+async fn plan(wanted: &[String], scheduling: SchedulingArgs, session: &Session) -> Result<(), Failure> {
     let mut operations = Vec::new();
     for tenant in wanted {
-        let asked = v1::ScanIsolationRequest {
+        let request = v1::ScanIsolationRequest {
             request_id: reeve_client::request_id(),
             tenant: tenant.clone(),
-            turn: turn.wire(),
+            turn: scheduling.wire(),
             validate_only: true,
         };
-        operations.push(dry_run::unborn(begin(asked, session).await?));
+        operations.push(dry_run::unborn(begin(request, session).await?));
     }
     let slugs: Vec<&str> = operations.iter().map(|one| one.tenant_slug.as_str()).collect();
     let would = format!("the isolation of {} would be checked", slugs.join(", "));
@@ -218,17 +218,17 @@ async fn plan(wanted: &[String], turn: SchedulingArgs, session: &Session) -> Res
 
 async fn scan_one(
     tenant: &str,
-    turn: SchedulingArgs,
+    scheduling: SchedulingArgs,
     request_id: String,
     session: &Session,
 ) -> Result<Scan, Failure> {
-    let asked = v1::ScanIsolationRequest {
+    let request = v1::ScanIsolationRequest {
         request_id,
         tenant: tenant.to_owned(),
-        turn: turn.wire(),
+        turn: scheduling.wire(),
         ..Default::default()
     };
-    let operation = begin(asked, session).await?;
+    let operation = begin(request, session).await?;
     session.say(&format!("{tenant}: {}", operation.id));
     let ended = wait::until_ended(session, &operation.id).await?;
     match ended.state() {
@@ -237,12 +237,12 @@ async fn scan_one(
     }
 }
 
-async fn begin(asked: v1::ScanIsolationRequest, session: &Session) -> Result<v1::Operation, Failure> {
-    let stays = format!("{} was not scanned", asked.tenant);
+async fn begin(request: v1::ScanIsolationRequest, session: &Session) -> Result<v1::Operation, Failure> {
+    let stays = format!("{} was not scanned", request.tenant);
     let answer = session
         .api()?
         .databases()
-        .scan_isolation(session.ask(asked))
+        .scan_isolation(session.ask(request))
         .await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stays))?;
     let operation = answer.into_inner().operation;

@@ -6,7 +6,7 @@ use std::time::Instant;
 use clap::Args as ClapArgs;
 use serde::Serialize;
 
-use super::{ReportArgs, everybody, findings, scan_one, was_looked_at};
+use super::{ReportArgs, everybody, findings, scan_one, was_checked};
 use crate::args::scheduling::SchedulingArgs;
 use crate::failure::{Exit, Failure};
 use crate::output::junit::{self, Case, Suite, Verdict};
@@ -117,7 +117,7 @@ fn instances(report: &Report) -> Vec<Case> {
     let case = |one: &crate::output::views::isolation::InstanceCheck| Case {
         name: format!("{} was checked recently", one.agent),
         seconds: 0.0,
-        verdict: match was_looked_at(one) {
+        verdict: match was_checked(one) {
             true => Verdict::Passed,
             false => Verdict::Unproved("no isolation check has completed in the last 3 min".to_owned()),
         },
@@ -162,7 +162,7 @@ async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure
     )
     .await;
     let (verdict, seen) = match scanned {
-        Ok(scan) => judged(scan),
+        Ok(scan) => verdict_of(scan),
         Err(failure) if failure.exit == Exit::Interrupted => return Err(failure),
         Err(failure) => (Verdict::Unproved(failure.to_string()), Vec::new()),
     };
@@ -175,7 +175,7 @@ async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure
 }
 
 /// A refusal between two successes is a pass, what was found is a failure, and all else proves nothing.
-fn judged(scan: Scan) -> (Verdict, Vec<String>) {
+fn verdict_of(scan: Scan) -> (Verdict, Vec<String>) {
     let why = format!("{} {}", scan.reason, scan.detail).trim().to_owned();
     let verdict = match (scan.stands, scan.reason.as_str()) {
         (true, _) => Verdict::Passed,

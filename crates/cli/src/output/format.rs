@@ -183,11 +183,11 @@ pub fn forms(verb: &str) -> Vec<OutputFormat> {
 pub fn refuse(verb: &str, form: OutputFormat, columns: &[String]) -> Option<String> {
     let forms = forms(verb);
     if !forms.contains(&form) {
-        let mut why = format!("`reeve {verb}` has no -o {}", word(form));
+        let mut why = format!("`reeve {verb}` has no -o {}", format_name(form));
         if form == OutputFormat::Name {
             why.push_str(&format!("; it is supported by: {}", NAMING.join(", ")));
         }
-        let these: Vec<&str> = forms.into_iter().map(word).collect();
+        let these: Vec<&str> = forms.into_iter().map(format_name).collect();
         return Some(format!("{why}\n  fix: use -o {}", these.join(" or -o ")));
     }
     if columns.is_empty() {
@@ -203,12 +203,12 @@ pub fn refuse(verb: &str, form: OutputFormat, columns: &[String]) -> Option<Stri
         OutputFormat::Table | OutputFormat::Wide => None,
         other => Some(format!(
             "--columns applies only to tables, not to -o {}\n  fix: omit one of them",
-            word(other)
+            format_name(other)
         )),
     }
 }
 
-fn word(form: OutputFormat) -> &'static str {
+fn format_name(form: OutputFormat) -> &'static str {
     match form {
         OutputFormat::Table => "table",
         OutputFormat::Wide => "wide",

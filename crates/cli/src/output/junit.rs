@@ -88,8 +88,8 @@ fn write_case(xml: &mut Writer<Vec<u8>>, suite: &str, case: &Case) -> io::Result
             Verdict::Failed(why) => Some(("failure", why)),
             Verdict::Unproved(why) => Some(("error", why)),
         };
-        if let Some((word, why)) = bad {
-            let element = xml.create_element(word).with_attribute(("message", why.as_str()));
+        if let Some((tag, why)) = bad {
+            let element = xml.create_element(tag).with_attribute(("message", why.as_str()));
             element.write_empty()?;
         }
         if !case.seen.is_empty() {

@@ -225,18 +225,18 @@ impl Page {
     }
 
     /// As it was asked for. A column that is nowhere is said to be none.
-    pub fn shown(&self, look: &PageOptions) -> Result<String, Failure> {
-        if look.columns.is_empty() {
-            return Ok(self.laid_out(look));
+    pub fn shown(&self, options: &PageOptions) -> Result<String, Failure> {
+        if options.columns.is_empty() {
+            return Ok(self.laid_out(options));
         }
-        let wanted = |table: &&Table| look.columns.iter().all(|name| table.column(name).is_some());
+        let wanted = |table: &&Table| options.columns.iter().all(|name| table.column(name).is_some());
         match self.tables().find(wanted) {
-            Some(table) => Ok(table.of(&look.columns).text(&PageOptions {
+            Some(table) => Ok(table.of(&options.columns).text(&PageOptions {
                 wide: true,
                 columns: Vec::new(),
-                ..look.clone()
+                ..options.clone()
             })),
-            None => Err(self.no_such_column(&look.columns)),
+            None => Err(self.no_such_column(&options.columns)),
         }
     }
 
@@ -266,27 +266,27 @@ impl Page {
         Failure::usage(what, why).fix("names are case-insensitive; write `-` for a space")
     }
 
-    fn laid_out(&self, look: &PageOptions) -> String {
-        let parts = self.0.iter().map(|part| part.text(look));
+    fn laid_out(&self, options: &PageOptions) -> String {
+        let parts = self.0.iter().map(|part| part.text(options));
         let parts: Vec<String> = parts.filter(|text| !text.is_empty()).collect();
         parts.join("\n\n")
     }
 }
 
 impl Part {
-    fn text(&self, look: &PageOptions) -> String {
+    fn text(&self, options: &PageOptions) -> String {
         let body = match &self.body {
             Body::Text(text) => text.clone(),
-            Body::Sentences(text) => match look.width.filter(|_| !look.wide) {
-                Some(room) => {
+            Body::Sentences(text) => match options.width.filter(|_| !options.wide) {
+                Some(max_width) => {
                     let indent = |line: &str| line.len() - line.trim_start().len();
-                    let lines = text.lines().map(|line| folded(line, room, indent(line) + 2));
+                    let lines = text.lines().map(|line| folded(line, max_width, indent(line) + 2));
                     lines.collect::<Vec<_>>().join("\n")
                 }
                 None => text.clone(),
             },
             Body::Pairs(pairs) => lined_up(pairs),
-            Body::Table(table) => table.text(look),
+            Body::Table(table) => table.text(options),
         };
         let lines = [&self.title, &body, &self.foot];
         let lines: Vec<&str> = lines
@@ -328,27 +328,27 @@ impl Table {
         }
     }
 
-    fn text(&self, look: &PageOptions) -> String {
-        if self.rows.is_empty() && !self.instead.is_empty() && !look.no_headers {
+    fn text(&self, options: &PageOptions) -> String {
+        if self.rows.is_empty() && !self.instead.is_empty() && !options.no_headers {
             return self.instead.clone();
         }
         let every = 0..self.head.len();
-        let there = every.filter(|i| look.wide || self.head[*i].kind != ColumnFit::Wide);
+        let there = every.filter(|i| options.wide || self.head[*i].kind != ColumnFit::Wide);
         let mut table = self.only(&there.collect::<Vec<_>>());
         for cell in table.rows.iter_mut().flatten().filter(|cell| cell.is_empty()) {
             cell.push('-');
         }
-        let room = look.width.filter(|_| !look.wide);
-        let wrapped = room.and_then(|room| table.give_way(room, look.no_headers));
-        table.grid(wrapped, look)
+        let max_width = options.width.filter(|_| !options.wide);
+        let wrapped = max_width.and_then(|max_width| table.give_way(max_width, options.no_headers));
+        table.grid(wrapped, options)
     }
 
     /// Makes it fit, as far as what stays whole lets it: sentences are wrapped, then columns are cut from the right. When
     /// that is not enough, the last that can be missed is left out. Says how broad the sentences may be, if they must be
     /// told.
-    fn give_way(&mut self, room: usize, no_headers: bool) -> Option<(usize, usize)> {
+    fn give_way(&mut self, max_width: usize, no_headers: bool) -> Option<(usize, usize)> {
         let mut broad = self.broad(no_headers);
-        while needed(&self.least(&broad)) > room {
+        while needed(&self.least(&broad)) > max_width {
             let missed = |column: &Column| matches!(column.kind, ColumnFit::Cut | ColumnFit::Spare);
             let Some(last) = self.head.iter().rposition(missed) else {
                 break;
@@ -358,7 +358,7 @@ impl Table {
             broad = self.broad(no_headers);
         }
         let least = self.least(&broad);
-        let mut over = needed(&broad).saturating_sub(room);
+        let mut over = needed(&broad).saturating_sub(max_width);
         let mut give = |at: usize| {
             let given = over.min(broad[at] - least[at]);
             over -= given;
@@ -398,11 +398,11 @@ impl Table {
         self.head.iter().zip(broad).map(least).collect()
     }
 
-    fn grid(&self, wrapped: Option<(usize, usize)>, look: &PageOptions) -> String {
+    fn grid(&self, wrapped: Option<(usize, usize)>, options: &PageOptions) -> String {
         let mut grid = Grid::new();
         grid.load_style(presets::NOTHING);
         let is_named = self.head.iter().any(|column| !column.name.is_empty());
-        if is_named && !look.no_headers {
+        if is_named && !options.no_headers {
             grid.set_header(self.head.iter().map(|column| column.name));
         }
         for row in &self.rows {
@@ -435,9 +435,9 @@ fn finished(grid: &mut Grid, wrapped: Option<(usize, usize)>) -> String {
     for (at, column) in grid.column_iter_mut().enumerate() {
         column.set_padding((0, GAP as u16));
         column.set_cell_alignment(CellAlignment::Left);
-        if let Some((_, room)) = wrapped.filter(|(which, _)| *which == at) {
-            let room = u16::try_from(room + GAP).unwrap_or(u16::MAX);
-            column.set_constraint(ColumnConstraint::UpperBoundary(Width::Fixed(room)));
+        if let Some((_, max_width)) = wrapped.filter(|(which, _)| *which == at) {
+            let max_width = u16::try_from(max_width + GAP).unwrap_or(u16::MAX);
+            column.set_constraint(ColumnConstraint::UpperBoundary(Width::Fixed(max_width)));
         }
     }
     let lines: Vec<String> = grid.lines().map(|line| line.trim_end().to_owned()).collect();
@@ -445,13 +445,13 @@ fn finished(grid: &mut Grid, wrapped: Option<(usize, usize)>) -> String {
 }
 
 /// A line in several, none broader than there is room, as far as its words let it; those below begin so far in.
-pub fn folded(line: &str, room: usize, hang: usize) -> String {
+pub fn folded(line: &str, max_width: usize, hang: usize) -> String {
     let hang = " ".repeat(hang);
     let mut lines = vec![String::new()];
     for (at, word) in line.split(' ').enumerate() {
         let Some(last) = lines.last_mut() else { break };
         let is_first = at == 0 || last.trim().is_empty();
-        if is_first || last.width() + 1 + word.width() <= room {
+        if is_first || last.width() + 1 + word.width() <= max_width {
             last.push_str(if at == 0 { "" } else { " " });
             last.push_str(word);
         } else {
@@ -462,15 +462,15 @@ pub fn folded(line: &str, room: usize, hang: usize) -> String {
 }
 
 /// As many letters of each line as there is room for, and `…` for the others.
-pub fn shortened(text: &str, room: usize) -> String {
+pub fn shortened(text: &str, max_width: usize) -> String {
     let line = |line: &str| {
-        if line.width() <= room {
+        if line.width() <= max_width {
             return line.to_owned();
         }
         let mut short = String::new();
         for letter in line.chars() {
             short.push(letter);
-            if short.width() >= room {
+            if short.width() >= max_width {
                 short.pop();
                 break;
             }
@@ -493,7 +493,7 @@ mod tests {
         Page::from("above").and(table([col("ID"), cut("DOMAINS"), wide("LOOKED AT")], rows).under("title"))
     }
 
-    fn look(width: Option<usize>) -> PageOptions {
+    fn with_width(width: Option<usize>) -> PageOptions {
         PageOptions {
             width,
             ..PageOptions::default()
@@ -511,19 +511,19 @@ t_0123456789ab  one.example,two.example,three.example
 t_1             -";
         assert_eq!(two().plain(), plain);
         assert_eq!(
-            two().shown(&look(Some(53))).unwrap(),
+            two().shown(&with_width(Some(53))).unwrap(),
             plain,
             "it fits to the letter"
         );
-        let narrow = two().shown(&look(Some(40))).unwrap();
+        let narrow = two().shown(&with_width(Some(40))).unwrap();
         assert!(
             narrow.contains("t_0123456789ab  one.example,two.example…"),
             "{narrow}"
         );
         assert!(narrow.lines().all(|line| line.width() <= 40), "{narrow}");
-        let least = two().shown(&look(Some(24))).unwrap();
+        let least = two().shown(&with_width(Some(24))).unwrap();
         assert!(least.contains("t_0123456789ab  one.exa…"), "{least}");
-        let none = two().shown(&look(Some(10))).unwrap();
+        let none = two().shown(&with_width(Some(10))).unwrap();
         assert!(
             none.contains("\nt_0123456789ab\n") && !none.contains("DOMAINS"),
             "an id is never cut: {none}"
@@ -547,7 +547,7 @@ t_1             -";
             vec!["x".into(), "y".into()],
         ];
         let page = table([col("WHAT"), wrap("WHY")], rows);
-        let text = page.shown(&look(Some(40))).unwrap();
+        let text = page.shown(&with_width(Some(40))).unwrap();
         assert!(text.lines().all(|line| line.width() <= 40), "{text}");
         assert!(text.lines().count() > 4, "{text}");
         assert!(text.lines().nth(2).unwrap().starts_with("         "), "{text}");
@@ -561,7 +561,7 @@ t_1             -";
             .to_vec()];
         let page = table([col("ID"), spare("GROUP"), spare("SCHEMA"), wrap("WHY")], rows);
         let heads = |width| {
-            page.shown(&look(Some(width)))
+            page.shown(&with_width(Some(width)))
                 .unwrap()
                 .lines()
                 .next()
@@ -624,7 +624,7 @@ t_1             -";
     #[test]
     fn a_sentence_goes_on_below_itself_and_its_words_stay_whole() {
         let text = "✓ one two three\n    four five six\n  averyveryverylongword end";
-        let told = Page::sentences(text);
+        let sentences = Page::sentences(text);
         let folded = "\
 ✓ one two
   three
@@ -632,9 +632,9 @@ t_1             -";
       six
   averyveryverylongword
     end";
-        assert_eq!(told.shown(&look(Some(13))).unwrap(), folded);
-        assert_eq!(told.shown(&look(Some(80))).unwrap(), text);
-        assert_eq!(told.plain(), text, "a file gets it whole");
+        assert_eq!(sentences.shown(&with_width(Some(13))).unwrap(), folded);
+        assert_eq!(sentences.shown(&with_width(Some(80))).unwrap(), text);
+        assert_eq!(sentences.plain(), text, "a file gets it whole");
     }
 
     #[test]

@@ -84,7 +84,7 @@ async fn check(session: &Session, of: &v1::GetSchemaStatusRequest) -> Result<(),
         if pending == 0 {
             return Ok(());
         }
-        if began.elapsed() > session.patience() {
+        if began.elapsed() > session.wait_timeout() {
             let why = format!("{pending} tenants are not checked yet; the checks continue");
             let fix = format!(
                 "`reeve schema drift {} --last` shows the results so far",

@@ -86,17 +86,17 @@ pub(crate) async fn push_folder(
 }
 
 fn batches(chunks: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
-    let (mut batches, mut room) = (Vec::<Vec<Vec<u8>>>::new(), 0);
+    let (mut batches, mut remaining) = (Vec::<Vec<Vec<u8>>>::new(), 0);
     for chunk in chunks {
         let size = chunk.len() + CHUNK_OVERHEAD_BYTES;
-        match batches.last_mut().filter(|_| size <= room) {
+        match batches.last_mut().filter(|_| size <= remaining) {
             Some(batch) => batch.push(chunk),
             None => {
                 batches.push(vec![chunk]);
-                room = BATCH_BYTES_MAX;
+                remaining = BATCH_BYTES_MAX;
             }
         }
-        room -= size;
+        remaining -= size;
     }
     batches
 }

@@ -142,7 +142,7 @@ impl Show for PushResult {
             all @ [first, .., last] if all.len() > NAMED_MAX => {
                 format!("{} versions, {first} to {last}", all.len())
             }
-            few => few.join(", "),
+            short_list => short_list.join(", "),
         };
         let unless_zero = |count: u64, text: String| if count > 0 { text } else { String::new() };
         let list = |count: u32, changed: bool| match changed {

@@ -88,8 +88,8 @@ struct Connection {
     files: IdentityFiles,
 }
 
-const CALL_PATIENCE: Duration = Duration::from_secs(30);
-const WAIT_PATIENCE: Duration = Duration::from_secs(15 * 60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Nobody waits longer, and gRPC has no words for some times that are.
 const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -135,13 +135,13 @@ impl Session {
     /// A call, with the patience that was asked for.
     pub fn ask<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        request.set_timeout(self.globals.timeout.unwrap_or(CALL_PATIENCE));
+        request.set_timeout(self.globals.timeout.unwrap_or(CALL_TIMEOUT));
         request
     }
 
     /// How long an operation is waited for.
-    pub fn patience(&self) -> Duration {
-        self.globals.timeout.unwrap_or(WAIT_PATIENCE)
+    pub fn wait_timeout(&self) -> Duration {
+        self.globals.timeout.unwrap_or(WAIT_TIMEOUT)
     }
 
     /// Names this run's change: as asked for, or anew.
@@ -165,7 +165,7 @@ impl Session {
     /// Writes a result.
     pub fn print(&self, result: &impl Show) -> Result<(), Failure> {
         let text = match self.form() {
-            OutputFormat::Table | OutputFormat::Wide => result.page().shown(&self.look())?,
+            OutputFormat::Table | OutputFormat::Wide => result.page().shown(&self.page_options())?,
             OutputFormat::Json => result.json(),
             OutputFormat::Jsonl => result.lines().join("\n"),
             OutputFormat::Yaml => result.yaml()?,
@@ -179,7 +179,7 @@ impl Session {
     }
 
     /// How tables are looked at. Only a terminal has a width: elsewhere nothing is shortened.
-    pub fn look(&self) -> PageOptions {
+    pub fn page_options(&self) -> PageOptions {
         let width = || terminal_size::terminal_size_of(io::stdout()).map(|(width, _)| width.0.into());
         PageOptions {
             wide: self.form() == OutputFormat::Wide,
@@ -226,13 +226,13 @@ impl Session {
     }
 
     /// Dresses a word in a colour, where colours are welcome.
-    pub fn paint(&self, colour: Colour, word: &str) -> String {
+    pub fn paint(&self, colour: Colour, text: &str) -> String {
         let is_unwelcome =
             self.globals.no_color || std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty());
         if is_unwelcome || !io::stderr().is_terminal() {
-            return word.to_owned();
+            return text.to_owned();
         }
-        format!("\u{1b}[{}m{word}\u{1b}[0m", colour as u8)
+        format!("\u{1b}[{}m{text}\u{1b}[0m", colour as u8)
     }
 
     fn connect(&self) -> Result<Connection, Failure> {
@@ -254,7 +254,7 @@ impl Session {
     }
 
     /// The nodes that are meant, and the identity to show them.
-    pub fn doors(&self) -> Result<(Vec<String>, Credentials), Failure> {
+    pub fn endpoints(&self) -> Result<(Vec<String>, Credentials), Failure> {
         let (nodes, files) = self.identity()?;
         Ok((nodes, load(&files)?))
     }

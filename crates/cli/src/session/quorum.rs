@@ -25,7 +25,9 @@ pub async fn explain(failure: Failure, session: &Session) -> Failure {
     else {
         return failure;
     };
-    let down = picture.voters().filter(|node| picture.said(node.id).is_none());
+    let down = picture
+        .voters()
+        .filter(|node| picture.response(node.id).is_none());
     let down: Vec<String> = down
         .map(|node| format!("node {} ({})", node.id, node.api_address))
         .collect();
@@ -56,5 +58,5 @@ async fn picture(session: &Session) -> Option<ClusterView> {
     let mut probe = tonic::Request::new(node_status::stale());
     probe.set_timeout(PROBE_TIMEOUT);
     session.api().ok()?.cluster().get_cluster(probe).await.ok()?;
-    ClusterView::look(session).await.ok()
+    ClusterView::fetch(session).await.ok()
 }

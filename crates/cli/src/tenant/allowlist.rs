@@ -31,7 +31,7 @@ pub struct Allowlist {
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
-    turn: SchedulingArgs,
+    scheduling: SchedulingArgs,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -41,16 +41,16 @@ pub async fn run(args: Allowlist, session: &Session) -> Result<(), Failure> {
     if args.cidrs.is_empty() && !args.default {
         return session.print(&Shown::from(tenant));
     }
-    let asked = v1::SetAllowlistRequest {
+    let request = v1::SetAllowlistRequest {
         request_id: session.request_id(),
         tenant: tenant.id.clone(),
         etag: tenant.etag.clone(),
         allowlist_cidrs: args.cidrs,
         ends_all: args.ends_all,
-        turn: args.turn.wire(),
+        turn: args.scheduling.wire(),
         validate_only: args.trial.dry_run,
     };
-    let answer = session.api()?.tenants().set_allowlist(session.ask(asked)).await;
+    let answer = session.api()?.tenants().set_allowlist(session.ask(request)).await;
     let answer = answer.map_err(|status| {
         Failure::from(status).doing(format!("the allowlist of {} was not changed", tenant.slug))
     })?;

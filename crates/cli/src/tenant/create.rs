@@ -143,9 +143,9 @@ fn unborn(tenant: v1::Tenant) -> v1::Tenant {
         current_operation: String::new(),
         create_time: None,
         update_time: None,
-        placement: tenant.placement.map(|place| v1::Placement {
+        placement: tenant.placement.map(|placement| v1::Placement {
             database: String::new(),
-            ..place
+            ..placement
         }),
         ..tenant
     }

@@ -28,7 +28,7 @@ pub struct Delete {
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
-    turn: SchedulingArgs,
+    scheduling: SchedulingArgs,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -58,21 +58,21 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let also = replaced_warning(&tenant, &summary);
     let is_prompted = args.confirm.is_none();
     let stake = Confirmation {
-        word: &tenant.slug,
+        expected: &tenant.slug,
         stays: format!("{} was not deleted", tenant.slug),
         warning: format!("{warning}{also}"),
     };
     let confirm = confirmed(args.confirm, &stake, args.trial)?;
-    let asked = v1::DeleteTenantRequest {
+    let request = v1::DeleteTenantRequest {
         request_id: session.request_id(),
         tenant: tenant.id.clone(),
         etag: tenant.etag.clone(),
         confirm,
         validate_only: args.trial.dry_run,
-        turn: args.turn.wire(),
+        turn: args.scheduling.wire(),
         skip_backup: args.no_backup,
     };
-    let answer = session.api()?.tenants().delete_tenant(session.ask(asked)).await;
+    let answer = session.api()?.tenants().delete_tenant(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
     if !is_prompted && !args.trial.dry_run {
         session.say(&stake.warning);

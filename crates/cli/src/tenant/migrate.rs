@@ -39,7 +39,7 @@ pub struct Migrate {
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
-    turn: SchedulingArgs,
+    scheduling: SchedulingArgs,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -84,7 +84,7 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
         version: args.version.unwrap_or_default(),
         locks: args.locks.wire(),
         half_applied_action: action.into(),
-        turn: args.turn.wire(),
+        turn: args.scheduling.wire(),
         validate_only: args.trial.dry_run,
     };
     let response = session

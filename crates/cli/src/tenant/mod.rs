@@ -131,14 +131,14 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
 
 /// One tenant.
 pub async fn get(session: &Session, named: &str) -> Result<(v1::Tenant, Freshness), Failure> {
-    let asked = v1::GetTenantRequest {
+    let request = v1::GetTenantRequest {
         tenant: named.to_owned(),
         ..Default::default()
     };
     let answer = session
         .api()?
         .tenants()
-        .get_tenant(session.ask(asked))
+        .get_tenant(session.ask(request))
         .await?
         .into_inner();
     let freshness = Freshness::of(answer.freshness);
@@ -175,7 +175,7 @@ pub async fn list(
     let mut tenants = Vec::new();
     let mut page_token = String::new();
     loop {
-        let asked = v1::ListTenantsRequest {
+        let request = v1::ListTenantsRequest {
             page_size: 1000,
             page_token,
             region: region.to_owned(),
@@ -185,7 +185,7 @@ pub async fn list(
         let answer = session
             .api()?
             .tenants()
-            .list_tenants(session.ask(asked))
+            .list_tenants(session.ask(request))
             .await?
             .into_inner();
         tenants.extend(answer.tenants);
@@ -198,8 +198,12 @@ pub async fn list(
 
 async fn status(named: &str, session: &Session) -> Result<(), Failure> {
     let (tenant, freshness) = get(session, named).await?;
-    let group = match tenant.placement.as_ref().filter(|place| !place.group.is_empty()) {
-        Some(place) => group::get(&place.group, session).await?,
+    let group = match tenant
+        .placement
+        .as_ref()
+        .filter(|placement| !placement.group.is_empty())
+    {
+        Some(placement) => group::get(&placement.group, session).await?,
         None => None,
     };
     let state = operation::State::Unspecified;
@@ -216,11 +220,11 @@ async fn status(named: &str, session: &Session) -> Result<(), Failure> {
 
 /// Everything that is known of it; none from a registry that does not say yet.
 async fn health(id: &str, session: &Session) -> Result<Option<Health>, Failure> {
-    let asked = v1::GetHealthRequest {
+    let request = v1::GetHealthRequest {
         tenant: id.to_owned(),
         ..Default::default()
     };
-    match session.api()?.databases().get_health(session.ask(asked)).await {
+    match session.api()?.databases().get_health(session.ask(request)).await {
         Ok(answer) => Ok(Some(Health::from(answer.into_inner()))),
         Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
         Err(status) => Err(status.into()),

@@ -35,14 +35,18 @@ pub struct Resume {
 
 pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
     let (tenant, _) = get(session, &args.tenant).await?;
-    let asked = v1::SuspendTenantRequest {
+    let request = v1::SuspendTenantRequest {
         request_id: session.request_id(),
         tenant: tenant.id,
         etag: tenant.etag,
         reason: args.reason,
         validate_only: args.trial.dry_run,
     };
-    let answer = session.api()?.tenants().suspend_tenant(session.ask(asked)).await;
+    let answer = session
+        .api()?
+        .tenants()
+        .suspend_tenant(session.ask(request))
+        .await;
     let stays = |status| Failure::from(status).doing(format!("{} was not suspended", tenant.slug));
     let would = format!("{} would be suspended", tenant.slug);
     super::print(
@@ -55,13 +59,13 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
 
 pub async fn resume(args: Resume, session: &Session) -> Result<(), Failure> {
     let (tenant, _) = get(session, &args.tenant).await?;
-    let asked = v1::ResumeTenantRequest {
+    let request = v1::ResumeTenantRequest {
         request_id: session.request_id(),
         tenant: tenant.id,
         etag: tenant.etag,
         validate_only: args.trial.dry_run,
     };
-    let answer = session.api()?.tenants().resume_tenant(session.ask(asked)).await;
+    let answer = session.api()?.tenants().resume_tenant(session.ask(request)).await;
     let stays = |status| Failure::from(status).doing(format!("{} was not resumed", tenant.slug));
     let would = format!("{} would be resumed", tenant.slug);
     super::print(

@@ -57,7 +57,7 @@ fn every_call_has_a_verb_or_a_program() -> Result<()> {
     sources(&home.join("../../proto/reeve/v1"), &mut protos)?;
     sources(&home.join("src"), &mut files)?;
     let is_own = |path: &PathBuf| !path.starts_with(home.join("src/bench"));
-    let said: String = files
+    let all_text: String = files
         .iter()
         .filter(|path| is_own(path))
         .map(fs::read_to_string)
@@ -71,7 +71,7 @@ fn every_call_has_a_verb_or_a_program() -> Result<()> {
         calls.extend(named.map(|(name, _)| name.to_owned()));
     }
     assert!(calls.len() > 40, "{calls:?}");
-    let has_verb = |call: &str| said.contains(&format!(".{}(", snake(call)));
+    let has_verb = |call: &str| all_text.contains(&format!(".{}(", snake(call)));
     let is_of_program = |call: &str| OF_PROGRAMS.iter().any(|(name, _)| *name == call);
     let without: Vec<_> = calls
         .iter()

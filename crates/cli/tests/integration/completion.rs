@@ -27,7 +27,7 @@ fn reeve(words: &[&str]) -> Result<Output> {
 fn completed(script: &Path, words: &[&str]) -> Result<Vec<String>> {
     let line = words.join(" ");
     let listed: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
-    let asked = format!(
+    let shell_code = format!(
         "source '{}'; COMP_WORDS=({}); COMP_CWORD={}; COMP_LINE='{line}'; COMP_POINT=${{#COMP_LINE}}; \
          $(complete -p reeve | sed -E 's/.*-F ([^ ]+).*/\\1/') reeve '{}' '{}'; printf '%s\\n' \"${{COMPREPLY[@]}}\"",
         script.display(),
@@ -36,7 +36,9 @@ fn completed(script: &Path, words: &[&str]) -> Result<Vec<String>> {
         words[words.len() - 1],
         words[words.len() - 2],
     );
-    let ran = Command::new("bash").args(["--norc", "-c", &asked]).output()?;
+    let ran = Command::new("bash")
+        .args(["--norc", "-c", &shell_code])
+        .output()?;
     ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     Ok(String::from_utf8(ran.stdout)?
         .lines()
@@ -93,9 +95,9 @@ fn fish_completes_nouns_verbs_and_options() -> Result<()> {
         ("reeve op ls --st", "--state"),
         ("reeve tenant ls --output y", "yaml"),
     ] {
-        let asked = format!("source '{}'; complete --do-complete '{line}'", script.display());
+        let shell_code = format!("source '{}'; complete --do-complete '{line}'", script.display());
         let ran = Command::new("fish")
-            .args(["--no-config", "-c", &asked])
+            .args(["--no-config", "-c", &shell_code])
             .env("HOME", dir.path())
             .output()
             .context("fish; scripts/setup.sh test installs it")?;

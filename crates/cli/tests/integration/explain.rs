@@ -79,7 +79,7 @@ fn every_code_of_the_agent_and_the_state_machine_is_explained() -> Result<()> {
 
 #[test]
 fn a_sqlstate_is_explained_by_name_or_by_class() -> Result<()> {
-    for (asked, expected) in [
+    for (query, expected) in [
         ("42p01", "undefined_table"),
         ("22012", "class 22. A value is invalid"),
         ("XX001", "class XX"),
@@ -88,9 +88,9 @@ fn a_sqlstate_is_explained_by_name_or_by_class() -> Result<()> {
         // Five letters, and a code of the agent's.
         ("START", "after it was started"),
     ] {
-        let explained = explain(asked)?.unwrap_or_default();
+        let explained = explain(query)?.unwrap_or_default();
         let meaning = explained["meaning"].as_str().unwrap_or_default();
-        ensure!(meaning.contains(expected), "{asked}: {explained}");
+        ensure!(meaning.contains(expected), "{query}: {explained}");
         ensure!(explained["fix"].as_str().is_some_and(|fix| !fix.is_empty()));
     }
     for unknown in ["LEAKS", "4201", "42P011", "4é01"] {

@@ -25,7 +25,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
 
     let run = |words: &str| -> Result<(Option<i32>, String)> {
         if !words.starts_with("man ") && !words.starts_with("cluster init ") {
-            return admin.said(words);
+            return admin.code_and_output(words);
         }
         // These two work without a fleet.
         let ran = Command::new(env!("CARGO_BIN_EXE_reeve"))

@@ -12,10 +12,10 @@ use regex::Regex;
 use crate::fixtures::admin::Admin;
 use crate::fixtures::pty::Terminal;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What people look at, and what must stand there.
-const LOOKS: [(&str, &str); 11] = [
+const READ_COMMANDS: [(&str, &str); 11] = [
     ("tenant status hue", "hue"),
     ("tenant ls", "hue"),
     ("op ls", "hue"),
@@ -39,13 +39,13 @@ fn fits(text: &str, width: usize) -> Result<()> {
     Ok(())
 }
 
-fn looks_fit(admin: &Admin<'_>) -> Result<()> {
+fn read_commands_fit(admin: &Admin<'_>) -> Result<()> {
     for width in [80, 200] {
-        for (look, told) in LOOKS {
-            let (code, text) = Terminal::run(width, &mut admin.command(look))?.ended()?;
+        for (command, expected) in READ_COMMANDS {
+            let (code, text) = Terminal::run(width, &mut admin.command(command))?.ended()?;
             // An audit that has found something, or has not looked yet, ends with 10.
-            ensure!(matches!(code, Some(0 | 10)), "{look}: {code:?} {text}");
-            ensure!(text.contains(told), "{look} at {width}:\n{text}");
+            ensure!(matches!(code, Some(0 | 10)), "{command}: {code:?} {text}");
+            ensure!(text.contains(expected), "{command} at {width}:\n{text}");
             fits(&text, width.into())?;
         }
     }
@@ -66,12 +66,12 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     let create = "tenant create hue --region vn --channel ehr --wait";
 
     // Nobody takes the first step: who has no patience leaves, and so does who presses Ctrl-C.
-    let (code, said) = admin.said(&format!("{create} --request-id hue-1 --timeout 2s"))?;
-    ensure!(code == Some(7), "{code:?} {said}");
+    let (code, output) = admin.code_and_output(&format!("{create} --request-id hue-1 --timeout 2s"))?;
+    ensure!(code == Some(7), "{code:?} {output}");
     let id = Regex::new("op_[0-9a-f]{16}")?;
-    let id = id.find(&said).context("no operation")?.as_str().to_owned();
+    let id = id.find(&output).context("no operation")?.as_str().to_owned();
     let back = format!("follow it with `reeve op watch {id}`");
-    ensure!(said.contains(&back), "{said}");
+    ensure!(output.contains(&back), "{output}");
 
     let watching = Terminal::run(80, &mut admin.command(&format!("op watch {id}")))?;
     watching.wait_for("agent/vn-1")?;
@@ -89,8 +89,8 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     ensure!(code == Some(130), "{code:?} {text}");
     let scan = Regex::new("op_[0-9a-f]{16}")?;
     let scan = scan.find(&text).context("no operation")?.as_str();
-    let (code, said) = admin.said(&format!("op cancel {scan}"))?;
-    ensure!(code == Some(0), "{code:?} {said}");
+    let (code, output) = admin.code_and_output(&format!("op cancel {scan}"))?;
+    ensure!(code == Some(0), "{code:?} {output}");
 
     // The way back leads to the same operation, which is at work still; each step is shown as it comes.
     let mut both = Vec::new();
@@ -108,7 +108,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
             ensure!(text.contains(&format!("✓ {step}")), "{step} at {width}:\n{text}");
         }
     }
-    let ended = tenants::ended(fleet.api(), &id, PATIENCE).await?;
+    let ended = tenants::ended(fleet.api(), &id, TIMEOUT).await?;
     ensure!(ended.state() == State::Done, "{ended:?}");
 
     // Who has seen enough of the records goes away, and the next one ends it.
@@ -116,12 +116,12 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     let mut following = following.stdout(Stdio::piped()).spawn()?;
     let records = following.stdout.take().context("no records")?;
     BufReader::new(records).read_line(&mut String::new())?;
-    let (code, said) = admin.said("alert test --note a-drill-of-the-night-shift")?;
-    ensure!(code == Some(0), "{code:?} {said}");
-    let ended = until("nobody to follow", PATIENCE, async || Ok(following.try_wait()?)).await;
+    let (code, output) = admin.code_and_output("alert test --note a-drill-of-the-night-shift")?;
+    ensure!(code == Some(0), "{code:?} {output}");
+    let ended = until("nobody to follow", TIMEOUT, async || Ok(following.try_wait()?)).await;
     following.kill()?;
     ensure!(ended?.success());
-    looks_fit(&admin)?;
+    read_commands_fit(&admin)?;
 
     // Who only tries types nothing, and nothing is destroyed.
     let trying = Terminal::run(80, &mut admin.command("tenant delete hue --dry-run"))?;
@@ -139,7 +139,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     postgres.ask("postgres", &keep).await?;
 
     // What is typed must be the tenant's own name.
-    let mut said = String::new();
+    let mut output = String::new();
     for (typed, expected) in [("hu", Some(2)), ("hue", Some(9))] {
         let mut deleting = Terminal::run(80, &mut admin.command("tenant delete hue"))?;
         deleting.wait_for("Type hue to continue: ")?;
@@ -151,24 +151,24 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
         deleting.types(typed)?;
         let (code, text) = deleting.ended()?;
         ensure!(code == expected, "{typed}: {code:?} {text}");
-        let is_told = text.contains("what you typed is not hue");
-        ensure!(is_told == (expected == Some(2)), "{text}");
-        said = text;
+        let is_reported = text.contains("what you typed is not hue");
+        ensure!(is_reported == (expected == Some(2)), "{text}");
+        output = text;
     }
     ensure!(
-        said.contains("needs an operator") && said.contains("database kept"),
-        "{said}"
+        output.contains("needs an operator") && output.contains("database kept"),
+        "{output}"
     );
     let id = Regex::new("op_[0-9a-f]{16}")?;
-    let id = id.find(&said).context("no operation")?.as_str();
+    let id = id.find(&output).context("no operation")?.as_str();
     for again in ["op wait", "op retry"] {
-        let (code, said) = admin.said(&format!("{again} {id}"))?;
-        ensure!(code == Some(9), "{again}: {code:?} {said}");
+        let (code, output) = admin.code_and_output(&format!("{again} {id}"))?;
+        ensure!(code == Some(9), "{again}: {code:?} {output}");
     }
     postgres.ask("postgres", "DROP DATABASE kept").await?;
-    let (code, said) = admin.said(&format!("op retry {id}"))?;
-    ensure!(code == Some(0), "{code:?} {said}");
-    let (code, said) = admin.said("tenant get hue")?;
-    ensure!(code == Some(3) || said.contains("deleted"), "{code:?} {said}");
+    let (code, output) = admin.code_and_output(&format!("op retry {id}"))?;
+    ensure!(code == Some(0), "{code:?} {output}");
+    let (code, output) = admin.code_and_output("tenant get hue")?;
+    ensure!(code == Some(3) || output.contains("deleted"), "{code:?} {output}");
     fleet.shutdown().await
 }

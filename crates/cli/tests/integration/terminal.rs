@@ -94,15 +94,15 @@ fn colours_are_for_terminals_that_want_them() -> Result<()> {
     let config = contexts(dir.path())?;
     let red = "\u{1b}[31m";
     let words = ["context", "use", "nobody"];
-    let told = |command: &mut Command| -> Result<String> {
+    let stderr_of = |command: &mut Command| -> Result<String> {
         let (code, text) = Terminal::run(80, command)?.ended()?;
         ensure!(code != Some(0), "it did not fail");
         Ok(text)
     };
-    let plain = told(&mut reeve(&config, &words))?;
+    let plain = stderr_of(&mut reeve(&config, &words))?;
     ensure!(plain.contains(red), "{plain:?}");
-    ensure!(!told(reeve(&config, &words).arg("--no-color"))?.contains('\u{1b}'));
-    ensure!(!told(reeve(&config, &words).env("NO_COLOR", "1"))?.contains('\u{1b}'));
+    ensure!(!stderr_of(reeve(&config, &words).arg("--no-color"))?.contains('\u{1b}'));
+    ensure!(!stderr_of(reeve(&config, &words).env("NO_COLOR", "1"))?.contains('\u{1b}'));
     let piped = reeve(&config, &["context", "use", "nobody"]).output()?;
     ensure!(!String::from_utf8(piped.stderr)?.contains('\u{1b}'));
     Ok(())

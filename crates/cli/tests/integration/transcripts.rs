@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::{Fleet, examples_dir, tenants, until};
 use regex::Regex;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_said_stays_as_it_was() -> Result<()> {
@@ -26,14 +26,14 @@ async fn what_is_said_stays_as_it_was() -> Result<()> {
         .await?;
     let order = tenants::order("cho-ray", "cho-ray.example", "vn", "ehr");
     let operation = tenants::create(fleet.api(), order).await?;
-    tenants::ended(fleet.api(), &operation.id, PATIENCE).await?;
+    tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
     let mut shell = Shell::of(&fleet)?;
-    until("a round of the audit", PATIENCE, async || {
+    until("a round of the audit", TIMEOUT, async || {
         let (_, _, code) = shell.ran("reeve isolation report")?;
         Ok((code == 0).then_some(()))
     })
     .await?;
-    until("a round of health", PATIENCE, async || {
+    until("a round of health", TIMEOUT, async || {
         let (status, _, _) = shell.ran("reeve tenant status cho-ray -o json")?;
         Ok(status.contains("xid_age").then_some(()))
     })

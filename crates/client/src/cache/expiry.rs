@@ -101,14 +101,14 @@ impl Stamp {
     /// Judges what is known under a claim, a tenant or nobody; `heard` is the moment up to which the watch vouches for
     /// what it guards.
     #[inline]
-    pub(super) fn judge(
+    pub(super) fn classify(
         self,
         known: Option<Arc<Resolution>>,
-        heard: Option<CacheTime>,
+        confirmed: Option<CacheTime>,
         now: CacheTime,
     ) -> Lookup {
-        let as_of = match heard {
-            Some(heard) if self.is_guarded() => heard.max(self.as_of),
+        let as_of = match confirmed {
+            Some(confirmed) if self.is_guarded() => confirmed.max(self.as_of),
             _ => self.as_of,
         };
         let age = now.since(as_of);

@@ -57,7 +57,7 @@ pub struct Cache {
     hasher: DefaultHashBuilder,
     clock: Clock,
     /// Up to when the watch vouches. It moves after what was heard is in the maps, and is read before them.
-    heard: AtomicI64,
+    confirmed: AtomicI64,
     writing: Mutex<WriterState>,
 }
 
@@ -95,7 +95,7 @@ impl Default for Cache {
             nobodies: RwLock::default(),
             hasher: DefaultHashBuilder::default(),
             clock: Clock::begin(),
-            heard: AtomicI64::new(UNHEARD),
+            confirmed: AtomicI64::new(UNHEARD),
             writing: Mutex::default(),
         }
     }
@@ -104,28 +104,28 @@ impl Default for Cache {
 impl Cache {
     /// What is remembered under a claim.
     pub fn look_up(&self, selector: &Selector, now: Instant) -> Lookup {
-        self.judged(selector, self.clock.at(now))
+        self.look_up_at(selector, self.clock.at(now))
     }
 
     /// The same now. The exact time is read only where it may matter: near the end of a lease, and behind it.
     #[inline]
     pub fn look_up_now(&self, selector: &Selector) -> Lookup {
-        match self.judged(selector, self.clock.soon()) {
+        match self.look_up_at(selector, self.clock.soon()) {
             Lookup::Ask { .. } => self.look_up(selector, Instant::now()),
             settled => settled,
         }
     }
 
     #[inline]
-    fn judged(&self, selector: &Selector, now: CacheTime) -> Lookup {
+    fn look_up_at(&self, selector: &Selector, now: CacheTime) -> Lookup {
         // Before the entry: it vouches for what was there when it was said, and not for what has gone since.
-        let heard = self.vouched();
+        let confirmed = self.vouched();
         let (key, hash) = (selector.key(), self.hash(selector.key()));
         if let Some(Entry { known, stamp }) = self.near.entry(key, hash, || self.shared(key, hash)) {
-            return stamp.judge(Some(known), heard, now);
+            return stamp.classify(Some(known), confirmed, now);
         }
         match self.nobodies.read().get(key) {
-            Some(stamp) => stamp.judge(None, heard, now),
+            Some(stamp) => stamp.classify(None, confirmed, now),
             None => Lookup::Ask { fallback: None },
         }
     }
@@ -140,26 +140,26 @@ impl Cache {
     /// Takes an answer to a call, true at `revision` and `as_of`; an older one than what is held changes nothing.
     pub fn learn(
         &self,
-        asked: &Selector,
+        selector: &Selector,
         resolution: Arc<Resolution>,
         revision: u64,
         as_of: Instant,
     ) -> InsertOutcome {
         let mut writing = self.writing.lock();
         let stamp = Stamp::new(revision, self.clock.at(as_of), writing.guards(revision));
-        let resolution = named(resolution, asked);
+        let resolution = named(resolution, selector);
         if self.put(&mut writing, resolution, stamp) {
             return InsertOutcome::Taken;
         }
-        let known = self.entry(asked.key()).map(|held| Some(held.known));
-        let nobody = || self.nobody(asked.key()).filter(|stamp| !stamp.is_refusal());
+        let known = self.entry(selector.key()).map(|held| Some(held.known));
+        let nobody = || self.nobody(selector.key()).filter(|stamp| !stamp.is_refusal());
         InsertOutcome::Overtaken(known.or_else(|| nobody().map(|_| None)))
     }
 
     /// Takes "nobody", true at `revision`; zero when the answer did not say.
-    pub fn learn_nobody(&self, asked: &Selector, revision: u64, as_of: Instant) {
+    pub fn learn_nobody(&self, selector: &Selector, revision: u64, as_of: Instant) {
         let mut writing = self.writing.lock();
-        let key = asked.key();
+        let key = selector.key();
         let held = self.entry(key);
         let known = held.as_ref().map(|held| held.stamp).or_else(|| self.nobody(key));
         if known.is_some_and(|stamp| writing.known_at(stamp) > revision) {
@@ -174,15 +174,15 @@ impl Cache {
     }
 
     /// No tenant older than `revision` counts under this claim any more. Of now that says nothing.
-    pub fn refuse_older(&self, asked: &Selector, revision: u64) {
+    pub fn refuse_older(&self, selector: &Selector, revision: u64) {
         let _writing = self.writing.lock();
-        self.put_nobody(asked.key(), Stamp::refusal(revision));
+        self.put_nobody(selector.key(), Stamp::refusal(revision));
     }
 
     /// Drops the tenant behind a claim, unless something newer is known of it than this.
-    pub fn forget_former(&self, asked: &Selector, former: &Resolution) {
+    pub fn forget_former(&self, selector: &Selector, former: &Resolution) {
         let mut writing = self.writing.lock();
-        if let Some(Entry { known, stamp }) = self.entry(asked.key())
+        if let Some(Entry { known, stamp }) = self.entry(selector.key())
             && (known.tenant != former.tenant || known.rank() <= former.rank())
         {
             let revision = writing.known_at(stamp);
@@ -192,9 +192,9 @@ impl Cache {
 
     /// Drops the tenant behind a claim, which must not be served as of `revision`; whether it was dropped: not when
     /// something newer is known of it.
-    pub fn forget(&self, asked: &Selector, revision: u64) -> bool {
+    pub fn forget(&self, selector: &Selector, revision: u64) -> bool {
         let mut writing = self.writing.lock();
-        let Some(held) = self.entry(asked.key()) else {
+        let Some(held) = self.entry(selector.key()) else {
             return true;
         };
         if writing.known_at(held.stamp) > revision {
@@ -255,7 +255,7 @@ impl Cache {
     }
 
     /// The watch vouches for everything that it guards, up to this moment.
-    pub fn heard(&self, revision: u64, as_of: Instant) {
+    pub fn confirm(&self, revision: u64, as_of: Instant) {
         self.hear(&mut self.writing.lock(), revision, as_of);
     }
 
@@ -273,7 +273,7 @@ impl Cache {
 
     /// Up to when the watch vouches for what it guards.
     #[cfg(feature = "metrics")]
-    pub fn heard_at(&self) -> Option<Instant> {
+    pub fn confirmed_at(&self) -> Option<Instant> {
         let nanos = u64::try_from(self.vouched()?.0).unwrap_or_default();
         self.clock
             .began
@@ -283,14 +283,15 @@ impl Cache {
     fn hear(&self, writing: &mut WriterState, revision: u64, as_of: Instant) {
         if writing.watched > 0 {
             writing.watched = writing.watched.max(revision);
-            self.heard.fetch_max(self.clock.at(as_of).0, Ordering::Release);
+            self.confirmed
+                .fetch_max(self.clock.at(as_of).0, Ordering::Release);
         }
     }
 
     fn vouched(&self) -> Option<CacheTime> {
-        match self.heard.load(Ordering::Acquire) {
+        match self.confirmed.load(Ordering::Acquire) {
             UNHEARD => None,
-            heard => Some(CacheTime(heard)),
+            confirmed => Some(CacheTime(confirmed)),
         }
     }
 
@@ -300,7 +301,7 @@ impl Cache {
             return false;
         }
         let before = writing.tenants.replace(resolution.clone());
-        for (at, name) in resolution.words.names() {
+        for (at, name) in resolution.strings.names() {
             let (known, stamp) = (resolution.clone(), stamp.at(at));
             let former = self.put_in(name, Entry { known, stamp });
             if !self.nobodies.read().is_empty() {
@@ -313,8 +314,8 @@ impl Cache {
             }
         }
         if let Some(before) = before {
-            let names = before.words.names().map(|(_, name)| name);
-            let gone = names.filter(|name| !resolution.words.has_name(name));
+            let names = before.strings.names().map(|(_, name)| name);
+            let gone = names.filter(|name| !resolution.strings.has_name(name));
             for name in gone.filter(|name| self.leads(name, &resolution.tenant)) {
                 self.take_out(name);
             }
@@ -324,7 +325,7 @@ impl Cache {
 
     /// Whether any of the claims already leads to something newer.
     fn is_overtaken(&self, writing: &WriterState, new: &Resolution, revision: u64) -> bool {
-        new.words.names().any(|(_, name)| match self.entry(name) {
+        new.strings.names().any(|(_, name)| match self.entry(name) {
             Some(Entry { known, stamp }) if known.tenant == new.tenant => {
                 known.changed > new.changed || known.changed == new.changed && stamp.revision() > revision
             }
@@ -339,7 +340,7 @@ impl Cache {
         let Some(known) = writing.tenants.get(tenant).cloned() else {
             return;
         };
-        for (_, name) in known.words.names() {
+        for (_, name) in known.strings.names() {
             let held = self.entry(name).filter(|held| held.known.tenant == *tenant);
             if held.is_some_and(|held| held.stamp.revision() <= revision) {
                 self.take_out(name);
@@ -352,7 +353,7 @@ impl Cache {
     fn leave(&self, writing: &mut WriterState, known: &Resolution) {
         if let Some(known) = writing.tenants.get(&known.tenant)
             && !known
-                .words
+                .strings
                 .names()
                 .any(|(_, name)| self.leads(name, &known.tenant))
         {
@@ -427,11 +428,11 @@ impl Cache {
 
 impl Entry {
     fn key(&self) -> &str {
-        self.known.words.name(self.stamp.name_at())
+        self.known.strings.name(self.stamp.name_at())
     }
 
     fn is_of(&self, key: &str) -> bool {
-        self.known.words.is_name(self.stamp.name_at(), key)
+        self.known.strings.is_name(self.stamp.name_at(), key)
     }
 }
 
@@ -450,11 +451,11 @@ impl WriterState {
 }
 
 /// With the claim that led to it among its names: a node may know more of them than it tells.
-fn named(resolution: Arc<Resolution>, asked: &Selector) -> Arc<Resolution> {
-    if resolution.words.has_name(asked.key()) {
+fn named(resolution: Arc<Resolution>, selector: &Selector) -> Arc<Resolution> {
+    if resolution.strings.has_name(selector.key()) {
         return resolution;
     }
     let mut resolution = Arc::unwrap_or_clone(resolution);
-    resolution.words = resolution.words.with(asked);
+    resolution.strings = resolution.strings.with(selector);
     Arc::new(resolution)
 }

@@ -15,25 +15,25 @@ use crate::{Error, Resolution, Selector};
 /// Takes a tenant; what counts for whoever asked comes back.
 pub(crate) fn found(
     cache: &Cache,
-    asked: &Selector,
+    selector: &Selector,
     wire: v1::Resolution,
     freshness: &Freshness,
-    asked_at: Instant,
+    requested_at: Instant,
 ) -> Result<Arc<Resolution>, Error> {
     let resolution = cache.read(wire)?;
-    let (revision, as_of) = match vouched(freshness, asked_at) {
+    let (revision, as_of) = match vouched(freshness, requested_at) {
         Some(vouched) => vouched,
         // True once, nobody knows when: good for this caller, and asked again by the next.
         None => (
             freshness.revision,
-            asked_at.checked_sub(LEASE).unwrap_or(asked_at),
+            requested_at.checked_sub(LEASE).unwrap_or(requested_at),
         ),
     };
-    match cache.learn(asked, resolution.clone(), revision, as_of) {
+    match cache.learn(selector, resolution.clone(), revision, as_of) {
         InsertOutcome::Taken => Ok(resolution),
         // A node that is behind answered. What is known here already counts, whatever it says.
         InsertOutcome::Overtaken(Some(Some(known))) => Ok(known),
-        InsertOutcome::Overtaken(Some(None)) => Err(unknown(asked)),
+        InsertOutcome::Overtaken(Some(None)) => Err(unknown(selector)),
         InsertOutcome::Overtaken(None) => Err(Error::Superseded {
             tenant: resolution.tenant.to_string(),
         }),
@@ -44,37 +44,37 @@ pub(crate) fn found(
 /// error for whoever asked, unless the node is behind: then it is what is known here already.
 pub(crate) fn refused(
     cache: &Cache,
-    asked: &Selector,
+    selector: &Selector,
     reason: Option<ErrorReason>,
     revision: Option<u64>,
-    asked_at: Instant,
-    told: Error,
+    requested_at: Instant,
+    error: Error,
 ) -> Result<Arc<Resolution>, Error> {
-    let is_word = matches!(
+    let is_definitive = matches!(
         reason,
         Some(ErrorReason::TenantNotFound | ErrorReason::TenantNotServing)
     );
-    if !is_word {
-        return Err(told);
+    if !is_definitive {
+        return Err(error);
     }
     // Never again a fallback, whatever fails next; unless a later word says that it serves.
-    if !cache.forget(asked, revision.unwrap_or(u64::MAX)) {
-        return match cache.look_up(asked, Instant::now()) {
+    if !cache.forget(selector, revision.unwrap_or(u64::MAX)) {
+        return match cache.look_up(selector, Instant::now()) {
             Lookup::Fresh(known)
             | Lookup::Closed(known)
             | Lookup::Ask {
                 fallback: Some(known),
             } => Ok(known),
-            Lookup::Nobody | Lookup::Ask { fallback: None } => Err(told),
+            Lookup::Nobody | Lookup::Ask { fallback: None } => Err(error),
         };
     }
     let revision = revision.unwrap_or_default();
     if reason == Some(ErrorReason::TenantNotFound) {
-        cache.learn_nobody(asked, revision, asked_at);
+        cache.learn_nobody(selector, revision, requested_at);
     } else {
-        cache.refuse_older(asked, revision);
+        cache.refuse_older(selector, revision);
     }
-    Err(told)
+    Err(error)
 }
 
 pub(crate) fn serving(resolution: Arc<Resolution>) -> Result<Arc<Resolution>, Error> {

@@ -116,7 +116,7 @@ fn a_living_watch_keeps_what_it_guards() {
     cache.learn(&slug(2), resolution(2, State::Active, 4), 9, now); // from a node behind the watch
     cache.learn(&slug(3), resolution(3, State::Active, 4), 12, now); // from a node ahead of it
     let later = now + 10 * LEASE;
-    cache.heard(20, later);
+    cache.confirm(20, later);
     assert!(is_fresh(&cache, 1, later));
     assert!(
         !is_fresh(&cache, 2, later),
@@ -152,7 +152,7 @@ fn a_removed_tenant_is_gone_and_a_late_answer_does_not_bring_it_back_for_long() 
     cache.changed(11, &[], &[resolution(1, State::Active, 3).tenant.clone()], now);
     assert_eq!(cache.look_up(&slug(1), now), ASK);
     cache.learn(&slug(1), resolution(1, State::Active, 3), 10, now);
-    cache.heard(12, now + 2 * LEASE);
+    cache.confirm(12, now + 2 * LEASE);
     assert!(
         !is_fresh(&cache, 1, now + 2 * LEASE),
         "the watch must not vouch for it"
@@ -184,11 +184,11 @@ fn a_new_listing_takes_neither_lease_nor_grace_from_who_has_not_changed_for_long
     cache.listed(active.clone(), now);
     cache.listing_ends(10, now);
     let later = now + 4 * GRACE;
-    cache.heard(20, later);
+    cache.confirm(20, later);
     cache.listing_begins();
     assert!(is_fresh(&cache, 1, later + LEASE));
     // What a stream says that has not listed everything renews nothing.
-    cache.heard(30, later + GRACE);
+    cache.confirm(30, later + GRACE);
     let fallback = Some(active);
     assert_eq!(cache.look_up(&slug(1), later + GRACE), Lookup::Ask { fallback });
     assert_eq!(cache.look_up(&slug(1), later + GRACE + LEASE), ASK);

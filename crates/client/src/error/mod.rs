@@ -51,9 +51,10 @@ impl Error {
     /// The stable error reason that the registry returned, if any.
     pub fn reason(&self) -> Option<ErrorReason> {
         match self {
-            Error::Retry(said) | Error::Conflict(said) | Error::Denied(said) | Error::Refused(said) => {
-                status::reason(said.status())
-            }
+            Error::Retry(rpc_error)
+            | Error::Conflict(rpc_error)
+            | Error::Denied(rpc_error)
+            | Error::Refused(rpc_error) => status::reason(rpc_error.status()),
             Error::Busy { source, .. } => status::reason(source.status()),
             _ => None,
         }
@@ -92,8 +93,8 @@ mod tests {
 
     #[test]
     fn a_pause_that_was_asked_for_is_kept() {
-        let asked = Duration::from_secs(7);
-        let busy = Error::from(error::retry(ErrorReason::RateLimited, "x", asked));
-        assert!(matches!(busy, Error::Busy { pause, .. } if pause == asked));
+        let retry_after = Duration::from_secs(7);
+        let busy = Error::from(error::retry(ErrorReason::RateLimited, "x", retry_after));
+        assert!(matches!(busy, Error::Busy { pause, .. } if pause == retry_after));
     }
 }

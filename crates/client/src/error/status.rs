@@ -38,17 +38,18 @@ impl std::error::Error for RpcError {
 impl From<Status> for Error {
     fn from(status: Status) -> Error {
         let (code, reason, pause) = (status.code(), reason(&status), pause(&status));
-        let said = RpcError(status);
+        let rpc_error = RpcError(status);
         match code {
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => {
-                Error::Retry(said)
+                Error::Retry(rpc_error)
             }
-            Code::ResourceExhausted if reason != Some(ErrorReason::NoCapacity) => {
-                Error::Busy { pause, source: said }
-            }
-            Code::Aborted => Error::Conflict(said),
-            Code::Unauthenticated | Code::PermissionDenied => Error::Denied(said),
-            _ => Error::Refused(said),
+            Code::ResourceExhausted if reason != Some(ErrorReason::NoCapacity) => Error::Busy {
+                pause,
+                source: rpc_error,
+            },
+            Code::Aborted => Error::Conflict(rpc_error),
+            Code::Unauthenticated | Code::PermissionDenied => Error::Denied(rpc_error),
+            _ => Error::Refused(rpc_error),
         }
     }
 }

@@ -85,10 +85,15 @@ impl Builder {
         // Names this process to the registry, and its sessions to PostgreSQL. Opaque on purpose: every role of
         // the instance can read it.
         let instance = format!("reeve-{:016x}", rand::random::<u64>());
-        let (said, due) = mpsc::unbounded_channel();
+        let (ack_sender, due) = mpsc::unbounded_channel();
         let (cache, pools) = (
             Arc::new(Cache::default()),
-            Arc::new(Pools::new(self.limits, Budget::of_process(), instance, said)),
+            Arc::new(Pools::new(
+                self.limits,
+                Budget::of_process(),
+                instance,
+                ack_sender,
+            )),
         );
         let counts = Arc::new(Counters::default());
         let (ready, is_ready) = watch::channel(false);
@@ -105,7 +110,7 @@ impl Builder {
         });
         let acknowledging = tokio::spawn(acknowledge::run(api.clone(), pools.held().clone(), due));
         let renewing = tokio::spawn(identity::keep_fresh(api.clone(), credentials, files));
-        let rooms = FleetInner {
+        let inner = FleetInner {
             server_ca: Default::default(),
             api,
             network: self.network,
@@ -123,7 +128,7 @@ impl Builder {
             password: None,
         };
         Ok(Fleet {
-            rooms: Arc::new(rooms),
+            inner: Arc::new(inner),
         })
     }
 }

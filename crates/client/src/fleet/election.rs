@@ -26,7 +26,7 @@ impl Fleet {
     /// Resolves again until the election is over, or the timeout in `Limits` has passed.
     pub(super) async fn wait_for_primary(&self, selector: &Selector, mut found: Found) -> Found {
         let began = Instant::now();
-        while is_under_way(&found.1) && began.elapsed() < self.rooms.pools.timeout() {
+        while is_under_way(&found.1) && began.elapsed() < self.inner.pools.timeout() {
             let is_cached = matches!(found.0, Source::Memory);
             sleep(if is_cached { CACHE_POLL } else { REGISTRY_POLL }).await;
             found = match self.remembered(selector) {

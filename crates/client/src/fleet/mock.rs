@@ -15,7 +15,7 @@ use crate::resolution::{GroupEndpoints, PackedStrings};
 use crate::{Error, Fleet, Host, Resolution, Selector, Setting};
 
 /// How long a pool that leads nowhere lets its callers wait.
-const PATIENCE: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A [`Fleet`] with made-up tenants, for testing layers, extractors and handlers without a registry.
 ///
@@ -60,7 +60,7 @@ pub enum Failure {
 /// What the mock answers by.
 #[derive(Default)]
 pub(crate) struct MockRegistry {
-    told: Mutex<MockState>,
+    state: Mutex<MockState>,
 }
 
 #[derive(Default)]
@@ -87,44 +87,45 @@ impl FleetMock {
     /// Adds an active tenant with these selectors, replacing any tenant with the same slug.
     pub fn tenant(&self, slug: &str, names: impl IntoIterator<Item = Selector>) -> TenantId {
         let names: Vec<Selector> = names.into_iter().collect();
-        let mut told = self.script.told.lock();
-        let known = told.tenants.values().find(|known| known.slug() == slug);
+        let mut state = self.script.state.lock();
+        let known = state.tenants.values().find(|known| known.slug() == slug);
         let tenant = known.map_or_else(
             || TenantId::from_random(rand::random()),
             |known| known.tenant.clone(),
         );
-        told.tenants.retain(|_, known| known.tenant != tenant);
+        state.tenants.retain(|_, known| known.tenant != tenant);
         let resolution = Arc::new(resolution(&tenant, slug, &names));
-        told.tenants
+        state
+            .tenants
             .extend(names.into_iter().map(|name| (name, resolution.clone())));
         tenant
     }
 
     /// Points the tenant's read and write pools at this PostgreSQL server.
     pub fn database(&self, tenant: &TenantId, options: PgConnectOptions) {
-        let mut told = self.script.told.lock();
-        told.pools.remove(tenant);
-        told.databases.insert(tenant.clone(), options);
+        let mut state = self.script.state.lock();
+        state.pools.remove(tenant);
+        state.databases.insert(tenant.clone(), options);
     }
 
     /// Sets one of the tenant's settings.
     pub fn setting(&self, tenant: &TenantId, name: &str, value: Setting) {
-        let mut told = self.script.told.lock();
-        for known in told.tenants.values_mut().filter(|known| known.tenant == *tenant) {
-            let mut settings = known.words.settings().cloned().unwrap_or_default();
+        let mut state = self.script.state.lock();
+        for known in state.tenants.values_mut().filter(|known| known.tenant == *tenant) {
+            let mut settings = known.strings.settings().cloned().unwrap_or_default();
             Arc::make_mut(&mut settings).insert(name.to_owned(), value.clone());
-            Arc::make_mut(known).words = known.words.clone().with_settings(Some(settings));
+            Arc::make_mut(known).strings = known.strings.clone().with_settings(Some(settings));
         }
     }
 
     /// Makes this selector fail to resolve.
     pub fn fail(&self, name: &Selector, failure: Failure) {
-        self.script.told.lock().failures.insert(name.clone(), failure);
+        self.script.state.lock().failures.insert(name.clone(), failure);
     }
 
     /// Clears the failure that [`fail`](FleetMock::fail) injected.
     pub fn mend(&self, name: &Selector) {
-        self.script.told.lock().failures.remove(name);
+        self.script.state.lock().failures.remove(name);
     }
 }
 
@@ -136,32 +137,32 @@ impl Default for FleetMock {
 
 impl MockRegistry {
     pub(crate) fn resolve(&self, name: &Selector) -> Result<Arc<Resolution>, Error> {
-        let told = self.told.lock();
-        if let Some(failure) = told.failures.get(name) {
+        let state = self.state.lock();
+        if let Some(failure) = state.failures.get(name) {
             return Err(failure.error(name));
         }
-        let found = told.tenants.get(name).cloned();
+        let found = state.tenants.get(name).cloned();
         found.ok_or_else(|| Error::Unknown(name.to_string()))
     }
 
     /// One pool for each tenant, as long as its database is the same.
     pub(crate) fn pool(&self, tenant: &TenantId) -> PgPool {
-        let mut told = self.told.lock();
-        if let Some(pool) = told.pools.get(tenant) {
+        let mut state = self.state.lock();
+        if let Some(pool) = state.pools.get(tenant) {
             return pool.clone();
         }
-        let pool = match told.databases.get(tenant) {
+        let pool = match state.databases.get(tenant) {
             Some(options) => PgPoolOptions::new().connect_lazy_with(options.clone()),
             None => PgPoolOptions::new()
-                .acquire_timeout(PATIENCE)
+                .acquire_timeout(TIMEOUT)
                 .connect_lazy_with(PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(1)),
         };
-        told.pools.insert(tenant.clone(), pool.clone());
+        state.pools.insert(tenant.clone(), pool.clone());
         pool
     }
 
     pub(crate) async fn close(&self) {
-        let pools = std::mem::take(&mut self.told.lock().pools);
+        let pools = std::mem::take(&mut self.state.lock().pools);
         futures::future::join_all(pools.values().map(PgPool::close)).await;
     }
 }
@@ -182,7 +183,7 @@ impl Failure {
 
 fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
     let database = tenant.to_string();
-    let words = PackedStrings::new(slug, &format!("{tenant}_a"), &database, names.iter().cloned());
+    let strings = PackedStrings::new(slug, &format!("{tenant}_a"), &database, names.iter().cloned());
     Resolution {
         tenant: tenant.clone(),
         state: State::Active,
@@ -203,7 +204,7 @@ fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
             changing_primary: false,
             server_ca_pem: String::new(),
         }),
-        words: words.expect("a slug is shorter than 65,536 bytes"),
+        strings: strings.expect("a slug is shorter than 65,536 bytes"),
     }
 }
 

@@ -41,11 +41,11 @@ use crate::watch::Watch;
 use crate::{Access, Error, Resolution, Selector};
 
 /// How long a resolve may look for a node that answers.
-const RESOLVE_PATIENCE: Duration = Duration::from_secs(3);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Resolves that one process has under way at once.
 const ASKING_MAX: usize = 64;
-const CREDENTIAL_PATIENCE: Duration = Duration::from_secs(5);
-const FAREWELL_PATIENCE: Duration = Duration::from_secs(2);
+const CREDENTIAL_TIMEOUT: Duration = Duration::from_secs(5);
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a tenant that has changed is resolved anew for one pool, and how long is waited in between.
 const RENEWALS_MAX: u32 = 5;
 const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
@@ -54,7 +54,7 @@ const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
 /// watch.
 #[derive(Clone)]
 pub struct Fleet {
-    rooms: Arc<FleetInner>,
+    inner: Arc<FleetInner>,
 }
 
 pub(crate) struct FleetInner {
@@ -81,14 +81,14 @@ pub(crate) struct FleetInner {
 impl FleetInner {
     #[cfg(feature = "mock")]
     fn without_nodes(limits: Limits, ready: watch::Receiver<bool>) -> FleetInner {
-        let (said, _) = tokio::sync::mpsc::unbounded_channel();
+        let (ack_sender, _) = tokio::sync::mpsc::unbounded_channel();
         let instance = "reeve-mock".to_owned();
         FleetInner {
             api: Api::nowhere(),
             network: String::new(),
             server_ca: ServerCaCache::default(),
             cache: Arc::default(),
-            pools: Arc::new(Pools::new(limits, Arc::default(), instance, said)),
+            pools: Arc::new(Pools::new(limits, Arc::default(), instance, ack_sender)),
             flights: SingleFlight::default(),
             asking: Semaphore::new(ASKING_MAX),
             away: Reachability::default(),
@@ -148,33 +148,33 @@ impl Fleet {
     /// A fleet of what a test wrote, without a node, a task or a runtime.
     #[cfg(feature = "mock")]
     pub(crate) fn played(script: Arc<MockRegistry>) -> Fleet {
-        let mut rooms = FleetInner::without_nodes(Limits::default(), watch::channel(true).1);
-        rooms.script = Some(script);
-        let rooms = Arc::new(rooms);
-        Fleet { rooms }
+        let mut inner = FleetInner::without_nodes(Limits::default(), watch::channel(true).1);
+        inner.script = Some(script);
+        let inner = Arc::new(inner);
+        Fleet { inner }
     }
 
     /// A fleet of what its watch is told, without a node, a task or a runtime.
     #[cfg(feature = "stand")]
-    pub(crate) fn told(limits: Limits, password: String) -> (Fleet, Watch) {
+    pub(crate) fn offline(limits: Limits, password: String) -> (Fleet, Watch) {
         let (ready, is_ready) = watch::channel(false);
-        let mut rooms = FleetInner::without_nodes(limits, is_ready);
-        rooms.password = Some(password);
+        let mut inner = FleetInner::without_nodes(limits, is_ready);
+        inner.password = Some(password);
         let watch = Watch {
-            channel: rooms.api.channel().clone(),
-            cache: rooms.cache.clone(),
-            counts: rooms.counts.clone(),
+            channel: inner.api.channel().clone(),
+            cache: inner.cache.clone(),
+            counts: inner.counts.clone(),
             network: String::new(),
             ready,
-            pools: rooms.pools.clone(),
+            pools: inner.pools.clone(),
         };
-        let rooms = Arc::new(rooms);
-        (Fleet { rooms }, watch)
+        let inner = Arc::new(inner);
+        (Fleet { inner }, watch)
     }
 
     /// Waits until the watch has listed everything once. Not needed for correctness, only for a warm start.
     pub async fn ready(&self) -> Result<(), Error> {
-        let waited = self.rooms.ready.clone().wait_for(|ready| *ready).await.map(drop);
+        let waited = self.inner.ready.clone().wait_for(|ready| *ready).await.map(drop);
         waited.map_err(|_| Error::Invalid {
             what: "watch",
             why: "it is disabled".to_owned(),
@@ -195,7 +195,7 @@ impl Fleet {
             let waiting = Box::pin(self.wait_for_primary(selector, (source, found)));
             (source, found) = span.around(waiting).await;
         }
-        self.rooms.counts.resolved(source, Outcome::of(&found));
+        self.inner.counts.resolved(source, Outcome::of(&found));
         if !span.is_off() {
             span.found(source, found.as_ref().ok().map(|found| &found.tenant));
         }
@@ -204,7 +204,7 @@ impl Fleet {
 
     async fn find(&self, selector: &Selector) -> (Source, Result<Arc<Resolution>, Error>) {
         #[cfg(feature = "mock")]
-        if let Some(script) = &self.rooms.script {
+        if let Some(script) = &self.inner.script {
             return (Source::Registry, script.resolve(selector));
         }
         let leave = match self.leave(selector) {
@@ -212,11 +212,11 @@ impl Fleet {
             Err(fallback) => return (Source::Fallback, Ok(fallback)),
         };
         // Whoever waits for another's answer waits as long as one who asks, and no longer.
-        let turn = self
-            .rooms
+        let flight = self
+            .inner
             .flights
-            .enter(selector.key().to_owned(), RESOLVE_PATIENCE);
-        let Ok(_turn) = turn.await else {
+            .enter(selector.key().to_owned(), RESOLVE_TIMEOUT);
+        let Ok(_flight) = flight.await else {
             return self.without_answer(selector, unanswered());
         };
         // Whoever went before may have found that nobody answers.
@@ -228,19 +228,19 @@ impl Fleet {
         }
         // Names that nobody has cost whoever sends them nothing, and must not take the registry from the others. That all
         // seats are taken says nothing of whether nodes answer.
-        let Ok(Ok(_seat)) = timeout(RESOLVE_PATIENCE, self.rooms.asking.acquire()).await else {
+        let Ok(Ok(_seat)) = timeout(RESOLVE_TIMEOUT, self.inner.asking.acquire()).await else {
             return self.without_answer(selector, unanswered());
         };
-        let asked_at = Instant::now();
+        let requested_at = Instant::now();
         let answer = self.ask(selector).await;
-        self.rooms.counts.asked.took(asked_at.elapsed());
+        self.inner.counts.resolve_latency.took(requested_at.elapsed());
         match answer {
             Err(error) if error.is_transient() => {
-                self.rooms.away.silent(Instant::now());
+                self.inner.away.silent(Instant::now());
                 self.without_answer(selector, error)
             }
             answer => {
-                self.rooms.away.answered();
+                self.inner.away.answered();
                 (Source::Registry, answer.and_then(serving))
             }
         }
@@ -248,7 +248,7 @@ impl Fleet {
 
     /// What counts where no node has answered: what is remembered by now, if that may still be used.
     fn without_answer(&self, selector: &Selector, error: Error) -> (Source, Result<Arc<Resolution>, Error>) {
-        match self.rooms.cache.look_up(selector, Instant::now()) {
+        match self.inner.cache.look_up(selector, Instant::now()) {
             Lookup::Fresh(known) => (Source::Memory, Ok(known)),
             Lookup::Closed(known) => (Source::Memory, Err(known.not_serving())),
             Lookup::Nobody => (Source::Memory, Err(unknown(selector))),
@@ -262,10 +262,10 @@ impl Fleet {
     /// Whether a node may be asked; else what there is to fall back on, while nobody answers and another one tries.
     fn leave(&self, selector: &Selector) -> Result<CallPermit, Arc<Resolution>> {
         let now = Instant::now();
-        match self.rooms.cache.look_up(selector, now) {
+        match self.inner.cache.look_up(selector, now) {
             Lookup::Ask {
                 fallback: Some(fallback),
-            } => self.rooms.away.leave(now).ok_or(fallback),
+            } => self.inner.away.leave(now).ok_or(fallback),
             _ => Ok(CallPermit::Anybody),
         }
     }
@@ -303,52 +303,52 @@ impl Fleet {
 
     async fn open(&self, tenant: &Resolution, access: Access) -> Result<PgPool, Error> {
         #[cfg(feature = "mock")]
-        if let Some(script) = &self.rooms.script {
+        if let Some(script) = &self.inner.script {
             return Ok(script.pool(&tenant.tenant));
         }
         let unseal = || self.credential(tenant);
-        let pool = self.rooms.pools.get(tenant, access, unseal).await;
+        let pool = self.inner.pools.get(tenant, access, unseal).await;
         if let (Err(Error::Superseded { .. }), Some(selector)) = (&pool, tenant.selector()) {
             // So that resolving again asks a node, instead of finding the same answer here.
-            self.rooms.cache.forget_former(&selector, tenant);
+            self.inner.cache.forget_former(&selector, tenant);
         }
         pool
     }
 
     /// How many requests named two tenants and were rejected by a [`TenantLayer`](crate::TenantLayer) over this fleet.
     pub fn mismatches(&self) -> u64 {
-        self.rooms.counts.mismatches()
+        self.inner.counts.mismatches()
     }
 
     pub(crate) fn count_mismatch(&self) {
-        self.rooms.counts.mismatched();
+        self.inner.counts.mismatched();
     }
 
     /// Clients for all of the registry's services, using the same nodes.
     pub fn api(&self) -> Api {
-        self.rooms.api.clone()
+        self.inner.api.clone()
     }
 
     /// Closes all pools, waiting for connections in use, and tells the registry that no credential is held any more.
     pub async fn close(&self) {
         #[cfg(feature = "mock")]
-        if let Some(script) = &self.rooms.script {
+        if let Some(script) = &self.inner.script {
             return script.close().await;
         }
-        let held = self.rooms.pools.close().await;
-        let told = held.iter().map(|one| {
+        let held = self.inner.pools.close().await;
+        let acks = held.iter().map(|one| {
             // It is a courtesy: who is not told waits for the grace of the next change.
-            acknowledge::say(&self.rooms.api, one, FAREWELL_PATIENCE)
+            acknowledge::say(&self.inner.api, one, FAREWELL_TIMEOUT)
         });
-        futures::future::join_all(told).await;
+        futures::future::join_all(acks).await;
     }
 
-    pub(crate) fn rooms(&self) -> &Arc<FleetInner> {
-        &self.rooms
+    pub(crate) fn inner(&self) -> &Arc<FleetInner> {
+        &self.inner
     }
 
     pub(crate) fn remembered(&self, selector: &Selector) -> Option<Result<Arc<Resolution>, Error>> {
-        match self.rooms.cache.look_up_now(selector) {
+        match self.inner.cache.look_up_now(selector) {
             Lookup::Fresh(known) => Some(Ok(known)),
             Lookup::Closed(known) => Some(Err(known.not_serving())),
             Lookup::Nobody => Some(Err(unknown(selector))),
@@ -357,41 +357,41 @@ impl Fleet {
     }
 
     async fn ask(&self, selector: &Selector) -> Result<Arc<Resolution>, Error> {
-        let ca = self.rooms.server_ca.known();
+        let ca = self.inner.server_ca.known();
         let mut request = Request::new(ResolveRequest {
             claim: Some(selector.to_wire()),
-            network: self.rooms.network.clone(),
+            network: self.inner.network.clone(),
             known_ca_pem_sha256: ca.sha256(),
             ..Default::default()
         });
-        request.set_timeout(RESOLVE_PATIENCE);
-        let asked_at = Instant::now();
-        let response = match self.rooms.api.resolver().resolve(request).await {
+        request.set_timeout(RESOLVE_TIMEOUT);
+        let requested_at = Instant::now();
+        let response = match self.inner.api.resolver().resolve(request).await {
             Ok(answer) => answer,
-            Err(status) => return self.refused(selector, status, asked_at),
+            Err(status) => return self.refused(selector, status, requested_at),
         };
         let node = response.extensions().get::<AnsweredBy>().copied();
         let response = response.into_inner();
         let mut wire = response
             .resolution
             .ok_or_else(|| Error::Answer("the response has no resolution".into()))?;
-        self.rooms.server_ca.complete(&mut wire, &ca);
+        self.inner.server_ca.complete(&mut wire, &ca);
         let freshness = response.freshness.unwrap_or_default();
         if let (true, Some(node)) = (freshness.stale, node) {
             // It hears no quorum; another node may.
-            self.rooms.api.channel().pass_over(node);
+            self.inner.api.channel().pass_over(node);
         }
-        responses::found(&self.rooms.cache, selector, wire, &freshness, asked_at)
+        responses::found(&self.inner.cache, selector, wire, &freshness, requested_at)
     }
 
     fn refused(
         &self,
         selector: &Selector,
         status: tonic::Status,
-        asked_at: Instant,
+        requested_at: Instant,
     ) -> Result<Arc<Resolution>, Error> {
         let (reason, revision) = (reason(&status), revision(&status));
-        let told = match reason {
+        let error = match reason {
             Some(ErrorReason::TenantNotFound) => unknown(selector),
             Some(ErrorReason::TenantNotServing) => Error::NotServing {
                 tenant: selector.to_string(),
@@ -402,12 +402,12 @@ impl Fleet {
             },
             _ => status.into(),
         };
-        responses::refused(&self.rooms.cache, selector, reason, revision, asked_at, told)
+        responses::refused(&self.inner.cache, selector, reason, revision, requested_at, error)
     }
 
     async fn credential(&self, tenant: &Resolution) -> Result<GetCredentialResponse, Error> {
         #[cfg(feature = "stand")]
-        if let Some(password) = &self.rooms.password {
+        if let Some(password) = &self.inner.password {
             return Ok(GetCredentialResponse {
                 role: tenant.role().to_owned(),
                 password: password.clone(),
@@ -420,11 +420,11 @@ impl Fleet {
             tenant_id: tenant.to_string(),
             version,
             slot: String::new(),
-            instance: self.rooms.pools.held().instance(tenant),
+            instance: self.inner.pools.held().instance(tenant),
         };
         let mut request = Request::new(wanted);
-        request.set_timeout(CREDENTIAL_PATIENCE);
-        let given = self.rooms.api.resolver().get_credential(request).await;
+        request.set_timeout(CREDENTIAL_TIMEOUT);
+        let given = self.inner.api.resolver().get_credential(request).await;
         given
             .map(tonic::Response::into_inner)
             .map_err(|status| match reason(&status) {

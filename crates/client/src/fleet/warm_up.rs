@@ -28,7 +28,7 @@ use crate::{Error, Fleet, Resolution, Selector};
 const BATCH: usize = 500;
 /// Under way at once: no service that starts keeps others from the registry.
 const BATCHES_AT_ONCE: usize = 4;
-const PATIENCE: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = Duration::from_secs(6);
 /// How often a batch comes back to a node that asks to slow down.
 const TRIES_MAX: u32 = 4;
 
@@ -95,14 +95,14 @@ impl Fleet {
     /// What needs no node.
     fn at_hand(&self, selector: &Selector) -> Option<(Source, Result<Arc<Resolution>, Error>)> {
         #[cfg(feature = "mock")]
-        if let Some(script) = self.rooms().script() {
+        if let Some(script) = self.inner().script() {
             return Some((Source::Registry, script.resolve(selector)));
         }
         Some((Source::Memory, self.remembered(selector)?))
     }
 
     fn note(&self, warm: &mut WarmUp, (selector, source, found): SelectorResult) {
-        self.rooms().counts().resolved(source, Outcome::of(&found));
+        self.inner().counts().resolved(source, Outcome::of(&found));
         match found {
             Ok(_) => warm.known += 1,
             Err(Error::Unknown(_)) => warm.nobody.push(selector),
@@ -113,13 +113,13 @@ impl Fleet {
     /// One batch, with an answer for each of its tenants.
     async fn fetch(&self, batch: Vec<Selector>) -> Vec<SelectorResult> {
         let answered = self.ask_patiently(&batch).await;
-        let answer = |(n, asked): (usize, &Selector)| match &answered {
-            Ok(answered) => self.take(asked, &answered.items[n], answered),
+        let answer = |(n, selector): (usize, &Selector)| match &answered {
+            Ok(answered) => self.take(selector, &answered.items[n], answered),
             Err(error) => Err(error.clone()),
         };
         let answers: Vec<_> = batch.iter().enumerate().map(answer).collect();
         let all = batch.into_iter().zip(answers);
-        all.map(|(asked, answer)| (asked, Source::Registry, answer))
+        all.map(|(selector, answer)| (selector, Source::Registry, answer))
             .collect()
     }
 
@@ -135,22 +135,22 @@ impl Fleet {
     }
 
     async fn ask_batch(&self, batch: &[Selector]) -> Result<BatchResponse, Error> {
-        let Ok(Ok(_seat)) = timeout(PATIENCE, self.rooms().asking().acquire()).await else {
+        let Ok(Ok(_seat)) = timeout(TIMEOUT, self.inner().asking().acquire()).await else {
             return Err(unanswered());
         };
-        let ca = self.rooms().server_ca().known();
+        let ca = self.inner().server_ca().known();
         let mut request = Request::new(BatchResolveRequest {
             claims: batch.iter().map(Selector::to_wire).collect(),
-            network: self.rooms().network().to_owned(),
+            network: self.inner().network().to_owned(),
             known_ca_pem_sha256: ca.sha256(),
             ..Default::default()
         });
-        request.set_timeout(PATIENCE);
-        let asked_at = Instant::now();
+        request.set_timeout(TIMEOUT);
+        let requested_at = Instant::now();
         let mut response = self.api().resolver().batch_resolve(request).await?.into_inner();
-        let is_of = |(asked, item): (&Selector, &Item)| {
+        let is_of = |(selector, item): (&Selector, &Item)| {
             let claim = item.claim.as_ref().and_then(Selector::from_wire);
-            claim.as_ref() == Some(asked)
+            claim.as_ref() == Some(selector)
         };
         // Nothing is believed of an answer to something else.
         if response.items.len() != batch.len() || !batch.iter().zip(&response.items).all(is_of) {
@@ -158,38 +158,52 @@ impl Fleet {
             return Err(Error::Answer(why.to_owned()));
         }
         for resolution in response.items.iter_mut().flat_map(|item| &mut item.resolution) {
-            self.rooms().server_ca().complete(resolution, &ca);
+            self.inner().server_ca().complete(resolution, &ca);
         }
         Ok(BatchResponse {
             items: response.items,
             freshness: response.freshness.unwrap_or_default(),
-            asked_at,
+            requested_at,
         })
     }
 
     fn take(
         &self,
-        asked: &Selector,
+        selector: &Selector,
         item: &Item,
         answered: &BatchResponse,
     ) -> Result<Arc<Resolution>, Error> {
-        let (freshness, asked_at) = (&answered.freshness, answered.asked_at);
+        let (freshness, requested_at) = (&answered.freshness, answered.requested_at);
         if let Some(wire) = &item.resolution {
-            let found = responses::found(self.rooms().cache(), asked, wire.clone(), freshness, asked_at);
+            let found = responses::found(
+                self.inner().cache(),
+                selector,
+                wire.clone(),
+                freshness,
+                requested_at,
+            );
             return found.and_then(serving);
         }
         let reason = Some(item.reason()).filter(|reason| *reason != ErrorReason::Unspecified);
-        let told = match reason {
-            Some(ErrorReason::TenantNotFound) => unknown(asked),
+        let error = match reason {
+            Some(ErrorReason::TenantNotFound) => unknown(selector),
             Some(ErrorReason::TenantNotServing) => Error::NotServing {
-                tenant: asked.to_string(),
+                tenant: selector.to_string(),
                 state: "not active when the node last had a quorum".to_owned(),
             },
-            Some(reason) => error::status(reason, asked.to_string(), &[]).into(),
-            None => Error::Answer(format!("neither a tenant nor an error for {asked}")),
+            Some(reason) => error::status(reason, selector.to_string(), &[]).into(),
+            None => Error::Answer(format!("neither a tenant nor an error for {selector}")),
         };
         let revision = Some(freshness.revision);
-        responses::refused(self.rooms().cache(), asked, reason, revision, asked_at, told).and_then(serving)
+        responses::refused(
+            self.inner().cache(),
+            selector,
+            reason,
+            revision,
+            requested_at,
+            error,
+        )
+        .and_then(serving)
     }
 }
 
@@ -197,5 +211,5 @@ impl Fleet {
 struct BatchResponse {
     items: Vec<Item>,
     freshness: Freshness,
-    asked_at: Instant,
+    requested_at: Instant,
 }

@@ -64,7 +64,7 @@ impl IdentityFiles {
             what: "identity",
             why: format!("{} {why}", self.chain.display()),
         };
-        let _lock = match self.turn() {
+        let _lock = match self.renewal_lock() {
             RenewalLock::Ours { _lock: lock } => lock,
             RenewalLock::Anothers => return Ok(()),
             RenewalLock::Nobodys => {
@@ -94,7 +94,7 @@ impl IdentityFiles {
         })
     }
 
-    pub(super) fn turn(&self) -> RenewalLock {
+    pub(super) fn renewal_lock(&self) -> RenewalLock {
         // Writing the chain would destroy a key that is kept in the same file.
         if fs::canonicalize(&self.chain)
             .is_ok_and(|chain| fs::canonicalize(&self.key).is_ok_and(|key| key == chain))

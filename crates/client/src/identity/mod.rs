@@ -22,10 +22,10 @@ use crate::{
     trace::{info, warn},
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Before it is tried again. Some hundred tries fit into what is left of a certificate.
 const PAUSE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// While somebody else renews it, which takes moments.
 const ANOTHERS_PAUSE: Duration = Duration::from_secs(1);
 
@@ -48,7 +48,7 @@ pub(crate) async fn keep_fresh(api: Api, credentials: Credentials, files: Option
         let left = until_half_life(&credentials, SystemTime::now());
         if !left.is_zero() {
             // Clocks jump and machines sleep: it is looked at again and again.
-            tokio::time::sleep(left.min(LOOK_EVERY)).await;
+            tokio::time::sleep(left.min(POLL_INTERVAL)).await;
             continue;
         }
         let pause = match renew(&api, &credentials, files.as_ref()).await {
@@ -72,7 +72,7 @@ async fn renew(
     files: Option<&IdentityFiles>,
 ) -> Result<RenewalOutcome, Error> {
     // Held until the files are written: of several processes with the same files one renews, and the others take it.
-    let turn = files.map_or(RenewalLock::Nobodys, IdentityFiles::turn);
+    let renewal_lock = files.map_or(RenewalLock::Nobodys, IdentityFiles::renewal_lock);
     if let Some(files) = files {
         match files.take_newer(credentials) {
             Ok(true) => return Ok(RenewalOutcome::Taken),
@@ -80,12 +80,12 @@ async fn renew(
             // What is in use is good all the same, and is renewed from memory.
             Err(error) => warn!(%error, "the certificate on disk cannot be used"),
         }
-        if matches!(turn, RenewalLock::Anothers) {
+        if matches!(renewal_lock, RenewalLock::Anothers) {
             return Ok(RenewalOutcome::Later);
         }
     }
     let (chain, own) = request_certificate(api, credentials).await?;
-    if let (Some(files), RenewalLock::Ours { .. }) = (files, &turn)
+    if let (Some(files), RenewalLock::Ours { .. }) = (files, &renewal_lock)
         && let Err(error) = files.write(&chain, &own.key_pem)
     {
         warn!(%error, "the renewed certificate is in use but could not be saved to disk");
@@ -102,7 +102,7 @@ async fn request_certificate(api: &Api, credentials: &Credentials) -> Result<(St
     let mut request = Request::new(RenewCertificateRequest {
         csr_pem: own.csr_pem.clone(),
     });
-    request.set_timeout(PATIENCE);
+    request.set_timeout(TIMEOUT);
     let chain = api
         .access()
         .renew_certificate(request)

@@ -60,11 +60,11 @@ impl Admission {
     }
 
     async fn find(&self, wishes: &mut [SelectorCandidate]) -> Result<TenantDb, Refused> {
-        let asked = wishes
+        let lookups = wishes
             .iter()
             .filter(|wish| wish.alternatives.is_empty())
             .map(async |wish| (wish.kind, self.fleet.resolve(&wish.selector).await));
-        let resolution = agree(join_all(asked).await)?;
+        let resolution = agree(join_all(lookups).await)?;
         let selecting = wishes.iter().find(|wish| wish.alternatives.is_empty());
         let selected_by = selecting.ok_or(Refused::Unnamed)?.kind;
         for wish in wishes {

@@ -48,16 +48,16 @@ pub(super) fn answer(refused: &Refused) -> Response<Full<Bytes>> {
 /// The address of the caller, where tonic's server accepted the connection itself.
 pub(super) fn peer(extensions: &Extensions) -> Option<IpAddr> {
     // tonic knows where it has put it, with TLS of its own and without.
-    let asked = tonic::Request::from_parts(MetadataMap::new(), extensions.clone(), ());
-    Some(asked.remote_addr()?.ip())
+    let probe = tonic::Request::from_parts(MetadataMap::new(), extensions.clone(), ());
+    Some(probe.remote_addr()?.ip())
 }
 
 fn status(refused: &Refused) -> Status {
-    let told = refused.told();
-    let mut status = Status::new(code(told.status), told.detail);
+    let details = refused.details();
+    let mut status = Status::new(code(details.status), details.detail);
     let metadata = status.metadata_mut();
-    metadata.insert("reeve-reason", MetadataValue::from_static(told.reason));
-    if let Some(pause) = told.retry_after {
+    metadata.insert("reeve-reason", MetadataValue::from_static(details.reason));
+    if let Some(pause) = details.retry_after {
         // What gRPC's own retries wait for.
         metadata.insert("grpc-retry-pushback-ms", (pause.as_millis() as u64).into());
     }

@@ -28,7 +28,7 @@ use crate::{
 /// request's extensions as a [`Verified`](crate::select::Verified).
 #[derive(Clone)]
 pub struct TenantInterceptor {
-    door: Arc<Admission>,
+    admission: Arc<Admission>,
 }
 
 /// What [`keep_host`] returns.
@@ -46,8 +46,8 @@ struct PendingTenant(Shared<BoxFuture<'static, Result<TenantDb, Refused>>>);
 /// Without it, a [`TenantInterceptor`] that selects by host rejects every call.
 pub fn keep_host() -> KeepHost {
     let keep: fn(http::Request<Body>) -> http::Request<Body> = |mut request| {
-        let asked = RequestUri(request.uri().clone());
-        request.extensions_mut().insert(asked);
+        let request_uri = RequestUri(request.uri().clone());
+        request.extensions_mut().insert(request_uri);
         request
     };
     MapRequestLayer::new(keep)
@@ -86,30 +86,32 @@ impl TenantInterceptor {
     /// Selects tenants of `fleet` according to `select`.
     pub fn new(fleet: Fleet, select: Select) -> TenantInterceptor {
         TenantInterceptor {
-            door: Arc::new(Admission::new(fleet, select)),
+            admission: Arc::new(Admission::new(fleet, select)),
         }
     }
 
     fn read(&self, request: &Request<()>) -> Result<Vec<SelectorCandidate>, Refused> {
-        let asked = request.extensions().get::<RequestUri>();
-        if asked.is_none() && self.door.reads_host() {
+        let request_uri = request.extensions().get::<RequestUri>();
+        if request_uri.is_none() && self.admission.reads_host() {
             // To go on would be to pass over a name.
             return Err(set_up_wrongly("the server", "it has no layer grpc::keep_host()"));
         }
-        let uri = asked.map(|asked| asked.0.clone()).unwrap_or_default();
-        self.door
+        let uri = request_uri
+            .map(|request_uri| request_uri.0.clone())
+            .unwrap_or_default();
+        self.admission
             .read(&uri, request.metadata().as_ref(), request.extensions())
     }
 }
 
 impl Interceptor for TenantInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let (door, wishes) = (self.door.clone(), self.read(&request));
+        let (admission, wishes) = (self.admission.clone(), self.read(&request));
         let verified = wishes.iter().flatten().find_map(|wish| wish.token.clone());
         let outer = found(request.extensions());
         let finding = async move {
             let outer = outer.await?;
-            let admitted = door.admit(wishes, outer.as_ref()).await;
+            let admitted = admission.admit(wishes, outer.as_ref()).await;
             admitted.map(|(tenant, _)| tenant)
         };
         let finding = finding.boxed().shared();

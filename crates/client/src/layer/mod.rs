@@ -39,21 +39,21 @@ pub type Body<B> = Either<B, Full<Bytes>>;
 /// method.
 #[derive(Clone)]
 pub struct TenantLayer {
-    door: Arc<Admission>,
+    admission: Arc<Admission>,
 }
 
 /// A service behind a [`TenantLayer`].
 #[derive(Clone)]
 pub struct TenantService<S> {
     inner: S,
-    door: Arc<Admission>,
+    admission: Arc<Admission>,
 }
 
 impl TenantLayer {
     /// Selects tenants of `fleet` according to `select`.
     pub fn new(fleet: Fleet, select: Select) -> TenantLayer {
         TenantLayer {
-            door: Arc::new(Admission::new(fleet, select)),
+            admission: Arc::new(Admission::new(fleet, select)),
         }
     }
 }
@@ -64,7 +64,7 @@ impl<S> Layer<S> for TenantLayer {
     fn layer(&self, inner: S) -> TenantService<S> {
         TenantService {
             inner,
-            door: self.door.clone(),
+            admission: self.admission.clone(),
         }
     }
 }
@@ -84,15 +84,15 @@ where
     }
 
     fn call(&mut self, mut request: Request<ReqB>) -> Self::Future {
-        let door = self.door.clone();
+        let admission = self.admission.clone();
         // The one that was asked whether it is ready is the one that is called.
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
-        let wishes = door.read(request.uri(), request.headers(), request.extensions());
+        let wishes = admission.read(request.uri(), request.headers(), request.extensions());
         let outer = interceptor::found(request.extensions());
         Box::pin(async move {
             let admitted = match outer.await {
-                Ok(outer) => door.admit(wishes, outer.as_ref()).await,
+                Ok(outer) => admission.admit(wishes, outer.as_ref()).await,
                 Err(refused) => Err(refused),
             };
             match admitted {

@@ -7,8 +7,9 @@ use http::Extensions;
 use crate::select::Peer;
 
 pub(super) fn of(extensions: &Extensions) -> Option<IpAddr> {
-    let said = extensions.get::<Peer>().map(|peer| peer.0);
-    said.or_else(|| axum(extensions))
+    let explicit = extensions.get::<Peer>().map(|peer| peer.0);
+    explicit
+        .or_else(|| axum(extensions))
         .or_else(|| super::grpc::peer(extensions))
 }
 

@@ -23,25 +23,25 @@ pub(super) fn to(method: &Method, headers: &HeaderMap, refused: &Refused) -> Res
 
 /// Problem details (RFC 9457), with our reason beside them.
 pub(super) fn http(refused: &Refused) -> Response<Full<Bytes>> {
-    let told = refused.told();
+    let details = refused.details();
     let problem = json!({
         "type": "about:blank",
-        "title": told.status.canonical_reason(),
-        "status": told.status.as_u16(),
-        "detail": told.detail,
-        "reason": told.reason,
+        "title": details.status.canonical_reason(),
+        "status": details.status.as_u16(),
+        "detail": details.detail,
+        "reason": details.reason,
     });
     let mut response = Response::new(Full::from(problem.to_string()));
-    *response.status_mut() = told.status;
+    *response.status_mut() = details.status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, PROBLEM);
     // A 404 may be kept otherwise, and the tenant come a moment later.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    if let Some(pause) = told.retry_after {
+    if let Some(pause) = details.retry_after {
         // Whole seconds, and never "at once".
         headers.insert(RETRY_AFTER, pause.as_secs().max(1).into());
     }
-    if told.status == StatusCode::UNAUTHORIZED {
+    if details.status == StatusCode::UNAUTHORIZED {
         headers.insert(WWW_AUTHENTICATE, challenge(refused));
     }
     response

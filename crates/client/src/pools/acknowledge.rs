@@ -15,7 +15,7 @@ use crate::pools::{Acknowledgement, CredentialTracker};
 use crate::rpc::Api;
 use crate::trace::debug;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Farewells draw on the rate that credentials are given at: so they take a tenth of it, unless they fall behind.
@@ -23,14 +23,14 @@ const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Carries them out in their order; a farewell when none is due, for a rotation may be waiting for those.
 pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedReceiver<Acknowledgement>) {
-    let mut rested = Instant::now();
+    let mut last_pause = Instant::now();
     loop {
         let farewell = async {
             if !held.is_crowded() {
-                sleep_until(rested).await;
+                sleep_until(last_pause).await;
             }
             let one = held.farewell().await;
-            rested = Instant::now() + FAREWELL_PAUSE;
+            last_pause = Instant::now() + FAREWELL_PAUSE;
             one
         };
         let one = tokio::select! {
@@ -39,11 +39,11 @@ pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedRec
             one = farewell => one,
         };
         let mut pause = PAUSE_MIN;
-        while let Err(error) = say(&api, &one, PATIENCE).await {
+        while let Err(error) = say(&api, &one, TIMEOUT).await {
             // What was refused for what it says would be refused again; all else may be mended meanwhile.
             let is_nodes_fault =
-                |said: &RpcError| said.status().code() == Code::Internal && pause < PAUSE_MAX;
-            if matches!(&error, Error::Refused(said) if !is_nodes_fault(said)) {
+                |rpc_error: &RpcError| rpc_error.status().code() == Code::Internal && pause < PAUSE_MAX;
+            if matches!(&error, Error::Refused(rpc_error) if !is_nodes_fault(rpc_error)) {
                 debug!(tenant = %one.tenant, %error, "the registry rejected a credential acknowledgement");
                 break;
             }
@@ -54,13 +54,13 @@ pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedRec
 }
 
 /// Says one.
-pub(crate) async fn say(api: &Api, one: &Acknowledgement, patience: Duration) -> Result<(), Error> {
+pub(crate) async fn say(api: &Api, one: &Acknowledgement, timeout: Duration) -> Result<(), Error> {
     let mut request = Request::new(AcknowledgeCredentialRequest {
         tenant_id: one.tenant.to_string(),
         version: one.version,
         instance: one.instance.clone(),
     });
-    request.set_timeout(patience);
+    request.set_timeout(timeout);
     api.resolver().acknowledge_credential(request).await?;
     Ok(())
 }

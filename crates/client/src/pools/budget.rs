@@ -25,7 +25,7 @@ pub(crate) struct Budget {
 
 /// One fleet's pools, where others find them when they need the room.
 pub(super) struct Account {
-    pub(super) shelf: Mutex<PoolCache<OpenPool>>,
+    pub(super) pool_cache: Mutex<PoolCache<OpenPool>>,
     pub(super) tally: Arc<PoolCounters>,
     connections_max: u32,
     /// Connections of one pool.
@@ -43,7 +43,7 @@ pub(super) struct Share {
 impl Account {
     pub(super) fn new(limits: &super::Limits) -> Account {
         Account {
-            shelf: Mutex::new(PoolCache::new(limits.pools_max)),
+            pool_cache: Mutex::new(PoolCache::new(limits.pools_max)),
             tally: Arc::default(),
             connections_max: limits.connections_max,
             share_size: limits.connections_per_pool_max.min(limits.connections_max),

@@ -12,7 +12,7 @@ pub(crate) struct PoolCounters {
     pub(crate) openings: LatencyHistogram,
     pub(crate) resets: LatencyHistogram,
     sessions: AtomicU64,
-    room_waits: AtomicU64,
+    capacity_waits: AtomicU64,
     session_waits: AtomicU64,
     evicted: AtomicU64,
     superseded: AtomicU64,
@@ -24,8 +24,8 @@ impl PoolCounters {
     }
 
     /// A pool waits for room in the budget.
-    pub(super) fn waits_for_room(&self) {
-        self.room_waits.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn record_capacity_wait(&self) {
+        self.capacity_waits.fetch_add(1, Ordering::Relaxed);
     }
 
     /// A caller gets a pool of which every session is in use.
@@ -50,8 +50,8 @@ impl PoolCounters {
         self.sessions.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn room_waits(&self) -> u64 {
-        self.room_waits.load(Ordering::Relaxed)
+    pub(crate) fn capacity_waits(&self) -> u64 {
+        self.capacity_waits.load(Ordering::Relaxed)
     }
 
     pub(crate) fn session_waits(&self) -> u64 {

@@ -30,7 +30,7 @@ pub(crate) struct CredentialTracker {
     instance: Arc<str>,
     remembered_max: usize,
     book: Arc<Mutex<TrackerState>>,
-    said: UnboundedSender<Acknowledgement>,
+    ack_sender: UnboundedSender<Acknowledgement>,
     ended: Arc<Notify>,
 }
 
@@ -53,7 +53,7 @@ struct TenantVersions {
     /// The highest that was heard of.
     newest: Rank,
     /// The version that was acknowledged last, or begun with.
-    said: u64,
+    acknowledged: u64,
     /// [`TrackerState::farewells`] when it came: a part of its name.
     generation: u64,
     /// [`TrackerState::ends`] when its last lease ended.
@@ -71,13 +71,13 @@ impl CredentialTracker {
     pub(super) fn new(
         instance: &str,
         remembered_max: usize,
-        said: UnboundedSender<Acknowledgement>,
+        ack_sender: UnboundedSender<Acknowledgement>,
     ) -> CredentialTracker {
         CredentialTracker {
             instance: instance.into(),
             remembered_max,
             book: Arc::default(),
-            said,
+            ack_sender,
             ended: Arc::default(),
         }
     }
@@ -96,7 +96,7 @@ impl CredentialTracker {
             .tenants
             .entry(tenant.clone())
             .or_insert_with(|| TenantVersions {
-                said: rank.2,
+                acknowledged: rank.2,
                 generation,
                 ..TenantVersions::default()
             });
@@ -137,13 +137,13 @@ impl CredentialTracker {
     }
 
     /// Looks now, and after the end of each lease.
-    async fn when<T>(&self, look: impl Fn(&CredentialTracker) -> Option<T>) -> T {
+    async fn when<T>(&self, check: impl Fn(&CredentialTracker) -> Option<T>) -> T {
         loop {
             let ended = self.ended.notified();
             tokio::pin!(ended);
             // From here on it hears every end, also one before it is waited for.
             ended.as_mut().enable();
-            if let Some(found) = look(self) {
+            if let Some(found) = check(self) {
                 return found;
             }
             ended.await;
@@ -200,10 +200,10 @@ impl CredentialTracker {
     fn say(&self, tenant: &TenantId, versions: &mut TenantVersions) {
         let oldest = versions.leases.iter().min();
         let is_free = oldest.is_none_or(|oldest| *oldest >= versions.newest);
-        if is_free && versions.said != versions.newest.2 {
-            versions.said = versions.newest.2;
+        if is_free && versions.acknowledged != versions.newest.2 {
+            versions.acknowledged = versions.newest.2;
             // Nobody listens where the fleet is going.
-            let _ = self.said.send(Acknowledgement {
+            let _ = self.ack_sender.send(Acknowledgement {
                 tenant: tenant.clone(),
                 version: versions.newest.2,
                 instance: self.name(versions.generation),
@@ -245,15 +245,15 @@ mod tests {
     use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
     fn held() -> (CredentialTracker, UnboundedReceiver<Acknowledgement>, TenantId) {
-        let (said, heard) = unbounded_channel();
+        let (ack_sender, acks) = unbounded_channel();
         (
-            CredentialTracker::new("p", 2, said),
-            heard,
+            CredentialTracker::new("p", 2, ack_sender),
+            acks,
             TenantId::from_random(1),
         )
     }
 
-    fn said(tenant: &TenantId, version: u64, instance: &str) -> Acknowledgement {
+    fn ack_of(tenant: &TenantId, version: u64, instance: &str) -> Acknowledgement {
         Acknowledgement {
             tenant: tenant.clone(),
             version,
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_version_is_acknowledged_once_when_the_last_use_of_every_earlier_one_has_ended() {
-        let (held, mut heard, tenant) = held();
+        let (held, mut acks, tenant) = held();
         let (one, two) = (
             held.lease(&tenant, v(1)).unwrap(),
             held.lease(&tenant, v(1)).unwrap(),
@@ -276,73 +276,73 @@ mod tests {
         assert!(!one.is_newest());
         drop(one);
         let newer = held.lease(&tenant, v(2)).unwrap();
-        assert!(heard.try_recv().is_err(), "a connection of the first is open");
+        assert!(acks.try_recv().is_err(), "a connection of the first is open");
         assert!(held.lease(&tenant, v(1)).is_none(), "the first is begun again");
         drop(two);
-        assert_eq!(heard.try_recv().unwrap().version, 2);
+        assert_eq!(acks.try_recv().unwrap().version, 2);
         assert!(newer.is_newest());
         drop(newer);
         held.hear(&tenant, v(2));
-        assert!(heard.try_recv().is_err(), "it is said twice");
+        assert!(acks.try_recv().is_err(), "it is said twice");
         held.hear(&tenant, (1, 2, 2));
-        assert!(heard.try_recv().is_err(), "a failover is no other credential");
+        assert!(acks.try_recv().is_err(), "a failover is no other credential");
     }
 
     #[tokio::test]
     async fn who_uses_nothing_acknowledges_at_once_and_a_stranger_not_at_all() {
-        let (held, mut heard, tenant) = held();
+        let (held, mut acks, tenant) = held();
         held.hear(&tenant, v(7));
-        assert!(heard.try_recv().is_err(), "nothing was ever held");
+        assert!(acks.try_recv().is_err(), "nothing was ever held");
         drop(held.lease(&tenant, v(7)));
         held.hear(&tenant, v(8));
-        assert_eq!(heard.try_recv().unwrap().version, 8);
+        assert_eq!(acks.try_recv().unwrap().version, 8);
         let in_use = held.lease(&tenant, v(8)).unwrap();
         assert!(held.take_if_idle().is_none(), "something is in use");
         let (all, ()) = tokio::join!(held.take_all(), async {
             tokio::task::yield_now().await;
             drop(in_use);
         });
-        assert_eq!(all, [said(&tenant, 9, "p")]);
+        assert_eq!(all, [ack_of(&tenant, 9, "p")]);
     }
 
     #[test]
     fn who_has_rested_longest_is_forgotten_and_comes_back_under_another_name() {
-        let (held, mut heard, _) = held();
+        let (held, mut acks, _) = held();
         let [a, b, c, d] = [1, 2, 3, 4].map(TenantId::from_random);
         let in_use = held.lease(&a, v(1));
         for tenant in [&b, &c, &d, &b] {
             drop(held.lease(tenant, v(5)));
         }
-        assert_eq!(held.forget_one(), Some(said(&c, 6, "p")));
-        assert_eq!(held.forget_one(), Some(said(&d, 6, "p")));
+        assert_eq!(held.forget_one(), Some(ack_of(&c, 6, "p")));
+        assert_eq!(held.forget_one(), Some(ack_of(&d, 6, "p")));
         assert_eq!(held.forget_one(), None, "two may stay");
         held.hear(&c, v(6));
-        assert!(heard.try_recv().is_err(), "it is a stranger");
+        assert!(acks.try_recv().is_err(), "it is a stranger");
 
         let back = held.lease(&d, v(5));
         assert_eq!([held.instance(&a), held.instance(&d)], ["p", "p.2"]);
-        assert_eq!(held.forget_one(), Some(said(&b, 6, "p")));
+        assert_eq!(held.forget_one(), Some(ack_of(&b, 6, "p")));
         held.hear(&d, v(6));
         drop((back, in_use));
-        assert_eq!(heard.try_recv(), Ok(said(&d, 6, "p.2")));
+        assert_eq!(acks.try_recv(), Ok(ack_of(&d, 6, "p.2")));
         let all = held.take_if_idle().unwrap();
         assert_eq!(all.len(), 3);
-        assert!(all.contains(&said(&b, 6, "p")), "a farewell under way is lost");
+        assert!(all.contains(&ack_of(&b, 6, "p")), "a farewell under way is lost");
     }
 
     #[test]
     fn who_is_in_use_is_never_forgotten() {
-        let (held, _heard, _) = held();
+        let (held, _acks, _) = held();
         let _in_use = [1, 2, 3].map(|n| held.lease(&TenantId::from_random(n), v(1)));
         assert_eq!(held.forget_one(), None);
     }
 
     #[test]
     fn a_registry_that_came_back_may_count_from_an_earlier_version() {
-        let (held, mut heard, tenant) = held();
+        let (held, mut acks, tenant) = held();
         drop(held.lease(&tenant, (1, 1, 5)));
         let restored = held.lease(&tenant, (1_000, 1_000, 4));
         assert!(restored.is_some(), "the process would have to be started again");
-        assert_eq!(heard.try_recv().unwrap().version, 4);
+        assert_eq!(acks.try_recv().unwrap().version, 4);
     }
 }

@@ -38,8 +38,8 @@ impl Pools {
             return Ok(share);
         }
         waits();
-        self.account.tally.waits_for_room();
-        let made = timeout(self.limits.patience, self.make_room()).await;
+        self.account.tally.record_capacity_wait();
+        let made = timeout(self.limits.patience, self.free_capacity()).await;
         made.map_err(|_| self.waited_in_vain(WaitReason::Room))
     }
 
@@ -59,7 +59,7 @@ impl Pools {
     }
 
     /// The share of a pool goes to who had it closed: in the budget, whoever comes last would find it first.
-    async fn make_room(&self) -> Share {
+    async fn free_capacity(&self) -> Share {
         let a_while = self.a_while();
         let until = Instant::now() + a_while;
         let mut shutting = FuturesUnordered::<JoinHandle<Option<Share>>>::new();
@@ -72,7 +72,7 @@ impl Pools {
                     sleep(a_while).await;
                 }
                 // While a session of the first is in use for long, others may become idle; no second goes that is not.
-                self.room(is_first.then_some(until), &mut closed).await
+                self.find_capacity(is_first.then_some(until), &mut closed).await
             };
             tokio::select! {
                 biased;
@@ -82,7 +82,7 @@ impl Pools {
                         return share;
                     }
                 }
-                room = next => match room {
+                source = next => match source {
                     ShareSource::Free(share) => return share,
                     // On its own: what a caller gives up must not let go of what is in use.
                     ShareSource::Of(pool) => shutting.push(pool.runtime.clone().spawn(shut(pool))),
@@ -94,10 +94,10 @@ impl Pools {
     /// Room that is free by now, or that of a pool which nobody needs; when there is none until then, that of the one
     /// that was lent longest ago. One caller at a time looks for it; who waits for an idle one without an end keeps nobody
     /// waiting.
-    async fn room(&self, until: Option<Instant>, closed: &mut Vec<Share>) -> ShareSource {
+    async fn find_capacity(&self, until: Option<Instant>, closed: &mut Vec<Share>) -> ShareSource {
         // Who has a part already stands in no line: whoever is at its head may lack just that.
         let is_in_line = until.is_some() && closed.is_empty();
-        let _turn = OptionFuture::from(is_in_line.then(|| self.making_room.lock())).await;
+        let _lock = OptionFuture::from(is_in_line.then(|| self.eviction_lock.lock())).await;
         loop {
             let among = match self.budget.take(&self.account, closed) {
                 Ok(share) => return ShareSource::Free(share),
@@ -125,11 +125,12 @@ fn evict(among: &[Arc<Account>], which: EvictionFilter) -> Option<OpenPool> {
         [only] => only,
         _ => {
             let each = among.iter();
-            let each = each.filter_map(|account| Some((account.shelf.lock().turn(which)?, account)));
-            each.min_by_key(|(turn, _)| *turn)?.1
+            let each =
+                each.filter_map(|account| Some((account.pool_cache.lock().eviction_order(which)?, account)));
+            each.min_by_key(|(order, _)| *order)?.1
         }
     };
-    let retired = account.shelf.lock().evict(which)?;
+    let retired = account.pool_cache.lock().evict(which)?;
     account.tally.evicts();
     Some(retired.pool)
 }

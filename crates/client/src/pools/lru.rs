@@ -21,7 +21,7 @@ pub(super) trait Evictable: Clone {
 pub(super) struct PoolCache<P> {
     pools: HashMap<PoolTarget, Slot<P>>,
     /// Of former credentials: lent to nobody any more, and open for who has them unless their room is needed.
-    leaving: Vec<Slot<P>>,
+    draining: Vec<Slot<P>>,
     pools_max: usize,
 }
 
@@ -61,13 +61,13 @@ impl<P: Evictable> PoolCache<P> {
     pub(super) fn new(pools_max: usize) -> PoolCache<P> {
         PoolCache {
             pools: HashMap::new(),
-            leaving: Vec::new(),
+            draining: Vec::new(),
             pools_max: pools_max.max(1),
         }
     }
 
     pub(super) fn find(&mut self, key: &PoolKey, now: Instant) -> PoolLookup<P> {
-        match self.pools.get_mut(&key.place) {
+        match self.pools.get_mut(&key.target) {
             Some(slot) if slot.key == *key => {
                 slot.lent_at = now;
                 PoolLookup::Open(slot.pool.clone())
@@ -86,7 +86,7 @@ impl<P: Evictable> PoolCache<P> {
         };
         let mut out: Vec<EvictedPool<P>> = self
             .pools
-            .insert(key.place, slot)
+            .insert(key.target, slot)
             .map(EvictedPool::from)
             .into_iter()
             .collect();
@@ -102,13 +102,13 @@ impl<P: Evictable> PoolCache<P> {
     /// Keeps a pool that is lent no more, until it is taken by its key or its room is needed. It counts as in somebody's
     /// hand until `lent_at`.
     pub(super) fn leave(&mut self, EvictedPool { key, pool }: EvictedPool<P>, lent_at: Instant) {
-        self.leaving.push(Slot { key, pool, lent_at });
+        self.draining.push(Slot { key, pool, lent_at });
     }
 
     /// Whether the pool that [`PoolCache::evict`] would take is leaving, and when it was lent: the least goes first.
-    pub(super) fn turn(&self, which: EvictionFilter) -> Option<(bool, Instant)> {
+    pub(super) fn eviction_order(&self, which: EvictionFilter) -> Option<(bool, Instant)> {
         self.next(which)
-            .map(|(is_leaving, slot)| (is_leaving, slot.lent_at))
+            .map(|(is_draining, slot)| (is_draining, slot.lent_at))
     }
 
     /// Takes off the pool that was lent longest ago, to make room in the budget; one that is leaving only if no other may go.
@@ -120,18 +120,18 @@ impl<P: Evictable> PoolCache<P> {
     fn next(&self, which: EvictionFilter) -> Option<(bool, &Slot<P>)> {
         match (oldest_of(self.pools.values(), which), which) {
             (Some(slot), _) => Some((false, slot)),
-            (None, EvictionFilter::IdleAt(_)) => Some((true, oldest_of(self.leaving.iter(), which)?)),
+            (None, EvictionFilter::IdleAt(_)) => Some((true, oldest_of(self.draining.iter(), which)?)),
             (None, EvictionFilter::Any) => None,
         }
     }
 
     /// Takes off the pool of this very key.
     pub(super) fn take(&mut self, key: &PoolKey) -> Option<EvictedPool<P>> {
-        if let Some(at) = self.leaving.iter().position(|slot| slot.key == *key) {
-            return Some(self.leaving.swap_remove(at).into());
+        if let Some(at) = self.draining.iter().position(|slot| slot.key == *key) {
+            return Some(self.draining.swap_remove(at).into());
         }
-        let is_there = self.pools.get(&key.place).is_some_and(|slot| slot.key == *key);
-        let slot = is_there.then(|| self.pools.remove(&key.place))?;
+        let is_there = self.pools.get(&key.target).is_some_and(|slot| slot.key == *key);
+        let slot = is_there.then(|| self.pools.remove(&key.target))?;
         slot.map(EvictedPool::from)
     }
 
@@ -143,21 +143,21 @@ impl<P: Evictable> PoolCache<P> {
 
     /// Takes off every pool of a tenant that is older than this rank, but for those that are leaving its place already.
     pub(super) fn take_older(&mut self, tenant: &str, rank: &super::Rank) -> Vec<EvictedPool<P>> {
-        let old = |slot: &Slot<P>| slot.key.place.tenant == tenant && slot.key.rank < *rank;
+        let old = |slot: &Slot<P>| slot.key.target.tenant == tenant && slot.key.rank < *rank;
         let elsewhere = |slot: &mut Slot<P>| old(slot) && !super::precedes(&slot.key, *rank);
         let lent = self.pools.extract_if(|_, slot| old(slot)).map(|(_, slot)| slot);
-        let leaving = self.leaving.extract_if(.., elsewhere);
-        lent.chain(leaving).map(EvictedPool::from).collect()
+        let draining = self.draining.extract_if(.., elsewhere);
+        lent.chain(draining).map(EvictedPool::from).collect()
     }
 
     #[cfg(feature = "metrics")]
     pub(super) fn all(&self) -> impl Iterator<Item = &P> {
-        self.pools.values().chain(&self.leaving).map(|slot| &slot.pool)
+        self.pools.values().chain(&self.draining).map(|slot| &slot.pool)
     }
 
     pub(super) fn take_all(&mut self) -> Vec<P> {
         let all = self.pools.drain().map(|(_, slot)| slot);
-        all.chain(self.leaving.drain(..)).map(|slot| slot.pool).collect()
+        all.chain(self.draining.drain(..)).map(|slot| slot.pool).collect()
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
 
     fn key(tenant: &str, placement: u64, epoch: u64) -> PoolKey {
         PoolKey {
-            place: PoolTarget {
+            target: PoolTarget {
                 tenant: tenant.into(),
                 database: tenant.into(),
                 access: Access::Write,
@@ -217,97 +217,97 @@ mod tests {
 
     #[test]
     fn the_same_wish_finds_the_same_pool() {
-        let (mut shelf, now) = (PoolCache::new(4), Instant::now());
-        assert_eq!(shelf.find(&key("a", 1, 1), now), PoolLookup::Missing);
-        assert!(shelf.put(key("a", 1, 1), "pool", now).is_empty());
-        assert_eq!(shelf.find(&key("a", 1, 1), now), PoolLookup::Open("pool"));
+        let (mut pool_cache, now) = (PoolCache::new(4), Instant::now());
+        assert_eq!(pool_cache.find(&key("a", 1, 1), now), PoolLookup::Missing);
+        assert!(pool_cache.put(key("a", 1, 1), "pool", now).is_empty());
+        assert_eq!(pool_cache.find(&key("a", 1, 1), now), PoolLookup::Open("pool"));
     }
 
     #[test]
     fn placement_counts_before_epoch() {
-        let (mut shelf, now) = (PoolCache::new(4), Instant::now());
-        shelf.put(key("a", 2, 1), "new", now);
-        assert_eq!(shelf.find(&key("a", 1, 9), now), PoolLookup::Superseded);
-        assert_eq!(shelf.find(&key("a", 2, 2), now), PoolLookup::Missing);
-        assert_eq!(pools(shelf.put(key("a", 2, 2), "newer", now)), ["new"]);
-        assert_eq!(shelf.find(&key("a", 2, 1), now), PoolLookup::Superseded);
+        let (mut pool_cache, now) = (PoolCache::new(4), Instant::now());
+        pool_cache.put(key("a", 2, 1), "new", now);
+        assert_eq!(pool_cache.find(&key("a", 1, 9), now), PoolLookup::Superseded);
+        assert_eq!(pool_cache.find(&key("a", 2, 2), now), PoolLookup::Missing);
+        assert_eq!(pools(pool_cache.put(key("a", 2, 2), "newer", now)), ["new"]);
+        assert_eq!(pool_cache.find(&key("a", 2, 1), now), PoolLookup::Superseded);
     }
 
     #[test]
     fn what_was_lent_longest_ago_goes_first() {
-        let (mut shelf, now) = (PoolCache::new(2), Instant::now());
+        let (mut pool_cache, now) = (PoolCache::new(2), Instant::now());
         let at = |n| now + n * LENT;
-        shelf.put(key("a", 1, 1), "a", at(0));
-        shelf.put(key("b", 1, 1), "b", at(1));
-        shelf.find(&key("a", 1, 1), at(2));
-        assert_eq!(pools(shelf.put(key("c", 1, 1), "c", at(3))), ["b"]);
-        assert_eq!(pools(shelf.evict(EvictionFilter::Any)), ["a"]);
+        pool_cache.put(key("a", 1, 1), "a", at(0));
+        pool_cache.put(key("b", 1, 1), "b", at(1));
+        pool_cache.find(&key("a", 1, 1), at(2));
+        assert_eq!(pools(pool_cache.put(key("c", 1, 1), "c", at(3))), ["b"]);
+        assert_eq!(pools(pool_cache.evict(EvictionFilter::Any)), ["a"]);
     }
 
     #[test]
     fn what_is_in_use_or_has_just_been_lent_goes_last() {
-        let (mut shelf, now) = (PoolCache::new(3), Instant::now());
+        let (mut pool_cache, now) = (PoolCache::new(3), Instant::now());
         let at = |n| now + n * LENT;
-        shelf.put(key("a", 1, 1), "busy a", at(0));
-        shelf.put(key("b", 1, 1), "b", at(1));
-        shelf.put(key("c", 1, 1), "c", at(2));
+        pool_cache.put(key("a", 1, 1), "busy a", at(0));
+        pool_cache.put(key("b", 1, 1), "b", at(1));
+        pool_cache.put(key("c", 1, 1), "c", at(2));
         assert_eq!(
-            shelf.evict(EvictionFilter::IdleAt(at(2) - Duration::from_nanos(1))),
+            pool_cache.evict(EvictionFilter::IdleAt(at(2) - Duration::from_nanos(1))),
             None,
             "b has just been lent"
         );
         let then = at(2) + Duration::from_nanos(1);
-        assert_eq!(pools(shelf.put(key("d", 1, 1), "d", then)), ["b"]);
+        assert_eq!(pools(pool_cache.put(key("d", 1, 1), "d", then)), ["b"]);
         assert_eq!(
-            shelf.evict(EvictionFilter::IdleAt(then)),
+            pool_cache.evict(EvictionFilter::IdleAt(then)),
             None,
             "c and d have just been lent"
         );
         assert_eq!(
-            pools(shelf.put(key("e", 1, 1), "e", then)),
+            pools(pool_cache.put(key("e", 1, 1), "e", then)),
             ["busy a"],
             "when all are needed"
         );
-        assert_eq!(pools(shelf.evict(EvictionFilter::IdleAt(at(3)))), ["c"]);
+        assert_eq!(pools(pool_cache.evict(EvictionFilter::IdleAt(at(3)))), ["c"]);
     }
 
     #[test]
     fn what_is_leaving_is_lent_no_more_and_makes_room_last() {
-        let (mut shelf, now) = (PoolCache::new(2), Instant::now());
+        let (mut pool_cache, now) = (PoolCache::new(2), Instant::now());
         let at = |n| now + n * LENT;
-        shelf.put(key("a", 1, 1), "a", at(0));
-        shelf.put(key("b", 1, 1), "b", at(0));
-        let former = shelf.take(&key("a", 1, 1)).unwrap();
-        shelf.leave(former, at(1));
-        assert_eq!(shelf.find(&key("a", 1, 1), at(2)), PoolLookup::Missing);
-        assert!(shelf.put(key("c", 1, 1), "c", at(2)).is_empty());
-        let going = [(); 3].map(|()| shelf.evict(EvictionFilter::IdleAt(at(3))).unwrap());
+        pool_cache.put(key("a", 1, 1), "a", at(0));
+        pool_cache.put(key("b", 1, 1), "b", at(0));
+        let former = pool_cache.take(&key("a", 1, 1)).unwrap();
+        pool_cache.leave(former, at(1));
+        assert_eq!(pool_cache.find(&key("a", 1, 1), at(2)), PoolLookup::Missing);
+        assert!(pool_cache.put(key("c", 1, 1), "c", at(2)).is_empty());
+        let going = [(); 3].map(|()| pool_cache.evict(EvictionFilter::IdleAt(at(3))).unwrap());
         assert_eq!(pools(going), ["b", "c", "a"]);
 
         let busy = EvictedPool {
             key: key("a", 1, 1),
             pool: "busy a",
         };
-        shelf.leave(busy, at(0));
+        pool_cache.leave(busy, at(0));
         assert_eq!(
-            shelf.evict(EvictionFilter::Any),
+            pool_cache.evict(EvictionFilter::Any),
             None,
             "its room would not come soon"
         );
         assert!(
-            shelf.take_older("a", &(1, 1, 2)).is_empty(),
+            pool_cache.take_older("a", &(1, 1, 2)).is_empty(),
             "it is leaving already"
         );
-        assert_eq!(pools(shelf.take_older("a", &(1, 2, 2))), ["busy a"]);
+        assert_eq!(pools(pool_cache.take_older("a", &(1, 2, 2))), ["busy a"]);
     }
 
     #[test]
     fn a_change_of_place_closes_that_tenants_pools_alone() {
-        let (mut shelf, now) = (PoolCache::new(4), Instant::now());
-        shelf.put(key("a", 1, 1), "a", now);
-        shelf.put(key("b", 1, 1), "b", now);
-        assert_eq!(pools(shelf.take_older("a", &(1, 2, 1))), ["a"]);
-        assert!(shelf.take_older("b", &(1, 1, 1)).is_empty());
-        assert_eq!(shelf.take_all(), ["b"]);
+        let (mut pool_cache, now) = (PoolCache::new(4), Instant::now());
+        pool_cache.put(key("a", 1, 1), "a", now);
+        pool_cache.put(key("b", 1, 1), "b", now);
+        assert_eq!(pools(pool_cache.take_older("a", &(1, 2, 1))), ["a"]);
+        assert!(pool_cache.take_older("b", &(1, 1, 1)).is_empty());
+        assert_eq!(pool_cache.take_all(), ["b"]);
     }
 }

@@ -106,7 +106,7 @@ const NOWHERE: Rank = (u64::MAX, u64::MAX, u64::MAX);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct PoolKey {
-    place: PoolTarget,
+    target: PoolTarget,
     role: String,
     host: Host,
     rank: Rank,
@@ -160,7 +160,7 @@ pub(crate) struct Pools {
     /// Nothing is opened any more, and nothing stays open out of courtesy.
     closing: CancellationToken,
     /// Held by whoever looks for a pool that can go.
-    making_room: tokio::sync::Mutex<()>,
+    eviction_lock: tokio::sync::Mutex<()>,
 }
 
 impl Pools {
@@ -169,19 +169,19 @@ impl Pools {
         limits: Limits,
         budget: Arc<Budget>,
         application_name: String,
-        said: UnboundedSender<Acknowledgement>,
+        ack_sender: UnboundedSender<Acknowledgement>,
     ) -> Pools {
         let remembered_max = limits.pools_max.saturating_mul(REMEMBERED_A_POOL);
         Pools {
             account: Arc::new(Account::new(&limits)),
-            held: CredentialTracker::new(&application_name, remembered_max, said),
+            held: CredentialTracker::new(&application_name, remembered_max, ack_sender),
             limits,
             application_name,
             budget,
             flights: SingleFlight::default(),
             standbys: StandbyTracker::default(),
             closing: CancellationToken::new(),
-            making_room: tokio::sync::Mutex::default(),
+            eviction_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -216,7 +216,7 @@ impl Pools {
                 return Ok(pool);
             }
             // Its sessions are dead: when it serves again, it begins anew.
-            let gone = self.account.shelf.lock().take(&key);
+            let gone = self.account.pool_cache.lock().take(&key);
             self.abandon(gone);
         }
         let key = key(resolution, Access::Write, primary);
@@ -234,17 +234,17 @@ impl Pools {
     where
         F: Future<Output = Result<GetCredentialResponse, Error>>,
     {
-        let is_standby = key.place.access == Access::Read;
+        let is_standby = key.target.access == Access::Read;
         if is_standby && !self.standbys.answers(&key.host).await {
             return Ok(None);
         }
         if let Some(pool) = self.find(key)? {
             return Ok(Some(pool));
         }
-        let asked_at = Instant::now();
+        let requested_at = Instant::now();
         // Whoever waits for another's try waits as long as for a session, and no longer.
-        let turn = self.flights.enter(key.clone(), self.limits.patience);
-        let turn = turn.await.map_err(|lack| self.waited_in_vain(lack))?;
+        let flight = self.flights.enter(key.clone(), self.limits.patience);
+        let flight = flight.await.map_err(|lack| self.waited_in_vain(lack))?;
         // Whoever went before may have been turned away, or have opened it.
         if is_standby && !self.standbys.answers(&key.host).await {
             return Ok(None);
@@ -256,13 +256,13 @@ impl Pools {
         let lease = lease.ok_or_else(|| superseded(key))?;
         let credential = unseal()
             .await
-            .inspect_err(|_| turn.note(WaitReason::Credential))?;
+            .inspect_err(|_| flight.note(WaitReason::Credential))?;
         let options = environment::ignore(self.options(resolution, key, credential)?).await?;
         // Without a watch this is the first word of a change.
         self.leave(&resolution.tenant, key.rank);
-        let share = Arc::new(self.share(|| turn.note(WaitReason::Room)).await?);
+        let share = Arc::new(self.share(|| flight.note(WaitReason::Room)).await?);
         let abandoned = CancellationToken::new();
-        let pool = self.lazy(options, key.place.access, &abandoned);
+        let pool = self.lazy(options, key.target.access, &abandoned);
         let open = OpenPool {
             pool: pool.clone(),
             share,
@@ -274,22 +274,22 @@ impl Pools {
             return Ok(None);
         }
         self.put(key, open)?;
-        self.account.tally.openings.took(asked_at.elapsed());
+        self.account.tally.openings.took(requested_at.elapsed());
         Ok(Some(pool))
     }
 
     /// Shelves a new pool, unless something has changed while it was opened: then it goes as it came.
     fn put(&self, key: &PoolKey, open: OpenPool) -> Result<(), Error> {
         let retired = {
-            let mut shelf = self.account.shelf.lock();
-            let is_late =
-                !open.lease.is_newest() || matches!(shelf.find(key, Instant::now()), PoolLookup::Superseded);
+            let mut pool_cache = self.account.pool_cache.lock();
+            let is_late = !open.lease.is_newest()
+                || matches!(pool_cache.find(key, Instant::now()), PoolLookup::Superseded);
             if is_late || self.closing.is_cancelled() {
                 return Err(superseded(key));
             }
-            shelf.put(key.clone(), open, Instant::now())
+            pool_cache.put(key.clone(), open, Instant::now())
         };
-        self.retire(retired, &key.place.tenant, key.rank);
+        self.retire(retired, &key.target.tenant, key.rank);
         Ok(())
     }
 
@@ -298,12 +298,12 @@ impl Pools {
         let rank = rank(resolution);
         if resolution.serves() || resolution.is_changing_primary() {
             let is_unlisted = |key: &PoolKey| {
-                key.place.access == Access::Read
-                    && key.place.tenant == resolution.tenant.as_str()
+                key.target.access == Access::Read
+                    && key.target.tenant == resolution.tenant.as_str()
                     && key.rank == rank
                     && !resolution.read().contains(&key.host)
             };
-            let unlisted = self.account.shelf.lock().take_if(is_unlisted);
+            let unlisted = self.account.pool_cache.lock().take_if(is_unlisted);
             self.abandon(unlisted);
             self.leave(&resolution.tenant, rank);
         } else {
@@ -318,7 +318,11 @@ impl Pools {
     }
 
     fn leave(&self, tenant: &TenantId, newest: Rank) {
-        let retired = self.account.shelf.lock().take_older(tenant.as_str(), &newest);
+        let retired = self
+            .account
+            .pool_cache
+            .lock()
+            .take_older(tenant.as_str(), &newest);
         self.retire(retired, tenant.as_str(), newest);
     }
 
@@ -326,7 +330,7 @@ impl Pools {
     /// moment later.
     fn retire(&self, retired: Vec<EvictedPool<OpenPool>>, tenant: &str, newest: Rank) {
         for one in retired {
-            let is_own = one.key.place.tenant == tenant;
+            let is_own = one.key.target.tenant == tenant;
             if is_own && is_of_older_epoch(&one.key, newest) {
                 self.abandon([one]);
                 continue;
@@ -357,13 +361,13 @@ impl Pools {
         let (stays, closing) = (self.limits.patience + HANDOVER, self.closing.clone());
         // It is the last to make room, and does so before one that is in use must.
         let in_hand_until = Instant::now() + self.a_while() / 2;
-        self.account.shelf.lock().leave(former, in_hand_until);
+        self.account.pool_cache.lock().leave(former, in_hand_until);
         tokio::spawn(async move {
             // Either way it is closed now, unless it has made room meanwhile.
             let _ = tokio::time::timeout(stays, closing.cancelled()).await;
             if let Some(former) = account
                 .upgrade()
-                .and_then(|account| account.shelf.lock().take(&key))
+                .and_then(|account| account.pool_cache.lock().take(&key))
             {
                 shut(former.pool).await;
             }
@@ -373,7 +377,7 @@ impl Pools {
     /// Closes everything and waits for connections in use to come back: what was held, and is no more.
     pub(crate) async fn close(&self) -> Vec<Acknowledgement> {
         self.closing.cancel();
-        let all = self.account.shelf.lock().take_all();
+        let all = self.account.pool_cache.lock().take_all();
         futures::future::join_all(all.into_iter().map(shut)).await;
         self.held.take_all().await
     }
@@ -381,8 +385,8 @@ impl Pools {
     /// How many pools are kept open, and their connections.
     #[cfg(feature = "metrics")]
     pub(crate) fn sizes(&self) -> PoolSizes {
-        let shelf = self.account.shelf.lock();
-        shelf.all().fold(PoolSizes::default(), |sizes, open| {
+        let pool_cache = self.account.pool_cache.lock();
+        pool_cache.all().fold(PoolSizes::default(), |sizes, open| {
             let all = usize::try_from(open.pool.size()).unwrap_or(usize::MAX);
             let idle = open.pool.num_idle();
             PoolSizes {
@@ -400,7 +404,7 @@ impl Pools {
     }
 
     fn find(&self, key: &PoolKey) -> Result<Option<PgPool>, Error> {
-        let found = self.account.shelf.lock().find(key, Instant::now());
+        let found = self.account.pool_cache.lock().find(key, Instant::now());
         match found {
             PoolLookup::Open(OpenPool { pool, .. }) => {
                 if pool.num_idle() == 0 && pool.size() >= self.account.share_size {
@@ -445,13 +449,13 @@ impl Pools {
 
 /// By what it is known: `Access::Read` is a standby's; the primary has one pool, whoever uses it.
 fn key(resolution: &Resolution, access: Access, host: &Host) -> PoolKey {
-    let place = PoolTarget {
+    let target = PoolTarget {
         tenant: resolution.tenant.to_string(),
         database: resolution.database().to_owned(),
         access,
     };
     PoolKey {
-        place,
+        target,
         role: resolution.role().to_owned(),
         host: host.clone(),
         rank: rank(resolution),
@@ -460,7 +464,7 @@ fn key(resolution: &Resolution, access: Access, host: &Host) -> PoolKey {
 
 fn superseded(key: &PoolKey) -> Error {
     Error::Superseded {
-        tenant: key.place.tenant.clone(),
+        tenant: key.target.tenant.clone(),
     }
 }
 

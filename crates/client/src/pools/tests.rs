@@ -99,7 +99,11 @@ async fn the_budget_holds_over_all_pools() {
         ..PoolSizes::default()
     };
     assert_eq!(pools.sizes(), sizes, "nothing is dialled yet");
-    assert_eq!(pools.tally().room_waits(), 1, "only the last had to make room");
+    assert_eq!(
+        pools.tally().capacity_waits(),
+        1,
+        "only the last had to make room"
+    );
     assert_eq!((pools.tally().evicted(), pools.tally().superseded()), (1, 0));
     assert_eq!(free(&pools), 0);
     pools.close().await;
@@ -200,8 +204,8 @@ async fn a_crowd_before_a_pool_that_cannot_be_opened_is_sent_away_together() {
 async fn who_stands_behind_one_that_finds_no_room_does_not_blame_the_registry() {
     let (pools, tenant) = (pools(10, 4), resolution(1, 1));
     let _all = pools.share(|| ()).await.unwrap();
-    for heard in futures::future::join_all((0..5).map(|_| get(&pools, &tenant))).await {
-        assert!(matches!(heard, Err(Error::Exhausted { .. })), "{heard:?}");
+    for result in futures::future::join_all((0..5).map(|_| get(&pools, &tenant))).await {
+        assert!(matches!(result, Err(Error::Exhausted { .. })), "{result:?}");
     }
 }
 
@@ -213,15 +217,15 @@ async fn who_stands_behind_another_hears_what_that_one_lacks_whatever_the_budget
     let mut ahead = Box::pin(get(&pools, &tenant));
     assert!(futures::poll!(&mut ahead).is_pending());
     drop(all);
-    let heard = get(&pools, &tenant).await;
-    assert!(matches!(heard, Err(Error::Exhausted { .. })), "{heard:?}");
+    let result = get(&pools, &tenant).await;
+    assert!(matches!(result, Err(Error::Exhausted { .. })), "{result:?}");
     drop(ahead);
 
     let _all = pools.share(|| ()).await.unwrap();
     let mut ahead = Box::pin(pools.get(&tenant, Access::Write, std::future::pending));
     assert!(futures::poll!(&mut ahead).is_pending());
-    let heard = get(&pools, &tenant).await.unwrap_err();
-    assert_eq!(heard.to_string(), unanswered().to_string());
+    let result = get(&pools, &tenant).await.unwrap_err();
+    assert_eq!(result.to_string(), unanswered().to_string());
 }
 
 #[tokio::test]
@@ -284,7 +288,7 @@ fn the_pin_is_of_the_certificate() {
 /// The same place, with the next credential.
 fn rotated(from: &Resolution) -> Resolution {
     Resolution {
-        words: PackedStrings::new("a", &format!("{}_b", from.tenant), from.database(), []).unwrap(),
+        strings: PackedStrings::new("a", &format!("{}_b", from.tenant), from.database(), []).unwrap(),
         credential_version: from.credential_version + 1,
         ..from.clone()
     }

@@ -30,7 +30,7 @@ pub struct Resolution {
     /// Why connecting would fail, according to the agent's login probe; `None` if the tenant is ready.
     pub not_ready: Option<Box<NotReady>>,
     pub(crate) home: Arc<GroupEndpoints>,
-    pub(crate) words: PackedStrings,
+    pub(crate) strings: PackedStrings,
 }
 
 /// What all tenants of a group have in common.
@@ -72,17 +72,17 @@ impl From<v1::NotReady> for NotReady {
 impl Resolution {
     /// The tenant's short name.
     pub fn slug(&self) -> &str {
-        self.words.slug()
+        self.strings.slug()
     }
 
     /// The database to open.
     pub fn database(&self) -> &str {
-        self.words.database()
+        self.strings.database()
     }
 
     /// The role to log in as.
     pub fn role(&self) -> &str {
-        self.words.role()
+        self.strings.role()
     }
 
     pub fn region(&self) -> &str {
@@ -110,13 +110,13 @@ impl Resolution {
 
     /// One of the tenant's settings, as `reeve tenant set --setting` stored it.
     pub fn setting(&self, name: &str) -> Option<&Setting> {
-        self.words.settings()?.get(name)
+        self.strings.settings()?.get(name)
     }
 
     /// All of the tenant's settings, ordered by name.
     pub fn settings(&self) -> impl Iterator<Item = (&str, &Setting)> {
         let all = self
-            .words
+            .strings
             .settings()
             .into_iter()
             .flat_map(|settings| settings.iter());
@@ -135,7 +135,7 @@ impl Resolution {
 
     /// A claim that leads here.
     pub(crate) fn selector(&self) -> Option<Selector> {
-        self.words.names().find_map(|(_, name)| Selector::of_key(name))
+        self.strings.names().find_map(|(_, name)| Selector::of_key(name))
     }
 
     /// The key that orders resolutions from older to newer: placement number, then epoch, then credential version.
@@ -168,8 +168,9 @@ impl TryFrom<v1::Resolution> for Resolution {
         let tenant = TenantId::parse(&wire.tenant_id).map_err(|e| Error::Answer(e.to_string()))?;
         let read: Result<Vec<Host>, Error> = wire.read.into_iter().map(Host::try_from).collect();
         let names = wire.claims.iter().filter_map(Selector::from_wire);
-        let words = PackedStrings::new(&wire.slug, &wire.role, &wire.database, names);
-        let words = words.ok_or_else(|| Error::Answer(format!("{tenant} has names that are too long")))?;
+        let strings = PackedStrings::new(&wire.slug, &wire.role, &wire.database, names);
+        let strings =
+            strings.ok_or_else(|| Error::Answer(format!("{tenant} has names that are too long")))?;
         Ok(Resolution {
             tenant,
             state: State::try_from(wire.state).unwrap_or(State::Unspecified),
@@ -187,7 +188,7 @@ impl TryFrom<v1::Resolution> for Resolution {
                 changing_primary: wire.changing_primary,
                 server_ca_pem: wire.server_ca_pem,
             }),
-            words: words.with_settings(wire.settings.map(|settings| Arc::new(known_settings(settings)))),
+            strings: strings.with_settings(wire.settings.map(|settings| Arc::new(known_settings(settings)))),
         })
     }
 }

@@ -162,20 +162,20 @@ impl PackedStrings {
         }
     }
 
-    fn within(&self, word: usize) -> &str {
+    fn within(&self, index: usize) -> &str {
         let marks = self.marks();
-        let span = usize::from(marks[word])..usize::from(marks[word + 1]);
+        let span = usize::from(marks[index])..usize::from(marks[index + 1]);
         self.text().get(span).unwrap_or_default()
     }
 }
 
 /// Where a word begins and ends in the text, which grows by it if it is not there.
-fn put(text: &mut String, word: &str) -> Option<(u16, u16)> {
-    let at = text.find(word).unwrap_or(text.len());
+fn put(text: &mut String, part: &str) -> Option<(u16, u16)> {
+    let at = text.find(part).unwrap_or(text.len());
     if at == text.len() {
-        text.push_str(word);
+        text.push_str(part);
     }
-    Some((u16::try_from(at).ok()?, u16::try_from(at + word.len()).ok()?))
+    Some((u16::try_from(at).ok()?, u16::try_from(at + part.len()).ok()?))
 }
 
 impl fmt::Debug for PackedStrings {
@@ -207,25 +207,25 @@ mod tests {
                 vec![domain.clone()],
                 vec![long.clone(), slug.clone()],
             ] {
-                let words =
+                let strings =
                     PackedStrings::new("cho-ray", "t_0123456789ab_a", database, names.clone()).unwrap();
-                assert_eq!(words.slug(), "cho-ray");
-                assert_eq!(words.role(), "t_0123456789ab_a");
-                assert_eq!(words.database(), database);
+                assert_eq!(strings.slug(), "cho-ray");
+                assert_eq!(strings.role(), "t_0123456789ab_a");
+                assert_eq!(strings.database(), database);
                 assert!(
-                    words
+                    strings
                         .names()
                         .map(|(_, name)| name)
                         .eq(names.iter().map(Selector::key))
                 );
-                for (at, name) in words.names() {
-                    assert_eq!(words.name(at), name);
-                    assert!(words.is_name(at, name) && !words.is_name(at, &name[1..]));
-                    assert!(!words.is_name(at, &name[..3]) && !words.is_name(at + 1, name));
+                for (at, name) in strings.names() {
+                    assert_eq!(strings.name(at), name);
+                    assert!(strings.is_name(at, name) && !strings.is_name(at, &name[1..]));
+                    assert!(!strings.is_name(at, &name[..3]) && !strings.is_name(at + 1, name));
                 }
                 let ray = Selector::slug("ray").unwrap();
-                let more = words.with(&ray);
-                assert!(more.has_name(ray.key()) && !words.has_name(ray.key()));
+                let more = strings.with(&ray);
+                assert!(more.has_name(ray.key()) && !strings.has_name(ray.key()));
                 assert_eq!((more.slug(), more.database()), ("cho-ray", database));
             }
         }

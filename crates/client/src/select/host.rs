@@ -55,7 +55,7 @@ impl Hosts {
     }
 
     fn host<'a>(&self, head: &Head<'a>) -> Result<Option<&'a str>, Refused> {
-        let asked = asked(head)?;
+        let requested = requested_host(head)?;
         if !self.proxies.is_empty() && head.peer.is_none() && head.headers.contains_key(FORWARDED) {
             // To pass it over would pass over a name, and to believe it would believe anybody.
             return Err(refused("the address of the proxy that sent it is unknown"));
@@ -63,14 +63,14 @@ impl Hosts {
         let is_trusted = |peer: IpAddr| self.proxies.iter().any(|range| range.contains(peer));
         if head.peer.is_some_and(is_trusted) {
             // Several proxies in a row join theirs by commas, which no domain has.
-            return Ok(only(head.headers, &FORWARDED)?.or(asked));
+            return Ok(only(head.headers, &FORWARDED)?.or(requested));
         }
-        Ok(asked)
+        Ok(requested)
     }
 }
 
 /// `:authority`, or the authority of an absolute target, or `Host`. Two that differ are an attack or a defect.
-fn asked<'a>(head: &Head<'a>) -> Result<Option<&'a str>, Refused> {
+fn requested_host<'a>(head: &Head<'a>) -> Result<Option<&'a str>, Refused> {
     let host = only(head.headers, &HOST)?;
     let authority = head.uri.authority().map(http::uri::Authority::as_str);
     match (authority, host) {

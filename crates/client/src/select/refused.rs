@@ -64,17 +64,17 @@ pub(crate) struct RejectionDetails {
 impl Refused {
     /// The HTTP status of the response.
     pub fn status(&self) -> StatusCode {
-        self.told().status
+        self.details().status
     }
 
     /// The stable reason in the response. Match on it, not on the message.
     pub fn reason(&self) -> &'static str {
-        self.told().reason
+        self.details().reason
     }
 
     /// When the same request may be sent again, if waiting helps.
     pub fn retry_after(&self) -> Option<Duration> {
-        self.told().retry_after
+        self.details().retry_after
     }
 
     /// Whether a name is only missing, so that another one may stand for it.
@@ -82,43 +82,43 @@ impl Refused {
         matches!(self, Refused::Unnamed | Refused::TokenMissing)
     }
 
-    pub(crate) fn told(&self) -> RejectionDetails {
-        let told = |status, reason, detail| RejectionDetails {
+    pub(crate) fn details(&self) -> RejectionDetails {
+        let details = |status, reason, detail| RejectionDetails {
             status,
             reason,
             detail,
             retry_after: None,
         };
         match self {
-            Refused::Malformed { .. } => told(
+            Refused::Malformed { .. } => details(
                 StatusCode::BAD_REQUEST,
                 "TENANT_UNREADABLE",
                 "the host, header or token that names the tenant is malformed",
             ),
-            Refused::Unnamed => told(
+            Refused::Unnamed => details(
                 StatusCode::BAD_REQUEST,
                 "TENANT_UNNAMED",
                 "nothing in the request names a tenant",
             ),
-            Refused::Misdirected => told(
+            Refused::Misdirected => details(
                 StatusCode::MISDIRECTED_REQUEST,
                 "HOST_IS_ADDRESS",
                 "use a domain name, not an IP address",
             ),
-            Refused::TokenMissing => told(
+            Refused::TokenMissing => details(
                 StatusCode::UNAUTHORIZED,
                 "TOKEN_MISSING",
                 "a bearer token is needed",
             ),
             Refused::TokenInvalid(InvalidToken::Expired) => {
-                told(StatusCode::UNAUTHORIZED, "TOKEN_EXPIRED", "the token has expired")
+                details(StatusCode::UNAUTHORIZED, "TOKEN_EXPIRED", "the token has expired")
             }
-            Refused::TokenInvalid(_) => told(
+            Refused::TokenInvalid(_) => details(
                 StatusCode::UNAUTHORIZED,
                 "TOKEN_INVALID",
                 "the token is not valid",
             ),
-            Refused::Mismatch(_) => told(
+            Refused::Mismatch(_) => details(
                 StatusCode::FORBIDDEN,
                 "TENANT_MISMATCH",
                 "the request names two tenants",
@@ -217,8 +217,8 @@ mod tests {
             state: "suspended".into(),
         };
         let superseded = Error::Superseded { tenant: "t".into() };
-        let asked = Duration::from_secs(7);
-        let busy = Error::from(error::retry(ErrorReason::RateLimited, "x", asked));
+        let retry_after = Duration::from_secs(7);
+        let busy = Error::from(error::retry(ErrorReason::RateLimited, "x", retry_after));
         for (refused, code, reason, pause) in [
             (failed(Error::Unknown("x".into())), 404, "TENANT_NOT_FOUND", None),
             (
@@ -234,7 +234,7 @@ mod tests {
                 "BUSY",
                 Some(REGISTRY_PAUSE),
             ),
-            (failed(busy), 503, "BUSY", Some(asked)),
+            (failed(busy), 503, "BUSY", Some(retry_after)),
             (
                 status(ErrorReason::NoLeader),
                 503,

@@ -222,14 +222,14 @@ fn names_must_lead_to_one_tenant() {
             state: "suspended".into(),
         })
     };
-    let judge = |answers: Vec<Result<Arc<Resolution>, Error>>| {
+    let check = |answers: Vec<Result<Arc<Resolution>, Error>>| {
         let kinds = [Kind::Domain, Kind::Token, Kind::Header];
         agree(kinds.into_iter().zip(answers).collect()).map(|one| one.tenant.clone())
     };
-    let reason = |answers| judge(answers).unwrap_err().reason();
-    assert_eq!(judge(vec![ok(1)]).unwrap(), TenantId::from_random(1));
+    let reason = |answers| check(answers).unwrap_err().reason();
+    assert_eq!(check(vec![ok(1)]).unwrap(), TenantId::from_random(1));
     assert_eq!(
-        judge(vec![ok(1), ok(1), ok(1)]).unwrap(),
+        check(vec![ok(1), ok(1), ok(1)]).unwrap(),
         TenantId::from_random(1)
     );
     assert_eq!(reason(vec![ok(1), ok(2)]), "TENANT_MISMATCH");

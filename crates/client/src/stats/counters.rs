@@ -29,7 +29,7 @@ pub(crate) struct Counters {
     /// By source and outcome.
     resolves: PerCore<[[AtomicU64; 4]; 3]>,
     /// Of those that went to a node.
-    pub(crate) asked: LatencyHistogram,
+    pub(crate) resolve_latency: LatencyHistogram,
     mismatches: AtomicU64,
     watching: AtomicBool,
 }

@@ -54,9 +54,9 @@ fn collect_names<'a>(value: &'a Value, names: &mut BTreeSet<&'a str>) {
 
 /// Whether reading failed for a claim that is there twice.
 pub(super) fn is_repeated(error: &serde_json::Error) -> bool {
-    let told = error.to_string();
+    let message = error.to_string();
     // The second is serde's own, for those claims that the library knows.
-    told.starts_with(REPEATED) || told.starts_with("duplicate field")
+    message.starts_with(REPEATED) || message.starts_with("duplicate field")
 }
 
 impl<'de> Deserialize<'de> for Claims {

@@ -45,9 +45,9 @@ impl KeySet {
                 continue;
             };
             let id = jwk.common.key_id;
-            let told = format!("two keys have the id {id:?}");
+            let message = format!("two keys have the id {id:?}");
             if keys.insert(id, key).is_some() {
-                return Err(invalid(told));
+                return Err(invalid(message));
             }
         }
         if keys.is_empty() {

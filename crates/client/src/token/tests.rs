@@ -226,8 +226,8 @@ fn the_key_chooses_the_algorithm() {
         let header = json!({ "alg": none, "kid": "one" }).to_string();
         let message = format!("{}.{}", B64.encode(header), B64.encode(good().to_string()));
         for signature in ["", "AAAA"] {
-            let told = refusal(&tokens, &format!("{message}.{signature}"));
-            assert_eq!(told, InvalidToken::Malformed, "{none:?}");
+            let text = refusal(&tokens, &format!("{message}.{signature}"));
+            assert_eq!(text, InvalidToken::Malformed, "{none:?}");
         }
     }
     let pair = Ed25519KeyPair::from_pkcs8(pkcs8.as_ref()).unwrap();
@@ -369,13 +369,13 @@ fn what_is_too_long_repeated_or_no_token_is_refused() {
             ..signer.header()
         };
         let verified = tokens.verify(&signer.sign_as(&header, &good()));
-        let told = verified.map(drop);
+        let outcome = verified.map(drop);
         let wanted = if is_believed {
             Ok(())
         } else {
             Err(InvalidToken::Kind)
         };
-        assert_eq!(told, wanted, "{typ:?}");
+        assert_eq!(outcome, wanted, "{typ:?}");
     }
     let two_ids = r#"{"alg":"ES256","kid":"two","kid":"one"}"#;
     let token = signer.sign_raw(two_ids, &good().to_string());
@@ -414,7 +414,7 @@ fn keys_can_be_replaced_while_it_runs_and_bad_ones_change_nothing() {
 fn a_set_of_keys_holds_public_ones_each_for_one_algorithm() {
     let signer = Signer::new("one");
     let parse = |keys: &[Value]| KeySet::parse(&set(keys)).map(drop);
-    let said = |mut jwk: Value, name: &str, value: &str| {
+    let with_field = |mut jwk: Value, name: &str, value: &str| {
         jwk[name] = json!(value);
         jwk
     };
@@ -422,18 +422,18 @@ fn a_set_of_keys_holds_public_ones_each_for_one_algorithm() {
     assert!(parse(&[signer.jwk(), secret]).is_err(), "a secret among them");
     assert!(parse(&[signer.jwk(), signer.jwk()]).is_err(), "the same id twice");
     for alg in ["HS256", "RS256", "ES384", "EdDSA", "RSA-OAEP", "none"] {
-        let odd = said(signer.jwk(), "alg", alg);
+        let odd = with_field(signer.jwk(), "alg", alg);
         assert!(parse(&[odd]).is_err(), "{alg} on P-256");
     }
     let mut exchanging = signer.jwk();
     exchanging["key_ops"] = json!(["deriveKey"]);
     let later = json!({ "kty": "AKP", "alg": "ML-DSA-44", "pub": "AQAB", "kid": "later" });
-    let curve = said(signer.jwk(), "crv", "secp256k1");
-    let unknown = said(signer.jwk(), "alg", "ES256K");
+    let curve = with_field(signer.jwk(), "crv", "secp256k1");
+    let unknown = with_field(signer.jwk(), "alg", "ES256K");
     let encrypting = json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "r", "alg": "RSA-OAEP" });
     let incomplete = json!({ "kid": 7 });
     for other in [
-        said(signer.jwk(), "use", "enc"),
+        with_field(signer.jwk(), "use", "enc"),
         exchanging,
         later,
         curve,
@@ -445,7 +445,7 @@ fn a_set_of_keys_holds_public_ones_each_for_one_algorithm() {
             parse(std::slice::from_ref(&other)).is_err(),
             "none is left of {other}"
         );
-        let usual = said(Signer::new("two").jwk(), "use", "sig");
+        let usual = with_field(Signer::new("two").jwk(), "use", "sig");
         assert!(
             parse(&[other.clone(), usual]).is_ok(),
             "it is not passed over: {other}"

@@ -7,7 +7,7 @@ use reeve_domain::TenantId;
 use crate::stats::counters::Source;
 
 macro_rules! silence {
-    ($($said:tt)*) => {{}};
+    ($($tokens:tt)*) => {{}};
 }
 
 pub(crate) use silence as debug;

@@ -20,7 +20,7 @@ use serde_json::json;
 
 const HOSPITALS: [&str; 2] = ["cho-ray", "bach-mai"];
 const ISSUER: &str = "https://id.example";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Requests on each side of the leader's death.
 const REQUESTS_AROUND: usize = 20;
 
@@ -65,7 +65,7 @@ async fn onboard(fleet: &Fleet, hospital: &str) -> Result<()> {
         key: format!("{ISSUER}|{hospital}"),
     });
     let operation = tenants::create(fleet.api(), order).await?;
-    let ended = tenants::ended(fleet.api(), &operation.id, PATIENCE).await?;
+    let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
     ensure!(ended.state() == operation::State::Done, "{hospital}: {ended:?}");
     Ok(())
 }
@@ -100,7 +100,7 @@ async fn hospitals_meet_only_their_own_rows_whatever_becomes_of_the_registry() -
         ("PGSSLROOTCERT", "/no/such/file"),
     ];
     let clinic = Clinic::start(&fleet, &reeve_local::program("examples/clinic")?, &settings).await?;
-    reeve_local::until("both hospitals to be known", PATIENCE, async || {
+    reeve_local::until("both hospitals to be known", TIMEOUT, async || {
         for hospital in HOSPITALS {
             visits(&clinic, hospital).await?;
         }
@@ -194,9 +194,9 @@ async fn the_leader_dies_and_nobody_notices(fleet: &Fleet, clinic: &Clinic) -> R
     serve(REQUESTS_AROUND).await?;
     let leader = fleet.leader().await?;
     leader.kill9()?;
-    let (heir, served) = tokio::join!(fleet.leader(), serve(REQUESTS_AROUND));
+    let (new_leader, served) = tokio::join!(fleet.leader(), serve(REQUESTS_AROUND));
     served.context("while nobody led")?;
-    ensure!(heir?.id() != leader.id(), "the dead lead");
+    ensure!(new_leader?.id() != leader.id(), "the dead lead");
     serve(1).await.context("after another one leads")?;
     // Whom nobody asked for yet must be asked for: somebody answers still.
     let (status, _) = clinic.ask("GET /visits", "nobody-yet.example", None, "").await?;

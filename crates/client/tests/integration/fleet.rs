@@ -127,11 +127,11 @@ async fn while_nobody_answers_all_are_served_and_one_asks() {
         assert!(all.iter().all(Result::is_ok));
     }
     // Each of two questions goes round a few times before it is given up.
-    let asked = node.calls() - before;
-    assert!((1..30).contains(&asked), "{asked} calls for 100 requests");
+    let calls = node.calls() - before;
+    assert!((1..30).contains(&calls), "{calls} calls for 100 requests");
     *down.lock().unwrap() = false;
     let answered = async {
-        while fleet.resolve(&selector).await.is_ok() && node.calls() - before == asked {
+        while fleet.resolve(&selector).await.is_ok() && node.calls() - before == calls {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -311,9 +311,9 @@ async fn watched(cluster: &Cluster, number: u64) -> (Node, Streams) {
         if !path.ends_with("/Watch") {
             return Box::pin(async { Err(Status::unavailable("only the watch lives")) });
         }
-        let asked = v1::WatchRequest::decode(message).unwrap();
+        let request = v1::WatchRequest::decode(message).unwrap();
         let (send, receive) = mpsc::unbounded_channel();
-        arrived.send((asked.after_revision, send)).ok();
+        arrived.send((request.after_revision, send)).ok();
         let events = futures::stream::unfold(receive, |mut receive| async {
             let event: Event = receive.recv().await?;
             Some((Ok(frame(&v1::WatchResponse { event: Some(event) })), receive))

@@ -19,7 +19,7 @@ use crate::support::*;
 
 /// The first certificate is one of moments: it is due for renewal at once.
 const MOMENTS: Duration = Duration::from_secs(8);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A registry that renews certificates, knows its callers, and counts renewals.
 struct Registry {
@@ -91,7 +91,7 @@ async fn end_of(certificate: &Credentials) {
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
-    let waited = tokio::time::timeout(PATIENCE, async {
+    let waited = tokio::time::timeout(TIMEOUT, async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

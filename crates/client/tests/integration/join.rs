@@ -111,12 +111,12 @@ async fn a_certificate_from_elsewhere_is_refused() {
 #[tokio::test]
 async fn a_lost_answer_is_asked_for_again_with_the_same_request() {
     let cluster = Arc::new(Cluster::new());
-    let heard: Arc<Mutex<Vec<Vec<u8>>>> = Arc::default();
-    let (note, signer) = (heard.clone(), cluster.clone());
+    let received: Arc<Mutex<Vec<Vec<u8>>>> = Arc::default();
+    let (note, signer) = (received.clone(), cluster.clone());
     let handler: Handler = Arc::new(move |_, message| {
-        let mut heard = note.lock().unwrap();
-        heard.push(message.to_vec());
-        if heard.len() == 1 {
+        let mut received = note.lock().unwrap();
+        received.push(message.to_vec());
+        if received.len() == 1 {
             return Box::pin(async { Err(Status::unavailable("the leader is gone")) });
         }
         let order = v1::EnrollRequest::decode(message).unwrap();
@@ -132,7 +132,7 @@ async fn a_lost_answer_is_asked_for_again_with_the_same_request() {
     enroll(&[node.addr()], &token, &KeyRequest::generate().unwrap())
         .await
         .unwrap();
-    let heard = heard.lock().unwrap();
-    assert_eq!(heard.len(), 2);
-    assert_eq!(heard[0], heard[1]);
+    let received = received.lock().unwrap();
+    assert_eq!(received.len(), 2);
+    assert_eq!(received[0], received[1]);
 }

@@ -21,11 +21,11 @@ fn shown() -> BTreeSet<String> {
     let mut labels: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let mut last = String::new();
     for line in page.lines() {
-        let told = |mark: &str| line.strip_prefix(mark)?.split_once(' ');
-        if let Some((name, help)) = told("# HELP ") {
+        let after_prefix = |mark: &str| line.strip_prefix(mark)?.split_once(' ');
+        if let Some((name, help)) = after_prefix("# HELP ") {
             last = name.to_owned();
             rows.insert(last.clone(), help.trim_end_matches('.').to_owned());
-        } else if let Some((name, kind)) = told("# TYPE ") {
+        } else if let Some((name, kind)) = after_prefix("# TYPE ") {
             kinds.insert(name.to_owned(), kind.to_owned());
         } else if let Some((_, all)) = line.split_once('{') {
             let names = all.split(',').filter_map(|label| label.split_once("=\""));

@@ -95,6 +95,6 @@ async fn pools_lead_nowhere_or_where_the_test_says() {
 #[tokio::test]
 async fn a_mock_has_no_registry_behind_it() {
     let fleet = FleetMock::new().fleet();
-    let asked = fleet.api().access().who_am_i(v1::WhoAmIRequest {}).await;
-    assert_eq!(asked.unwrap_err().code(), tonic::Code::Unavailable);
+    let response = fleet.api().access().who_am_i(v1::WhoAmIRequest {}).await;
+    assert_eq!(response.unwrap_err().code(), tonic::Code::Unavailable);
 }

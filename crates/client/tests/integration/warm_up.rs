@@ -215,8 +215,8 @@ async fn a_batch_that_fails_leaves_the_others_and_what_is_known() {
         .await;
         let fleet = fleet(&cluster, &node);
         let warm = fleet.warm_up(slugs(1_200)).await;
-        let told = (warm.known, warm.nobody.len(), warm.refused.len());
-        assert_eq!(told, (700, 0, 500), "{n}: {:?}", warm.refused.first());
+        let counts = (warm.known, warm.nobody.len(), warm.refused.len());
+        assert_eq!(counts, (700, 0, 500), "{n}: {:?}", warm.refused.first());
         assert!(fleet.resolve(&slug("hospital-0")).await.is_ok());
         assert!(fleet.resolve(&slug("hospital-1199")).await.is_ok());
         for of_the_bad in ["hospital-500", "hospital-503", "hospital-999", "charite"] {

@@ -12,7 +12,7 @@ use reeve_local::{fake_agent, tenants};
 const HOSPITALS: [&str; 4] = ["cho-ray", "bach-mai", "viet-duc", "hue"];
 /// All but Huế's belong to the service.
 const SCOPE: [&str; 3] = ["cho-ray", "bach-mai", "viet-duc"];
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn service(fleet: &reeve_local::Fleet, name: &str) -> Result<Fleet> {
     let credentials = fleet.enroll(Role::Service, name, &SCOPE).await?;
@@ -33,7 +33,7 @@ async fn what_was_warmed_up_is_found_when_no_node_is_left() -> Result<()> {
     for name in HOSPITALS {
         let order = tenants::order(name, &format!("{name}.example"), "vn", "ehr");
         let operation = tenants::create(fleet.api(), order).await?;
-        let ended = tenants::ended(fleet.api(), &operation.id, PATIENCE).await?;
+        let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
         ensure!(ended.state() == operation::State::Done, "{name}: {ended:?}");
     }
     let suspend = SuspendTenantRequest {
@@ -44,12 +44,12 @@ async fn what_was_warmed_up_is_found_when_no_node_is_left() -> Result<()> {
     fleet.api().tenants().suspend_tenant(suspend).await?;
 
     let service = service(&fleet, "ehr").await?;
-    let mut asked = domains(&HOSPITALS)?;
+    let mut selectors = domains(&HOSPITALS)?;
     // More than one call holds; they are nobody.
     let strangers = (0..1_100).map(|n| Selector::domain(&format!("h{n}.example")));
-    asked.extend(strangers.collect::<Result<Vec<_>, _>>()?);
-    asked.push(Selector::slug("cho-ray")?);
-    let warm = service.warm_up(asked).await;
+    selectors.extend(strangers.collect::<Result<Vec<_>, _>>()?);
+    selectors.push(Selector::slug("cho-ray")?);
+    let warm = service.warm_up(selectors).await;
     ensure!(warm.known == 3, "{} known, {:?}", warm.known, warm.refused);
     // Who is somebody else's is nobody here.
     ensure!(warm.nobody.len() == 1_101 && warm.nobody.contains(&domains(&["hue"])?[0]));
@@ -59,9 +59,9 @@ async fn what_was_warmed_up_is_found_when_no_node_is_left() -> Result<()> {
         warm.refused
     );
 
-    let alone = service.resolve(&domains(&["bach-mai"])?[0]).await?;
+    let single = service.resolve(&domains(&["bach-mai"])?[0]).await?;
     // It is sent the CA until it has it, and has it in every resolution.
-    let (asking, root) = (self::service(&fleet, "lab").await?, alone.server_ca_pem());
+    let (asking, root) = (self::service(&fleet, "lab").await?, single.server_ca_pem());
     ensure!(root.starts_with("-----BEGIN CERTIFICATE-----"));
     for domain in domains(&["cho-ray", "bach-mai"])? {
         ensure!(asking.resolve(&domain).await?.server_ca_pem() == root);
@@ -75,7 +75,7 @@ async fn what_was_warmed_up_is_found_when_no_node_is_left() -> Result<()> {
     // What nobody has asked for, and what somebody has, is found alike.
     for name in ["cho-ray", "bach-mai"] {
         let found = service.resolve(&domains(&[name])?[0]).await?;
-        ensure!(found.slug() == name && found.write() == alone.write());
+        ensure!(found.slug() == name && found.write() == single.write());
     }
     let suspended = service.resolve(&domains(&["viet-duc"])?[0]).await;
     ensure!(suspended.is_err(), "{suspended:?}");

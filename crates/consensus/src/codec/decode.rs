@@ -73,15 +73,15 @@ impl<'de> Visitor<'de> for VariantNameVisitor {
         f.write_str("a command")
     }
 
-    fn visit_str<E: de::Error>(self, word: &str) -> Result<VariantName, E> {
-        Ok(VariantName(word.to_owned()))
+    fn visit_str<E: de::Error>(self, name: &str) -> Result<VariantName, E> {
+        Ok(VariantName(name.to_owned()))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<VariantName, A::Error> {
-        let Some((word, IgnoredAny)) = map.next_entry::<String, IgnoredAny>()? else {
+        let Some((name, IgnoredAny)) = map.next_entry::<String, IgnoredAny>()? else {
             return Err(de::Error::custom("no command"));
         };
-        Ok(VariantName(word))
+        Ok(VariantName(name))
     }
 }
 

@@ -31,10 +31,10 @@ pub async fn plant(
     state: &State,
 ) -> io::Result<()> {
     data_dir::make(data_dir, cluster, node_id)?;
-    let _alone = DataDirLock::take(data_dir, cluster, node_id)?;
+    let _lock = DataDirLock::take(data_dir, cluster, node_id)?;
     let at = log_id(TERM, node_id, INDEX);
-    let alone = BTreeMap::from([(node_id, BasicNode::new(peer_address))]);
-    let membership = Membership::new(vec![[node_id].into()], alone).map_err(io::Error::other)?;
+    let members = BTreeMap::from([(node_id, BasicNode::new(peer_address))]);
+    let membership = Membership::new(vec![[node_id].into()], members).map_err(io::Error::other)?;
     let meta = SnapshotMeta {
         last_log_id: Some(at),
         last_membership: StoredMembership::new(Some(at), membership),

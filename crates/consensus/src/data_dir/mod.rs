@@ -48,7 +48,7 @@ pub(crate) fn make(path: &Path, cluster: &str, node_id: u64) -> io::Result<()> {
 /// Whose folder it is: the cluster's name and the node's id.
 pub(crate) fn owner(path: &Path) -> io::Result<(String, u64)> {
     let file = path.join(OWNER);
-    let told = |kind, why: &dyn std::fmt::Display| {
+    let with_context = |kind, why: &dyn std::fmt::Display| {
         let why = format!(
             "{} is not a node's data folder: {}: {why}",
             path.display(),
@@ -56,9 +56,9 @@ pub(crate) fn owner(path: &Path) -> io::Result<(String, u64)> {
         );
         io::Error::new(kind, why)
     };
-    let bytes = fs::read(&file).map_err(|error| told(error.kind(), &error))?;
+    let bytes = fs::read(&file).map_err(|error| with_context(error.kind(), &error))?;
     let owner: DataDirOwner =
-        serde_json::from_slice(&bytes).map_err(|error| told(io::ErrorKind::InvalidData, &error))?;
+        serde_json::from_slice(&bytes).map_err(|error| with_context(io::ErrorKind::InvalidData, &error))?;
     Ok((owner.cluster, owner.node_id))
 }
 

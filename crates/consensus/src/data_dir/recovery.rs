@@ -66,7 +66,7 @@ pub fn read(
     data_dir: &Path,
     cluster: &str,
     sealer: EnvelopeKey,
-    mut heard: impl FnMut(Applied) -> io::Result<()>,
+    mut on_applied: impl FnMut(Applied) -> io::Result<()>,
 ) -> io::Result<(State, Option<MissingEntries>)> {
     let log = LogStore::open_remains(data_dir, sealer.clone())?;
     let snapshots = SnapshotStore::open(data_dir.join("snapshots"), cluster, sealer)?;
@@ -110,7 +110,7 @@ pub fn read(
                 continue;
             };
             let entry = decode(index, &payload.0).map_err(io::Error::other)?;
-            heard(apply(&mut state, &entry))?;
+            on_applied(apply(&mut state, &entry))?;
             release::check(state.cluster.version).map_err(io::Error::other)?;
         }
         if from < to {

@@ -87,7 +87,7 @@ impl RollbackGuard {
     }
 
     /// A node said how far it is, when so much was committed.
-    pub(crate) fn heard(&self, node: u64, upto: u64, committed: u64) {
+    pub(crate) fn record_held(&self, node: u64, upto: u64, committed: u64) {
         let mut held = self.0.held.lock();
         let known = held.entry(node).or_default();
         *known = upto.min(committed).max(*known);
@@ -96,11 +96,11 @@ impl RollbackGuard {
     /// What the leader tells everybody.
     fn all(&self) -> Vec<wire::Held> {
         let held = self.0.held.lock();
-        let told = held.iter().map(|(node, index)| wire::Held {
+        let entries = held.iter().map(|(node, index)| wire::Held {
             node: *node,
             index: *index,
         });
-        told.collect()
+        entries.collect()
     }
 
     /// Somebody remembers how far this node was. When its log ended before that, neither its vote nor its word counts any
@@ -178,15 +178,15 @@ impl Consensus {
 
     /// How far all nodes are, this one included, as far as the leader knows that has committed so much.
     pub(crate) fn held_to_tell(&self, committed: u64) -> Vec<wire::Held> {
-        self.others().heard(self.node_id(), self.held(), committed);
+        self.others().record_held(self.node_id(), self.held(), committed);
         self.others().all()
     }
 
     /// The leader, which has committed so much, said how far the others are. Who is no member any more is forgotten.
-    pub(crate) fn hear_held(&self, told: &[wire::Held], committed: u64) {
+    pub(crate) fn hear_held(&self, reported: &[wire::Held], committed: u64) {
         // More than that is no number to cut down: who is a little behind would end for it.
-        for one in told.iter().filter(|one| one.index <= committed) {
-            self.others().heard(one.node, one.index, committed);
+        for one in reported.iter().filter(|one| one.index <= committed) {
+            self.others().record_held(one.node, one.index, committed);
         }
         let mut held = self.others().0.held.lock();
         held.retain(|node, _| self.is_member(*node));
@@ -211,23 +211,23 @@ mod tests {
     use super::*;
 
     fn begun(folder: &Path, own: u64) -> (RollbackGuard, Arc<Mutex<Vec<String>>>) {
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let heard = told.clone();
+        let messages = Arc::new(Mutex::new(Vec::new()));
+        let captured = messages.clone();
         let others = RollbackGuard::default();
-        let fatal = Fatal::new(move |why| heard.lock().push(why.to_owned()));
+        let fatal = Fatal::new(move |why| captured.lock().push(why.to_owned()));
         others.begin(folder, fatal, own);
-        (others, told)
+        (others, messages)
     }
 
     #[test]
     fn a_node_ends_that_is_behind_what_others_remember_and_no_other() {
         let folder = tempfile::tempdir().unwrap();
-        let (others, told) = begun(folder.path(), 40);
+        let (others, messages) = begun(folder.path(), 40);
         assert!(others.remind(0).is_ok(), "an older node remembers nothing");
         assert!(others.remind(40).is_ok());
-        assert!(told.lock().is_empty() && divergence::check(folder.path()).is_ok());
+        assert!(messages.lock().is_empty() && divergence::check(folder.path()).is_ok());
         assert!(others.remind(41).is_err());
-        let why = told.lock().concat();
+        let why = messages.lock().concat();
         assert!(
             why.contains("entry 41") && why.contains("entry 40") && why.contains("rejoin"),
             "{why}"
@@ -244,7 +244,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (others, _) = begun(folder.path(), 0);
         for (node, upto) in [(2, 50), (3, 7), (2, 30)] {
-            others.heard(node, upto, 60);
+            others.record_held(node, upto, 60);
         }
         others.save().unwrap();
         let (again, _) = begun(folder.path(), 0);
@@ -258,7 +258,7 @@ mod tests {
     fn nobody_holds_more_than_is_committed() {
         let folder = tempfile::tempdir().unwrap();
         let (others, _) = begun(folder.path(), 0);
-        others.heard(2, u64::MAX, 50);
+        others.record_held(2, u64::MAX, 50);
         assert_eq!(others.held_by(2), 50);
     }
 }

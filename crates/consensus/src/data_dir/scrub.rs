@@ -27,22 +27,22 @@ impl Consensus {
     pub async fn check_log(&self, bytes_per_second: u64) -> io::Result<()> {
         let (folder, damages) = (self.0.settings.data_dir.join("wal"), self.damages().clone());
         let (stop, sealer) = (self.0.stop.clone(), self.snapshots().sealer().clone());
-        let looked = in_background(move || {
+        let checked = in_background(move || {
             tail_check::check(
                 &folder,
                 &sealer,
                 |bytes| pause(&stop, bytes, bytes_per_second),
-                |place| damages.found(DataDirPart::Log, place),
+                |location| damages.found(DataDirPart::Log, location),
             )
         });
-        looked.await?
+        checked.await?
     }
 
     /// Reads the snapshots. Another one is made when one is damaged, and takes its place.
     pub async fn check_snapshots(&self, bytes_per_second: u64) -> io::Result<()> {
         let (store, stop) = (self.snapshots().clone(), self.0.stop.clone());
-        let look = move || store.check(|bytes| pause(&stop, bytes, bytes_per_second));
-        let damaged = in_background(look).await??;
+        let check_snapshots = move || store.check(|bytes| pause(&stop, bytes, bytes_per_second));
+        let damaged = in_background(check_snapshots).await??;
         match damaged.is_empty() {
             true => Ok(()),
             false => self.make_another_snapshot().await,

@@ -15,7 +15,7 @@ impl FullDiskDetector {
     }
 
     /// What was seen. It is full below the reserve, until a quarter more than that is free.
-    pub(super) fn looked(&mut self, free: u64, total: u64) {
+    pub(super) fn record(&mut self, free: u64, total: u64) {
         let reserve = self.reserve.min(total / RESERVE_PART);
         self.full = match self.full {
             true => free < reserve + reserve / 4,
@@ -36,7 +36,7 @@ mod tests {
     fn it_is_full_below_the_reserve_until_clearly_above_it() {
         let mut space = FullDiskDetector::new(100);
         let mut seen = |free| {
-            space.looked(free, 10_000);
+            space.record(free, 10_000);
             space.is_full()
         };
         assert_eq!(
@@ -48,9 +48,9 @@ mod tests {
     #[test]
     fn a_small_disk_keeps_an_eighth_back() {
         let mut space = FullDiskDetector::new(1_000);
-        space.looked(30, 160);
+        space.record(30, 160);
         assert!(!space.is_full());
-        space.looked(19, 160);
+        space.record(19, 160);
         assert!(space.is_full());
     }
 }

@@ -90,7 +90,7 @@ impl DiskMonitor {
             })),
             old_log: Arc::default(),
         };
-        disk.look()?;
+        disk.check()?;
         Ok(disk)
     }
 
@@ -104,7 +104,7 @@ impl DiskMonitor {
     }
 
     /// Another node told of its own.
-    pub(crate) fn heard(&self, node: u64, health: DiskHealth) {
+    pub(crate) fn record_health(&self, node: u64, health: DiskHealth) {
         self.inner.lock().others.insert(node, health);
     }
 
@@ -126,11 +126,11 @@ impl DiskMonitor {
     }
 
     /// Looks at the space, and holds some. What comes back is of files that the log threw away, and is to be freed.
-    fn look(&self) -> io::Result<Vec<File>> {
+    fn check(&self) -> io::Result<Vec<File>> {
         let disk = rustix::fs::statvfs(self.data_dir.as_path())?;
         let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
         let before = self.health().full;
-        self.inner.lock().space.looked(free, total);
+        self.inner.lock().space.record(free, total);
         match (before, self.health().full) {
             (false, true) => tracing::error!(
                 free_bytes = free,
@@ -139,12 +139,12 @@ impl DiskMonitor {
             (true, false) => tracing::warn!(free_bytes = free, "the disk has free space again"),
             _ => {}
         }
-        let thrown_away = self.look_at_log();
+        let thrown_away = self.check_log();
         ballast::take_when_possible(&self.data_dir, self.settings, free)?;
         Ok(thrown_away)
     }
 
-    fn look_at_log(&self) -> Vec<File> {
+    fn check_log(&self) -> Vec<File> {
         // Before its first start a node has none.
         let files = tail_check::chunks(&self.data_dir.join("wal")).unwrap_or_default();
         let Some((newest, older)) = files.split_last() else {
@@ -153,7 +153,7 @@ impl DiskMonitor {
         if let Err(error) = hold_for_log(newest) {
             tracing::debug!(%error, "cannot preallocate space for the log");
         }
-        self.old_log.lock().look(older)
+        self.old_log.lock().check(older)
     }
 
     fn flushing_for(&self, under_way: Option<Duration>) {
@@ -198,7 +198,7 @@ fn hold_for_log(newest: &Path) -> io::Result<()> {
 
 impl Consensus {
     /// Before anything is written to the data folder: without room to start, the ballast goes.
-    pub fn make_room(data_dir: &Path, settings: DiskSettings) -> io::Result<()> {
+    pub fn ensure_free_space(data_dir: &Path, settings: DiskSettings) -> io::Result<()> {
         ballast::give_up_when_needed(data_dir, settings)
     }
 
@@ -215,17 +215,17 @@ impl Consensus {
     /// Watches the disk, and leads only while it can be written to.
     pub(crate) async fn keep_disk(self) {
         // Whoever looks at a disk that stands still waits for it. Leadership must not.
-        join(self.keep_room(), self.keep_fit()).await;
+        join(self.monitor_free_space(), self.keep_fit()).await;
     }
 
     /// Looks at the space, and holds room while there is some.
-    async fn keep_room(&self) {
+    async fn monitor_free_space(&self) {
         let mut beat = time::interval(EVERY);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             beat.tick().await;
             let disk = self.0.disk.clone();
-            match runtime::spawn_blocking(move || disk.look()).await {
+            match runtime::spawn_blocking(move || disk.check()).await {
                 Ok(Ok(thrown_away)) if !thrown_away.is_empty() => {
                     runtime::spawn(runtime::in_background(move || old_segments::free(thrown_away)));
                 }
@@ -247,13 +247,16 @@ impl Consensus {
                 continue;
             }
             let voters: Vec<u64> = self.voters().into_iter().collect();
-            let decision = self.0.disk.decide(self.node_id(), &voters, &self.heirs());
-            if let Decision::HandOver(heir) = decision
-                && !self.is_leaving()
+            let decision = self
+                .0
+                .disk
+                .decide(self.node_id(), &voters, &self.transfer_candidates());
+            if let Decision::HandOver(target) = decision
+                && !self.is_shutting_down()
                 && self.0.disk.may_hand_over()
             {
-                tracing::warn!(to = heir, health = ?self.disk_health(), "transferring leadership: this node's disk is full or slow");
-                if let Err(error) = self.transfer_leader(heir).await {
+                tracing::warn!(to = target, health = ?self.disk_health(), "transferring leadership: this node's disk is full or slow");
+                if let Err(error) = self.transfer_leader(target).await {
                     tracing::warn!(%error, "leadership was not transferred");
                 }
             }
@@ -284,13 +287,13 @@ mod tests {
         }
         let disk = open(folder.path());
         std::fs::remove_file(wal.join("1.wal")).unwrap();
-        let thrown_away = disk.look().unwrap();
+        let thrown_away = disk.check().unwrap();
         let read: Vec<u64> = thrown_away
             .iter()
             .map(|file| file.metadata().unwrap().len())
             .collect();
         assert_eq!(read, [5], "it was freed with its name, while others waited");
-        assert!(disk.look().unwrap().is_empty(), "it is freed once");
+        assert!(disk.check().unwrap().is_empty(), "it is freed once");
     }
 
     #[test]
@@ -298,7 +301,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let disk = open(folder.path());
         for other in [2, 3] {
-            disk.heard(
+            disk.record_health(
                 other,
                 DiskHealth {
                     full: true,

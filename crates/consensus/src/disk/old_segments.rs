@@ -16,7 +16,7 @@ pub(super) struct OldSegments(BTreeMap<PathBuf, File>);
 
 impl OldSegments {
     /// Takes hold of these. What was held and is not among them any more comes back.
-    pub(super) fn look(&mut self, files: &[PathBuf]) -> Vec<File> {
+    pub(super) fn check(&mut self, files: &[PathBuf]) -> Vec<File> {
         let is_there = |(path, _): &(PathBuf, File)| files.contains(path);
         let (mut held, gone): (BTreeMap<_, _>, BTreeMap<_, _>) =
             mem::take(&mut self.0).into_iter().partition(is_there);
@@ -56,10 +56,10 @@ mod tests {
             fs::write(path, vec![7; 3 << 20]).unwrap();
         }
         let mut log = OldSegments::default();
-        assert!(log.look(&files).is_empty());
+        assert!(log.check(&files).is_empty());
         fs::hard_link(&files[1], folder.path().join("kept")).unwrap();
         files.iter().for_each(|path| fs::remove_file(path).unwrap());
-        let gone = log.look(&[]);
+        let gone = log.check(&[]);
         let seen: Vec<File> = gone.iter().map(|file| file.try_clone().unwrap()).collect();
         let sizes = || seen.iter().map(|file| file.metadata().unwrap().len() >> 20);
         assert!(sizes().eq([3, 3]), "nothing was freed with their names");

@@ -42,14 +42,14 @@ pub(super) fn decide(
                 .get(id)
                 .is_some_and(|health| *health == DiskHealth::default())
     };
-    let heir = voters
+    let target = voters
         .iter()
         .copied()
         .filter(fit)
         .filter_map(|id| matched.get(&id).map(|at| (*at, id)))
         .max();
-    match heir {
-        Some((_, heir)) => Decision::HandOver(heir),
+    match target {
+        Some((_, target)) => Decision::HandOver(target),
         None if own.full => Decision::Refuse(full),
         None => Decision::Go,
     }
@@ -66,7 +66,7 @@ mod tests {
     const FULL: DiskHealth = DiskHealth { full: true, ..WELL };
     const SLOW: DiskHealth = DiskHealth { slow: true, ..WELL };
 
-    fn judge(own: DiskHealth, others: &[(u64, DiskHealth)]) -> Decision {
+    fn decision_for(own: DiskHealth, others: &[(u64, DiskHealth)]) -> Decision {
         let matched = BTreeMap::from([(2, 90), (3, 100)]);
         decide((1, own), &others.iter().copied().collect(), &[1, 2, 3], &matched)
     }
@@ -74,25 +74,34 @@ mod tests {
     #[test]
     fn a_leader_whose_disk_is_full_or_slow_hands_over_to_the_fittest() {
         for own in [FULL, SLOW] {
-            assert_eq!(judge(own, &[(2, WELL), (3, WELL)]), Decision::HandOver(3));
-            assert_eq!(judge(own, &[(2, WELL), (3, SLOW)]), Decision::HandOver(2));
+            assert_eq!(decision_for(own, &[(2, WELL), (3, WELL)]), Decision::HandOver(3));
+            assert_eq!(decision_for(own, &[(2, WELL), (3, SLOW)]), Decision::HandOver(2));
         }
-        assert_eq!(judge(WELL, &[(2, WELL), (3, WELL)]), Decision::Go);
+        assert_eq!(decision_for(WELL, &[(2, WELL), (3, WELL)]), Decision::Go);
     }
 
     #[test]
     fn nothing_is_handed_over_to_who_is_no_better() {
-        assert_eq!(judge(SLOW, &[(2, SLOW), (3, SLOW)]), Decision::Go);
-        assert_eq!(judge(SLOW, &[]), Decision::Go, "nobody was heard");
-        assert_eq!(judge(FULL, &[(2, SLOW), (3, SLOW)]), Decision::Refuse(vec![1]));
+        assert_eq!(decision_for(SLOW, &[(2, SLOW), (3, SLOW)]), Decision::Go);
+        assert_eq!(decision_for(SLOW, &[]), Decision::Go, "nobody was heard");
+        assert_eq!(
+            decision_for(FULL, &[(2, SLOW), (3, SLOW)]),
+            Decision::Refuse(vec![1])
+        );
     }
 
     #[test]
     fn writes_end_when_no_majority_has_room_and_go_on_while_one_has() {
-        assert_eq!(judge(WELL, &[(2, WELL), (3, FULL)]), Decision::Go);
-        assert_eq!(judge(WELL, &[(2, FULL), (3, FULL)]), Decision::Refuse(vec![2, 3]));
-        assert_eq!(judge(FULL, &[(2, FULL), (3, WELL)]), Decision::Refuse(vec![1, 2]));
-        let alone = decide((1, FULL), &BTreeMap::new(), &[1], &BTreeMap::new());
-        assert_eq!(alone, Decision::Refuse(vec![1]));
+        assert_eq!(decision_for(WELL, &[(2, WELL), (3, FULL)]), Decision::Go);
+        assert_eq!(
+            decision_for(WELL, &[(2, FULL), (3, FULL)]),
+            Decision::Refuse(vec![2, 3])
+        );
+        assert_eq!(
+            decision_for(FULL, &[(2, FULL), (3, WELL)]),
+            Decision::Refuse(vec![1, 2])
+        );
+        let sole_voter = decide((1, FULL), &BTreeMap::new(), &[1], &BTreeMap::new());
+        assert_eq!(sole_voter, Decision::Refuse(vec![1]));
     }
 }

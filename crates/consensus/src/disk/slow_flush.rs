@@ -33,14 +33,14 @@ impl SlowFlushDetector {
             false => 0,
         };
         if self.against >= IN_A_ROW {
-            self.turn();
+            self.toggle();
         }
     }
 
     /// One has been under way for so long: it counts as many.
     pub(super) fn flushing(&mut self, since: Duration) {
         if !self.slow && since >= self.slow_flush * IN_A_ROW {
-            self.turn();
+            self.toggle();
         }
     }
 
@@ -48,7 +48,7 @@ impl SlowFlushDetector {
         self.slow
     }
 
-    fn turn(&mut self) {
+    fn toggle(&mut self) {
         self.slow = !self.slow;
         self.against = 0;
     }

@@ -58,14 +58,17 @@ impl Consensus {
         // The clocks first: who is stopped for a while before it has said its word says an older one, not a younger.
         let (began, clocks) = (time::now(), self.0.freshness.clocks());
         let metrics = self.0.raft.metrics().borrow_watched().clone();
-        let Some(word) = Leadership::of(&metrics).word() else {
+        let Some(status) = Leadership::of(&metrics).commit_status() else {
             return;
         };
-        let quorum_age_ms = word.quorum_age.as_millis() as u64 + 1;
-        self.0
-            .freshness
-            .heard_at(metrics.current_term, word.committed_index, quorum_age_ms, began);
-        let (known, held) = (self.known_to_tell(), self.held_to_tell(word.committed_index));
+        let quorum_age_ms = status.quorum_age.as_millis() as u64 + 1;
+        self.0.freshness.record_contact_at(
+            metrics.current_term,
+            status.committed_index,
+            quorum_age_ms,
+            began,
+        );
+        let (known, held) = (self.known_to_tell(), self.held_to_tell(status.committed_index));
         let differed_age_ms = self.differed().map(|age| age.as_millis() as u64);
         self.0
             .log_time
@@ -76,10 +79,10 @@ impl Consensus {
             .filter(|(id, _)| **id != self.node_id())
         {
             let mut client = self.0.links.client(*id, &node.addr, ChannelKind::Beat);
-            let told = wire::LeadRequest {
+            let request = wire::LeadRequest {
                 envelope: Some(self.0.links.envelope_of(*id, Bytes::new())),
                 term: metrics.current_term,
-                committed_index: word.committed_index,
+                committed_index: status.committed_index,
                 quorum_age_ms,
                 clock_ms: clocks.get(id).copied().unwrap_or_default(),
                 compare_index: self.0.compare.wanted(),
@@ -98,28 +101,28 @@ impl Consensus {
                 last_index: metrics.last_log_index.unwrap_or_default(),
             };
             self.spawn(async move {
-                let answered = time::timeout(Duration::from_secs(1), client.lead(told)).await;
+                let answered = time::timeout(Duration::from_secs(1), client.lead(request)).await;
                 let work = match answered {
                     Ok(Ok(_)) => TimedEvent::PeerAnswer(id),
                     _ => TimedEvent::PeerSilence(id),
                 };
                 timer(work, time::now() - question.at);
                 // Silence is what staleness is made of; nobody needs to be told twice.
-                if let Ok(Ok(heard)) = answered {
-                    let heard = heard.into_inner();
-                    freshness.keep_clock(id, heard.clock_ms);
-                    log_time.heard(id, heard.wall_ms, time::now());
-                    programs.heard(id, &heard, question.at);
-                    others.heard(id, heard.held_index, word.committed_index);
-                    wholes.heard(id, question, &heard);
-                    let (full, slow) = (heard.disk_full, heard.disk_slow);
-                    disk.heard(id, DiskHealth { full, slow });
+                if let Ok(Ok(response)) = answered {
+                    let response = response.into_inner();
+                    freshness.keep_clock(id, response.clock_ms);
+                    log_time.record_clock(id, response.wall_ms, time::now());
+                    programs.record_response(id, &response, question.at);
+                    others.record_held(id, response.held_index, status.committed_index);
+                    wholes.record_response(id, question, &response);
+                    let (full, slow) = (response.disk_full, response.disk_slow);
+                    disk.record_health(id, DiskHealth { full, slow });
                     if differed_age_ms.is_some() {
-                        compare.told();
+                        compare.mark_delivered();
                     }
-                    if let Ok(hash) = heard.compared_hash.as_ref().try_into() {
-                        let index = heard.compared_index;
-                        compare.heard(id, StateHash { index, hash });
+                    if let Ok(hash) = response.compared_hash.as_ref().try_into() {
+                        let index = response.compared_index;
+                        compare.record_hash(id, StateHash { index, hash });
                     }
                 }
             });

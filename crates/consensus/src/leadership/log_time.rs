@@ -44,36 +44,36 @@ pub(crate) struct StampRequest {
 
 impl LogTime {
     /// A node told its clock.
-    pub(crate) fn heard(&self, node: u64, wall_ms: u64, at: Instant) {
+    pub(crate) fn record_clock(&self, node: u64, wall_ms: u64, at: Instant) {
         self.0.lock().clocks.insert(node, (wall_ms, at));
     }
 
     /// Who votes.
     pub(crate) fn group(&self, voters: BTreeSet<u64>) {
-        let mut heard = self.0.lock();
-        heard.clocks.retain(|node, _| voters.contains(node));
-        heard.voters = voters;
+        let mut clocks = self.0.lock();
+        clocks.clocks.retain(|node, _| voters.contains(node));
+        clocks.voters = voters;
     }
 
     /// Now, but never before what was applied or given already.
     pub(crate) fn stamp(&self, applied: Stamp, asking: StampRequest) -> Stamp {
-        let mut heard = self.0.lock();
+        let mut clocks = self.0.lock();
         let now = match asking.is_alone || Mutant::OwnClock.is_planted() {
             true => Some(asking.wall_ms),
-            false => heard.middle(asking),
+            false => clocks.middle(asking),
         };
-        heard.last = now.unwrap_or_default().max(heard.last).max(applied.0);
-        Stamp(heard.last)
+        clocks.last = now.unwrap_or_default().max(clocks.last).max(applied.0);
+        Stamp(clocks.last)
     }
 
     /// How far each voter's clock is from the one in the middle, in milliseconds; nothing while too few are heard.
     pub(crate) fn offsets(&self, asking: StampRequest) -> BTreeMap<u64, i64> {
-        let heard = self.0.lock();
-        let Some(middle) = heard.middle(asking) else {
+        let samples = self.0.lock();
+        let Some(middle) = samples.middle(asking) else {
             return BTreeMap::new();
         };
         let own = (asking.node, asking.wall_ms);
-        let clocks = heard.others(asking).chain([own]);
+        let clocks = samples.others(asking).chain([own]);
         let offset = |clock: u64| {
             let offset = i128::from(clock) - i128::from(middle);
             offset.clamp(i64::MIN.into(), i64::MAX.into()) as i64
@@ -87,11 +87,11 @@ impl ClockSamples {
     fn others(&self, asking: StampRequest) -> impl Iterator<Item = (u64, u64)> {
         let others = self.voters.iter().filter(move |node| **node != asking.node);
         others.filter_map(move |node| {
-            let (said, at) = self.clocks.get(node)?;
+            let (wall_ms, at) = self.clocks.get(node)?;
             let since = asking.at.saturating_duration_since(*at);
-            let now = match said {
+            let now = match wall_ms {
                 0 => asking.wall_ms,
-                said => said.saturating_add(since.as_millis() as u64),
+                wall_ms => wall_ms.saturating_add(since.as_millis() as u64),
             };
             (since <= LATELY).then_some((*node, now))
         })
@@ -128,7 +128,7 @@ mod tests {
         time.group((1..=clocks.len() as u64 + 1).collect());
         clocks
             .iter()
-            .for_each(|(node, said)| time.heard(*node, *said, at));
+            .for_each(|(node, wall_ms)| time.record_clock(*node, *wall_ms, at));
         time
     }
 
@@ -158,8 +158,8 @@ mod tests {
             (TRUE + 500, [(2, 1), (3, TRUE)], TRUE + 500),
             (1, [(2, TRUE), (3, TRUE + 7)], TRUE + 500),
         ] {
-            let said = group(&others, at).stamp(Stamp(0), asking(own, later));
-            assert_eq!(said, Stamp(now), "{own} {others:?}");
+            let stamped = group(&others, at).stamp(Stamp(0), asking(own, later));
+            assert_eq!(stamped, Stamp(now), "{own} {others:?}");
         }
     }
 
@@ -169,13 +169,13 @@ mod tests {
         let two = group(&[(2, TRUE)], at);
         assert_eq!(two.stamp(Stamp(0), asking(TRUE + DAY, at)), Stamp(TRUE));
         let three = group(&[(2, TRUE + DAY), (3, TRUE)], at - 2 * LATELY);
-        three.heard(3, TRUE, at);
+        three.record_clock(3, TRUE, at);
         assert_eq!(three.stamp(Stamp(0), asking(TRUE + DAY, at)), Stamp(TRUE));
-        let alone = StampRequest {
+        let sole_voter = StampRequest {
             is_alone: true,
             ..asking(TRUE, at)
         };
-        assert_eq!(LogTime::default().stamp(Stamp(0), alone), Stamp(TRUE));
+        assert_eq!(LogTime::default().stamp(Stamp(0), sole_voter), Stamp(TRUE));
     }
 
     #[test]
@@ -205,7 +205,7 @@ mod tests {
         let at = Instant::now();
         let left = group(&[(2, TRUE), (3, TRUE)], at);
         left.group([1, 2, 4].into());
-        left.heard(4, TRUE + DAY, at);
+        left.record_clock(4, TRUE + DAY, at);
         assert_eq!(left.stamp(Stamp(0), asking(TRUE + DAY, at)), Stamp(TRUE + DAY));
     }
 }

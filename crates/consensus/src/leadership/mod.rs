@@ -24,7 +24,7 @@ pub struct Leadership {
     /// what the leader before it acknowledged.
     settled: Option<u64>,
     /// Leader only: it needs nobody else.
-    pub(crate) alone: bool,
+    pub(crate) is_sole_voter: bool,
 }
 
 /// What a leader can say of its own state: all that was acknowledged so long ago is in so many entries.
@@ -47,21 +47,28 @@ impl Leadership {
             term: metrics.current_term,
             quorum_acked: metrics.last_quorum_acked.map(|at| time::now() - at.elapsed()),
             settled: settled.map(|id| id.index),
-            alone: leads && voters.all(|id| id == metrics.id),
+            is_sole_voter: leads && voters.all(|id| id == metrics.id),
         }
     }
 
     /// Takes what is true now, and says whether it is news to whoever waits. How far a leader is changes several times with
     /// each entry: to wake other threads for that costs more than the entry does, and who wants to know looks.
     pub(crate) fn renew(&mut self, now: Leadership) -> bool {
-        let news = |lead: &Leadership| (lead.leader, lead.term, lead.alone, lead.word().is_some());
+        let news = |lead: &Leadership| {
+            (
+                lead.leader,
+                lead.term,
+                lead.is_sole_voter,
+                lead.commit_status().is_some(),
+            )
+        };
         let is_news = news(self) != news(&now);
         *self = now;
         is_news
     }
 
-    pub(crate) fn word(&self) -> Option<CommitStatus> {
-        let quorum_age = match self.alone {
+    pub(crate) fn commit_status(&self) -> Option<CommitStatus> {
+        let quorum_age = match self.is_sole_voter {
             true => Duration::ZERO,
             false => time::now() - self.quorum_acked?,
         };
@@ -108,16 +115,18 @@ mod tests {
         metrics.last_quorum_acked = Some(now.into());
         metrics.cluster_committed = Some(types::log_id(2, 2, 10));
         assert!(
-            Leadership::of(&metrics).word().is_none(),
+            Leadership::of(&metrics).commit_status().is_none(),
             "what came after 10 may be acknowledged"
         );
         metrics.cluster_committed = Some(types::log_id(3, 1, 11));
         assert_eq!(
-            Leadership::of(&metrics).word().map(|word| word.committed_index),
+            Leadership::of(&metrics)
+                .commit_status()
+                .map(|status| status.committed_index),
             Some(11)
         );
         metrics.state = openraft::ServerState::Follower;
-        assert!(Leadership::of(&metrics).word().is_none());
+        assert!(Leadership::of(&metrics).commit_status().is_none());
     }
 
     #[test]
@@ -131,7 +140,7 @@ mod tests {
         assert!(known.renew(Leadership::of(&metrics)), "it may speak");
         metrics.cluster_committed = Some(types::log_id(3, 1, 12));
         assert!(!known.renew(Leadership::of(&metrics)));
-        let far = known.word().map(|word| word.committed_index);
+        let far = known.commit_status().map(|status| status.committed_index);
         assert_eq!(far, Some(12), "who looks sees it all the same");
         metrics.state = openraft::ServerState::Follower;
         metrics.current_leader = Some(2);

@@ -11,7 +11,7 @@ const CHANGE_MAX: Duration = Duration::from_secs(5);
 impl Consensus {
     /// Ends what was begun, and hands leadership over when this node leads. It votes and follows on.
     pub async fn leave(&self) {
-        self.0.leaving.cancel();
+        self.0.shutdown.cancel();
         self.end_change().await;
         self.hand_over().await;
     }
@@ -50,10 +50,14 @@ impl Consensus {
         }
         // Whoever was silent for a moment, or had no room, may be fit in the next.
         let one_election = Duration::from_millis(self.0.settings.timing.election_max_ms);
-        self.until(one_election, || self.is_alone() || self.heir().is_some())
-            .await;
-        let Some(heir) = self.heir() else { return };
-        if let Err(error) = self.transfer_leader(heir).await {
+        self.until(one_election, || {
+            self.is_alone() || self.transfer_target().is_some()
+        })
+        .await;
+        let Some(target) = self.transfer_target() else {
+            return;
+        };
+        if let Err(error) = self.transfer_leader(target).await {
             tracing::warn!(%error, "leadership was not transferred");
             return;
         }
@@ -66,7 +70,7 @@ impl Consensus {
     }
 
     /// Whether this node begins no change of the group any more.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.0.leaving.is_cancelled()
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.0.shutdown.is_cancelled()
     }
 }

@@ -13,36 +13,38 @@ use crate::{Consensus, DiskHealth};
 const SILENT_ELECTIONS_MAX: u64 = 2;
 
 /// Of nodes that could lead, with how much of the log each has.
-fn choose(heirs: &BTreeMap<u64, u64>, health: impl Fn(u64) -> DiskHealth) -> Option<u64> {
-    let able = heirs.iter().filter(|(id, _)| !health(**id).full);
+fn choose(transfer_candidates: &BTreeMap<u64, u64>, health: impl Fn(u64) -> DiskHealth) -> Option<u64> {
+    let able = transfer_candidates.iter().filter(|(id, _)| !health(**id).full);
     let best = able.max_by_key(|(id, at)| (!health(**id).slow, **at));
     best.map(|(id, _)| *id)
 }
 
 impl Consensus {
     /// The voter to hand over to: a quick disk first, then most of the log. None when nobody could lead.
-    pub fn heir(&self) -> Option<u64> {
-        choose(&self.heirs(), |id| self.disk().health_of(id))
+    pub fn transfer_target(&self) -> Option<u64> {
+        choose(&self.transfer_candidates(), |id| self.disk().health_of(id))
     }
 
     /// Whether another node, as it last told this leader, could take the end of the log. One that cannot is not elected,
     /// and the leader that waits for it answers no read meanwhile.
-    pub fn has_room(&self, node: u64) -> bool {
+    pub fn has_free_space(&self, node: u64) -> bool {
         !self.disk().health_of(node).full
     }
 
     /// Voters besides this node that stay on the roll and answered a moment ago, and how much of the log each has.
-    pub(crate) fn heirs(&self) -> BTreeMap<u64, u64> {
-        let patience_ms = SILENT_ELECTIONS_MAX * self.0.settings.timing.election_max_ms;
+    pub(crate) fn transfer_candidates(&self) -> BTreeMap<u64, u64> {
+        let timeout_ms = SILENT_ELECTIONS_MAX * self.0.settings.timing.election_max_ms;
         let (voters, published) = (self.voters(), self.published());
         let roll = &published.state.nodes;
-        let mut heirs = self.group().matched;
-        heirs.retain(|id, _| {
+        let mut transfer_candidates = self.group().matched;
+        transfer_candidates.retain(|id, _| {
             let stays = roll.is_empty() || roll.contains_key(&NodeId(*id));
-            let heard = self.heard(*id);
-            stays && voters.contains(id) && heard.is_some_and(|ago| ago <= Duration::from_millis(patience_ms))
+            let last_seen = self.last_seen(*id);
+            stays
+                && voters.contains(id)
+                && last_seen.is_some_and(|ago| ago <= Duration::from_millis(timeout_ms))
         });
-        heirs
+        transfer_candidates
     }
 }
 
@@ -52,9 +54,9 @@ mod tests {
 
     #[test]
     fn the_heir_has_room_and_if_possible_a_quick_disk_and_most_of_the_log() {
-        let heirs = BTreeMap::from([(2, 90), (3, 100), (4, 80)]);
+        let transfer_candidates = BTreeMap::from([(2, 90), (3, 100), (4, 80)]);
         let chosen = |full: &[u64], slow: &[u64]| {
-            choose(&heirs, |id| DiskHealth {
+            choose(&transfer_candidates, |id| DiskHealth {
                 full: full.contains(&id),
                 slow: slow.contains(&id),
             })

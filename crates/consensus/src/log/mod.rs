@@ -362,7 +362,7 @@ impl Shared {
         let mut plain = Vec::with_capacity(cache::size(entry));
         rmp_serde::encode::write_named(&mut plain, &entry.payload).map_err(io::Error::other)?;
         self.sealer
-            .seal(&place(entry.log_id.index), &plain)
+            .seal(&aad(entry.log_id.index), &plain)
             .map_err(io::Error::other)
     }
 
@@ -375,7 +375,7 @@ impl Shared {
         };
         let plain = self
             .sealer
-            .open(&place(id.index), sealed)
+            .open(&aad(id.index), sealed)
             .map_err(|e| corrupt(e.to_string()))?;
         let payload: EntryPayload<_, _, _> = rmp_serde::from_slice(&plain)
             .map_err(|e| corrupt(format!("{e} (or a later release wrote it)")))?;
@@ -400,7 +400,7 @@ pub(crate) fn without_gap(from: u64, entries: Vec<Entry>) -> Vec<Entry> {
 }
 
 /// What an entry is sealed for.
-pub(crate) fn place(index: u64) -> Vec<u8> {
+pub(crate) fn aad(index: u64) -> Vec<u8> {
     format!("log/{index}").into_bytes()
 }
 

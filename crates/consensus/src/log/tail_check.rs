@@ -15,7 +15,7 @@ use raft_log::{RaftLogAction, RaftLogRecord};
 use reeve_storage::envelope::EnvelopeKey;
 use rustix::fs::{Advice, fadvise};
 
-use super::place;
+use super::aad;
 use super::wal::Wal;
 use crate::data_dir::REJOIN;
 use crate::threads::give_way;
@@ -86,16 +86,16 @@ pub(crate) fn check(
         let tries = if is_written { WRITTEN_NOW_TRIES } else { 1 };
         let (mut first, mut last) = (None, None);
         for number in 0..tries {
-            let looked = match read_in_pieces(path) {
+            let checked = match read_in_pieces(path) {
                 Ok(bytes) => unreadable(path, &bytes, sealer, &mut rest)?,
                 // It was purged meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 Err(error) => return Err(error),
             };
             if number == 0 {
-                first = looked.as_ref().map(|odd| odd.at);
+                first = checked.as_ref().map(|odd| odd.at);
             }
-            last = looked;
+            last = checked;
             if last.is_none() || !is_written {
                 break;
             }
@@ -125,14 +125,14 @@ fn unreadable(
     sealer: &EnvelopeKey,
     rest: &mut impl FnMut(u64) -> io::Result<()>,
 ) -> io::Result<Option<UnreadableRecord>> {
-    let (mut at, mut rested) = (0, 0);
+    let (mut at, mut paused_at) = (0, 0);
     while at < bytes.len() {
         let mut left = &bytes[at..];
         let Ok(record) = RaftLogRecord::<Wal>::decode(&mut left) else {
             break;
         };
         if let RaftLogRecord::Action(RaftLogAction::Append((_, index), payload)) = &record
-            && sealer.open(&place(*index), payload).is_err()
+            && sealer.open(&aad(*index), payload).is_err()
         {
             let why = format!(
                 "{} holds an entry {index} at byte {at} that cannot be decrypted: it is damaged, or was \
@@ -142,12 +142,12 @@ fn unreadable(
             return Ok(Some(UnreadableRecord { at, why }));
         }
         at = bytes.len() - left.len();
-        if at - rested >= BYTES_AT_ONCE {
-            rest((at - rested) as u64)?;
-            rested = at;
+        if at - paused_at >= BYTES_AT_ONCE {
+            rest((at - paused_at) as u64)?;
+            paused_at = at;
         }
     }
-    rest((bytes.len() - rested) as u64)?;
+    rest((bytes.len() - paused_at) as u64)?;
     Ok(odd(path, bytes, at))
 }
 

@@ -48,8 +48,8 @@ pub(crate) enum FlushCallback {
 impl raft_log::Callback for FlushCallback {
     fn send(self, result: std::io::Result<()>) {
         match self {
-            FlushCallback::Group(mut untold, waiters, end) => {
-                if let Some(log) = untold.0.take() {
+            FlushCallback::Group(mut pending, waiters, end) => {
+                if let Some(log) = pending.0.take() {
                     log.flushed(result, waiters, end);
                 }
             }

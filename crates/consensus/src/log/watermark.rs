@@ -201,7 +201,7 @@ impl DurableWatermark {
 
     /// Writes the mark when it has moved.
     pub(crate) fn save(&self) -> io::Result<()> {
-        let _alone = self.writing.lock();
+        let _lock = self.writing.lock();
         let (reached, saved) = {
             let state = self.state.lock();
             (state.reached, state.saved)
@@ -217,7 +217,7 @@ impl DurableWatermark {
 
     /// Takes the mark back before entries are cut off.
     pub(crate) fn lower(&self, to: Option<LogId>) -> io::Result<()> {
-        let _alone = self.writing.lock();
+        let _lock = self.writing.lock();
         let vote = {
             let mut state = self.state.lock();
             state.cuts += 1;

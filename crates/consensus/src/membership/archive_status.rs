@@ -50,7 +50,7 @@ pub(crate) struct ArchiveStatuses(Arc<Mutex<BTreeMap<u64, ArchiveReport>>>);
 
 impl ArchiveStatuses {
     /// A node answered. A word is as old as its question; one that was overtaken is not heard.
-    pub(crate) fn heard(&self, node: u64, question: StatusPoll, answer: &wire::LeadResponse) {
+    pub(crate) fn record_response(&self, node: u64, question: StatusPoll, answer: &wire::LeadResponse) {
         // An older program does not say how far.
         let upto = answer
             .archive_whole
@@ -59,11 +59,11 @@ impl ArchiveStatuses {
             upto,
             lag: question.last_index.saturating_sub(upto),
         });
-        let mut words = self.0.lock();
-        let asked = |question: &StatusPoll| (question.term, question.at);
-        let is_newer = |last: &ArchiveReport| asked(&last.question) <= asked(&question);
-        if words.get(&node).is_none_or(is_newer) {
-            words.insert(node, ArchiveReport { question, whole });
+        let mut reports = self.0.lock();
+        let order_key = |question: &StatusPoll| (question.term, question.at);
+        let is_newer = |last: &ArchiveReport| order_key(&last.question) <= order_key(&question);
+        if reports.get(&node).is_none_or(is_newer) {
+            reports.insert(node, ArchiveReport { question, whole });
         }
     }
 
@@ -74,12 +74,14 @@ impl ArchiveStatuses {
 
     /// Who was whole a moment ago, as the leader of this term heard.
     pub(crate) fn lately(&self, term: u64, now: Instant) -> BTreeMap<u64, CompleteArchive> {
-        let words = self.0.lock();
+        let reports = self.0.lock();
         let counts = |question: &StatusPoll| {
             question.term == term && now.saturating_duration_since(question.at) <= LATELY
         };
-        let heard = words.iter().filter(|(_, word)| counts(&word.question));
-        heard.filter_map(|(id, word)| Some((*id, word.whole?))).collect()
+        let recent = reports.iter().filter(|(_, report)| counts(&report.question));
+        recent
+            .filter_map(|(id, report)| Some((*id, report.whole?)))
+            .collect()
     }
 }
 
@@ -113,7 +115,7 @@ impl Consensus {
 mod tests {
     use super::*;
 
-    fn said(whole: bool, upto: Option<u64>) -> wire::LeadResponse {
+    fn lead_response(whole: bool, upto: Option<u64>) -> wire::LeadResponse {
         wire::LeadResponse {
             archive_whole: whole,
             archive_whole_index: upto,
@@ -121,7 +123,7 @@ mod tests {
         }
     }
 
-    fn asked(term: u64, at: Instant) -> StatusPoll {
+    fn status_poll(term: u64, at: Instant) -> StatusPoll {
         StatusPoll {
             term,
             at,
@@ -133,7 +135,7 @@ mod tests {
     fn a_word_counts_for_a_moment_for_the_leader_that_asked() {
         let (wholes, start) = (ArchiveStatuses::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
-        wholes.heard(2, asked(3, at(0)), &said(true, Some(990)));
+        wholes.record_response(2, status_poll(3, at(0)), &lead_response(true, Some(990)));
         let whole = CompleteArchive { upto: 990, lag: 10 };
         assert_eq!(wholes.lately(3, at(1_900)), [(2, whole)].into());
         assert_eq!(wholes.lately(3, at(2_100)), [].into(), "it is old");
@@ -146,14 +148,14 @@ mod tests {
     fn the_answer_to_the_latest_question_counts() {
         let (wholes, start) = (ArchiveStatuses::default(), Instant::now());
         let later = start + Duration::from_millis(100);
-        wholes.heard(2, asked(3, later), &said(false, None));
-        wholes.heard(2, asked(3, start), &said(true, Some(1000)));
+        wholes.record_response(2, status_poll(3, later), &lead_response(false, None));
+        wholes.record_response(2, status_poll(3, start), &lead_response(true, Some(1000)));
         assert_eq!(
             wholes.lately(3, later),
             [].into(),
             "it was whole before, and is not now"
         );
-        wholes.heard(2, asked(3, later), &said(true, None));
+        wholes.record_response(2, status_poll(3, later), &lead_response(true, None));
         let older = CompleteArchive {
             upto: u64::MAX,
             lag: 0,

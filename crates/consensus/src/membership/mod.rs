@@ -46,7 +46,7 @@ pub struct NodeStatus {
     /// Last entry it holds; known to the leader alone.
     pub matched_index: Option<u64>,
     /// How long ago it answered the leader; known to the leader alone.
-    pub heard: Option<Duration>,
+    pub last_seen: Option<Duration>,
 }
 
 /// The group, as this node knows it.
@@ -186,7 +186,7 @@ impl Consensus {
     }
 
     /// How long ago another node answered this one, while this one leads.
-    pub(crate) fn heard(&self, node: u64) -> Option<Duration> {
+    pub(crate) fn last_seen(&self, node: u64) -> Option<Duration> {
         let metrics = self.raft().metrics().borrow_watched().clone();
         let at = metrics.heartbeat?.get(&node).copied().flatten()?;
         Some(at.elapsed())
@@ -230,18 +230,18 @@ impl Consensus {
             peer: peer.to_owned(),
             role: role(id),
             matched_index: group.matched.get(&id).copied(),
-            heard: self.heard(id),
+            last_seen: self.last_seen(id),
         };
         let nodes = roll.values().map(|node| status(node.id.0, &node.api, &node.peer));
         // Whoever was struck off the roll is shown until the group has let it go, and nothing can take that back: until
         // then its vote may be needed.
         let of = [&metrics.membership_config, &metrics.committed_membership_config];
         let members = of.iter().flat_map(|config| config.nodes());
-        let leaving: BTreeMap<u64, &str> = members
+        let being_removed: BTreeMap<u64, &str> = members
             .filter(|(id, _)| !roll.contains_key(&NodeId(**id)))
             .map(|(id, node)| (*id, node.addr.as_str()))
             .collect();
-        let nodes = nodes.chain(leaving.into_iter().map(|(id, peer)| status(id, "", peer)));
+        let nodes = nodes.chain(being_removed.into_iter().map(|(id, peer)| status(id, "", peer)));
         RaftStatus {
             leader,
             term: metrics.current_term,
@@ -320,7 +320,7 @@ impl Consensus {
             if matches!(next, MembershipChange::FinishJoint(_)) && Mutant::LeaveJoint.is_planted() {
                 continue;
             }
-            if self.is_leaving() && !matches!(next, MembershipChange::FinishJoint(_)) {
+            if self.is_shutting_down() && !matches!(next, MembershipChange::FinishJoint(_)) {
                 continue;
             }
             tracing::info!(change = ?next, "changing the Raft membership");
@@ -468,8 +468,8 @@ mod tests {
 
     #[test]
     fn the_last_voter_stays_until_another_one_has_its_place() {
-        let alone = group(&[1], &[2], &[(2, 10)]);
-        assert_eq!(next_move(&roll(&[2]), &alone), None, "node 2 is on its way");
+        let single = group(&[1], &[2], &[(2, 10)]);
+        assert_eq!(next_move(&roll(&[2]), &single), None, "node 2 is on its way");
         let ready = group(&[1], &[2], &[(2, 1000)]);
         assert_eq!(next_move(&roll(&[2]), &ready), Some(MembershipChange::Promote(2)));
         assert_eq!(

@@ -17,7 +17,7 @@ use crate::{Committed, Consensus, ForwardedProposal, Unavailable};
 const SILENT_MAX: Duration = Duration::from_secs(10);
 /// For so long a removal waits for the one before it to end in the group; it takes two commits.
 const BEFORE_MAX: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The voters, and who of them can be counted on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Voters {
     pub all: BTreeSet<u64>,
     pub healthy: BTreeSet<u64>,
     /// Struck off the roll, and its vote may be needed still.
-    pub leaving: BTreeSet<u64>,
+    pub being_removed: BTreeSet<u64>,
 }
 
 /// Why a node must stay.
@@ -34,10 +34,10 @@ pub enum RemovalBlocker {
     #[error("node {0} is the last voter, and the cluster cannot run without one; add another one first")]
     LastVoter(u64),
     #[error(
-        "node {leaving} is still being removed, and its vote is needed until then; remove node {node} \
+        "node {being_removed} is still being removed, and its vote is needed until then; remove node {node} \
          afterwards, and keep both running meanwhile"
     )]
-    AnotherLeaves { node: u64, leaving: u64 },
+    AnotherLeaves { node: u64, being_removed: u64 },
     #[error(
         "without node {node} there would be {voters} voters and a quorum of {quorum}, but only {healthy} \
          of them are reachable and have disk space; all writes would fail"
@@ -59,8 +59,8 @@ pub fn may_leave(voters: &Voters, node: u64, force: bool) -> Result<(), RemovalB
     if left == 0 {
         return Err(RemovalBlocker::LastVoter(node));
     }
-    if let Some(leaving) = voters.leaving.first().copied().filter(|_| !force) {
-        return Err(RemovalBlocker::AnotherLeaves { node, leaving });
+    if let Some(being_removed) = voters.being_removed.first().copied().filter(|_| !force) {
+        return Err(RemovalBlocker::AnotherLeaves { node, being_removed });
     }
     let quorum = left / 2 + 1;
     let healthy = voters.healthy.iter().filter(|id| **id != node).count();
@@ -82,43 +82,43 @@ pub(crate) type RemovalLock = Arc<Mutex<()>>;
 #[derive(Debug)]
 pub struct RemovalPermit {
     term: u64,
-    _alone: OwnedMutexGuard<()>,
+    _lock: OwnedMutexGuard<()>,
 }
 
 impl Consensus {
     /// Waits for the turn to let a node leave. What this leader was asked before is in its State by then, so that two
     /// nodes that are each dispensable do not leave together. Keep it until the answer is there.
-    pub async fn turn_to_leave(&self, deadline: Instant) -> Result<RemovalPermit, Unavailable> {
-        let turn = async {
-            let _alone = self.exit().clone().lock_owned().await;
+    pub async fn removal_permit(&self, deadline: Instant) -> Result<RemovalPermit, Unavailable> {
+        let permit = async {
+            let _lock = self.exit().clone().lock_owned().await;
             let term = self.term();
             // It goes behind whatever was handed in before, which is in the log then, though perhaps nobody waits for it
             // any more.
             let index = self.leader_read_index().await?;
             let last = self.raft().metrics().borrow_watched().last_log_index;
             self.wait_for_index(index.max(last.unwrap_or_default())).await;
-            Ok(RemovalPermit { term, _alone })
+            Ok(RemovalPermit { term, _lock })
         };
-        let waited = time::timeout_at(deadline, turn).await;
-        let turn = waited.map_err(|_| Unavailable::NoLeader)??;
+        let waited = time::timeout_at(deadline, permit).await;
+        let permit = waited.map_err(|_| Unavailable::NoLeader)??;
         let before = async {
-            while !self.voters_now().leaving.is_empty() {
-                time::sleep(LOOK_EVERY).await;
+            while !self.voters_now().being_removed.is_empty() {
+                time::sleep(POLL_INTERVAL).await;
             }
         };
         // Whether it has ended is looked at again.
         let _ = time::timeout_at(deadline.min(time::now() + BEFORE_MAX), before).await;
-        Ok(turn)
+        Ok(permit)
     }
 
     /// Proposes in the term of a turn, or not at all: another leader may have let somebody leave meanwhile.
-    pub async fn propose_in_turn(
+    pub async fn propose_with_permit(
         &self,
-        turn: &RemovalPermit,
+        permit: &RemovalPermit,
         proposal: ForwardedProposal,
         deadline: Instant,
     ) -> Result<Committed, Unavailable> {
-        if !self.is_leader() || self.term() != turn.term {
+        if !self.is_leader() || self.term() != permit.term {
             return Err(Unavailable::NoLeader);
         }
         match time::timeout_at(deadline, self.propose_here(proposal)).await {
@@ -136,12 +136,12 @@ impl Consensus {
         let metrics = self.raft().metrics().borrow_watched().clone();
         let of = [&metrics.membership_config, &metrics.committed_membership_config];
         let voters = of.iter().flat_map(|config| config.voter_ids());
-        let (all, leaving): (BTreeSet<u64>, _) = voters.partition(on_roll);
+        let (all, being_removed): (BTreeSet<u64>, _) = voters.partition(on_roll);
         let healthy = all.iter().copied().filter(|id| self.is_well(*id)).collect();
         Voters {
             all,
             healthy,
-            leaving,
+            being_removed,
         }
     }
 
@@ -150,8 +150,8 @@ impl Consensus {
         match id == self.node_id() {
             true => !self.disk_health().full,
             false => {
-                let heard = self.heard(id).is_some_and(|ago| ago <= SILENT_MAX);
-                heard && !self.disk().health_of(id).full
+                let is_responsive = self.last_seen(id).is_some_and(|ago| ago <= SILENT_MAX);
+                is_responsive && !self.disk().health_of(id).full
             }
         }
     }
@@ -165,7 +165,7 @@ mod tests {
         Voters {
             all: all.iter().copied().collect(),
             healthy: healthy.iter().copied().collect(),
-            leaving: BTreeSet::new(),
+            being_removed: BTreeSet::new(),
         }
     }
 
@@ -189,21 +189,24 @@ mod tests {
     #[test]
     fn nobody_leaves_before_the_one_before_is_gone() {
         let mut group = voters(&[1, 2, 3], &[1, 2, 3]);
-        group.leaving.insert(4);
+        group.being_removed.insert(4);
         assert_eq!(
             may_leave(&group, 3, false),
-            Err(RemovalBlocker::AnotherLeaves { node: 3, leaving: 4 })
+            Err(RemovalBlocker::AnotherLeaves {
+                node: 3,
+                being_removed: 4
+            })
         );
         assert_eq!(may_leave(&group, 4, false), Ok(()), "it was asked for twice");
         assert_eq!(may_leave(&group, 3, true), Ok(()));
-        group.leaving.clear();
+        group.being_removed.clear();
         assert_eq!(may_leave(&group, 3, false), Ok(()));
     }
 
     #[test]
     fn the_last_voter_stays_whatever_is_said() {
-        let alone = voters(&[1], &[1]);
-        assert_eq!(may_leave(&alone, 1, true), Err(RemovalBlocker::LastVoter(1)));
-        assert_eq!(may_leave(&alone, 2, false), Ok(()), "a learner is no voter");
+        let single = voters(&[1], &[1]);
+        assert_eq!(may_leave(&single, 1, true), Err(RemovalBlocker::LastVoter(1)));
+        assert_eq!(may_leave(&single, 2, false), Ok(()), "a learner is no voter");
     }
 }

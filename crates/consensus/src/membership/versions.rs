@@ -44,7 +44,7 @@ pub(crate) struct PeerVersions(Arc<Mutex<BTreeMap<u64, VersionReport>>>);
 
 impl PeerVersions {
     /// A node told the leader, when it was asked at that time.
-    pub(crate) fn heard(&self, node: u64, answer: &wire::LeadResponse, at: Instant) {
+    pub(crate) fn record_response(&self, node: u64, answer: &wire::LeadResponse, at: Instant) {
         let known = Versions {
             min: answer.version_min,
             max: answer.version_max,
@@ -54,7 +54,7 @@ impl PeerVersions {
     }
 
     /// The leader told at that time what it heard.
-    pub(crate) fn told(&self, all: Vec<wire::Known>, state: &State, at: Instant) {
+    pub(crate) fn merge_known(&self, all: Vec<wire::Known>, state: &State, at: Instant) {
         let on_the_roll = |one: &wire::Known| state.nodes.contains_key(&NodeId(one.node));
         self.0
             .lock()
@@ -74,10 +74,10 @@ impl PeerVersions {
     }
 
     /// Words may overtake each other: the newest stays.
-    fn keep(&self, node: u64, told: VersionReport) {
+    fn keep(&self, node: u64, report: VersionReport) {
         let mut all = self.0.lock();
-        if all.get(&node).is_none_or(|last| last.at <= told.at) {
-            all.insert(node, told);
+        if all.get(&node).is_none_or(|last| last.at <= report.at) {
+            all.insert(node, report);
         }
     }
 }
@@ -85,19 +85,19 @@ impl PeerVersions {
 impl Consensus {
     /// The programs of the nodes on the roll, as far as this node knows.
     pub fn versions(&self) -> BTreeMap<u64, NodeVersion> {
-        let told = self.programs().0.lock().clone();
+        let reports = self.programs().0.lock().clone();
         let published = self.published();
         let own = NodeVersion {
             version: release::program(),
             known: release::known(),
             silence: Duration::ZERO,
         };
-        let others = told
+        let others = reports
             .into_iter()
             .filter(|(id, _)| published.state.nodes.contains_key(&NodeId(*id)))
-            .map(|(id, told)| {
-                let silence = time::now().saturating_duration_since(told.at);
-                let (version, known) = (told.version, told.known);
+            .map(|(id, reports)| {
+                let silence = time::now().saturating_duration_since(reports.at);
+                let (version, known) = (reports.version, reports.known);
                 (
                     id,
                     NodeVersion {
@@ -204,21 +204,21 @@ mod tests {
         let (programs, now) = (PeerVersions::default(), Instant::now());
         let later = now + Duration::from_secs(10);
         let ago = |ms| later - Duration::from_millis(ms);
-        let heard = |programs: &PeerVersions| {
+        let recorded = |programs: &PeerVersions| {
             let all = programs.0.lock();
-            all.get(&2).map(|told| (told.version.clone(), told.at))
+            all.get(&2).map(|report| (report.version.clone(), report.at))
         };
-        programs.told(known("0.2", 300), &roll(), ago(100));
-        assert_eq!(heard(&programs), Some(("0.2".to_owned(), ago(400))));
-        programs.told(known("0.1", 0), &roll(), ago(500));
+        programs.merge_known(known("0.2", 300), &roll(), ago(100));
+        assert_eq!(recorded(&programs), Some(("0.2".to_owned(), ago(400))));
+        programs.merge_known(known("0.1", 0), &roll(), ago(500));
         assert_eq!(
-            heard(&programs),
+            recorded(&programs),
             Some(("0.2".to_owned(), ago(400))),
             "that was said before"
         );
-        programs.told(known("0.3", 0), &roll(), ago(300));
-        assert_eq!(heard(&programs), Some(("0.3".to_owned(), ago(300))));
-        programs.told(known("0.4", 0), &State::default(), ago(0));
-        assert_eq!(heard(&programs), None, "it is off the roll");
+        programs.merge_known(known("0.3", 0), &roll(), ago(300));
+        assert_eq!(recorded(&programs), Some(("0.3".to_owned(), ago(300))));
+        programs.merge_known(known("0.4", 0), &State::default(), ago(0));
+        assert_eq!(recorded(&programs), None, "it is off the roll");
     }
 }

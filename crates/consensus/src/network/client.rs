@@ -194,15 +194,15 @@ impl RaftNetworkV2<C> for PeerClient {
             .map_err(|e| unreachable(e.to_string()))?;
         tokio::pin!(cancel);
         let file = snapshot.snapshot;
-        let id = self.look_at(&file, SnapshotStore::id_of).await;
+        let id = self.with_snapshot(&file, SnapshotStore::id_of).await;
         let id = id.map_err(|error| unreachable(error.to_string()))?;
         // First of all, so that a snapshot is not read for a node that is away.
         let from = tokio::select! {
             biased;
             closed = &mut cancel => return Err(StreamingError::Closed(closed)),
-            asked = self.offset_of(&id, first.clone()) => asked.map_err(unreachable)?,
+            response = self.offset_of(&id, first.clone()) => response.map_err(unreachable)?,
         };
-        let reader = self.look_at(&file, SnapshotStore::blocks).await;
+        let reader = self.with_snapshot(&file, SnapshotStore::blocks).await;
         let reader = reader.map_err(|error| unreachable(error.to_string()))?;
         if reader.id() != id {
             return Err(unreachable("a newer snapshot has replaced it".to_owned()));
@@ -265,10 +265,10 @@ impl PeerClient {
             .envelope(self.target, rpc)
             .map_err(|status| failed(&status))?;
         let client = self.links.client(self.target, &self.address, ChannelKind::Beat);
-        let asked = runtime::spawn(time::timeout(BALLOT_MAX, ask(envelope, client)));
+        let call = runtime::spawn(time::timeout(BALLOT_MAX, ask(envelope, client)));
         self.call(RPCTypes::Vote, option.hard_ttl(), async {
             let gone = |_| tonic::Status::deadline_exceeded("a vote request timed out");
-            let answered = asked
+            let answered = call
                 .await
                 .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
             let (body, held) = answered.map_err(gone)??;
@@ -279,13 +279,13 @@ impl PeerClient {
     }
 
     /// Reads of a snapshot behind all other work: votes and appends are sent from here, too.
-    async fn look_at<T: Send + 'static>(
+    async fn with_snapshot<T: Send + 'static>(
         &self,
         file: &SnapshotFile,
-        look: impl FnOnce(&SnapshotStore, &SnapshotFile) -> io::Result<T> + Send + 'static,
+        inspect: impl FnOnce(&SnapshotStore, &SnapshotFile) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (store, file) = (self.store.clone(), file.clone());
-        runtime::in_background(move || look(&store, &file)).await?
+        runtime::in_background(move || inspect(&store, &file)).await?
     }
 
     /// How much of this file the other node has already.

@@ -46,8 +46,8 @@ impl Consensus {
         let envelope = Some(self.0.links.envelope_of(from, range));
         let broken = |status: tonic::Status| Unavailable::Broken(status.message().to_owned());
         let silent = |_| Unavailable::Broken(format!("node {from} stopped responding"));
-        let asked = client.fetch_archive(wire::FetchArchiveRequest { envelope });
-        let answer = time::timeout(ASK_LIMIT, asked).await.map_err(silent)?;
+        let call = client.fetch_archive(wire::FetchArchiveRequest { envelope });
+        let answer = time::timeout(ASK_LIMIT, call).await.map_err(silent)?;
         let mut stream = answer.map_err(broken)?.into_inner();
         let mut found = Vec::new();
         loop {

@@ -99,12 +99,12 @@ impl<S: Stream<Item = Request> + Unpin> Outbound<S> {
         let Some((input, queue)) = &mut self.open else {
             return std::future::pending().await;
         };
-        if let Ok(room) = queue.reserve().await
+        if let Ok(permit) = queue.reserve().await
             && let Some(request) = input.next().await
         {
             let body = pack(&request).map_err(|status| failed(&status))?;
             let envelope = Some(self.links.envelope_of(self.target, body));
-            room.send(wire::AppendStreamRequest { envelope });
+            permit.send(wire::AppendStreamRequest { envelope });
             self.ledger.sent(&request, time::now());
             return Ok(());
         }
@@ -119,11 +119,11 @@ impl<S: Stream<Item = Request> + Unpin> Outbound<S> {
         inbound: &mut Streaming<wire::AppendStreamResponse>,
     ) -> Option<AppendResult> {
         while !self.ledger.is_hollow() {
-            let patience = self.ledger.patience(time::now());
+            let time_left = self.ledger.time_left(time::now());
             tokio::select! {
                 biased;
-                heard = inbound.message() => {
-                    let answer = heard.transpose()?.and_then(|answer| unpack(&answer.body));
+                received = inbound.message() => {
+                    let answer = received.transpose()?.and_then(|answer| unpack(&answer.body));
                     let answer: AppendResult = answer.map_err(|status| failed(&status));
                     let is_unmistakable = self.ledger.answered(time::now());
                     if is_unmistakable || !matches!(answer, Ok(Ok(_))) {
@@ -131,7 +131,7 @@ impl<S: Stream<Item = Request> + Unpin> Outbound<S> {
                     }
                 }
                 // Before more is sent: a node that takes all and says nothing must be noticed, too.
-                () = pass(patience) => return Some(Err(unreachable("the replication stream timed out"))),
+                () = pass(time_left) => return Some(Err(unreachable("the replication stream timed out"))),
                 sent = self.send() => {
                     if let Err(error) = sent {
                         return Some(Err(error));
@@ -209,7 +209,7 @@ impl PendingQueue {
     }
 
     /// How much longer the other node may say nothing; for ever while it owes nothing.
-    fn patience(&self, now: Instant) -> Option<Duration> {
+    fn time_left(&self, now: Instant) -> Option<Duration> {
         (!self.owed.is_empty()).then(|| IDLE_MAX.saturating_sub(now - self.since))
     }
 
@@ -263,8 +263,8 @@ mod tests {
         for (prev, entries) in [(0, 2), (2, 1), (3, 0), (3, 0), (3, 1)] {
             ledger.sent(&request(prev, entries, 0), now);
         }
-        let heard = [(); 5].map(|()| ledger.answered(now));
-        assert_eq!(heard, [true, false, false, true, true]);
+        let received = [(); 5].map(|()| ledger.answered(now));
+        assert_eq!(received, [true, false, false, true, true]);
     }
 
     #[test]
@@ -272,16 +272,16 @@ mod tests {
         let start = Instant::now();
         let (ms, at) = (Duration::from_millis, |ms| start + Duration::from_millis(ms));
         let mut ledger = PendingQueue::new(start);
-        assert_eq!(ledger.patience(at(9_000)), None);
+        assert_eq!(ledger.time_left(at(9_000)), None);
         ledger.sent(&request(0, 1, 0), at(9_000));
         ledger.sent(&request(1, 1, 0), at(9_100));
-        assert_eq!(ledger.patience(at(9_200)), Some(IDLE_MAX - ms(200)));
+        assert_eq!(ledger.time_left(at(9_200)), Some(IDLE_MAX - ms(200)));
         ledger.answered(at(9_300));
-        assert_eq!(ledger.patience(at(9_300)), Some(IDLE_MAX));
-        assert_eq!(ledger.patience(at(20_000)), Some(Duration::ZERO));
+        assert_eq!(ledger.time_left(at(9_300)), Some(IDLE_MAX));
+        assert_eq!(ledger.time_left(at(20_000)), Some(Duration::ZERO));
         ledger.answered(at(20_000));
-        assert_eq!(ledger.patience(at(30_000)), None);
+        assert_eq!(ledger.time_left(at(30_000)), None);
         ledger.ended(at(30_000));
-        assert_eq!(ledger.patience(at(30_100)), Some(IDLE_MAX - ms(100)));
+        assert_eq!(ledger.time_left(at(30_100)), Some(IDLE_MAX - ms(100)));
     }
 }

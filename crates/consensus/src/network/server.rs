@@ -81,11 +81,11 @@ impl PeerServer {
 
     /// When the leader that this node follows said this, at the earliest. None: whoever said it leads no more, or does not
     /// lead yet, or nobody knows when it was.
-    fn said_at(&self, told: &wire::LeadRequest) -> Option<Instant> {
-        let from = told.envelope.as_ref()?.from;
+    fn sent_at(&self, message: &wire::LeadRequest) -> Option<Instant> {
+        let from = message.envelope.as_ref()?.from;
         let lead = self.consensus.leadership().borrow().clone();
-        let leads = (lead.leader, lead.term) == (Some(from), told.term);
-        leads.then(|| self.consensus.freshness().said_at(told.clock_ms))?
+        let leads = (lead.leader, lead.term) == (Some(from), message.term);
+        leads.then(|| self.consensus.freshness().sent_at(message.clock_ms))?
     }
 
     fn check(
@@ -108,9 +108,9 @@ impl PeerServer {
         let leads = || {
             by == RequiredCaller::Leader && self.consensus.leadership().borrow().leader == Some(envelope.from)
         };
-        let is_heard =
+        let is_allowed =
             self.is_on_roll(envelope.from) || by_vote && self.consensus.is_member(envelope.from) || leads();
-        match is_heard {
+        match is_allowed {
             true => self.consensus.others().remind(envelope.receiver_held),
             false => Err(Status::permission_denied("this node was removed")),
         }
@@ -167,8 +167,8 @@ impl PeerService for PeerServer {
                 let envelope = next.ok()??.envelope?;
                 let checked = server.check(&envelope, peer.as_ref(), RequiredCaller::Member);
                 let entries = checked.and_then(|()| server.admit(&envelope.body));
-                let told = |why: &Status| tracing::warn!(from = envelope.from, %why, "a replication stream was interrupted");
-                Some((entries.inspect_err(told).ok()?, inbound))
+                let log_interruption = |why: &Status| tracing::warn!(from = envelope.from, %why, "a replication stream was interrupted");
+                Some((entries.inspect_err(log_interruption).ok()?, inbound))
             }
         });
         let answers = self.consensus.raft().stream_append(entries).map(|answer| {
@@ -283,9 +283,9 @@ impl PeerService for PeerServer {
             request.get_ref().envelope.as_ref(),
             RequiredCaller::Member,
         )?;
-        let asked = request.into_inner();
-        let envelope = asked.envelope.unwrap_or_default();
-        let (_, which) = self.which(&envelope, asked.snapshot_id)?;
+        let message = request.into_inner();
+        let envelope = message.envelope.unwrap_or_default();
+        let (_, which) = self.which(&envelope, message.snapshot_id)?;
         let offset = self.consensus.incoming().offset(&which).await;
         Ok(Response::new(wire::SnapshotOffsetResponse { offset }))
     }
@@ -297,8 +297,8 @@ impl PeerService for PeerServer {
         let envelope = request.get_ref().envelope.as_ref();
         let body = self.open(&request, envelope, RequiredCaller::Roll)?;
         // An older program does not say its vote.
-        let said = envelope.zip(unpack(&body).ok());
-        let witness = said.map(|(envelope, vote)| FollowerConfirmation {
+        let reported = envelope.zip(unpack(&body).ok());
+        let witness = reported.map(|(envelope, vote)| FollowerConfirmation {
             node: envelope.from,
             vote,
         });
@@ -354,18 +354,22 @@ impl PeerService for PeerServer {
             request.get_ref().envelope.as_ref(),
             RequiredCaller::Member,
         )?;
-        let mut told = request.into_inner();
-        self.consensus
-            .freshness()
-            .heard(told.term, told.committed_index, told.quorum_age_ms, told.clock_ms);
-        let known = std::mem::take(&mut told.known);
-        if let Some(at) = self.said_at(&told) {
+        let mut message = request.into_inner();
+        self.consensus.freshness().record_contact(
+            message.term,
+            message.committed_index,
+            message.quorum_age_ms,
+            message.clock_ms,
+        );
+        let known = std::mem::take(&mut message.known);
+        if let Some(at) = self.sent_at(&message) {
             let published = self.consensus.published();
-            self.consensus.programs().told(known, &published.state, at);
-            self.consensus.hear_differed(told.differed_age_ms, at);
+            self.consensus.programs().merge_known(known, &published.state, at);
+            self.consensus.hear_differed(message.differed_age_ms, at);
             // Either can end a node for good.
-            self.consensus.hear_compare(told.compare_index, told.odd_index);
-            self.consensus.hear_held(&told.held, told.committed_index);
+            self.consensus
+                .hear_compare(message.compare_index, message.odd_index);
+            self.consensus.hear_held(&message.held, message.committed_index);
         }
         let own = self.consensus.compare().own();
         let known = crate::release::known();

@@ -101,7 +101,7 @@ impl ForwardTask {
         let under_way = Arc::new(Semaphore::new(BATCHES_MAX));
         let mut batch = Vec::new();
         while !batch.is_empty() || self.waiting.recv_many(&mut batch, BATCH_MAX).await > 0 {
-            let Ok(place) = under_way.clone().acquire_owned().await else {
+            let Ok(permit) = under_way.clone().acquire_owned().await else {
                 return;
             };
             // While this one waited for its place, more may have come.
@@ -114,7 +114,7 @@ impl ForwardTask {
             let consensus = consensus.clone();
             runtime::spawn(async move {
                 send(&consensus, full).await;
-                drop(place);
+                drop(permit);
             });
         }
     }
@@ -246,7 +246,7 @@ impl Consensus {
         if Mutant::RefuseBlindly.is_planted() {
             return LeaderDecision::Refused(refusal);
         }
-        let is_settled = self.leadership().borrow().word().is_some();
+        let is_settled = self.leadership().borrow().commit_status().is_some();
         if !is_settled || self.under_way().holds(entry) {
             return LeaderDecision::Again;
         }
@@ -280,8 +280,8 @@ impl Consensus {
             return LeaderDecision::Again;
         }
         let published = self.published();
-        let is_room = self.disk().refusal().map_or(Ok(()), Err);
-        let allowed = is_room
+        let disk_check = self.disk().refusal().map_or(Ok(()), Err);
+        let allowed = disk_check
             .and_then(|()| self.check_version(&published.state, &proposal.entry.command))
             .and_then(|()| self.handlers().admit(&published.state, &proposal));
         if let Err(refusal) = allowed {

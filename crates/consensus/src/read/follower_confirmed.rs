@@ -40,7 +40,7 @@ impl Consensus {
 
     /// The index that reads must wait for, when this node leads and a witness is all that it needs.
     pub(crate) async fn index_witnessed(&self, witness: FollowerConfirmation) -> Option<u64> {
-        let looked = self.raft().with_raft_state(move |state| {
+        let lookup = self.raft().with_raft_state(move |state| {
             let (vote, group) = (state.vote_ref(), state.membership_state.effective());
             let is_confirmed =
                 witness.confirms(vote, group.get_joint_config()) || Mutant::BelieveWitness.is_planted();
@@ -51,7 +51,7 @@ impl Consensus {
             let leads = state.server_state == ServerState::Leader;
             settled.filter(|_| leads && is_confirmed).map(|id| id.index)
         });
-        looked.await.ok()?
+        lookup.await.ok()?
     }
 }
 

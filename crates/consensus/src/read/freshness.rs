@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::runtime::time;
 
 /// Words of the leader that are kept until this node has applied what they speak of.
-const HEARD_MAX: usize = 64;
+const CONTACTS_MAX: usize = 64;
 
 /// What the leader told this node.
 ///
@@ -18,7 +18,7 @@ const HEARD_MAX: usize = 64;
 /// told it: a word is as old as the clock in it, however long it travelled.
 #[derive(Clone)]
 pub(crate) struct Freshness {
-    heard: Arc<Mutex<VecDeque<LeaderContact>>>,
+    contacts: Arc<Mutex<VecDeque<LeaderContact>>>,
     /// The other nodes' clocks, as they last told them.
     clocks: Arc<Mutex<BTreeMap<u64, u64>>>,
     started: Instant,
@@ -39,7 +39,7 @@ struct LeaderContact {
 impl Freshness {
     pub(crate) fn new() -> Freshness {
         Freshness {
-            heard: Arc::default(),
+            contacts: Arc::default(),
             clocks: Arc::default(),
             started: time::now(),
             start_ms: 1 + u64::from(rand::random::<u32>()),
@@ -62,37 +62,37 @@ impl Freshness {
 
     /// The leader of `term` had committed so far when a quorum last answered it, so long ago. It said so after this
     /// node's clock stood at `clock_ms`.
-    pub(crate) fn heard(&self, term: u64, committed_index: u64, quorum_age_ms: u64, clock_ms: u64) {
-        if let Some(at) = self.said_at(clock_ms) {
-            self.heard_at(term, committed_index, quorum_age_ms, at);
+    pub(crate) fn record_contact(&self, term: u64, committed_index: u64, quorum_age_ms: u64, clock_ms: u64) {
+        if let Some(at) = self.sent_at(clock_ms) {
+            self.record_contact_at(term, committed_index, quorum_age_ms, at);
         }
     }
 
     /// When a word was said, at the earliest, that carries this clock. None: this node's never stood there.
-    pub(crate) fn said_at(&self, clock_ms: u64) -> Option<Instant> {
+    pub(crate) fn sent_at(&self, clock_ms: u64) -> Option<Instant> {
         let is_own = (self.start_ms..=self.clock_ms()).contains(&clock_ms);
         is_own.then(|| self.started + Duration::from_millis(clock_ms - self.start_ms))
     }
 
     /// A word that was said no earlier than `at`. A leader hears its own, too.
-    pub(crate) fn heard_at(&self, term: u64, committed_index: u64, quorum_age_ms: u64, at: Instant) {
-        let mut heard = self.heard.lock();
-        if heard.back().is_some_and(|last| term < last.term) {
+    pub(crate) fn record_contact_at(&self, term: u64, committed_index: u64, quorum_age_ms: u64, at: Instant) {
+        let mut contacts = self.contacts.lock();
+        if contacts.back().is_some_and(|last| term < last.term) {
             return;
         }
-        let word = LeaderContact {
+        let contact = LeaderContact {
             term,
             at,
-            latest: heard.back().map_or(at, |last| last.latest.max(at)),
+            latest: contacts.back().map_or(at, |last| last.latest.max(at)),
             committed_index,
             quorum_age: Duration::from_millis(quorum_age_ms),
         };
         let now = time::now();
-        heard.retain(|known| known.committed_index < committed_index || known.age(now) < word.age(now));
-        if heard.len() == HEARD_MAX {
-            heard.pop_front();
+        contacts.retain(|known| known.committed_index < committed_index || known.age(now) < contact.age(now));
+        if contacts.len() == CONTACTS_MAX {
+            contacts.pop_front();
         }
-        heard.push_back(word);
+        contacts.push_back(contact);
     }
 
     /// The bound for a node that has applied so far; none when it heard nothing that it has applied.
@@ -101,15 +101,15 @@ impl Freshness {
     }
 
     fn staleness_at(&self, applied_index: u64, now: Instant) -> Option<Duration> {
-        let heard = self.heard.lock();
+        let contacts = self.contacts.lock();
         let mut least: Option<Duration> = None;
-        for word in heard.iter().rev() {
+        for contact in contacts.iter().rev() {
             // Nearly always the last word is all that a read has to look at.
-            if least.is_some_and(|least| least <= now.duration_since(word.latest)) {
+            if least.is_some_and(|least| least <= now.duration_since(contact.latest)) {
                 break;
             }
-            if word.committed_index <= applied_index {
-                least = least.into_iter().chain([word.age(now)]).min();
+            if contact.committed_index <= applied_index {
+                least = least.into_iter().chain([contact.age(now)]).min();
             }
         }
         least
@@ -132,7 +132,7 @@ mod tests {
         let (freshness, start) = (Freshness::new(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(freshness.staleness_at(10, at(0)), None);
-        freshness.heard_at(1, 10, 50, at(0));
+        freshness.record_contact_at(1, 10, 50, at(0));
         assert_eq!(
             freshness.staleness_at(10, at(100)),
             Some(Duration::from_millis(150))
@@ -142,13 +142,13 @@ mod tests {
             None,
             "it has not applied what the leader spoke of"
         );
-        freshness.heard_at(1, 20, 0, at(100));
+        freshness.record_contact_at(1, 20, 0, at(100));
         assert_eq!(
             freshness.staleness_at(10, at(100)),
             Some(Duration::from_millis(150))
         );
         assert_eq!(freshness.staleness_at(20, at(100)), Some(Duration::ZERO));
-        freshness.heard_at(0, 99, 0, at(200));
+        freshness.record_contact_at(0, 99, 0, at(200));
         assert_eq!(
             freshness.staleness_at(99, at(300)),
             Some(Duration::from_millis(200)),
@@ -161,12 +161,12 @@ mod tests {
         let freshness = Freshness::new();
         let start = Instant::now() - Duration::from_secs(1);
         let at = |ms| start + Duration::from_millis(ms);
-        let kept = || freshness.heard.lock().len();
-        freshness.heard_at(1, 10, 50, at(0));
-        freshness.heard_at(1, 10, 50, at(100));
+        let kept = || freshness.contacts.lock().len();
+        freshness.record_contact_at(1, 10, 50, at(0));
+        freshness.record_contact_at(1, 10, 50, at(100));
         assert_eq!(kept(), 1);
-        freshness.heard_at(1, 12, 0, at(200));
-        freshness.heard_at(1, 12, 400, at(300));
+        freshness.record_contact_at(1, 12, 0, at(200));
+        freshness.record_contact_at(1, 12, 400, at(300));
         assert_eq!(
             kept(),
             3,
@@ -186,8 +186,8 @@ mod tests {
         let start = Instant::now() - Duration::from_secs(1);
         let at = |ms| start + Duration::from_millis(ms);
         // The second and the third were held back on their way.
-        for (index, said) in [(10, 500), (11, 100), (12, 200)] {
-            freshness.heard_at(1, index, 0, at(said));
+        for (index, sent_ms) in [(10, 500), (11, 100), (12, 200)] {
+            freshness.record_contact_at(1, index, 0, at(sent_ms));
         }
         assert_eq!(
             freshness.staleness_at(12, at(600)),
@@ -198,15 +198,15 @@ mod tests {
     #[test]
     fn a_word_is_as_old_as_the_clock_in_it() {
         let freshness = Freshness::new();
-        freshness.heard(1, 10, 0, 0);
-        freshness.heard(1, 10, 0, freshness.start_ms - 1);
-        freshness.heard(1, 10, 0, freshness.clock_ms() + 60_000);
+        freshness.record_contact(1, 10, 0, 0);
+        freshness.record_contact(1, 10, 0, freshness.start_ms - 1);
+        freshness.record_contact(1, 10, 0, freshness.clock_ms() + 60_000);
         assert_eq!(freshness.staleness(10), None, "a clock that this node never had");
-        let asked = Instant::now();
+        let started = Instant::now();
         let clock_ms = freshness.clock_ms();
         std::thread::sleep(Duration::from_millis(30));
-        freshness.heard(1, 10, 50, clock_ms);
+        freshness.record_contact(1, 10, 50, clock_ms);
         let age = freshness.staleness(10).unwrap();
-        assert!(age >= asked.elapsed() + Duration::from_millis(48), "{age:?}");
+        assert!(age >= started.elapsed() + Duration::from_millis(48), "{age:?}");
     }
 }

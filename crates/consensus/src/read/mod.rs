@@ -120,7 +120,7 @@ impl Consensus {
                 let wait = self.wait_for_revision(revision);
                 match time::timeout_at(deadline, wait).await {
                     Ok(()) => Ok(self.view(None)),
-                    Err(_) => Err(Unavailable::NotCaughtUp { asked: revision }),
+                    Err(_) => Err(Unavailable::NotCaughtUp { requested: revision }),
                 }
             }
             ReadConsistency::Linearizable if Mutant::ReadWithoutIndex.is_planted() => Ok(self.view(None)),
@@ -157,9 +157,14 @@ impl Consensus {
         // The leader hears itself, too: what it said a moment ago holds while newer entries are being applied.
         let lead = self.leadership().borrow().clone();
         let applied = view.applied_index;
-        let own = lead.word().filter(|word| word.committed_index <= applied);
-        let heard = self.freshness().staleness(applied);
-        own.map(|word| word.quorum_age).into_iter().chain(heard).min()
+        let own = lead
+            .commit_status()
+            .filter(|status| status.committed_index <= applied);
+        let from_leader = self.freshness().staleness(applied);
+        own.map(|status| status.quorum_age)
+            .into_iter()
+            .chain(from_leader)
+            .min()
     }
 
     fn view(&self, max: Option<Duration>) -> ReadView {

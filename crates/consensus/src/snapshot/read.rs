@@ -92,10 +92,10 @@ impl Reader {
                 &format!("block {} fails its checksum", self.blocks),
             ));
         }
-        let place = format!("snapshot/{}", self.blocks);
+        let aad = format!("snapshot/{}", self.blocks);
         let plain = self
             .sealer
-            .open(place.as_bytes(), &sealed)
+            .open(aad.as_bytes(), &sealed)
             .map_err(|e| damaged(&self.path, &e.to_string()))?;
         self.blocks += 1;
         Ok(Some(plain))
@@ -181,14 +181,14 @@ pub(super) fn check_sum(
     let mut written = [0; SUM_BYTES as usize];
     from.read_exact(&mut written)?;
     if sum.finish().as_ref() != written.as_slice() {
-        let place = odd_place(store, path).unwrap_or_else(|error| error.to_string());
-        return Err(damaged(path, &format!("its checksum does not match, {place}")));
+        let location = damage_location(store, path).unwrap_or_else(|error| error.to_string());
+        return Err(damaged(path, &format!("its checksum does not match, {location}")));
     }
     Ok(written)
 }
 
 /// Where a file whose sum does not match is odd, as far as its blocks can tell.
-fn odd_place(store: &SnapshotStore, path: &Path) -> io::Result<String> {
+fn damage_location(store: &SnapshotStore, path: &Path) -> io::Result<String> {
     let bytes = fs::read(path)?;
     let body = &bytes[..bytes.len().saturating_sub(SUM_BYTES as usize)];
     let number = |at: usize| {

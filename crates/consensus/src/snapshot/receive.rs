@@ -43,7 +43,7 @@ pub(crate) struct TransferId {
 pub(crate) struct SnapshotReceiver {
     slot: Arc<Mutex<Option<PartialSnapshot>>>,
     /// Of whoever came last.
-    turn: Arc<Lock<CancellationToken>>,
+    current_transfer: Arc<Lock<CancellationToken>>,
     put_down: Arc<AtomicU64>,
 }
 
@@ -90,8 +90,8 @@ struct SlotGuard {
 impl SnapshotReceiver {
     /// How much of this snapshot is here. A transfer that is still under way is over with this.
     pub(crate) async fn offset(&self, which: &TransferId) -> u64 {
-        let turn = self.take_turn().await;
-        let half = turn.slot.as_ref().filter(|half| half.which == *which);
+        let guard = self.acquire_slot().await;
+        let half = guard.slot.as_ref().filter(|half| half.which == *which);
         half.map_or(0, |half| half.offset)
     }
 
@@ -103,8 +103,8 @@ impl SnapshotReceiver {
         offset: u64,
         mut inbound: Streaming<wire::InstallSnapshotRequest>,
     ) -> Result<SnapshotFile, Status> {
-        let mut turn = self.take_turn().await;
-        let kept = turn.slot.take();
+        let mut guard = self.acquire_slot().await;
+        let kept = guard.slot.take();
         let kept = kept.filter(|half| half.which == which && half.offset == offset && offset > 0);
         let mut half = match kept {
             Some(half) => half,
@@ -116,10 +116,10 @@ impl SnapshotReceiver {
             }
         };
         let sum = loop {
-            let message = match next(&turn, &mut inbound).await {
+            let message = match next(&guard, &mut inbound).await {
                 Ok(message) => message,
                 Err(cut) => {
-                    self.put_down(&mut turn, half);
+                    self.put_down(&mut guard, half);
                     return Err(cut);
                 }
             };
@@ -144,9 +144,9 @@ impl SnapshotReceiver {
         self.slot.try_lock().is_err()
     }
 
-    async fn take_turn(&self) -> SlotGuard {
+    async fn acquire_slot(&self) -> SlotGuard {
         let is_over = CancellationToken::new();
-        std::mem::replace(&mut *self.turn.lock(), is_over.clone()).cancel();
+        std::mem::replace(&mut *self.current_transfer.lock(), is_over.clone()).cancel();
         SlotGuard {
             slot: self.slot.clone().lock_owned().await,
             is_over,
@@ -154,14 +154,14 @@ impl SnapshotReceiver {
     }
 
     /// Keeps what has come, for a while.
-    fn put_down(&self, turn: &mut SlotGuard, mut half: PartialSnapshot) {
+    fn put_down(&self, guard: &mut SlotGuard, mut half: PartialSnapshot) {
         half.number = self.put_down.fetch_add(1, Ordering::Relaxed);
         tracing::info!(
             offset = half.offset,
             "a snapshot transfer was interrupted; keeping the part received"
         );
         runtime::spawn(forget(Arc::downgrade(&self.slot), half.number));
-        *turn.slot = Some(half);
+        *guard.slot = Some(half);
     }
 }
 
@@ -177,12 +177,12 @@ async fn forget(slot: Weak<Mutex<Option<PartialSnapshot>>>, number: u64) {
 
 /// The next message; why there is none, when the way is cut.
 async fn next(
-    turn: &SlotGuard,
+    guard: &SlotGuard,
     inbound: &mut Streaming<wire::InstallSnapshotRequest>,
 ) -> Result<wire::InstallSnapshotRequest, Status> {
     tokio::select! {
         biased;
-        () = turn.is_over.cancelled() => Err(Status::aborted("another transfer of a snapshot has begun")),
+        () = guard.is_over.cancelled() => Err(Status::aborted("another transfer of a snapshot has begun")),
         message = time::timeout(STILL_MAX, inbound.message()) => match message {
             Ok(message) => message?.ok_or_else(|| Status::invalid_argument("the snapshot is cut off")),
             Err(_) => Err(Status::deadline_exceeded("the snapshot's sender stopped responding")),

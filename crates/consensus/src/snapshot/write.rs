@@ -114,10 +114,10 @@ impl Writer {
         if self.block.is_empty() {
             return Ok(());
         }
-        let place = format!("snapshot/{}", self.blocks);
+        let aad = format!("snapshot/{}", self.blocks);
         let sealed = self
             .sealer
-            .seal(place.as_bytes(), &self.block)
+            .seal(aad.as_bytes(), &self.block)
             .map_err(io::Error::other)?;
         self.out.write_all(&(sealed.len() as u32).to_be_bytes())?;
         self.out.write_all(&crc32c::crc32c(&sealed).to_be_bytes())?;
@@ -159,8 +159,8 @@ impl Writer {
 
 impl Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = BLOCK_BYTES_MAX - self.block.len();
-        let taken = bytes.len().min(room);
+        let remaining = BLOCK_BYTES_MAX - self.block.len();
+        let taken = bytes.len().min(remaining);
         self.block.extend_from_slice(&bytes[..taken]);
         if self.block.len() == BLOCK_BYTES_MAX {
             self.flush_block()?;

@@ -32,7 +32,7 @@ const AHEAD: u64 = 64;
 /// When the log has not moved for so long, all nodes stand still at one place.
 const QUIET: Duration = Duration::from_secs(2);
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A leader that is the odd one itself ends after so long at the latest, whether anybody heard why or not.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 const CONDEMNED: &str = "diverged.json";
@@ -53,7 +53,7 @@ struct Inner {
     /// When nodes were last found to differ, as far as this one knows.
     differed: Mutex<Option<Instant>>,
     /// Of the leader: another node knows that, too.
-    is_told: AtomicBool,
+    is_delivered: AtomicBool,
     folder: PathBuf,
     fatal: Fatal,
 }
@@ -93,7 +93,7 @@ pub(crate) enum DivergenceOutcome {
 }
 
 /// Compares what the nodes answered; so many vote.
-pub(crate) fn judge(answers: &BTreeMap<u64, Hash>, voters: usize) -> DivergenceOutcome {
+pub(crate) fn compare_hashes(answers: &BTreeMap<u64, Hash>, voters: usize) -> DivergenceOutcome {
     let mut counts: BTreeMap<Hash, usize> = BTreeMap::new();
     for hash in answers.values() {
         *counts.entry(*hash).or_default() += 1;
@@ -119,7 +119,7 @@ impl DivergenceCheck {
             others: Mutex::default(),
             odd: Mutex::default(),
             differed: Mutex::default(),
-            is_told: AtomicBool::new(false),
+            is_delivered: AtomicBool::new(false),
             folder: folder.to_owned(),
             fatal,
         }));
@@ -158,7 +158,7 @@ impl DivergenceCheck {
         *self.0.own.lock()
     }
 
-    pub(crate) fn heard(&self, node: u64, mark: StateHash) {
+    pub(crate) fn record_hash(&self, node: u64, mark: StateHash) {
         self.0.others.lock().insert(node, mark);
     }
 
@@ -180,8 +180,8 @@ impl DivergenceCheck {
     }
 
     /// Another node knows that nodes differed.
-    pub(crate) fn told(&self) {
-        self.0.is_told.store(true, Ordering::Relaxed);
+    pub(crate) fn mark_delivered(&self) {
+        self.0.is_delivered.store(true, Ordering::Relaxed);
     }
 
     /// Ends this node for good: what it holds is not what the others hold.
@@ -258,8 +258,8 @@ impl Consensus {
     }
 
     /// The leader said at this time how long ago nodes were last found to differ.
-    pub(crate) fn hear_differed(&self, age_ms: Option<u64>, said: Instant) {
-        let at = age_ms.and_then(|ms| said.checked_sub(Duration::from_millis(ms)));
+    pub(crate) fn hear_differed(&self, age_ms: Option<u64>, sent_at: Instant) {
+        let at = age_ms.and_then(|ms| sent_at.checked_sub(Duration::from_millis(ms)));
         if let Some(at) = at {
             self.compare().note_differed(at);
         }
@@ -297,10 +297,10 @@ impl Consensus {
         let complete = || self.answers(index).len() == voters.len();
         self.until(ANSWERS_MAX, complete).await;
         let answers = self.answers(index);
-        let found = judge(&answers, voters.len());
+        let found = compare_hashes(&answers, voters.len());
         if found != DivergenceOutcome::Same {
             // Nobody else knows yet.
-            self.compare().0.is_told.store(false, Ordering::Relaxed);
+            self.compare().0.is_delivered.store(false, Ordering::Relaxed);
             self.compare().note_differed(time::now());
         }
         match found {
@@ -321,8 +321,8 @@ impl Consensus {
                 if nodes.contains(&self.node_id()) {
                     // The others shall know why they lost their leader.
                     self.tell_once();
-                    let is_told = || self.compare().0.is_told.load(Ordering::Relaxed);
-                    self.until(FAREWELL_MAX, is_told).await;
+                    let is_delivered = || self.compare().0.is_delivered.load(Ordering::Relaxed);
+                    self.until(FAREWELL_MAX, is_delivered).await;
                     return self.compare().condemn(index);
                 }
                 let odd = nodes.into_iter().map(|node| (node, index)).collect();
@@ -360,18 +360,18 @@ impl Consensus {
             } else if since.elapsed() > QUIET {
                 return false;
             }
-            time::sleep(LOOK_EVERY).await;
+            time::sleep(POLL_INTERVAL).await;
         }
         true
     }
 
-    pub(crate) async fn until(&self, patience: Duration, holds: impl Fn() -> bool) -> bool {
-        let end = time::now() + patience;
+    pub(crate) async fn until(&self, timeout: Duration, holds: impl Fn() -> bool) -> bool {
+        let end = time::now() + timeout;
         while time::now() < end {
             if holds() {
                 return true;
             }
-            time::sleep(LOOK_EVERY).await;
+            time::sleep(POLL_INTERVAL).await;
         }
         holds()
     }
@@ -388,27 +388,27 @@ mod tests {
     #[test]
     fn the_odd_one_is_who_differs_from_a_majority() {
         assert_eq!(
-            judge(&answers(&[(1, 7), (2, 7), (3, 7)]), 3),
+            compare_hashes(&answers(&[(1, 7), (2, 7), (3, 7)]), 3),
             DivergenceOutcome::Same
         );
-        assert_eq!(judge(&answers(&[(1, 7)]), 3), DivergenceOutcome::Same);
+        assert_eq!(compare_hashes(&answers(&[(1, 7)]), 3), DivergenceOutcome::Same);
         assert_eq!(
-            judge(&answers(&[(1, 7), (2, 8), (3, 7)]), 3),
+            compare_hashes(&answers(&[(1, 7), (2, 8), (3, 7)]), 3),
             DivergenceOutcome::Odd(vec![2])
         );
         assert_eq!(
-            judge(&answers(&[(1, 7), (2, 8)]), 3),
+            compare_hashes(&answers(&[(1, 7), (2, 8)]), 3),
             DivergenceOutcome::Torn,
             "one is silent"
         );
         assert_eq!(
-            judge(&answers(&[(1, 7), (2, 8), (3, 9)]), 3),
+            compare_hashes(&answers(&[(1, 7), (2, 8), (3, 9)]), 3),
             DivergenceOutcome::Torn
         );
         let five = answers(&[(1, 7), (2, 8), (3, 7), (4, 7), (5, 9)]);
-        assert_eq!(judge(&five, 5), DivergenceOutcome::Odd(vec![2, 5]));
+        assert_eq!(compare_hashes(&five, 5), DivergenceOutcome::Odd(vec![2, 5]));
         assert_eq!(
-            judge(&answers(&[(1, 7), (2, 8), (3, 7)]), 5),
+            compare_hashes(&answers(&[(1, 7), (2, 8), (3, 7)]), 5),
             DivergenceOutcome::Torn,
             "two of five are no majority"
         );

@@ -184,8 +184,9 @@ impl StateMachine {
 
     /// Tells the others in this process what was applied.
     fn tell(&self, applied: &[Arc<Applied>]) -> io::Result<()> {
-        let told = catch_unwind(AssertUnwindSafe(|| self.sink.applied(applied)));
-        told.map_err(|_| self.stop("applied changes could not be published: the program panicked".to_owned()))
+        let delivered = catch_unwind(AssertUnwindSafe(|| self.sink.applied(applied)));
+        delivered
+            .map_err(|_| self.stop("applied changes could not be published: the program panicked".to_owned()))
     }
 
     fn stop(&self, why: String) -> io::Error {

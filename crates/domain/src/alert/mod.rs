@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub use acknowledge::{Acknowledge, AlertAcknowledgement, NOTE_BYTES_MAX, TestAlert, acknowledge, test};
 pub use kind::Kind;
 pub(crate) use report::clip;
-pub use report::{MarkDelivered, RaisedAlert, ReportAlerts, note_told, report, untold};
+pub use report::{MarkDelivered, RaisedAlert, ReportAlerts, mark_delivered, report, undelivered};
 
 use crate::digest;
 use crate::ids::{AlertId, Revision, Stamp};

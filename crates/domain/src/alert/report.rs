@@ -36,14 +36,14 @@ pub struct ReportAlerts {
 
 impl ReportAlerts {
     /// What it says, in a line for the audit log: as much as fits.
-    pub fn told(&self) -> String {
+    pub fn summary(&self) -> String {
         let raised = self.raised.iter().map(|raised| {
             let (kind, subject) = (raised.kind.name(), &raised.subject);
             format!("raised {} {kind} {subject}: {}", raised.id(), raised.detail)
         });
         let resolved = self.resolved.iter().map(|id| format!("resolved {id}"));
-        let words: Vec<String> = raised.chain(resolved).collect();
-        audit::told(words.into_iter())
+        let parts: Vec<String> = raised.chain(resolved).collect();
+        audit::summarize(parts.into_iter())
     }
 }
 
@@ -127,8 +127,9 @@ pub(super) fn raise(state: &mut State, at: Stamp, raised: RaisedAlert) -> bool {
 
 /// Resolved alerts beyond the limit leave, the oldest first; while a webhook is to be told of their end they stay.
 fn forget_oldest(state: &mut State) {
-    let told = state.alerts_told;
-    let may_leave = |alert: &&Alert| told.is_none_or(|told| alert.turned <= told);
+    let delivered_through = state.alerts_told;
+    let may_leave =
+        |alert: &&Alert| delivered_through.is_none_or(|delivered_through| alert.turned <= delivered_through);
     let over = |alert: &Alert| alert.resolved.map(|at| (at, alert.id.clone()));
     let known = state.alerts.values().filter(may_leave);
     let mut over: Vec<_> = known.filter_map(over).collect();
@@ -151,14 +152,14 @@ pub(crate) fn clip(text: &str) -> &str {
 
 /// Alerts whose last turn the webhook was not told of, in the order of their turns. What was over before it was ever told
 /// of anything is nothing to it.
-pub fn untold(state: &State) -> Vec<&Alert> {
-    let is_untold = |alert: &&Alert| match state.alerts_told {
-        Some(told) => alert.turned > told,
+pub fn undelivered(state: &State) -> Vec<&Alert> {
+    let is_pending = |alert: &&Alert| match state.alerts_told {
+        Some(delivered_through) => alert.turned > delivered_through,
         None => alert.is_open(),
     };
-    let mut untold: Vec<&Alert> = state.alerts.values().filter(is_untold).collect();
-    untold.sort_by_key(|alert| (alert.turned, &alert.id));
-    untold
+    let mut pending: Vec<&Alert> = state.alerts.values().filter(is_pending).collect();
+    pending.sort_by_key(|alert| (alert.turned, &alert.id));
+    pending
 }
 
 /// The pilot's word that the webhook knows of every turn up to a revision.
@@ -169,12 +170,15 @@ pub struct MarkDelivered {
 }
 
 /// Never goes back, and not beyond what has happened.
-pub fn note_told(state: &mut State, order: MarkDelivered) -> Result<Change, Refusal> {
+pub fn mark_delivered(state: &mut State, order: MarkDelivered) -> Result<Change, Refusal> {
     if order.through > state.revision {
         let why = format!("is {}; the State is at {}", order.through, state.revision);
         return Err(Refusal::field("through", why));
     }
-    if state.alerts_told.is_some_and(|told| told >= order.through) {
+    if state
+        .alerts_told
+        .is_some_and(|delivered_through| delivered_through >= order.through)
+    {
         return Ok(Change::none());
     }
     state.alerts_told = Some(order.through);

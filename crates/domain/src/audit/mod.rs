@@ -17,4 +17,4 @@ pub(crate) use canonical::with_lengths;
 pub use chain::{ChainBreak, Verifier};
 pub(crate) use object_hash::object;
 pub use record::{Head, Record, RecordFields, Seed, append};
-pub(crate) use summary::told;
+pub(crate) use summary::summarize;

@@ -152,7 +152,7 @@ fn open(state: &mut State, at: Stamp, actor: &str, order: Start, scheduled: bool
         tenant: order.tenant,
         task: Task::Expire(Expire { backups, databases }),
         steps: vec![(goal, Executor::PrimaryOf(order.group))],
-        turn: take::turn(scheduled),
+        turn: take::scheduling(scheduled),
     };
     task::start(state, at, actor, new)
 }

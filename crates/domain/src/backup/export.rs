@@ -31,7 +31,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         tenant: order.tenant,
         task: Task::Export(Export {}),
         steps: vec![(Goal::ExportDatabase, Executor::Primary)],
-        turn: take::turn(false),
+        turn: take::scheduling(false),
     };
     task::start(state, at, actor, new)
 }

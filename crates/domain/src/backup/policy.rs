@@ -122,13 +122,13 @@ impl Update {
 
     pub(super) fn summary(&self) -> String {
         let values = self.values().map(|(name, value)| format!("{name}={value}"));
-        let words: Vec<String> = self
+        let parts: Vec<String> = self
             .reset
             .then(|| "reset".to_owned())
             .into_iter()
             .chain(values)
             .collect();
-        words.join(" ")
+        parts.join(" ")
     }
 
     /// The policy that replaces `own`. `None`: `default` applies.

@@ -231,9 +231,9 @@ pub(super) fn into_new_tenant(
     source: Source,
     purpose: Purpose,
 ) -> Result<Change, Refusal> {
-    let (tenant, operation, turn) = (create.id.clone(), create.operation.clone(), create.turn);
+    let (tenant, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
     tenant::reserve(state, at, create)?;
-    Restore::new(source, purpose).start(state, at, actor, operation, tenant, turn)
+    Restore::new(source, purpose).start(state, at, actor, operation, tenant, scheduling)
 }
 
 /// The tenant is placed on its new group at once, so that this group's agents get its credential and HBA rules.
@@ -355,7 +355,7 @@ impl Restore {
         actor: &str,
         id: OperationId,
         tenant: TenantId,
-        turn: SchedulingOptions,
+        scheduling: SchedulingOptions,
     ) -> Result<Change, Refusal> {
         let load: &[Goal] = match self.source {
             Source::Archive { .. } => &[Goal::TakeBackup, Goal::LoadDatabase, Goal::SwapDatabase],
@@ -378,7 +378,7 @@ impl Restore {
                 .map(|goal| (goal, self.executor(state, goal)))
                 .collect(),
             task: Task::Restore(self),
-            turn,
+            turn: scheduling,
         };
         task::start(state, at, actor, new)
     }

@@ -18,7 +18,7 @@ pub enum KeptAs {
 
 impl KeptAs {
     /// Its name in the API.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             KeptAs::Hold => "hold",
             KeptAs::Yearly => "yearly",

@@ -126,7 +126,7 @@ pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
                 .or_default() += 1;
         }
     }
-    let has_room = |due: &Due| {
+    let has_capacity = |due: &Due| {
         let is_backup = due.kind == Kind::Backup;
         let count = running.entry((due.group.clone(), is_backup)).or_default();
         let starts = usable.contains_key(&due.group)
@@ -137,7 +137,7 @@ pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
     };
     due.into_iter()
         .map(|(_, due)| due)
-        .filter(has_room)
+        .filter(has_capacity)
         .take(ROUND_MAX)
         .collect()
 }

@@ -57,13 +57,13 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
         tenant: order.tenant,
         task: Task::Backup(take),
         steps: vec![(Goal::TakeBackup, Executor::Standby)],
-        turn: turn(order.scheduled),
+        turn: scheduling(order.scheduled),
     };
     task::start(state, at, actor, new)
 }
 
 /// What a schedule starts gives way to what a person asks for.
-pub(super) fn turn(scheduled: bool) -> SchedulingOptions {
+pub(super) fn scheduling(scheduled: bool) -> SchedulingOptions {
     SchedulingOptions {
         queue: true,
         priority: if scheduled {

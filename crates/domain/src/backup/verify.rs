@@ -54,7 +54,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         tenant: order.tenant,
         task: Task::Verify(Verify { backup }),
         steps: goals.iter().map(|goal| (*goal, Executor::Primary)).collect(),
-        turn: take::turn(order.scheduled),
+        turn: take::scheduling(order.scheduled),
     };
     task::start(state, at, actor, new)
 }

@@ -41,7 +41,7 @@ impl Credential {
     }
 
     /// The next version comes into force.
-    pub(crate) fn turn(&mut self, at: Stamp, next: NextCredential) {
+    pub(crate) fn activate(&mut self, at: Stamp, next: NextCredential) {
         match next.slot {
             Slot::A => self.a = next.sealed,
             Slot::B => self.b = next.sealed,

@@ -90,7 +90,7 @@ impl Update {
         let set = self.set.iter().map(|(name, value)| format!("set {name}={value}"));
         let unset = self.unset.iter().map(|name| format!("unset {name}"));
         let parts: Vec<String> = reason.into_iter().chain(set).chain(unset).collect();
-        audit::told(parts.into_iter())
+        audit::summarize(parts.into_iter())
     }
 }
 

@@ -44,7 +44,7 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
     });
     let best = best.ok_or_else(|| Refusal::NoCapacity {
         region: region.clone(),
-        class: class.word().to_owned(),
+        class: class.as_str().to_owned(),
     })?;
     if let Some((member, elsewhere)) = member_elsewhere(best) {
         let why = format!(

@@ -32,9 +32,9 @@ mod tests {
                 for tenants in (1..=2_100).chain([5_000, 20_000]) {
                     let many = due(tenants, every_ms, proof_ms);
                     assert!((1..=most).contains(&many), "{many} of {tenants}");
-                    let turn_ms = tenants.div_ceil(many) as u64 * every_ms;
+                    let cycle_ms = tenants.div_ceil(many) as u64 * every_ms;
                     // The next round may be just over when it is asked.
-                    let (age_ms, counts_ms) = (turn_ms + every_ms, counts_for_ms(proof_ms, tenants));
+                    let (age_ms, counts_ms) = (cycle_ms + every_ms, counts_for_ms(proof_ms, tenants));
                     assert!(
                         age_ms <= counts_ms,
                         "{tenants} tenants, a round every {every_ms} ms: {age_ms} ms old, and {counts_ms} count"

@@ -33,7 +33,7 @@ pub enum Grade {
 pub struct Condition {
     pub name: &'static str,
     pub grade: Grade,
-    pub told: String,
+    pub message: String,
 }
 
 /// What an agent last measured of a tenant's database: the leader's memory, never in the log.
@@ -89,17 +89,17 @@ pub fn worst(conditions: &[Condition]) -> Grade {
 pub fn conditions(
     state: &State,
     tenant: &Tenant,
-    sightings: &AgentLiveness,
-    vitals: Option<&DatabaseMeasurements>,
+    liveness: &AgentLiveness,
+    stats: Option<&DatabaseMeasurements>,
     terms: AgeLimits,
     now: Stamp,
 ) -> Vec<Condition> {
-    let fresh = vitals.filter(|vitals| now.millis_since(vitals.at) <= MEASURED_MS);
+    let fresh = stats.filter(|stats| now.millis_since(stats.at) <= MEASURED_MS);
     vec![
         serving(state, tenant),
-        heard(state, tenant, sightings, now),
+        agent_condition(state, tenant, liveness, now),
         ready(state, tenant, fresh, now),
-        isolated(state, tenant, sightings, fresh, now),
+        isolated(state, tenant, liveness, fresh, now),
         credential(state, tenant, terms, now),
         schema(state, tenant),
         operation(state, tenant),
@@ -114,28 +114,28 @@ fn backups(state: &State, tenant: &Tenant, now: Stamp) -> Condition {
     condition("backup", grade, text)
 }
 
-fn condition(name: &'static str, grade: Grade, told: impl Into<String>) -> Condition {
+fn condition(name: &'static str, grade: Grade, message: impl Into<String>) -> Condition {
     Condition {
         name,
         grade,
-        told: told.into(),
+        message: message.into(),
     }
 }
 
 fn serving(state: &State, tenant: &Tenant) -> Condition {
     let resolution = resolve::of(state, tenant);
-    let tell = |grade, told: String| condition("serving", grade, told);
+    let tell = |grade, message: String| condition("serving", grade, message);
     match tenant.status {
         Status::Active if tenant.dispute.is_some() => tell(
             Grade::Bad,
             "fenced after a restore conflict; resume or delete it".to_owned(),
         ),
         Status::Active if resolution.serves() => {
-            let told = format!(
+            let message = format!(
                 "group {}, epoch {}, placement {}",
                 resolution.group, resolution.epoch, resolution.number
             );
-            tell(Grade::Good, told)
+            tell(Grade::Good, message)
         }
         Status::Active if resolution.is_changing_primary() => tell(
             Grade::Bad,
@@ -146,24 +146,24 @@ fn serving(state: &State, tenant: &Tenant) -> Condition {
             format!("group {} has no writable endpoint", resolution.group),
         ),
         Status::Provisioning | Status::Suspended | Status::Deleting => {
-            tell(Grade::Warning, format!("it is {}", tenant.status.word()))
+            tell(Grade::Warning, format!("it is {}", tenant.status.as_str()))
         }
         Status::Failed => tell(Grade::Bad, "it failed and needs an operator".to_owned()),
     }
 }
 
-fn heard(state: &State, tenant: &Tenant, sightings: &AgentLiveness, now: Stamp) -> Condition {
+fn agent_condition(state: &State, tenant: &Tenant, liveness: &AgentLiveness, now: Stamp) -> Condition {
     let Some(group) = state.groups.get(&tenant.placement.group) else {
         return condition("agent", Grade::Bad, "its group is not known");
     };
     let agent = &group.primary;
-    match sightings.agents.get(agent) {
+    match liveness.agents.get(agent) {
         None => condition("agent", Grade::Unknown, format!("no heartbeat from {agent} yet")),
-        Some(_) if sightings.hears(agent, now) => {
+        Some(_) if liveness.hears(agent, now) => {
             condition("agent", Grade::Good, format!("{agent} is connected"))
         }
-        Some(sighting) => {
-            let silent = ago(now, sighting.seen);
+        Some(heartbeat) => {
+            let silent = ago(now, heartbeat.seen);
             condition(
                 "agent",
                 Grade::Bad,
@@ -173,43 +173,43 @@ fn heard(state: &State, tenant: &Tenant, sightings: &AgentLiveness, now: Stamp) 
     }
 }
 
-fn ready(state: &State, tenant: &Tenant, vitals: Option<&DatabaseMeasurements>, now: Stamp) -> Condition {
-    let tell = |grade, told: String| condition("ready", grade, told);
+fn ready(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, now: Stamp) -> Condition {
+    let tell = |grade, message: String| condition("ready", grade, message);
     if let Some(Unready { since, cause, detail }) = tenant.unready.as_deref() {
-        let told = format!("{} for {}: {detail}", cause.word(), ago(now, *since));
-        return tell(Grade::Bad, told.trim_end_matches(": ").to_owned());
+        let message = format!("{} for {}: {detail}", cause.as_str(), ago(now, *since));
+        return tell(Grade::Bad, message.trim_end_matches(": ").to_owned());
     }
-    let Some(tried) = vitals.and_then(|vitals| vitals.tried) else {
+    let Some(tried) = stats.and_then(|stats| stats.tried) else {
         return tell(Grade::Unknown, "no recent login probe".to_owned());
     };
-    let took = vitals.and_then(|vitals| vitals.tried_ms).unwrap_or_default();
-    let told = format!(
+    let took = stats.and_then(|stats| stats.tried_ms).unwrap_or_default();
+    let message = format!(
         "logged in as the tenant over TLS in {took} ms; checked {} ago",
         ago(now, tried)
     );
     let counts_ms = counts_for_ms(PROVED_MS, state.databases_in(&tenant.placement.group));
     match now.millis_since(tried) > counts_ms {
-        true => tell(Grade::Unknown, told),
-        false => tell(Grade::Good, told),
+        true => tell(Grade::Unknown, message),
+        false => tell(Grade::Good, message),
     }
 }
 
 fn isolated(
     state: &State,
     tenant: &Tenant,
-    sightings: &AgentLiveness,
-    vitals: Option<&DatabaseMeasurements>,
+    liveness: &AgentLiveness,
+    stats: Option<&DatabaseMeasurements>,
     now: Stamp,
 ) -> Condition {
-    let tell = |grade, told: String| condition("isolated", grade, told);
+    let tell = |grade, message: String| condition("isolated", grade, message);
     if let Some(finding) = isolation::bar(state, &tenant.id) {
-        let told = format!(
+        let message = format!(
             "{} {}: {}",
             finding.id,
             finding.rule,
             stored_text::finding_subject(&finding.subject)
         );
-        return tell(Grade::Bad, told);
+        return tell(Grade::Bad, message);
     }
     let of_it = state.findings.values();
     let open = of_it.filter(|finding| finding.is_open() && finding.tenant.as_ref() == Some(&tenant.id));
@@ -218,23 +218,23 @@ fn isolated(
         return tell(Grade::Warning, format!("{open} findings are open"));
     }
     let group = state.groups.get(&tenant.placement.group);
-    let Some(round) = group.and_then(|group| sightings.agents.get(&group.primary)?.audited) else {
+    let Some(round) = group.and_then(|group| liveness.agents.get(&group.primary)?.audited) else {
         return tell(Grade::Unknown, "no isolation check has completed yet".to_owned());
     };
     // A round looks at the whole instance, and into a few databases.
-    let Some(inside) = vitals.and_then(|vitals| vitals.audited) else {
-        let told = "no recent isolation check of its database";
-        return tell(Grade::Unknown, told.to_owned());
+    let Some(inside) = stats.and_then(|stats| stats.audited) else {
+        let message = "no recent isolation check of its database";
+        return tell(Grade::Unknown, message.to_owned());
     };
-    let told = format!(
+    let message = format!(
         "no findings: server checked {} ago, database checked {} ago",
         ago(now, round),
         ago(now, inside)
     );
     let counts_ms = counts_for_ms(AUDITED_MS, state.databases_in(&tenant.placement.group));
     match now.millis_since(round) > PROVED_MS || now.millis_since(inside) > counts_ms {
-        true => tell(Grade::Unknown, told),
-        false => tell(Grade::Good, told),
+        true => tell(Grade::Unknown, message),
+        false => tell(Grade::Good, message),
     }
 }
 
@@ -242,13 +242,13 @@ fn credential(state: &State, tenant: &Tenant, terms: AgeLimits, now: Stamp) -> C
     let version = tenant.credential.version;
     let age = now.millis_since(tenant.credential_published());
     let behind = credential::behind(state, &tenant.id, version).count();
-    let mut told = format!("v{version}, {} old", ago(now, tenant.credential_published()));
+    let mut message = format!("v{version}, {} old", ago(now, tenant.credential_published()));
     if behind > 0 {
-        told.push_str(&format!(", {behind} clients behind"));
+        message.push_str(&format!(", {behind} clients behind"));
     }
     let is_overdue = terms.credential_ms > 0 && age >= terms.credential_ms;
     let grade = if is_overdue { Grade::Warning } else { Grade::Good };
-    condition("credential", grade, told)
+    condition("credential", grade, message)
 }
 
 fn schema(state: &State, tenant: &Tenant) -> Condition {
@@ -285,19 +285,19 @@ fn operation(state: &State, tenant: &Tenant) -> Condition {
     match state.holder(&tenant.id) {
         None => condition("operation", Grade::Good, "none"),
         Some(operation) if operation.status == End::Stuck => {
-            let told = format!(
+            let message = format!(
                 "{} is stuck: {}",
                 operation.id,
                 stored_text::message(&operation.detail)
             );
-            condition("operation", Grade::Bad, told)
+            condition("operation", Grade::Bad, message)
         }
         Some(operation) => condition("operation", Grade::Good, format!("{} is running", operation.id)),
     }
 }
 
-fn load(tenant: &Tenant, vitals: Option<&DatabaseMeasurements>) -> Condition {
-    let Some(vitals) = vitals else {
+fn load(tenant: &Tenant, stats: Option<&DatabaseMeasurements>) -> Condition {
+    let Some(stats) = stats else {
         return condition("load", Grade::Unknown, "no recent statistics");
     };
     let DatabaseMeasurements {
@@ -305,14 +305,14 @@ fn load(tenant: &Tenant, vitals: Option<&DatabaseMeasurements>) -> Condition {
         slow_statements,
         oldest_transaction_s,
         ..
-    } = vitals;
+    } = stats;
     let connections_max = tenant.connections_max;
-    let mut told = format!("{connections} of {connections_max} connections");
+    let mut message = format!("{connections} of {connections_max} connections");
     if *slow_statements > 0 {
-        told.push_str(&format!(", {slow_statements} statements over 5 s"));
+        message.push_str(&format!(", {slow_statements} statements over 5 s"));
     }
     if *oldest_transaction_s >= 60 {
-        told.push_str(&format!(
+        message.push_str(&format!(
             ", a transaction of {}",
             long(oldest_transaction_s * 1_000)
         ));
@@ -324,36 +324,36 @@ fn load(tenant: &Tenant, vitals: Option<&DatabaseMeasurements>) -> Condition {
     } else {
         Grade::Good
     };
-    condition("load", grade, told)
+    condition("load", grade, message)
 }
 
-fn upkeep(vitals: Option<&DatabaseMeasurements>) -> Condition {
-    let Some(vitals) = vitals else {
+fn upkeep(stats: Option<&DatabaseMeasurements>) -> Condition {
+    let Some(stats) = stats else {
         return condition("upkeep", Grade::Unknown, "no recent statistics");
     };
-    let mut told = Vec::new();
-    told.extend(vitals.size_bytes.map(|bytes| format!("{} MiB", bytes >> 20)));
-    told.extend(
-        vitals
+    let mut message = Vec::new();
+    message.extend(stats.size_bytes.map(|bytes| format!("{} MiB", bytes >> 20)));
+    message.extend(
+        stats
             .hits_permille
             .map(|permille| format!("{}.{} % cache hits", permille / 10, permille % 10)),
     );
-    told.push(format!("xid age {}", vitals.xid_age));
-    let mut grade = match vitals.xid_age {
+    message.push(format!("xid age {}", stats.xid_age));
+    let mut grade = match stats.xid_age {
         age if age >= XID_BAD => Grade::Bad,
         age if age >= XID_WARNING => Grade::Warning,
         _ => Grade::Good,
     };
-    if let (Some(live), Some(dead)) = (vitals.live_rows, vitals.dead_rows) {
-        told.push(format!("{dead} dead rows of {}", live + dead));
+    if let (Some(live), Some(dead)) = (stats.live_rows, stats.dead_rows) {
+        message.push(format!("{dead} dead rows of {}", live + dead));
         if dead >= DEAD_WARNING && dead * 2 > live {
             grade = grade.max(Grade::Warning);
         }
     }
-    if vitals.deadlocks > 0 {
-        told.push(format!("{} deadlocks", vitals.deadlocks));
+    if stats.deadlocks > 0 {
+        message.push(format!("{} deadlocks", stats.deadlocks));
     }
-    condition("upkeep", grade, told.join(", "))
+    condition("upkeep", grade, message.join(", "))
 }
 
 fn ago(now: Stamp, then: Stamp) -> String {

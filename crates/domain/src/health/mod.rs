@@ -33,15 +33,15 @@ pub enum Cause {
 
 impl Cause {
     /// The cause as messages name it.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Cause::TurnedAway => "login refused",
-            other => other.audit_word(),
+            other => other.audit_label(),
         }
     }
 
     /// The cause as audit records name it. Records are hashed into State, so these words must not change.
-    fn audit_word(self) -> &'static str {
+    fn audit_label(self) -> &'static str {
         match self {
             Cause::Unreachable => "unreachable",
             Cause::TurnedAway => "turned away",
@@ -96,31 +96,31 @@ pub const TURNED_MAX: usize = 500;
 /// The longest detail kept.
 pub const DETAIL_BYTES_MAX: usize = 200;
 /// The longest line that the audit log has of one report: as many tenants as one may name have room.
-const TOLD_BYTES_MAX: usize = 10_000;
+const SUMMARY_BYTES_MAX: usize = 10_000;
 
 impl ReportReadiness {
     /// What it says, in a line for the audit log: who became what. It names all of them, for as long as there is room.
-    pub fn told(&self) -> String {
-        let mut by_word: BTreeMap<&str, Vec<&TenantId>> = BTreeMap::new();
+    pub fn summary(&self) -> String {
+        let mut by_label: BTreeMap<&str, Vec<&TenantId>> = BTreeMap::new();
         for turned in &self.turned {
-            let word = turned.cause.map_or("ready", Cause::audit_word);
-            by_word.entry(word).or_default().push(&turned.tenant);
+            let label = turned.cause.map_or("ready", Cause::audit_label);
+            by_label.entry(label).or_default().push(&turned.tenant);
         }
-        let mut told = String::new();
+        let mut summary = String::new();
         let mut left = self.turned.len();
-        for (word, tenants) in by_word {
-            let mut mark = format!("{}{word}: ", if told.is_empty() { "" } else { "; " });
+        for (label, tenants) in by_label {
+            let mut mark = format!("{}{label}: ", if summary.is_empty() { "" } else { "; " });
             for tenant in tenants {
                 let name = format!("{mark}{tenant}");
-                if told.len() + name.len() > TOLD_BYTES_MAX {
-                    return format!("{told}; {left} more");
+                if summary.len() + name.len() > SUMMARY_BYTES_MAX {
+                    return format!("{summary}; {left} more");
                 }
-                told.push_str(&name);
+                summary.push_str(&name);
                 mark = ", ".to_owned();
                 left -= 1;
             }
         }
-        told
+        summary
     }
 }
 

@@ -26,14 +26,14 @@ pub struct ReportFindings {
 
 impl ReportFindings {
     /// What it says, in a line for the audit log: as much as fits.
-    pub fn told(&self) -> String {
+    pub fn summary(&self) -> String {
         let opened = self.opened.iter().map(|found| {
             let id = found.id(&self.agent);
             format!("opened {id} {} {}", found.rule, found.subject)
         });
         let closed = self.closed.iter().map(|id| format!("closed {id}"));
-        let words: Vec<String> = opened.chain(closed).collect();
-        audit::told(words.into_iter())
+        let parts: Vec<String> = opened.chain(closed).collect();
+        audit::summarize(parts.into_iter())
     }
 }
 

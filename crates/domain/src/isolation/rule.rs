@@ -53,7 +53,7 @@ pub enum Severity {
 
 impl Severity {
     /// The word operators read.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Severity::Critical => "critical",
             Severity::Warning => "warning",

@@ -131,7 +131,7 @@ pub(super) fn start(
     id: OperationId,
     tenant: TenantId,
     migrate: Migrate,
-    turn: SchedulingOptions,
+    scheduling: SchedulingOptions,
 ) -> Result<Change, Refusal> {
     let new = NewTask {
         id,
@@ -139,7 +139,7 @@ pub(super) fn start(
         tenant,
         task: Task::Migrate(migrate),
         steps: vec![(Goal::ChangeSchema, Executor::Primary)],
-        turn,
+        turn: scheduling,
     };
     task::start(state, at, actor, new)
 }

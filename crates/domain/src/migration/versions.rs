@@ -39,7 +39,7 @@ pub fn parse(name: &Name, channel: &Channel, text: &str) -> Result<u32, Refusal>
     };
     let is_newest = ["newest", "latest"]
         .iter()
-        .any(|word| text.eq_ignore_ascii_case(word));
+        .any(|keyword| text.eq_ignore_ascii_case(keyword));
     number.or_else(named).or(is_newest.then_some(newest)).ok_or_else(|| {
         let why = format!(
             "channel {name} has no version {text}, its newest is {newest}; `reeve schema show {name}` lists them"

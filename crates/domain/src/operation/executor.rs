@@ -70,13 +70,13 @@ pub fn check_supported(state: &State, agent: &Name, goal: Goal) -> Result<(), Re
     }
     Err(Refusal::AgentTooOld {
         agent: agent.clone(),
-        step: goal.word().to_owned(),
+        step: goal.as_str().to_owned(),
     })
 }
 
 /// Whether a member's agent can run a step.
 pub fn supports(member: &Member, goal: Goal) -> bool {
-    !goal.must_be_announced() || member.facts.steps.contains(goal.word())
+    !goal.must_be_announced() || member.facts.steps.contains(goal.as_str())
 }
 
 /// Assigns the steps of an operation that leaves the queue. Its tenant may have changed groups while it waited.

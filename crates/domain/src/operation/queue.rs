@@ -161,21 +161,25 @@ pub fn begin_one(state: &mut State, at: Stamp, order: &StartOperation) -> Result
 }
 
 /// Whether an order may have its tenant now: false when it is to wait behind what holds it.
-pub(crate) fn is_free(state: &State, tenant: &Tenant, turn: SchedulingOptions) -> Result<bool, Refusal> {
+pub(crate) fn is_free(
+    state: &State,
+    tenant: &Tenant,
+    scheduling: SchedulingOptions,
+) -> Result<bool, Refusal> {
     let Some(holder) = tenant.operation.clone() else {
         return Ok(true);
     };
-    if !turn.queue {
+    if !scheduling.queue {
         return Err(Refusal::OperationInProgress {
             tenant: tenant.id.clone(),
             operation: holder,
         });
     }
-    check_room_behind(state, &tenant.id).map(|()| false)
+    check_queue_capacity(state, &tenant.id).map(|()| false)
 }
 
 /// Refuses one more queued operation of a tenant that has as many as it may.
-pub(super) fn check_room_behind(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+pub(super) fn check_queue_capacity(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
     if queued_of(state, tenant).count() >= QUEUED_PER_TENANT_MAX {
         return Err(Refusal::QueueFull {
             of: format!("tenant {tenant}"),
@@ -336,7 +340,7 @@ pub(crate) fn end_restored(state: &mut State, at: Stamp) {
 }
 
 /// Where an operation works.
-fn place<'a>(state: &'a State, operation: &Operation) -> Option<(&'a Name, &'a Name)> {
+fn location<'a>(state: &'a State, operation: &Operation) -> Option<(&'a Name, &'a Name)> {
     let group = operation.group(state).ok()?;
     Some((&group.primary, &group.region))
 }
@@ -374,7 +378,7 @@ impl<'a> Load<'a> {
     /// One more.
     pub(crate) fn add(&mut self, state: &'a State, operation: &Operation, counts: impl Fn(&Name) -> bool) {
         self.lock_database(operation);
-        match place(state, operation) {
+        match location(state, operation) {
             Some((server, _)) if operation.kind.lock() == Lock::Shared => {
                 *self.shared.entry(server).or_default() += 1
             }
@@ -403,7 +407,7 @@ impl<'a> Load<'a> {
         {
             return Some(ExhaustedLimit::Database(user.clone()));
         }
-        let (server, region) = place(state, operation)?;
+        let (server, region) = location(state, operation)?;
         if lock != Lock::Shared {
             return self.full_at(state, server, region);
         }
@@ -421,7 +425,7 @@ impl<'a> Load<'a> {
     }
 
     /// Whether anything could begin anywhere.
-    fn has_room(&self, state: &'a State) -> bool {
+    fn has_capacity(&self, state: &'a State) -> bool {
         let mut groups = state.groups.values();
         state.groups.is_empty()
             || groups.any(|group| self.full_at(state, &group.primary, &group.region).is_none())
@@ -473,16 +477,16 @@ pub(crate) fn waits_for_tenant(state: &State, operation: &Operation) -> bool {
 fn begin_ready(state: &mut State, at: Stamp) {
     let mut load = Load::of(state, |_| true);
     let mut ready = Vec::new();
-    let mut has_room = load.has_room(state);
+    let mut has_capacity = load.has_capacity(state);
     for operation in state.queued_operations() {
         // Thousands may wait, and this is asked whenever one has ended.
-        if !has_room {
+        if !has_capacity {
             break;
         }
         if !waits_for_tenant(state, operation) && load.full(state, operation).is_none() {
             load.add(state, operation, |_| true);
             ready.push(operation.clone());
-            has_room = load.has_room(state);
+            has_capacity = load.has_capacity(state);
         }
     }
     for operation in ready {

@@ -129,7 +129,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
                 .as_ref()
                 .is_some_and(|task| task.workflow().repeats_step());
             match repeats && direction == Direction::Forward {
-                true => operation.steps[index].open_anew(at),
+                true => operation.steps[index].reopen(at),
                 false => advance(state, at, &mut operation)?,
             }
         }
@@ -223,7 +223,7 @@ pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Ref
     }
     operation.reason = CANCELLED.to_owned();
     operation.detail = clip(&order.reason);
-    turn_back(state, at, &mut operation)?;
+    begin_undo(state, at, &mut operation)?;
     Ok(store(state, at, operation))
 }
 
@@ -237,7 +237,7 @@ pub(super) fn preempt(
     let mut operation = find(state, id)?;
     operation.reason = PREEMPTED.to_owned();
     operation.detail = format!("operation {by} needed the database; the schedule starts this one again");
-    turn_back(state, at, &mut operation)?;
+    begin_undo(state, at, &mut operation)?;
     store(state, at, operation);
     Ok(())
 }
@@ -278,13 +278,13 @@ pub fn retry(state: &mut State, at: Stamp, order: Retry) -> Result<Change, Refus
     }
     if operation.stays_forward().is_none() {
         operation.detail = operation.detail.trim_start_matches(WAITS).to_owned();
-        turn_back(state, at, &mut operation)?;
+        begin_undo(state, at, &mut operation)?;
     } else {
         operation.status = Status::Running;
         operation.reason = String::new();
         operation.detail = String::new();
         let index = operation.cursor;
-        operation.steps[index].open_anew(at);
+        operation.steps[index].reopen(at);
         if operation.kind == Kind::Offboard {
             state.set_status(&operation.tenant, at, tenant::Status::Deleting)?;
         }
@@ -304,9 +304,9 @@ pub(super) fn store(state: &mut State, at: Stamp, mut operation: Operation) -> C
     operation.modified = state.revision.next();
     let tenant = operation.tenant.clone();
     let change = Change::tenant(&tenant).with_operation(&operation.id);
-    let holds_a_place = queue::is_at_work(&operation);
+    let holds_slot = queue::is_at_work(&operation);
     state.store_operation(operation);
-    if !holds_a_place {
+    if !holds_slot {
         queue::go_on(state, at, &tenant);
     }
     change
@@ -404,7 +404,7 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
 fn fail(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> Result<(), Refusal> {
     let index = operation.cursor;
     let step = &operation.steps[index];
-    let detail = format!("{}: {}", step.goal.word(), step.error);
+    let detail = format!("{}: {}", step.goal.as_str(), step.error);
     if operation.status == Status::Running && operation.stays_forward().is_none() {
         return give_up(state, at, operation, code);
     }
@@ -425,17 +425,17 @@ fn fail(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> 
 fn give_up(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> Result<(), Refusal> {
     let step = &mut operation.steps[operation.cursor];
     step.state = StepState::Failed;
-    operation.detail = format!("{}: {}", step.goal.word(), step.error);
+    operation.detail = format!("{}: {}", step.goal.as_str(), step.error);
     operation.reason = if code.is_empty() {
         "STEP_FAILED".to_owned()
     } else {
         clip(code)
     };
-    turn_back(state, at, operation)
+    begin_undo(state, at, operation)
 }
 
 /// Turns at the cursor: that step may be half done, so it is undone too.
-fn turn_back(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
+fn begin_undo(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     operation.status = Status::Undoing;
     operation.wait = None;
     let from = operation.cursor + 1;

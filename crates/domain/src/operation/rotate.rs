@@ -193,15 +193,15 @@ pub(super) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -
         next.version,
         next.slot.letter()
     )];
-    let turn = state.edit_tenant(&operation.tenant, at, |tenant| {
+    let activated = state.edit_tenant(&operation.tenant, at, |tenant| {
         if tenant.credential.version < next.version {
-            tenant.credential.turn(at, next);
+            tenant.credential.activate(at, next);
         }
         Ok(())
     });
     // It is the tenant's own now.
     operation.wanted = None;
-    turn.map(drop)
+    activated.map(drop)
 }
 
 /// Whether nobody needs to be waited for any more.

@@ -117,7 +117,7 @@ impl Goal {
     ];
 
     /// Its name on the wire and on the operator's screen.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Goal::CreateRoles => "create_roles",
             Goal::CreateDatabase => "create_database",
@@ -277,7 +277,7 @@ impl Step {
     }
 
     /// Begins the next try forwards, as if it were the first.
-    pub fn open_anew(&mut self, at: Stamp) {
+    pub fn reopen(&mut self, at: Stamp) {
         self.state = StepState::Open;
         self.attempt += 1;
         self.first_attempt = self.attempt;

@@ -144,7 +144,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, new: NewTask) -> 
     let holder = state.tenants.get(&new.tenant).and_then(|t| t.operation.as_ref());
     if is_shared {
         new.task.workflow().check(state, &new.tenant)?;
-        queue::check_room_behind(state, &new.tenant)?;
+        queue::check_queue_capacity(state, &new.tenant)?;
     } else if holder != Some(&new.id) && queue::is_free(state, state.tenant(&new.tenant)?, new.turn)? {
         hold(state, at, &new.tenant, &new.id, &new.task)?;
     }

@@ -42,8 +42,8 @@ const REPORT_MAX: usize = 200;
 /// What the leader knows that is not in State.
 #[derive(Clone, Copy, Debug)]
 pub struct AlertInputs<'a> {
-    pub sightings: &'a AgentLiveness,
-    pub vitals: &'a BTreeMap<TenantId, DatabaseMeasurements>,
+    pub liveness: &'a AgentLiveness,
+    pub stats: &'a BTreeMap<TenantId, DatabaseMeasurements>,
     /// Of the State that is looked at: while all is well no tenant is read.
     pub census: &'a TenantCounts,
 }
@@ -61,33 +61,33 @@ pub struct AlertEvaluation {
 pub struct AlertHistory {
     wrong_since: BTreeMap<AlertId, Stamp>,
     over_since: BTreeMap<AlertId, Stamp>,
-    told: BTreeMap<AlertId, Stamp>,
+    last_reported: BTreeMap<AlertId, Stamp>,
 }
 
 /// Looks at everything.
-pub fn look(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Stamp) -> AlertEvaluation {
-    let mut look = AlertEvaluation::default();
-    let mut explained = instances(&mut look, state, seen, now);
-    explained.extend(replication(&mut look, state, seen, now));
-    findings(&mut look, state);
-    not_ready(&mut look, seen.census, &explained, now);
-    transaction_ids(&mut look, state, seen, now);
-    stuck(&mut look, state);
+pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Stamp) -> AlertEvaluation {
+    let mut evaluation = AlertEvaluation::default();
+    let mut explained = instances(&mut evaluation, state, seen, now);
+    explained.extend(replication(&mut evaluation, state, seen, now));
+    findings(&mut evaluation, state);
+    not_ready(&mut evaluation, seen.census, &explained, now);
+    transaction_ids(&mut evaluation, state, seen, now);
+    stuck(&mut evaluation, state);
     for ((kind, channel), details) in migrations::alerts(state, now) {
-        look.say_all(kind, channel.as_str(), &details);
+        evaluation.say_all(kind, channel.as_str(), &details);
     }
     for (kind, subject, details) in backup::alerts::evaluate(state, now) {
-        look.say_all(kind, subject.as_str(), &details);
+        evaluation.say_all(kind, subject.as_str(), &details);
     }
     for (kind, group, detail) in backup::wal_archive::alerts(state, now) {
-        look.say(kind, group.as_str(), detail);
+        evaluation.say(kind, group.as_str(), detail);
     }
-    overdue(&mut look, state, seen.census, terms, now);
+    overdue(&mut evaluation, state, seen.census, terms, now);
     let tests = state.alerts.values().filter(|alert| alert.kind == Kind::Test);
     for test in tests.filter(|test| test.is_open() && now.millis_since(test.raised) < TEST_MS) {
-        look.say(Kind::Test, &test.subject, test.detail.clone());
+        evaluation.say(Kind::Test, &test.subject, test.detail.clone());
     }
-    look
+    evaluation
 }
 
 impl AlertEvaluation {
@@ -96,13 +96,13 @@ impl AlertEvaluation {
     }
 
     /// All of these at once: how many, and which is the first.
-    fn say_all(&mut self, kind: Kind, subject: &str, told: &[String]) {
-        let first = told.first().map_or("", String::as_str);
+    fn say_all(&mut self, kind: Kind, subject: &str, details: &[String]) {
+        let first = details.first().map_or("", String::as_str);
         let raised = RaisedAlert {
             kind,
             subject: subject.to_owned(),
-            count: told.len() as u32,
-            detail: match told.len() {
+            count: details.len() as u32,
+            detail: match details.len() {
                 1 => first.to_owned(),
                 all => format!("{all}, the first: {first}"),
             },
@@ -117,7 +117,7 @@ impl AlertEvaluation {
 
 /// Agents and their PostgreSQL; the groups whose tenants' troubles are explained by them.
 fn instances<'a>(
-    look: &mut AlertEvaluation,
+    evaluation: &mut AlertEvaluation,
     state: &'a State,
     seen: AlertInputs<'_>,
     now: Stamp,
@@ -132,33 +132,33 @@ fn instances<'a>(
         if is_dismissed(state, group, &member.name) {
             continue;
         }
-        let sighting = seen.sightings.agents.get(&member.name);
-        let is_silent = !seen.sightings.hears(&member.name, now);
+        let heartbeat = seen.liveness.agents.get(&member.name);
+        let is_silent = !seen.liveness.hears(&member.name, now);
         let is_down = member.status == MemberStatus::Down;
         if member.name != group.primary {
             if is_silent || is_down {
                 let what = if is_silent { "agent" } else { "PostgreSQL" };
                 let detail = format!("of group {}: its {what} does not answer", group.name);
-                look.say(Kind::StandbyDown, agent, detail);
+                evaluation.say(Kind::StandbyDown, agent, detail);
             }
             continue;
         }
         if is_silent {
-            look.say(Kind::AgentSilent, agent, format!("of group {}", group.name));
+            evaluation.say(Kind::AgentSilent, agent, format!("of group {}", group.name));
         }
         match (is_silent, is_down) {
-            (true, _) => look.cannot_tell(Kind::PostgresDown, agent),
-            (false, true) => look.say(Kind::PostgresDown, agent, format!("of group {}", group.name)),
+            (true, _) => evaluation.cannot_tell(Kind::PostgresDown, agent),
+            (false, true) => evaluation.say(Kind::PostgresDown, agent, format!("of group {}", group.name)),
             (false, false) => {}
         }
         if is_silent || is_down {
             explained.insert(&group.name);
-            look.cannot_tell(Kind::IsolationAuditStale, agent);
+            evaluation.cannot_tell(Kind::IsolationAuditStale, agent);
             continue;
         }
-        let audited = sighting.and_then(|sighting| sighting.audited);
+        let audited = heartbeat.and_then(|heartbeat| heartbeat.audited);
         if audited.is_none_or(|audited| now.millis_since(audited) > PROVED_MS) {
-            look.say(
+            evaluation.say(
                 Kind::IsolationAuditStale,
                 agent,
                 format!("of group {}", group.name),
@@ -170,7 +170,7 @@ fn instances<'a>(
 
 /// Groups with standbys. Returns those without a primary, which explains why their tenants are not ready.
 fn replication<'a>(
-    look: &mut AlertEvaluation,
+    evaluation: &mut AlertEvaluation,
     state: &'a State,
     seen: AlertInputs<'_>,
     now: Stamp,
@@ -182,8 +182,8 @@ fn replication<'a>(
         };
         if !replication.has_primary() {
             let detail = format!("its last primary was {}", group.primary);
-            look.say(Kind::GroupWithoutPrimary, name.as_str(), detail);
-            look.cannot_tell(Kind::NoSafeStandby, name.as_str());
+            evaluation.say(Kind::GroupWithoutPrimary, name.as_str(), detail);
+            evaluation.cannot_tell(Kind::NoSafeStandby, name.as_str());
             without_primary.push(name);
             continue;
         }
@@ -191,12 +191,12 @@ fn replication<'a>(
             let is_ready = group
                 .standbys()
                 .any(|m| m.name == *standby && m.status == MemberStatus::Ready);
-            is_ready && seen.sightings.hears(standby, now)
+            is_ready && seen.liveness.hears(standby, now)
         };
         if failover::is_expected(group, replication, now)
             && !failover::can_fail_over(group, replication, is_up, now)
         {
-            look.say(
+            evaluation.say(
                 Kind::NoSafeStandby,
                 name.as_str(),
                 format!("its primary is {}", group.primary),
@@ -216,10 +216,10 @@ fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
     is_revoked && state.databases_in(&group.name) == 0
 }
 
-fn findings(look: &mut AlertEvaluation, state: &State) {
+fn findings(evaluation: &mut AlertEvaluation, state: &State) {
     let mut open: BTreeMap<(&Name, Severity), Vec<String>> = BTreeMap::new();
     for finding in state.findings.values().filter(|finding| finding.is_open()) {
-        let told = format!(
+        let detail = format!(
             "{} {} {}",
             finding.id,
             finding.rule,
@@ -227,47 +227,52 @@ fn findings(look: &mut AlertEvaluation, state: &State) {
         );
         open.entry((&finding.agent, finding.rule.severity()))
             .or_default()
-            .push(told);
+            .push(detail);
     }
-    for ((agent, severity), told) in open {
+    for ((agent, severity), detail) in open {
         let kind = match severity {
             Severity::Critical => Kind::IsolationFindingCritical,
             Severity::Warning => Kind::IsolationFindingWarning,
         };
-        look.say_all(kind, agent.as_str(), &told);
+        evaluation.say_all(kind, agent.as_str(), &detail);
     }
 }
 
-fn not_ready(look: &mut AlertEvaluation, census: &TenantCounts, explained: &BTreeSet<&Name>, now: Stamp) {
+fn not_ready(
+    evaluation: &mut AlertEvaluation,
+    census: &TenantCounts,
+    explained: &BTreeSet<&Name>,
+    now: Stamp,
+) {
     let mut away: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
     for tenant in census.unready() {
         let is_long = |unready: &&Unready| now.millis_since(unready.since) >= NOT_READY_MS;
         if let Some(unready) = tenant.unready.as_deref().filter(is_long) {
-            let told = format!("{} {}", tenant.id, unready.cause.word());
-            away.entry(&tenant.placement.group).or_default().push(told);
+            let detail = format!("{} {}", tenant.id, unready.cause.as_str());
+            away.entry(&tenant.placement.group).or_default().push(detail);
         }
     }
     for group in explained {
-        look.cannot_tell(Kind::TenantsNotReady, group.as_str());
+        evaluation.cannot_tell(Kind::TenantsNotReady, group.as_str());
     }
-    for (group, told) in away.into_iter().filter(|(group, _)| !explained.contains(group)) {
-        look.say_all(Kind::TenantsNotReady, group.as_str(), &told);
+    for (group, detail) in away.into_iter().filter(|(group, _)| !explained.contains(group)) {
+        evaluation.say_all(Kind::TenantsNotReady, group.as_str(), &detail);
     }
 }
 
-fn transaction_ids(look: &mut AlertEvaluation, state: &State, seen: AlertInputs<'_>, now: Stamp) {
-    let is_lately = |vitals: &DatabaseMeasurements| now.millis_since(vitals.at) <= MEASURED_MS;
+fn transaction_ids(evaluation: &mut AlertEvaluation, state: &State, seen: AlertInputs<'_>, now: Stamp) {
+    let is_lately = |stats: &DatabaseMeasurements| now.millis_since(stats.at) <= MEASURED_MS;
     let old = seen
-        .vitals
+        .stats
         .iter()
-        .filter(|(_, vitals)| vitals.xid_age >= XID_WARNING && is_lately(vitals));
+        .filter(|(_, stats)| stats.xid_age >= XID_WARNING && is_lately(stats));
     let mut oldest: BTreeMap<&Name, (u64, &TenantId)> = BTreeMap::new();
-    for (id, vitals) in old {
+    for (id, stats) in old {
         let Some(tenant) = state.tenants.get(id) else {
             continue;
         };
         let known = oldest.entry(&tenant.placement.group).or_insert((0, id));
-        *known = (*known).max((vitals.xid_age, id));
+        *known = (*known).max((stats.xid_age, id));
     }
     for group in state.groups.values() {
         let (ending, aging) = (Kind::TransactionIdsEnding, Kind::TransactionIdsAging);
@@ -276,24 +281,24 @@ fn transaction_ids(look: &mut AlertEvaluation, state: &State, seen: AlertInputs<
             continue;
         };
         let Some(&(age, tenant)) = oldest.get(&group.name) else {
-            if !placed.iter().any(|id| seen.vitals.get(id).is_some_and(is_lately)) {
-                look.cannot_tell(ending, name);
-                look.cannot_tell(aging, name);
+            if !placed.iter().any(|id| seen.stats.get(id).is_some_and(is_lately)) {
+                evaluation.cannot_tell(ending, name);
+                evaluation.cannot_tell(aging, name);
             }
             continue;
         };
         let millions = age / XID_STEP * XID_STEP / 1_000_000;
-        let told = format!("{tenant}: over {millions} million transactions old");
+        let detail = format!("{tenant}: over {millions} million transactions old");
         if age >= XID_BAD {
-            look.say(ending, name, told);
-            look.cannot_tell(aging, name);
+            evaluation.say(ending, name, detail);
+            evaluation.cannot_tell(aging, name);
         } else {
-            look.say(aging, name, told);
+            evaluation.say(aging, name, detail);
         }
     }
 }
 
-fn stuck(look: &mut AlertEvaluation, state: &State) {
+fn stuck(evaluation: &mut AlertEvaluation, state: &State) {
     let mut stuck: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
     for operation in state
         .begun_operations()
@@ -302,15 +307,21 @@ fn stuck(look: &mut AlertEvaluation, state: &State) {
         let Some(tenant) = state.tenants.get(&operation.tenant) else {
             continue;
         };
-        let told = format!("{} of {}", operation.id, operation.tenant);
-        stuck.entry(&tenant.placement.group).or_default().push(told);
+        let detail = format!("{} of {}", operation.id, operation.tenant);
+        stuck.entry(&tenant.placement.group).or_default().push(detail);
     }
-    for (group, told) in stuck {
-        look.say_all(Kind::OperationStuck, group.as_str(), &told);
+    for (group, detail) in stuck {
+        evaluation.say_all(Kind::OperationStuck, group.as_str(), &detail);
     }
 }
 
-fn overdue(look: &mut AlertEvaluation, state: &State, census: &TenantCounts, terms: AgeLimits, now: Stamp) {
+fn overdue(
+    evaluation: &mut AlertEvaluation,
+    state: &State,
+    census: &TenantCounts,
+    terms: AgeLimits,
+    now: Stamp,
+) {
     // A tenth more than the schedule: what is at work on it is not late.
     let late = terms.credential_ms.saturating_add(terms.credential_ms / 10);
     let mut overdue: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
@@ -320,24 +331,26 @@ fn overdue(look: &mut AlertEvaluation, state: &State, census: &TenantCounts, ter
             .or_default()
             .push(tenant.id.to_string());
     }
-    for (group, told) in overdue {
-        look.say_all(Kind::CredentialOverdue, group.as_str(), &told);
+    for (group, details) in overdue {
+        evaluation.say_all(Kind::CredentialOverdue, group.as_str(), &details);
     }
 }
 
 /// What of a look State does not know yet; none when it knows all.
 pub fn delta(
     state: &State,
-    look: &AlertEvaluation,
+    evaluation: &AlertEvaluation,
     memory: &mut AlertHistory,
     now: Stamp,
 ) -> Option<ReportAlerts> {
-    memory.wrong_since.retain(|id, _| look.wrong.contains_key(id));
+    memory
+        .wrong_since
+        .retain(|id, _| evaluation.wrong.contains_key(id));
     let open = |id: &AlertId| state.alerts.get(id).filter(|alert| alert.is_open());
     let mut raised: Vec<(&AlertId, &RaisedAlert)> = Vec::new();
-    for (id, wrong) in &look.wrong {
+    for (id, wrong) in &evaluation.wrong {
         let since = *memory.wrong_since.entry(id.clone()).or_insert(now);
-        let patience = match wrong.kind {
+        let delay = match wrong.kind {
             Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
             Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
             Kind::IsolationAuditStale => FIRST_ROUND_MS,
@@ -345,14 +358,15 @@ pub fn delta(
             _ => 0,
         };
         let is_news = match open(id) {
-            None => now.millis_since(since) >= patience,
+            None => now.millis_since(since) >= delay,
             Some(known) => known.detail != alert::clip(&wrong.detail) && memory.may_retell(id, now),
         };
         if is_news {
             raised.push((id, wrong));
         }
     }
-    let is_over = |alert: &&Alert| !look.wrong.contains_key(&alert.id) && !look.unknown.contains(&alert.id);
+    let is_over =
+        |alert: &&Alert| !evaluation.wrong.contains_key(&alert.id) && !evaluation.unknown.contains(&alert.id);
     let over: BTreeSet<&AlertId> = state
         .alerts
         .values()
@@ -374,19 +388,19 @@ pub fn delta(
 
     raised.sort_by_key(|(_, raised)| (raised.kind.severity(), raised.kind, &raised.subject));
     let known = state.alerts.values().filter(|alert| alert.is_open()).count();
-    let mut room = OPEN_MAX.saturating_sub(known);
+    let mut capacity = OPEN_MAX.saturating_sub(known);
     raised.retain(|(id, _)| {
         let is_known = open(id).is_some();
-        let fits = is_known || room > 0;
-        room -= usize::from(fits && !is_known);
+        let fits = is_known || capacity > 0;
+        capacity -= usize::from(fits && !is_known);
         fits
     });
     raised.truncate(REPORT_MAX);
     for (id, _) in &raised {
-        memory.told.insert((*id).clone(), now);
+        memory.last_reported.insert((*id).clone(), now);
     }
-    let is_told = |id: &AlertId| look.wrong.contains_key(id) || open(id).is_some();
-    memory.told.retain(|id, _| is_told(id));
+    let is_reported = |id: &AlertId| evaluation.wrong.contains_key(id) || open(id).is_some();
+    memory.last_reported.retain(|id, _| is_reported(id));
     let order = ReportAlerts {
         raised: raised.into_iter().map(|(_, raised)| raised.clone()).collect(),
         resolved,
@@ -396,7 +410,7 @@ pub fn delta(
 
 impl AlertHistory {
     fn may_retell(&self, id: &AlertId, now: Stamp) -> bool {
-        let told = self.told.get(id);
-        told.is_none_or(|told| now.millis_since(*told) >= RETOLD_MS)
+        let last_reported = self.last_reported.get(id);
+        last_reported.is_none_or(|last_reported| now.millis_since(*last_reported) >= RETOLD_MS)
     }
 }

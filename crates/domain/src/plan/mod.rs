@@ -36,8 +36,8 @@ pub struct HeartbeatSample {
 impl AgentLiveness {
     /// Whether an agent was heard lately.
     pub fn hears(&self, agent: &Name, now: Stamp) -> bool {
-        let sighting = self.agents.get(agent);
-        sighting.is_some_and(|s| now.millis_since(s.seen) <= AGENT_SILENT_MS)
+        let heartbeat = self.agents.get(agent);
+        heartbeat.is_some_and(|s| now.millis_since(s.seen) <= AGENT_SILENT_MS)
     }
 
     /// Whether the agent was heard lately that a tenant's orders go to.

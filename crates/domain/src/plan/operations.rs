@@ -156,10 +156,10 @@ fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
 }
 
 /// Judges one operation.
-pub fn judge(
+pub fn decide_next(
     state: &State,
     operation: &Operation,
-    sightings: &AgentLiveness,
+    liveness: &AgentLiveness,
     now: Stamp,
 ) -> Option<OperationDecision> {
     if operation.status == Status::Stuck {
@@ -206,7 +206,7 @@ pub fn judge(
     if has_lost_its_standby(state, operation) {
         return overdue();
     }
-    let silent_ms = sightings.agents.get(agent).map(|s| now.millis_since(s.seen));
+    let silent_ms = liveness.agents.get(agent).map(|s| now.millis_since(s.seen));
     if silent_ms.is_none_or(|ms| ms > AGENT_SILENT_MS) {
         // An agent that is away is not slow: its step keeps its try until it is back.
         return Some(OperationDecision::Wait(Reason::AgentSilent {
@@ -215,17 +215,17 @@ pub fn judge(
         }));
     }
     // The agent itself gives up on an attempt that it lists and that makes no progress.
-    if now.millis_since(started) > step.timeout_ms && sightings.progress_of(operation).is_none() {
+    if now.millis_since(started) > step.timeout_ms && liveness.progress_of(operation).is_none() {
         return overdue();
     }
     Some(OperationDecision::AtWork { agent: agent.clone() })
 }
 
 /// What the pilot should propose now.
-pub fn plan(state: &State, sightings: &AgentLiveness, now: Stamp) -> Vec<Timeout> {
+pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<Timeout> {
     let verdicts = state
         .begun_operations()
-        .filter_map(|o| judge(state, o, sightings, now));
+        .filter_map(|o| decide_next(state, o, liveness, now));
     verdicts
         .filter_map(|verdict| match verdict {
             OperationDecision::Timeout(timeout) => Some(timeout),

@@ -22,18 +22,18 @@ pub fn reason(state: &State, operation: &Operation) -> Option<Reason> {
 /// Whom the pilot is to begin. The state machine begins by itself what has room; it does not know who is silent, and a
 /// region whose places are all held by servers that nobody hears would stand still. Ask only when agents have had the
 /// time to be heard.
-pub fn plan(state: &State, sightings: &AgentLiveness, now: Stamp) -> Vec<StartOperation> {
+pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<StartOperation> {
     if state.queued.is_empty() {
         return Vec::new();
     }
-    let hears = |server: &Name| sightings.hears(server, now);
+    let hears = |server: &Name| liveness.hears(server, now);
     let mut load = Load::of(state, hears);
     let mut begin = Vec::new();
     for operation in state.queued_operations() {
         let may_begin = !waits_for_tenant(state, operation)
             && operation
                 .group(state)
-                .is_ok_and(|group| sightings.hears_primary(state, group, now))
+                .is_ok_and(|group| liveness.hears_primary(state, group, now))
             && load.full(state, operation).is_none();
         if may_begin {
             load.add(state, operation, hears);

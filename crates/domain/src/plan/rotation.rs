@@ -40,7 +40,7 @@ pub fn overdue<'a>(state: &'a State, census: &TenantCounts, now: Stamp, every_ms
 pub fn due(
     state: &State,
     census: &TenantCounts,
-    sightings: &AgentLiveness,
+    liveness: &AgentLiveness,
     now: Stamp,
     schedule: Schedule,
 ) -> Vec<TenantId> {
@@ -48,7 +48,7 @@ pub fn due(
     if overdue.is_empty() {
         return Vec::new();
     }
-    let answers = |id: &TenantId| sightings.answers_for(state, id, now);
+    let answers = |id: &TenantId| liveness.answers_for(state, id, now);
     let mut at_work = 0;
     let mut failed: BTreeMap<&TenantId, Stamp> = BTreeMap::new();
     for operation in state.operations.values().filter(|o| o.kind == Kind::Rotate) {
@@ -70,6 +70,6 @@ pub fn due(
         .into_iter()
         .filter(|tenant| tenant.operation.is_none() && tenant.dispute.is_none() && !rests(tenant))
         .filter(|tenant| answers(&tenant.id));
-    let room = schedule.at_once_max.saturating_sub(at_work);
-    free.take(room).map(|tenant| tenant.id.clone()).collect()
+    let capacity = schedule.at_once_max.saturating_sub(at_work);
+    free.take(capacity).map(|tenant| tenant.id.clone()).collect()
 }

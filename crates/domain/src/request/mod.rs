@@ -78,8 +78,8 @@ impl Requests {
     /// The answer given before to this very request, if there is one. Another request under its id is refused.
     pub fn recall(&self, principal: &str, key: &Key) -> Option<Result<&SavedResult, Refusal>> {
         let (principal, _) = self.counts.get_key_value(principal)?;
-        let asked: &dyn LookupKey = &(&**principal, key.id.as_str());
-        let known = &self.answers.get(asked)?.0.remembered;
+        let lookup_key: &dyn LookupKey = &(&**principal, key.id.as_str());
+        let known = &self.answers.get(lookup_key)?.0.remembered;
         Some(if known.hash == key.hash {
             Ok(known)
         } else {
@@ -88,7 +88,7 @@ impl Requests {
     }
 
     /// Refuses when the table is full; nothing is evicted before its time.
-    pub fn check_room(&self, principal: &str) -> Result<(), Refusal> {
+    pub fn check_capacity(&self, principal: &str) -> Result<(), Refusal> {
         let held = self.counts.get(principal).copied().unwrap_or(0);
         if held >= PER_PRINCIPAL_MAX || self.answers.len() >= ALL_MAX {
             return Err(Refusal::TooManyRequestsRemembered);

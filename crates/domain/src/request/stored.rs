@@ -87,13 +87,13 @@ impl<'de> Deserialize<'de> for Requests {
             owners.push((&**shared(principal)?, id.as_str()));
         }
         let mut times = vec![None; answers.len()];
-        let mut places = Vec::with_capacity(by_time.len());
+        let mut positions = Vec::with_capacity(by_time.len());
         for Time(at, principal, id) in &by_time {
-            let asked = (&**shared(principal)?, &**id);
-            match owners.binary_search_by(|owner| by_owner(*owner, asked)) {
-                Ok(place) if times[place].is_none() => {
-                    times[place] = Some(*at);
-                    places.push(place);
+            let lookup_key = (&**shared(principal)?, &**id);
+            match owners.binary_search_by(|owner| by_owner(*owner, lookup_key)) {
+                Ok(position) if times[position].is_none() => {
+                    times[position] = Some(*at);
+                    positions.push(position);
                 }
                 _ => return Err(D::Error::custom("a request is remembered without its answer")),
             }
@@ -108,7 +108,11 @@ impl<'de> Deserialize<'de> for Requests {
             }));
         }
         Ok(Requests {
-            by_time: packed::fill(places.into_iter().map(|place| ByTime(answered[place].clone()))),
+            by_time: packed::fill(
+                positions
+                    .into_iter()
+                    .map(|position| ByTime(answered[position].clone())),
+            ),
             answers: packed::fill(answered.into_iter().map(ByOwner)),
             counts,
         })

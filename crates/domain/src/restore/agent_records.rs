@@ -40,7 +40,7 @@ impl<'a> RecordsBySubject<'a> {
             by_subject.entry(subject).or_default().push(statement);
         }
         for all in by_subject.values_mut() {
-            all.sort_by_key(|told| std::cmp::Reverse(told.revision));
+            all.sort_by_key(|record| std::cmp::Reverse(record.revision));
         }
         RecordsBySubject {
             by_subject,

@@ -3,7 +3,7 @@
 use crate::agent_record::{Statement, StatementBody};
 use crate::ids::Stamp;
 use crate::refusal::Refusal;
-use crate::restore::{LEAP_MIN, REVISIONS_PER_NODE};
+use crate::restore::{REVISION_BUMP_MIN, REVISIONS_PER_NODE};
 use crate::state::State;
 
 /// No number is larger after a leap: it can leap a few hundred times more, as far as any record says.
@@ -13,36 +13,46 @@ const NUMBER_MAX: u64 = 1 << 60;
 /// that the first restored cluster did. What agents have seen counts from there on.
 ///
 /// Refused when a record says what cannot be, or when a number would come too far.
-pub(super) fn leap(state: &State, at: Stamp, heard: &[Statement]) -> Result<u64, Refusal> {
-    heard.iter().try_for_each(believable)?;
-    let seen = heard.iter().map(|heard| heard.revision).max().unwrap_or_default();
+pub(super) fn revision_bump(state: &State, at: Stamp, statements: &[Statement]) -> Result<u64, Refusal> {
+    statements.iter().try_for_each(believable)?;
+    let seen = statements
+        .iter()
+        .map(|statements| statements.revision)
+        .max()
+        .unwrap_or_default();
     let ahead = seen.0.saturating_sub(state.revision.0);
-    let leap = sum("clock", LEAP_MIN, at.millis_since(state.clock))?;
-    let leap = sum("revision", leap, ahead)?;
+    let revision_bump = sum("clock", REVISION_BUMP_MIN, at.millis_since(state.clock))?;
+    let revision_bump = sum("revision", revision_bump, ahead)?;
 
     // Each verdict has a revision of its own: at most one for what the copy has, and one for what was heard.
-    let verdicts = (state.tenants.len() + state.groups.len() + heard.len()) as u64;
-    sum("revision", sum("revision", state.revision.0, leap)?, verdicts)?;
-    sum("node id", state.next_node.0, leap / REVISIONS_PER_NODE)?;
+    let verdicts = (state.tenants.len() + state.groups.len() + statements.len()) as u64;
+    sum(
+        "revision",
+        sum("revision", state.revision.0, revision_bump)?,
+        verdicts,
+    )?;
+    sum("node id", state.next_node.0, revision_bump / REVISIONS_PER_NODE)?;
     for group in state.groups.values() {
-        sum("epoch", group.epoch.0, leap)?;
+        sum("epoch", group.epoch.0, revision_bump)?;
     }
     for tenant in state.tenants.values() {
-        sum("placement number", tenant.placement.number.0, leap)?;
+        sum("placement number", tenant.placement.number.0, revision_bump)?;
     }
-    for heard in heard {
-        match &heard.said {
-            StatementBody::Group(hosting) => sum("epoch", hosting.group.epoch.0, leap)?,
-            StatementBody::Hosts(hosted) => sum("placement number", hosted.placement.number.0, leap)?,
+    for statement in statements {
+        match &statement.said {
+            StatementBody::Group(hosting) => sum("epoch", hosting.group.epoch.0, revision_bump)?,
+            StatementBody::Hosts(hosted) => {
+                sum("placement number", hosted.placement.number.0, revision_bump)?
+            }
             StatementBody::Gone(_) => 0,
         };
     }
-    Ok(leap)
+    Ok(revision_bump)
 }
 
-fn believable(heard: &Statement) -> Result<(), Refusal> {
-    heard.check().map_err(|absurd| {
-        let (subject, agent) = (heard.said.subject(), &heard.agent);
+fn believable(statement: &Statement) -> Result<(), Refusal> {
+    statement.check().map_err(|absurd| {
+        let (subject, agent) = (statement.said.subject(), &statement.agent);
         Refusal::field(
             "records",
             format!("agent {agent}'s record of {subject} is invalid: {absurd}; leave it out"),
@@ -50,11 +60,11 @@ fn believable(heard: &Statement) -> Result<(), Refusal> {
     })
 }
 
-fn sum(what: &str, number: u64, leap: u64) -> Result<u64, Refusal> {
-    let sum = number.checked_add(leap).filter(|sum| *sum <= NUMBER_MAX);
+fn sum(what: &str, number: u64, revision_bump: u64) -> Result<u64, Refusal> {
+    let sum = number.checked_add(revision_bump).filter(|sum| *sum <= NUMBER_MAX);
     sum.ok_or_else(|| {
         let why = format!(
-            "its {what} {number} would be raised by {leap}, beyond the maximum of {NUMBER_MAX}; check this machine's clock, or use an older copy"
+            "its {what} {number} would be raised by {revision_bump}, beyond the maximum of {NUMBER_MAX}; check this machine's clock, or use an older copy"
         );
         Refusal::field("snapshot", why)
     })

@@ -65,15 +65,15 @@ pub enum ConflictCause {
 
 impl fmt::Display for ConflictCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const LOOK: &str = "inspect the database";
+        const INSPECT: &str = "inspect the database";
         match self {
             ConflictCause::Gone { agent, revision } => write!(
                 f,
-                "it is in the snapshot, but agent {agent} recorded its deletion at revision {revision}; delete it, or {LOOK} and resume it"
+                "it is in the snapshot, but agent {agent} recorded its deletion at revision {revision}; delete it, or {INSPECT} and resume it"
             ),
             ConflictCause::Unheard { agent, revision } => write!(
                 f,
-                "it is in the snapshot, but agent {agent}, whose records go up to revision {revision}, has no record of it; {LOOK}, then resume or delete it"
+                "it is in the snapshot, but agent {agent}, whose records go up to revision {revision}, has no record of it; {INSPECT}, then resume or delete it"
             ),
             ConflictCause::TwoHosts {
                 group,
@@ -84,15 +84,15 @@ impl fmt::Display for ConflictCause {
                 other_revision,
             } => write!(
                 f,
-                "it is recorded on group {group} (placement {number}, revision {revision}) and on group {other} (placement {other_number}, revision {other_revision}); {LOOK} on both, then resume it if group {group} has the right one"
+                "it is recorded on group {group} (placement {number}, revision {revision}) and on group {other} (placement {other_number}, revision {other_revision}); {INSPECT} on both, then resume it if group {group} has the right one"
             ),
             ConflictCause::Backwards { agent, revision } => write!(
                 f,
-                "the record of agent {agent} has the later revision {revision}, but older data than other records; {LOOK}, then resume or delete it"
+                "the record of agent {agent} has the later revision {revision}, but older data than other records; {INSPECT}, then resume or delete it"
             ),
             ConflictCause::Forked { agent, revision } => write!(
                 f,
-                "two records of revision {revision} differ, one of them from agent {agent}; {LOOK}, then resume or delete it"
+                "two records of revision {revision} differ, one of them from agent {agent}; {INSPECT}, then resume or delete it"
             ),
             ConflictCause::Claim { claim, other } => write!(
                 f,
@@ -104,12 +104,12 @@ impl fmt::Display for ConflictCause {
                 revision,
             } => write!(
                 f,
-                "it was {} in the last record of agent {agent}, at revision {revision}; delete it, or {LOOK} and resume it",
-                status.word()
+                "it was {} in the last record of agent {agent}, at revision {revision}; delete it, or {INSPECT} and resume it",
+                status.as_str()
             ),
             ConflictCause::Deleted { at, agent, revision } => write!(
                 f,
-                "it was deleted at Unix time {} ms, but agent {agent} has a later record of it, at revision {revision}; {LOOK}, then resume or delete it",
+                "it was deleted at Unix time {} ms, but agent {agent} has a later record of it, at revision {revision}; {INSPECT}, then resume or delete it",
                 at.0
             ),
             ConflictCause::NoGroup { group } => write!(

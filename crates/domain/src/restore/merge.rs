@@ -30,7 +30,7 @@ pub(super) struct RandomInputs<'a> {
 pub(super) fn write(
     state: &mut State,
     at: Stamp,
-    leap: u64,
+    revision_bump: u64,
     drafts: Vec<PlannedMerge>,
     drawn: &RandomInputs,
 ) -> Vec<(RestoreDecision, Applied)> {
@@ -42,14 +42,14 @@ pub(super) fn write(
             release(state, &hosted.id);
         }
     }
-    let write = |draft| one(state, at, leap, draft, drawn);
+    let write = |draft| one(state, at, revision_bump, draft, drawn);
     drafts.into_iter().map(write).collect()
 }
 
 fn one(
     state: &mut State,
     at: Stamp,
-    leap: u64,
+    revision_bump: u64,
     draft: PlannedMerge,
     drawn: &RandomInputs,
 ) -> (RestoreDecision, Applied) {
@@ -57,10 +57,10 @@ fn one(
     // Everything below is of the revision after this one.
     let verdict = draft.verdict;
     match (&verdict.subject, draft.take) {
-        (_, NewerData::Group(hosting)) => write_group(state, at, leap, *hosting, verdict.fate),
+        (_, NewerData::Group(hosting)) => write_group(state, at, revision_bump, *hosting, verdict.fate),
         (Subject::Tenant(id), take) => {
             if let NewerData::Tenant(hosted) = take {
-                take_over(state, at, leap, *hosted, draft.end.is_some(), drawn.keys);
+                take_over(state, at, revision_bump, *hosted, draft.end.is_some(), drawn.keys);
             }
             end_operation(state, at, id, draft.end);
             if verdict.fate == RestoreOutcome::Fenced {
@@ -81,7 +81,7 @@ fn one(
     (verdict, applied)
 }
 
-fn write_group(state: &mut State, at: Stamp, leap: u64, hosting: HostedGroup, fate: RestoreOutcome) {
+fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: HostedGroup, fate: RestoreOutcome) {
     let HostedGroup {
         mut group,
         region,
@@ -90,7 +90,7 @@ fn write_group(state: &mut State, at: Stamp, leap: u64, hosting: HostedGroup, fa
     if !state.regions.contains_key(&region.name) {
         state.regions.insert(region.name.clone(), region);
     }
-    group.epoch = Epoch(group.epoch.0 + leap);
+    group.epoch = Epoch(group.epoch.0 + revision_bump);
     let known = state.groups.get(&group.name).cloned();
     if let Some(known) = &known {
         let epoch = group.epoch.max(known.epoch);
@@ -145,7 +145,7 @@ fn release(state: &mut State, id: &TenantId) {
 fn take_over(
     state: &mut State,
     at: Stamp,
-    leap: u64,
+    revision_bump: u64,
     hosted: HostedTenant,
     ends: bool,
     keys: &BTreeMap<TenantId, Sealed>,
@@ -199,7 +199,7 @@ fn take_over(
         claims: held.into(),
         placement: Placement {
             group: hosted.placement.group,
-            number: PlacementNumber(hosted.placement.number.0 + leap),
+            number: PlacementNumber(hosted.placement.number.0 + revision_bump),
         },
         schema: hosted.schema,
         allowlist: hosted.allowlist,

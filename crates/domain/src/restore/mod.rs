@@ -45,7 +45,7 @@ pub struct RevisionBump {
 }
 
 /// The least that numbers leap.
-pub const LEAP_MIN: u64 = 1_000_000;
+pub const REVISION_BUMP_MIN: u64 = 1_000_000;
 /// Node ids leap a thousandth of what revisions do: ids stay readable, and nodes do not join by the second.
 const REVISIONS_PER_NODE: u64 = 1_000;
 
@@ -93,21 +93,24 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     if state.cluster.id == order.cluster_id {
         return Err(Refusal::AlreadyExists(format!("cluster {}", order.cluster_id)));
     }
-    let told = order.heard.iter().filter_map(|heard| match &heard.said {
+    let recorded = order.heard.iter().filter_map(|statement| match &statement.said {
         StatementBody::Hosts(hosted) => Some(&hosted.id),
         StatementBody::Group(_) | StatementBody::Gone(_) => None,
     });
-    if let Some(id) = told.into_iter().find(|id| !order.audit_keys.contains_key(*id)) {
+    if let Some(id) = recorded
+        .into_iter()
+        .find(|id| !order.audit_keys.contains_key(*id))
+    {
         return Err(Refusal::field("audit_keys", format!("lacks one for {id}")));
     }
     let at = now.max(state.clock);
     // Everything that could not be is found here, before anything is changed; below, no sum runs over.
-    let leap = bounds::leap(state, at, &order.heard)?;
+    let revision_bump = bounds::revision_bump(state, at, &order.heard)?;
     let before = state.hash();
-    let (gone, drafts) = reconcile::judge(state, &order.heard);
+    let (gone, drafts) = reconcile::plan_merges(state, &order.heard);
     let unsaid = reconcile::unsaid(state, &order.heard);
     let last = state.revision;
-    let revision = Revision(last.0 + leap);
+    let revision = Revision(last.0 + revision_bump);
     state.leaps.push(RevisionBump {
         from: last.next(),
         to: Revision(revision.0 - 1),
@@ -119,10 +122,10 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
 
     operation::end_restored(state, at);
     crate::migration::rollout::pause_restored(state);
-    fence_all(state, leap, revision);
+    fence_all(state, revision_bump, revision);
     // A token that was spent behind the copy could be spent again.
     state.tokens = Default::default();
-    let node = change_nodes(state, at, leap, order.api_address, order.peer_address);
+    let node = change_nodes(state, at, revision_bump, order.api_address, order.peer_address);
     access::admit(state, at, &order.admin, Role::Admin, Scope::Fleet);
 
     state.revision = revision;
@@ -143,7 +146,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
         keys: &order.audit_keys,
         seed: order.seed,
     };
-    let verdicts = merge::write(state, at, leap, drafts, &drawn);
+    let verdicts = merge::write(state, at, revision_bump, drafts, &drawn);
     Ok(RestoredState {
         node,
         applied,
@@ -153,10 +156,10 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
 }
 
 /// Agents turn orders of older epochs away, and clients compare placement numbers before epochs.
-fn fence_all(state: &mut State, leap: u64, revision: Revision) {
+fn fence_all(state: &mut State, revision_bump: u64, revision: Revision) {
     for group in state.groups.clone().values() {
         let mut group = group.clone();
-        group.epoch = Epoch(group.epoch.0 + leap);
+        group.epoch = Epoch(group.epoch.0 + revision_bump);
         group.modified = revision;
         if let Some(replication) = state.replication.get_mut(&group.name) {
             replication.forget_quorum(revision);
@@ -165,14 +168,14 @@ fn fence_all(state: &mut State, leap: u64, revision: Revision) {
     }
     for tenant in state.tenants.clone().values() {
         let mut tenant = Tenant::clone(tenant);
-        tenant.placement.number = PlacementNumber(tenant.placement.number.0 + leap);
+        tenant.placement.number = PlacementNumber(tenant.placement.number.0 + revision_bump);
         // Its placement changed: etags of the lost time fit nothing, and its agent is told anew.
         tenant.modified = revision;
         state.tenants.insert(tenant.id.clone(), Arc::new(tenant));
     }
 }
 
-fn change_nodes(state: &mut State, at: Stamp, leap: u64, api: String, peer: String) -> NodeId {
+fn change_nodes(state: &mut State, at: Stamp, revision_bump: u64, api: String, peer: String) -> NodeId {
     for id in state.nodes.clone().keys() {
         let principal = format!("spiffe://{}/node/{id}", state.cluster.name);
         if let Some(mut known) = state.principals.get(&principal).cloned() {
@@ -183,7 +186,7 @@ fn change_nodes(state: &mut State, at: Stamp, leap: u64, api: String, peer: Stri
         }
     }
     state.nodes = Default::default();
-    let id = NodeId(state.next_node.0 + leap / REVISIONS_PER_NODE);
+    let id = NodeId(state.next_node.0 + revision_bump / REVISIONS_PER_NODE);
     state.next_node = id.next();
     let node = Node {
         id,

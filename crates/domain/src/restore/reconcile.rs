@@ -27,7 +27,7 @@ pub struct RestoreDecision {
 
 impl std::fmt::Display for RestoreDecision {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.fate.word())?;
+        f.write_str(self.fate.as_str())?;
         for (agent, revision) in &self.sources {
             write!(f, "; agent {agent} has revision {revision}")?;
         }
@@ -48,7 +48,7 @@ pub enum RestoreOutcome {
 
 impl RestoreOutcome {
     /// The word that people read.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             RestoreOutcome::CameBack => "came back",
             RestoreOutcome::Updated => "updated",
@@ -73,24 +73,26 @@ pub(super) enum NewerData {
 }
 
 /// Ids that were used behind the snapshot and are gone again, and all verdicts: groups before tenants.
-pub(super) fn judge(state: &State, statements: &[Statement]) -> (Vec<TenantId>, Vec<PlannedMerge>) {
-    let heard = RecordsBySubject::of(statements);
-    let groups: Vec<PlannedMerge> = heard
+pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<TenantId>, Vec<PlannedMerge>) {
+    let records = RecordsBySubject::of(statements);
+    let groups: Vec<PlannedMerge> = records
         .groups()
-        .filter_map(|name| group(state, &heard, name))
+        .filter_map(|name| group(state, &records, name))
         .collect();
-    let known_groups: BTreeSet<&Name> = state.groups.keys().chain(heard.groups()).collect();
+    let known_groups: BTreeSet<&Name> = state.groups.keys().chain(records.groups()).collect();
 
     let mut tenants = BTreeMap::new();
     let mut gone = Vec::new();
-    let ids: BTreeSet<&TenantId> = state.tenants.keys().chain(heard.tenants()).collect();
+    let ids: BTreeSet<&TenantId> = state.tenants.keys().chain(records.tenants()).collect();
     for id in ids {
-        let told = heard.on(&Subject::Tenant(id.clone()));
-        if matches!(told.first().map(|s| &s.said), Some(StatementBody::Gone(_)))
-            && !state.tenants.contains_key(id)
+        let subject_statements = records.on(&Subject::Tenant(id.clone()));
+        if matches!(
+            subject_statements.first().map(|s| &s.said),
+            Some(StatementBody::Gone(_))
+        ) && !state.tenants.contains_key(id)
         {
             gone.push(id.clone());
-        } else if let Some(draft) = tenant(state, &heard, id, told, &known_groups) {
+        } else if let Some(draft) = tenant(state, &records, id, subject_statements, &known_groups) {
             tenants.insert(id.clone(), draft);
         }
     }
@@ -116,10 +118,10 @@ fn is_old(state: &State, statement: &Statement) -> bool {
     statement.revision <= state.revision
 }
 
-fn group(state: &State, heard: &RecordsBySubject, name: &Name) -> Option<PlannedMerge> {
+fn group(state: &State, records: &RecordsBySubject, name: &Name) -> Option<PlannedMerge> {
     let subject = Subject::Group(name.clone());
-    let told = heard.on(&subject);
-    let newest = told.first()?;
+    let statements = records.on(&subject);
+    let newest = statements.first()?;
     let StatementBody::Group(hosting) = &newest.said else {
         return None;
     };
@@ -128,7 +130,7 @@ fn group(state: &State, heard: &RecordsBySubject, name: &Name) -> Option<Planned
         return None;
     }
     let mut clashes = Vec::new();
-    if heard.is_forked(&subject) {
+    if records.is_forked(&subject) {
         clashes.push(forked(newest));
     }
     // A failover explains another primary.
@@ -156,7 +158,7 @@ fn group(state: &State, heard: &RecordsBySubject, name: &Name) -> Option<Planned
         subject,
         name.to_string(),
         known.is_some(),
-        told,
+        statements,
         clashes,
         take,
     ))
@@ -164,29 +166,33 @@ fn group(state: &State, heard: &RecordsBySubject, name: &Name) -> Option<Planned
 
 fn tenant(
     state: &State,
-    heard: &RecordsBySubject,
+    records: &RecordsBySubject,
     id: &TenantId,
-    told: &[&Statement],
+    statements: &[&Statement],
     groups: &BTreeSet<&Name>,
 ) -> Option<PlannedMerge> {
     let subject = Subject::Tenant(id.clone());
     let known = state.tenants.get(id).map(AsRef::as_ref);
-    let Some(newest) = told.first() else {
-        return unheard(state, heard, known?);
+    let Some(newest) = statements.first() else {
+        return unheard(state, records, known?);
     };
     if is_old(state, newest) {
         return None;
     }
-    let told: Vec<&Statement> = told.iter().copied().filter(|told| !is_old(state, told)).collect();
-    let told = told.as_slice();
+    let statements: Vec<&Statement> = statements
+        .iter()
+        .copied()
+        .filter(|statements| !is_old(state, statements))
+        .collect();
+    let statements = statements.as_slice();
     let hosted = match (&newest.said, known) {
         (StatementBody::Hosts(hosted), _) => hosted,
-        (_, Some(known)) => return gone(state, known, newest, told),
+        (_, Some(known)) => return gone(state, known, newest, statements),
         (_, None) => return None,
     };
 
-    let mut clashes = contradictions(known, newest, hosted, told);
-    if heard.is_forked(&subject) {
+    let mut clashes = contradictions(known, newest, hosted, statements);
+    if records.is_forked(&subject) {
         clashes.push(forked(newest));
     }
     if !groups.contains(&hosted.placement.group) {
@@ -214,7 +220,7 @@ fn tenant(
         subject,
         hosted.slug.to_string(),
         known.is_some(),
-        told,
+        statements,
         clashes,
         take,
     );
@@ -227,7 +233,7 @@ fn contradictions(
     known: Option<&Tenant>,
     newest: &Statement,
     hosted: &HostedTenant,
-    told: &[&Statement],
+    statements: &[&Statement],
 ) -> Vec<ConflictCause> {
     let mut clashes = Vec::new();
     let here = &hosted.placement;
@@ -239,7 +245,7 @@ fn contradictions(
         other_number: other.number,
         other_revision,
     };
-    for statement in &told[1..] {
+    for statement in &statements[1..] {
         if let StatementBody::Hosts(other) = &statement.said
             && other.placement.group != here.group
             && other.placement.number >= here.number
@@ -278,7 +284,12 @@ fn end_of(state: &State, known: &Tenant, status: Status) -> (Option<End>, bool) 
 }
 
 /// The snapshot has it, and its host heard later that it is gone. An offboarding that is open proves it by itself.
-fn gone(state: &State, known: &Tenant, newest: &Statement, told: &[&Statement]) -> Option<PlannedMerge> {
+fn gone(
+    state: &State,
+    known: &Tenant,
+    newest: &Statement,
+    statements: &[&Statement],
+) -> Option<PlannedMerge> {
     let operation = known.operation.as_ref().and_then(|id| state.operations.get(id));
     if operation.is_some_and(|operation| operation.kind == Kind::Offboard) {
         return None;
@@ -287,15 +298,15 @@ fn gone(state: &State, known: &Tenant, newest: &Statement, told: &[&Statement]) 
         agent: newest.agent.clone(),
         revision: newest.revision,
     };
-    let mut draft = untouched(known, told, clash);
+    let mut draft = untouched(known, statements, clash);
     draft.end = operation.map(|_| End::Stuck);
     Some(draft)
 }
 
 /// An agent is told everything in order: what it does not hold although it heard later things was not there.
-fn unheard(state: &State, heard: &RecordsBySubject, known: &Tenant) -> Option<PlannedMerge> {
+fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<PlannedMerge> {
     let members = state.groups.get(&known.placement.group)?.members.iter();
-    let reaches = members.filter_map(|member| Some((heard.reach_of(&member.name)?, &member.name)));
+    let reaches = members.filter_map(|member| Some((records.reach_of(&member.name)?, &member.name)));
     let (revision, agent) = reaches.max().filter(|(reach, _)| *reach > known.modified)?;
     let clash = ConflictCause::Unheard {
         agent: agent.clone(),
@@ -351,13 +362,13 @@ fn forked(newest: &Statement) -> ConflictCause {
     }
 }
 
-fn untouched(known: &Tenant, told: &[&Statement], clash: ConflictCause) -> PlannedMerge {
+fn untouched(known: &Tenant, statements: &[&Statement], clash: ConflictCause) -> PlannedMerge {
     let subject = Subject::Tenant(known.id.clone());
     draft(
         subject,
         known.slug.to_string(),
         true,
-        told,
+        statements,
         vec![clash],
         NewerData::Nothing,
     )
@@ -367,7 +378,7 @@ fn draft(
     subject: Subject,
     name: String,
     known: bool,
-    told: &[&Statement],
+    statements: &[&Statement],
     clashes: Vec<ConflictCause>,
     take: NewerData,
 ) -> PlannedMerge {
@@ -376,7 +387,7 @@ fn draft(
         (true, true) => RestoreOutcome::Updated,
         (true, false) => RestoreOutcome::CameBack,
     };
-    let sources = told.iter().map(|s| (s.agent.clone(), s.revision)).collect();
+    let sources = statements.iter().map(|s| (s.agent.clone(), s.revision)).collect();
     PlannedMerge {
         verdict: RestoreDecision {
             subject,

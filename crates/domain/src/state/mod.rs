@@ -333,12 +333,12 @@ impl State {
 
     /// Writes an operation down, among the open ones or the ended ones.
     pub(crate) fn store_operation(&mut self, operation: Operation) {
-        let place = |operation: &Operation| {
+        let queue_key = |operation: &Operation| {
             let entered = operation.entered.unwrap_or_default();
             (operation.priority, entered, operation.id.clone())
         };
         if let Some(former) = self.operations.get(&operation.id) {
-            self.queued.remove(&place(former));
+            self.queued.remove(&queue_key(former));
         }
         self.open.remove(&operation.id);
         match operation.ended {
@@ -346,7 +346,7 @@ impl State {
                 self.ended.insert((ended, operation.id.clone()));
             }
             None if operation.status == operation::Status::Queued => {
-                self.queued.insert(place(&operation));
+                self.queued.insert(queue_key(&operation));
             }
             None => {
                 self.open.insert(operation.id.clone());

@@ -75,7 +75,7 @@ pub enum Status {
 
 impl Status {
     /// The word operators read.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Status::Provisioning => "provisioning",
             Status::Active => "active",
@@ -103,7 +103,7 @@ pub enum Class {
 
 impl Class {
     /// The word operators read.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Class::Shared => "shared",
             Class::Dedicated => "dedicated",
@@ -202,7 +202,7 @@ impl Tenant {
     pub(crate) fn wrong_state(&self, next: &str) -> Refusal {
         Refusal::WrongState {
             tenant: self.slug.to_string(),
-            state: self.status.word().to_owned(),
+            state: self.status.as_str().to_owned(),
             next: next.to_owned(),
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::alert::{
     Acknowledge, Alert, Kind, MarkDelivered, OPEN_MAX, RESOLVED_MAX, RaisedAlert, ReportAlerts, TestAlert,
-    id, untold,
+    id, undelivered,
 };
 use reeve_domain::audit::decode;
 use reeve_domain::health::{AgeLimits, Cause, DatabaseMeasurements, ReadinessChange, ReportReadiness};
@@ -12,7 +12,7 @@ use reeve_domain::ids::AlertId;
 use reeve_domain::isolation::{ObservedFinding, Rule, Severity};
 use reeve_domain::operation::{Outcome, Status as End};
 use reeve_domain::plan::AgentLiveness;
-use reeve_domain::plan::alerts::{AlertEvaluation, AlertHistory, AlertInputs, delta, look};
+use reeve_domain::plan::alerts::{AlertEvaluation, AlertHistory, AlertInputs, delta, evaluate};
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::{Actor, Command, Epoch, Refusal, Revision, Stamp, TenantId};
 
@@ -25,8 +25,8 @@ struct Leader {
     /// Agents beat on, and their audits end.
     is_beaten: bool,
     memory: AlertHistory,
-    sightings: AgentLiveness,
-    vitals: BTreeMap<TenantId, DatabaseMeasurements>,
+    liveness: AgentLiveness,
+    stats: BTreeMap<TenantId, DatabaseMeasurements>,
     terms: AgeLimits,
 }
 
@@ -35,19 +35,19 @@ impl Leader {
         Leader {
             is_beaten: false,
             memory: AlertHistory::default(),
-            sightings: AgentLiveness::default(),
-            vitals: BTreeMap::new(),
+            liveness: AgentLiveness::default(),
+            stats: BTreeMap::new(),
             terms: TERMS,
         }
     }
 
     fn sees(&self, world: &TestCluster) -> AlertEvaluation {
         let seen = AlertInputs {
-            sightings: &self.sightings,
-            vitals: &self.vitals,
+            liveness: &self.liveness,
+            stats: &self.stats,
             census: &TenantCounts::of(&world.state),
         };
-        let mut evaluation = look(&world.state, seen, self.terms, Stamp(world.now));
+        let mut evaluation = evaluate(&world.state, seen, self.terms, Stamp(world.now));
         // These clusters have no store; `backups` tests that alert.
         evaluation
             .wrong
@@ -61,8 +61,8 @@ impl Leader {
         if self.is_beaten {
             self.hears(world);
         }
-        let look = self.sees(world);
-        let order = delta(&world.state, &look, &mut self.memory, Stamp(world.now))?;
+        let evaluation = self.sees(world);
+        let order = delta(&world.state, &evaluation, &mut self.memory, Stamp(world.now))?;
         world
             .say_as(Actor::Pilot, Command::ReportAlerts(order.clone()))
             .outcome
@@ -73,9 +73,9 @@ impl Leader {
     /// All agents beat, and their audits end; from now on.
     fn hears(&mut self, world: &TestCluster) {
         self.is_beaten = true;
-        self.sightings = world.heard(&["vn-1", "eu-1"]);
-        for sighting in self.sightings.agents.values_mut() {
-            sighting.audited = Some(sighting.seen);
+        self.liveness = world.liveness_of(&["vn-1", "eu-1"]);
+        for heartbeat in self.liveness.agents.values_mut() {
+            heartbeat.audited = Some(heartbeat.seen);
         }
     }
 }
@@ -91,7 +91,7 @@ fn the(world: &TestCluster, kind: Kind, subject: &str) -> Alert {
     world.state.alerts[&id(kind, subject)].clone()
 }
 
-fn turn(world: &mut TestCluster, serial: u64, cause: Option<Cause>) {
+fn report_readiness(world: &mut TestCluster, serial: u64, cause: Option<Cause>) {
     let order = ReportReadiness {
         agent: name("vn-1"),
         epoch: Epoch(1),
@@ -110,8 +110,8 @@ fn acknowledge(world: &mut TestCluster, alert: &AlertId, note: &str, undo: bool)
         note: note.to_owned(),
         undo,
     };
-    let said = world.say(Command::AcknowledgeAlert(order));
-    said.outcome.map(drop)
+    let applied = world.say(Command::AcknowledgeAlert(order));
+    applied.outcome.map(drop)
 }
 
 fn raised(serial: usize, kind: Kind) -> RaisedAlert {
@@ -128,14 +128,14 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     leader.hears(&world);
-    turn(&mut world, 1, Some(Cause::TurnedAway));
+    report_readiness(&mut world, 1, Some(Cause::TurnedAway));
     assert_eq!(leader.after(&mut world, 40_000), None, "it may pass");
     leader.hears(&world);
-    let told = leader.after(&mut world, 20_000).expect("it did not pass");
-    assert_eq!(told.raised.len(), 1, "{told:?}");
+    let report = leader.after(&mut world, 20_000).expect("it did not pass");
+    assert_eq!(report.raised.len(), 1, "{report:?}");
     let record = world.applied.last().unwrap().record.clone().unwrap();
     let reason = decode(&record.canonical).unwrap().reason;
-    let of = told.raised[0].id();
+    let of = report.raised[0].id();
     let expected = format!(
         "raised {of} TenantsNotReady vn-1: {} login refused",
         TenantId::from_random(1)
@@ -152,7 +152,7 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
 
     leader.hears(&world);
     assert_eq!(leader.after(&mut world, 1_000), None, "it is known");
-    turn(&mut world, 1, Some(Cause::Full));
+    report_readiness(&mut world, 1, Some(Cause::Full));
     leader.hears(&world);
     assert_ne!(leader.sees(&world).wrong[&alert.id].detail, alert.detail);
     assert_eq!(
@@ -171,23 +171,23 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
     );
     assert!(again.modified > alert.modified);
 
-    turn(&mut world, 2, Some(Cause::Full));
+    report_readiness(&mut world, 2, Some(Cause::Full));
     world.now += 60_000;
     leader.hears(&world);
     leader.after(&mut world, 1_000).expect("two of them now");
     let both = the(&world, Kind::TenantsNotReady, "vn-1").detail;
     assert!(both.starts_with("2, the first: t_"), "{both}");
 
-    turn(&mut world, 1, None);
-    turn(&mut world, 2, None);
+    report_readiness(&mut world, 1, None);
+    report_readiness(&mut world, 2, None);
     leader.hears(&world);
     assert_eq!(leader.after(&mut world, 1_000), None, "it may come again");
-    turn(&mut world, 1, Some(Cause::Full));
+    report_readiness(&mut world, 1, Some(Cause::Full));
     leader.hears(&world);
     world.now += 60_000;
     leader.hears(&world);
     leader.after(&mut world, 1_000);
-    turn(&mut world, 1, None);
+    report_readiness(&mut world, 1, None);
     leader.hears(&world);
     assert_eq!(leader.after(&mut world, 1_000), None);
     leader.hears(&world);
@@ -205,7 +205,7 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
     );
     assert_eq!(leader.after(&mut world, 1_000), None, "said once");
 
-    turn(&mut world, 1, Some(Cause::Full));
+    report_readiness(&mut world, 1, Some(Cause::Full));
     leader.hears(&world);
     leader.after(&mut world, 60_000).expect("it is wrong again");
     let again = the(&world, Kind::TenantsNotReady, "vn-1");
@@ -218,7 +218,7 @@ fn a_new_leader_that_has_heard_nothing_yet_neither_raises_nor_resolves() {
     let mut leader = Leader::new();
     leader.hears(&world);
     leader
-        .vitals
+        .stats
         .insert(TenantId::from_random(1), aged(&world, 400_000_000));
     leader.after(&mut world, 0).expect("ids age");
     leader.is_beaten = false;
@@ -249,10 +249,10 @@ fn a_new_leader_that_has_heard_nothing_yet_neither_raises_nor_resolves() {
     next.after(&mut world, 30_000).expect("they are heard");
     assert_eq!(open(&world), known[2..], "of ids nobody said anything");
     next.hears(&world);
-    next.vitals.insert(TenantId::from_random(1), aged(&world, 1));
+    next.stats.insert(TenantId::from_random(1), aged(&world, 1));
     assert_eq!(next.after(&mut world, 1_000), None);
     next.hears(&world);
-    next.vitals.insert(TenantId::from_random(1), aged(&world, 1));
+    next.stats.insert(TenantId::from_random(1), aged(&world, 1));
     next.after(&mut world, 30_000).expect("they are young");
     assert_eq!(open(&world), []);
 }
@@ -288,7 +288,7 @@ fn an_instance_that_is_down_explains_its_tenants() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     world.up("vn-1", false);
-    turn(&mut world, 1, Some(Cause::Unreachable));
+    report_readiness(&mut world, 1, Some(Cause::Unreachable));
     leader.hears(&world);
     assert_eq!(leader.after(&mut world, 1_000), None, "its agent starts it again");
     leader.hears(&world);
@@ -300,10 +300,10 @@ fn an_instance_that_is_down_explains_its_tenants() {
     assert_eq!(open(&world), [(Kind::PostgresDown, "vn-1".to_owned())]);
     world.up("vn-1", true);
     leader.hears(&world);
-    let told = leader
+    let report = leader
         .after(&mut world, 1_000)
         .expect("its tenants are still away");
-    assert_eq!(told.raised[0].kind, Kind::TenantsNotReady);
+    assert_eq!(report.raised[0].kind, Kind::TenantsNotReady);
 }
 
 #[test]
@@ -314,8 +314,8 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     assert_eq!(leader.sees(&quiet).wrong, BTreeMap::new());
 
     let kinds = |world: &TestCluster, leader: &Leader| -> Vec<Kind> {
-        let look = leader.sees(world);
-        let mut kinds: Vec<Kind> = look.wrong.values().map(|raised| raised.kind).collect();
+        let evaluation = leader.sees(world);
+        let mut kinds: Vec<Kind> = evaluation.wrong.values().map(|raised| raised.kind).collect();
         kinds.sort();
         kinds
     };
@@ -343,10 +343,10 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     world.now += 181_000;
     leader.hears(&world);
     let vn = name("vn-1");
-    leader.sightings.agents.get_mut(&vn).unwrap().audited = Some(Stamp(world.now - 180_000));
+    leader.liveness.agents.get_mut(&vn).unwrap().audited = Some(Stamp(world.now - 180_000));
     assert_eq!(kinds(&world, &leader), []);
     for audited in [Some(Stamp(world.now - 180_001)), None] {
-        leader.sightings.agents.get_mut(&vn).unwrap().audited = audited;
+        leader.liveness.agents.get_mut(&vn).unwrap().audited = audited;
         assert_eq!(kinds(&world, &leader), [Kind::IsolationAuditStale]);
     }
     leader.is_beaten = false;
@@ -362,10 +362,10 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
         (300_000_000, Some(Kind::TransactionIdsAging)),
         (1_500_000_000, Some(Kind::TransactionIdsEnding)),
     ] {
-        leader.vitals.insert(TenantId::from_random(2), aged(&world, age));
+        leader.stats.insert(TenantId::from_random(2), aged(&world, age));
         assert_eq!(kinds(&world, &leader), Vec::from_iter(kind), "{age}");
     }
-    leader.vitals.clear();
+    leader.stats.clear();
 
     let mut world = TestCluster::hospital();
     leader.hears(&world);
@@ -414,8 +414,8 @@ fn who_looks_after_an_alert_is_known_until_it_is_over() {
     let turned = world.state.alerts[&id].turned;
     acknowledge(&mut world, &id, "on my way", false).unwrap();
     let known = world.state.alerts[&id].acknowledged.clone().unwrap();
-    let told = (known.by.as_str(), known.note.as_str(), known.at);
-    assert_eq!(told, (ADMIN, "on my way", Stamp(world.now)));
+    let acknowledgement = (known.by.as_str(), known.note.as_str(), known.at);
+    assert_eq!(acknowledgement, (ADMIN, "on my way", Stamp(world.now)));
     let before = world.state.revision;
     acknowledge(&mut world, &id, "on my way", false).unwrap();
     assert_eq!(world.state.revision, before, "said again");
@@ -505,13 +505,13 @@ fn what_becomes_worse_is_told_again_and_nobody_looks_after_it_yet() {
 fn a_test_arrives_as_any_other_does_and_is_over_by_itself() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
-    let said = world.say(Command::TestAlert(TestAlert { note: "drill".into() }));
-    let record = decode(&said.record.unwrap().canonical).unwrap();
+    let applied = world.say(Command::TestAlert(TestAlert { note: "drill".into() }));
+    let record = decode(&applied.record.unwrap().canonical).unwrap();
     assert_eq!(
         (record.action.as_str(), record.reason.as_str()),
         ("alert.test", "drill")
     );
-    let test = untold(&world.state)[0].clone();
+    let test = undelivered(&world.state)[0].clone();
     assert_eq!((test.kind, test.detail.as_str()), (Kind::Test, "drill"));
     let again = world.say(Command::TestAlert(TestAlert { note: "twice".into() }));
     assert!(
@@ -543,7 +543,7 @@ fn a_webhook_is_told_of_each_turn_in_order_and_of_nothing_that_was_over_before()
             .outcome
     };
     let subjects = |world: &TestCluster| -> Vec<String> {
-        untold(&world.state)
+        undelivered(&world.state)
             .iter()
             .map(|alert| alert.subject.clone())
             .collect()
@@ -554,7 +554,7 @@ fn a_webhook_is_told_of_each_turn_in_order_and_of_nothing_that_was_over_before()
     assert_eq!(subjects(&world), ["g-1"]);
     say(&mut world, vec![third.clone()], Vec::new());
     assert_eq!(subjects(&world), ["g-1", "g-2"]);
-    let through = untold(&world.state)[0].turned;
+    let through = undelivered(&world.state)[0].turned;
     tell(&mut world, through).unwrap();
     assert_eq!(subjects(&world), ["g-2"]);
     let before = world.state.revision;
@@ -586,20 +586,20 @@ fn there_are_only_so_many_and_the_worst_come_first() {
             .outcome
             .unwrap();
     }
-    let mut look = AlertEvaluation::default();
+    let mut evaluation = AlertEvaluation::default();
     for new in [
         raised(9_001, Kind::CredentialOverdue),
         raised(9_002, Kind::PostgresDown),
     ] {
-        look.wrong.insert(new.id(), new);
+        evaluation.wrong.insert(new.id(), new);
     }
     for known in &many {
-        look.wrong.insert(known.id(), known.clone());
+        evaluation.wrong.insert(known.id(), known.clone());
     }
     let mut memory = AlertHistory::default();
-    let _ = delta(&world.state, &look, &mut memory, Stamp(world.now));
-    let told = delta(&world.state, &look, &mut memory, Stamp(world.now + 15_000)).expect("one fits");
-    assert_eq!(told.raised, [raised(9_002, Kind::PostgresDown)]);
+    let _ = delta(&world.state, &evaluation, &mut memory, Stamp(world.now));
+    let report = delta(&world.state, &evaluation, &mut memory, Stamp(world.now + 15_000)).expect("one fits");
+    assert_eq!(report.raised, [raised(9_002, Kind::PostgresDown)]);
 
     let too_many = ReportAlerts {
         raised: vec![raised(1, Kind::Test); 2 * OPEN_MAX],
@@ -639,7 +639,7 @@ fn there_are_only_so_many_and_the_worst_come_first() {
     let through = world.state.revision;
     world.say_as(Actor::Pilot, Command::NoteTold(MarkDelivered { through }));
     begin(&mut world, true);
-    assert_eq!(untold(&world.state).len(), many.len());
+    assert_eq!(undelivered(&world.state).len(), many.len());
 }
 
 #[test]
@@ -647,17 +647,24 @@ fn each_group_is_told_of_by_its_oldest_transaction_id_that_was_measured_lately()
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     let [cho_ray, bach_mai, charite] = [1, 2, 3].map(TenantId::from_random);
-    leader.vitals.insert(charite.clone(), aged(&world, 1_600_000_000));
+    leader.stats.insert(charite.clone(), aged(&world, 1_600_000_000));
     world.now += 60_001;
     leader.hears(&world);
-    leader.vitals.insert(cho_ray, aged(&world, 300_000_000));
-    leader.vitals.insert(bach_mai.clone(), aged(&world, 410_000_000));
-    let look = leader.sees(&world);
-    let told: Vec<&str> = look.wrong.values().map(|raised| raised.detail.as_str()).collect();
-    assert_eq!(told, [format!("{bach_mai}: over 400 million transactions old")]);
-    assert_eq!(look.unknown.len(), 2, "of the other group nobody can tell");
+    leader.stats.insert(cho_ray, aged(&world, 300_000_000));
+    leader.stats.insert(bach_mai.clone(), aged(&world, 410_000_000));
+    let evaluation = leader.sees(&world);
+    let details: Vec<&str> = evaluation
+        .wrong
+        .values()
+        .map(|raised| raised.detail.as_str())
+        .collect();
+    assert_eq!(
+        details,
+        [format!("{bach_mai}: over 400 million transactions old")]
+    );
+    assert_eq!(evaluation.unknown.len(), 2, "of the other group nobody can tell");
 
-    leader.vitals.insert(charite, aged(&world, 7));
+    leader.stats.insert(charite, aged(&world, 7));
     let later = leader.sees(&world);
-    assert!(later.wrong == look.wrong && later.unknown.is_empty());
+    assert!(later.wrong == evaluation.wrong && later.unknown.is_empty());
 }

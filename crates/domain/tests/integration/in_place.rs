@@ -35,8 +35,11 @@ fn a_refused_update_leaves_the_state_as_it_was() {
     ];
     for order in refused {
         let mut before = world.state.clone();
-        let said = world.say(Command::UpdateTenant(order));
-        assert!(said.outcome.is_err() && said.record.is_none(), "{said:?}");
+        let applied = world.say(Command::UpdateTenant(order));
+        assert!(
+            applied.outcome.is_err() && applied.record.is_none(),
+            "{applied:?}"
+        );
         // Log time goes on with every entry.
         before.clock = world.state.clock;
         assert_eq!(world.state, before);
@@ -49,13 +52,13 @@ fn an_update_says_what_it_was_before_and_is_after() {
     world.create(1, "cho-ray", "vn", None);
     let tenant = world.state.find_tenant("cho-ray").unwrap().id.clone();
     let revision = world.state.revision;
-    let said = world.say(Command::UpdateTenant(update(&tenant)));
-    assert_eq!(said.revision, revision.next());
-    assert_eq!(world.state.revision, said.revision);
+    let applied = world.say(Command::UpdateTenant(update(&tenant)));
+    assert_eq!(applied.revision, revision.next());
+    assert_eq!(world.state.revision, applied.revision);
     assert!(
-        matches!(&said.events[..], [Event::Resolves(now)] if now.tenant == tenant && now.modified == said.revision)
+        matches!(&applied.events[..], [Event::Resolves(now)] if now.tenant == tenant && now.modified == applied.revision)
     );
-    let record = said.record.unwrap();
+    let record = applied.record.unwrap();
     let shown = reeve_domain::audit::decode(&record.canonical).unwrap();
     assert_ne!(
         shown.before, shown.after,

@@ -54,8 +54,8 @@ fn a_finding_opens_closes_and_comes_back_under_the_same_id() {
         Some(1),
         "database t_000000000001: CONNECT to t_000000000002_a",
     );
-    let told = world.find("vn-1", vec![grant.clone()]).unwrap();
-    let shown = reeve_domain::audit::decode(&told.record.unwrap().canonical).unwrap();
+    let report = world.find("vn-1", vec![grant.clone()]).unwrap();
+    let shown = reeve_domain::audit::decode(&report.record.unwrap().canonical).unwrap();
     let known = world.state.findings.values().next().unwrap().clone();
     assert_eq!(
         (shown.action.as_str(), shown.resource.as_str(), shown.reason),
@@ -288,12 +288,12 @@ fn there_is_an_end_to_what_is_kept() {
     };
     let refused = say(&mut world, "vn-1", long);
     assert!(refused.outcome.unwrap_err().to_string().contains("subject"));
-    let told = ReportFindings {
+    let report = ReportFindings {
         agent: name("vn-1"),
         opened: many(0, 400),
         closed: vec![],
     };
-    let line = told.told();
+    let line = report.summary();
     assert!(line.len() < 4_100 && line.ends_with(" more"), "{line}");
 }
 

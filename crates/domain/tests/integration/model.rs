@@ -94,7 +94,7 @@ struct Model {
     fenced: [bool; 2],
     /// Whether a critical finding of the instance of "vn" is open.
     barred: bool,
-    asked: BTreeMap<u8, u8>,
+    requests: BTreeMap<u8, u8>,
     /// The version of each tenant's password, where it is not the first.
     passwords: BTreeMap<String, u64>,
 }
@@ -170,9 +170,9 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
     let pick = |nth: &usize| open.get(nth % open.len().max(1)).cloned();
     match act {
         ModelAction::Create { slug, region } => {
-            let said = world.create(serial, SLUGS[*slug], ["vn", "eu"][*region], None);
+            let applied = world.create(serial, SLUGS[*slug], ["vn", "eu"][*region], None);
             let expected = !model.tenants.contains_key(SLUGS[*slug]) && !model.fenced[*region];
-            assert_eq!(said.outcome.is_ok(), expected, "{:?}", said.outcome);
+            assert_eq!(applied.outcome.is_ok(), expected, "{:?}", applied.outcome);
             if expected {
                 model
                     .tenants
@@ -184,19 +184,19 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
         }
         ModelAction::Ask { slug, request, hash } => {
             let order = world.order(serial, SLUGS[*slug], "vn", None);
-            let said = world.ask(&format!("r{request}"), *hash, Command::CreateTenant(order));
-            if let Some(known) = model.asked.get(request) {
+            let applied = world.ask(&format!("r{request}"), *hash, Command::CreateTenant(order));
+            if let Some(known) = model.requests.get(request) {
                 assert!(
-                    said.record.is_none() && said.events.is_empty(),
+                    applied.record.is_none() && applied.events.is_empty(),
                     "a request was carried out twice"
                 );
                 if known != hash {
-                    assert_eq!(said.outcome, Err(reeve_domain::Refusal::RequestIdReused));
+                    assert_eq!(applied.outcome, Err(reeve_domain::Refusal::RequestIdReused));
                 }
                 return;
             }
-            model.asked.insert(*request, *hash);
-            if said.outcome.is_ok() {
+            model.requests.insert(*request, *hash);
+            if applied.outcome.is_ok() {
                 model
                     .tenants
                     .insert(SLUGS[*slug].to_owned(), TenantPhase::Coming(0));
@@ -212,10 +212,10 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
                 1 => Outcome::AlreadyTrue,
                 _ => Outcome::Done,
             };
-            let Some(said) = world.report(&operation, outcome) else {
+            let Some(applied) = world.report(&operation, outcome) else {
                 return;
             };
-            assert!(said.outcome.is_ok(), "{:?}", said.outcome);
+            assert!(applied.outcome.is_ok(), "{:?}", applied.outcome);
             let slug = model.operations[&operation].clone();
             match outcome {
                 Outcome::Failed => model.fail(&slug),
@@ -235,13 +235,13 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let Some(report) = reports.get(back % reports.len().max(1)).cloned() else {
                 return;
             };
-            let said = world.say_report(report);
-            assert!(said.record.is_none(), "a report counted twice");
+            let applied = world.say_report(report);
+            assert!(applied.record.is_none(), "a report counted twice");
         }
         ModelAction::Cancel { nth } => {
             let Some(operation) = pick(nth) else { return };
             let slug = model.operations[&operation].clone();
-            let said = world.cancel(&operation);
+            let applied = world.cancel(&operation);
             let next = match model.tenants.get(&slug) {
                 Some(TenantPhase::Coming(at)) => TenantPhase::Going(Model::to_undo(*at)),
                 // Absence could not be proved: everything is undone once more before it is proved again.
@@ -261,13 +261,13 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
                 }
                 _ => return,
             };
-            assert!(said.outcome.is_ok());
+            assert!(applied.outcome.is_ok());
             model.tenants.insert(slug, next);
         }
         ModelAction::Retry { nth } => {
             let Some(operation) = pick(nth) else { return };
             let slug = model.operations[&operation].clone();
-            let said = world.say(Command::RetryOperation(Retry {
+            let applied = world.say(Command::RetryOperation(Retry {
                 operation,
                 reason: String::new(),
             }));
@@ -278,7 +278,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
                 Some(TenantPhase::Stuck(was)) => Some(TenantPhase::clone(was)),
                 _ => None,
             };
-            assert_eq!(said.outcome.is_ok(), next.is_some(), "{:?}", said.outcome);
+            assert_eq!(applied.outcome.is_ok(), next.is_some(), "{:?}", applied.outcome);
             model.tenants.extend(next.map(|life| (slug, life)));
         }
         ModelAction::Scan { slug } => {
@@ -288,14 +288,14 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
                 .find_tenant(slug)
                 .map_or(TenantId::from_random(0), |t| t.id.clone());
             let operation = OperationId::from_random(serial);
-            let said = world.say(Command::ScanTenant(Scan {
+            let applied = world.say(Command::ScanTenant(Scan {
                 tenant,
                 operation: operation.clone(),
                 turn: SchedulingOptions::default(),
             }));
             let life = model.tenants.get(slug).cloned();
             let free = life.filter(|life| matches!(life, TenantPhase::Active | TenantPhase::Suspended));
-            assert_eq!(said.outcome.is_ok(), free.is_some(), "{:?}", said.outcome);
+            assert_eq!(applied.outcome.is_ok(), free.is_some(), "{:?}", applied.outcome);
             if let Some(life) = free {
                 let scanned = TenantPhase::Scanned(Box::new(life), 0);
                 model.tenants.insert(slug.to_owned(), scanned);
@@ -306,7 +306,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let slug = SLUGS[*slug];
             let known = world.state.find_tenant(slug).map(|t| t.id.clone());
             let operation = OperationId::from_random(serial);
-            let said = world.say(Command::SetAllowlist(SetAllowlist {
+            let applied = world.say(Command::SetAllowlist(SetAllowlist {
                 tenant: known.unwrap_or_else(|_| TenantId::from_random(0)),
                 operation: operation.clone(),
                 etag: String::new(),
@@ -316,7 +316,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             }));
             let life = model.tenants.get(slug).cloned();
             let free = life.filter(|life| matches!(life, TenantPhase::Active | TenantPhase::Suspended));
-            assert_eq!(said.outcome.is_ok(), free.is_some(), "{:?}", said.outcome);
+            assert_eq!(applied.outcome.is_ok(), free.is_some(), "{:?}", applied.outcome);
             if let Some(life) = free {
                 let allowed = TenantPhase::Allowed(Box::new(life), false);
                 model.tenants.insert(slug.to_owned(), allowed);
@@ -328,7 +328,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let known = world.state.find_tenant(slug).cloned();
             let operation = OperationId::from_random(serial);
             let credential = known.as_ref().map(|t| &t.credential);
-            let said = world.say(Command::RotateCredential(Rotate {
+            let applied = world.say(Command::RotateCredential(Rotate {
                 tenant: known
                     .as_ref()
                     .map_or_else(|_| TenantId::from_random(0), |t| t.id.clone()),
@@ -351,7 +351,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
                 },
                 life => life.filter(|life| matches!(life, TenantPhase::Active | TenantPhase::Suspended)),
             };
-            assert_eq!(said.outcome.is_ok(), free.is_some(), "{:?}", said.outcome);
+            assert_eq!(applied.outcome.is_ok(), free.is_some(), "{:?}", applied.outcome);
             if let Some(life) = free {
                 let rotated = TenantPhase::Rotated(Box::new(life), Rotation::Prepares);
                 model.tenants.insert(slug.to_owned(), rotated);
@@ -365,18 +365,18 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
                 subject: "an open door".into(),
                 detail: String::new(),
             };
-            let told = world.find("vn-1", found.then_some(open).into_iter().collect());
-            assert_eq!(told.is_some(), model.barred != *found);
+            let reported = world.find("vn-1", found.then_some(open).into_iter().collect());
+            assert_eq!(reported.is_some(), model.barred != *found);
             model.barred = *found;
         }
         ModelAction::Delete { slug } => {
             let slug = SLUGS[*slug];
-            let said = world.delete(serial, slug, slug);
+            let applied = world.delete(serial, slug, slug);
             let expected = matches!(
                 model.tenants.get(slug),
                 Some(TenantPhase::Active | TenantPhase::Suspended)
             );
-            assert_eq!(said.outcome.is_ok(), expected, "{:?}", said.outcome);
+            assert_eq!(applied.outcome.is_ok(), expected, "{:?}", applied.outcome);
             if expected {
                 model.tenants.insert(slug.to_owned(), TenantPhase::Leaving(0));
                 model
@@ -425,14 +425,14 @@ fn set(world: &mut TestCluster, model: &mut Model, slug: &str, from: TenantPhase
         return;
     };
     let etag = String::new();
-    let said = world.say(match to {
+    let applied = world.say(match to {
         TenantPhase::Suspended => Command::SuspendTenant { tenant, etag },
         _ => Command::ResumeTenant { tenant, etag },
     });
     let placed = &world.state.find_tenant(slug).unwrap().placement.group;
     let barred = to == TenantPhase::Active && model.barred && placed == &name("vn-1");
     let expected = model.tenants.get(slug) == Some(&from) && !barred;
-    assert_eq!(said.outcome.is_ok(), expected, "{:?}", said.outcome);
+    assert_eq!(applied.outcome.is_ok(), expected, "{:?}", applied.outcome);
     if expected {
         model.tenants.insert(slug.to_owned(), to);
     }

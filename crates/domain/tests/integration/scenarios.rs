@@ -8,7 +8,7 @@ use reeve_domain::credential::NextCredential;
 use reeve_domain::operation::{
     DesiredChange, Operation, Outcome, Retry, Rotate, SchedulingOptions, SetAllowlist,
 };
-use reeve_domain::plan::operations::{OperationDecision, judge, orders_for};
+use reeve_domain::plan::operations::{OperationDecision, decide_next, orders_for};
 use reeve_domain::plan::{AgentLiveness, HeartbeatSample};
 use reeve_domain::policy::Role;
 use reeve_domain::resolve;
@@ -28,12 +28,12 @@ fn stories_go_as_they_are_told() {
     assert!(paths.len() >= 8, "the stories are missing");
     for path in paths {
         let text = std::fs::read_to_string(&path).unwrap();
-        let (script, told) = text.split_once("---\n").unwrap_or((&text, ""));
-        let said = tell(script);
+        let (script, expected) = text.split_once("---\n").unwrap_or((&text, ""));
+        let actual = tell(script);
         if std::env::var_os("UPDATE").is_some() {
-            std::fs::write(&path, format!("{script}---\n{said}")).unwrap();
+            std::fs::write(&path, format!("{script}---\n{actual}")).unwrap();
         } else {
-            assert_eq!(said, told, "{}", path.display());
+            assert_eq!(actual, expected, "{}", path.display());
         }
     }
 }
@@ -55,7 +55,7 @@ fn tell(script: &str) -> String {
 #[derive(Default)]
 struct ScriptRunner {
     world: TestCluster,
-    sightings: AgentLiveness,
+    liveness: AgentLiveness,
     out: String,
 }
 
@@ -77,14 +77,14 @@ impl ScriptRunner {
                 return;
             }
             "seen" => {
-                let sighting = HeartbeatSample {
+                let heartbeat = HeartbeatSample {
                     seen: Stamp(world.now),
                     lag_bytes: 0,
                     connections: 1,
                     audited: None,
                     progress: Vec::new(),
                 };
-                self.sightings.agents.insert(name(words[1]), sighting);
+                self.liveness.agents.insert(name(words[1]), heartbeat);
                 return;
             }
             "create" => world.create(
@@ -213,7 +213,7 @@ impl ScriptRunner {
             }
             "show" => return self.show(&words),
             "resolve" => return self.resolve(words[1]),
-            "judge" => return self.judge(serial(1)),
+            "judge" => return self.show_decision(serial(1)),
             "orders" => return self.orders(words[1]),
             "allowlist" => return self.allowlist(words[1]),
             other => panic!("no such word in a story: {other}"),
@@ -258,7 +258,7 @@ impl ScriptRunner {
                 let tenants: Vec<String> = state
                     .tenants
                     .values()
-                    .map(|t| format!("{} {}", t.slug, t.status.word()))
+                    .map(|t| format!("{} {}", t.slug, t.status.as_str()))
                     .collect();
                 writeln!(self.out, "  tenants: {}", tenants.join(", ")).unwrap();
                 let claims: Vec<String> = state.claims.keys().map(ToString::to_string).collect();
@@ -284,14 +284,14 @@ impl ScriptRunner {
         writeln!(self.out, "  {verdict}").unwrap();
     }
 
-    fn judge(&mut self, serial: u64) {
+    fn show_decision(&mut self, serial: u64) {
         let Some(operation) = self.world.state.operations.get(&self.world.operation(serial)) else {
             return;
         };
-        let said = match judge(
+        let decision = match decide_next(
             &self.world.state,
             operation,
-            &self.sightings,
+            &self.liveness,
             Stamp(self.world.now),
         ) {
             None => "nothing to do".to_owned(),
@@ -301,7 +301,7 @@ impl ScriptRunner {
                 format!("time is up for step {} attempt {}", t.step, t.attempt)
             }
         };
-        writeln!(self.out, "  {said}").unwrap();
+        writeln!(self.out, "  {decision}").unwrap();
     }
 
     fn allowlist(&mut self, slug: &str) {
@@ -314,7 +314,7 @@ impl ScriptRunner {
             writeln!(
                 self.out,
                 "  order {} {:?} attempt {} epoch {}{}{}",
-                order.goal.word(),
+                order.goal.as_str(),
                 order.direction,
                 order.attempt,
                 order.epoch,
@@ -339,7 +339,7 @@ fn join(list: &[Cidr]) -> String {
 }
 
 fn role(word: &str) -> Role {
-    Role::ALL.into_iter().find(|r| r.word() == word).unwrap()
+    Role::ALL.into_iter().find(|r| r.as_str() == word).unwrap()
 }
 
 fn event(event: &Event) -> String {
@@ -347,7 +347,7 @@ fn event(event: &Event) -> String {
         Event::Resolves(r) => format!(
             "{} {}",
             r.slug,
-            if r.serves() { "serves" } else { r.status.word() }
+            if r.serves() { "serves" } else { r.status.as_str() }
         ),
         Event::Gone(id) => format!("{id} gone"),
         Event::Operation(id) => format!("op #{}", u64::from_str_radix(&id.as_str()[3..], 16).unwrap()),
@@ -368,7 +368,7 @@ fn show_operation(operation: &Operation) -> String {
         writeln!(
             out,
             "  {mark} {:<16} {:?} attempt {}",
-            step.goal.word(),
+            step.goal.as_str(),
             step.state,
             step.attempt
         )

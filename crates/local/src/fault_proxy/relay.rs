@@ -55,9 +55,9 @@ pub(super) async fn both(mut caller: TcpStream, mut callee: TcpStream, weather: 
         let (callee_read, callee_write) = callee.split();
         let forth = carry(caller_read, callee_write, Direction::Forth, weather.clone());
         let back = carry(callee_read, caller_write, Direction::Back, weather.clone());
-        let carried = async { tokio::try_join!(forth, back).map(drop) };
+        let relayed = async { tokio::try_join!(forth, back).map(drop) };
         tokio::select! {
-            ended = carried => Some(ended),
+            ended = relayed => Some(ended),
             () = stranding(weather) => None,
         }
     };

@@ -23,9 +23,9 @@ async fn echo() -> FaultProxy {
 
 async fn call(stream: &mut TcpStream) -> std::io::Result<()> {
     stream.write_all(b"ping").await?;
-    let mut heard = [0; 4];
-    stream.read_exact(&mut heard).await?;
-    assert_eq!(&heard, b"ping");
+    let mut received = [0; 4];
+    stream.read_exact(&mut received).await?;
+    assert_eq!(&received, b"ping");
     Ok(())
 }
 
@@ -61,10 +61,10 @@ async fn a_frozen_link_keeps_its_bytes_and_gives_them_later() {
     let mut late = TcpStream::connect(hop.address()).await.unwrap();
     assert!(is_silent(&mut late).await);
     hop.set(ProxyMode::Pass);
-    let mut heard = [0; 4];
-    stream.read_exact(&mut heard).await.unwrap();
-    late.read_exact(&mut heard).await.unwrap();
-    assert_eq!(&heard, b"ping");
+    let mut received = [0; 4];
+    stream.read_exact(&mut received).await.unwrap();
+    late.read_exact(&mut received).await.unwrap();
+    assert_eq!(&received, b"ping");
 }
 
 #[tokio::test]

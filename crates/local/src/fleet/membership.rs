@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::poll::until;
 use crate::port_plan::NodePorts;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Fleet {
     /// Whether a further node was planned for.
@@ -62,7 +62,7 @@ impl Fleet {
             ..Default::default()
         };
         // The leader alone knows whether the others can do without it, and it may change meanwhile.
-        until(&format!("node {id} to be removed"), PATIENCE, async || {
+        until(&format!("node {id} to be removed"), TIMEOUT, async || {
             let leader = self.leader().await?;
             leader.api().cluster().remove_node(order.clone()).await?;
             Ok(Some(()))
@@ -87,12 +87,12 @@ impl Fleet {
     async fn wait_gone(&self, id: u64) -> Result<()> {
         until(
             &format!("the end of node {id}'s membership"),
-            PATIENCE,
+            TIMEOUT,
             async || {
                 let leader = self.leader_now().await?.filter(|leader| *leader != id);
                 let leader = self.node(leader.context("none of the other nodes is the leader")?)?;
-                let mut asked = leader.api().cluster();
-                let answer = asked.get_cluster(GetClusterRequest::default()).await?;
+                let mut cluster_api = leader.api().cluster();
+                let answer = cluster_api.get_cluster(GetClusterRequest::default()).await?;
                 let cluster = answer.into_inner();
                 let is_gone = cluster.nodes.iter().all(|node| node.id != id);
                 Ok(is_gone.then_some(()))

@@ -34,9 +34,9 @@ use crate::port_plan::PortPlan;
 use crate::postgres::Postgres;
 use crate::system::pid_file::PidFile;
 
-const LEADER_PATIENCE: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest that a registry honours: on a slow machine a leader may have to be found first.
-const WRITE_PATIENCE: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Registry nodes, agents and PostgreSQL instances that live as long as this value.
 pub struct Fleet {
@@ -136,14 +136,14 @@ impl Fleet {
 
     /// The node that leads, once a majority of those that run agrees on one that runs.
     pub async fn leader(&self) -> Result<&Node> {
-        match until("a leader", LEADER_PATIENCE, async || self.leader_now().await).await {
+        match until("a leader", LEADER_TIMEOUT, async || self.leader_now().await).await {
             Ok(id) => self.node(id),
-            Err(error) => Err(error.context(self.standing().await)),
+            Err(error) => Err(error.context(self.status_summary().await)),
         }
     }
 
     /// How each node sees the group, for whoever waited in vain.
-    async fn standing(&self) -> String {
+    async fn status_summary(&self) -> String {
         let lines = self.nodes.iter().map(async |node| match node.is_running() {
             false => format!("node {} is not running", node.id()),
             true => match cluster(node).await {
@@ -201,7 +201,7 @@ impl Fleet {
         order.request_id = uuid::Uuid::new_v4().to_string();
         let name = order.name.clone();
         let mut order = Request::new(order);
-        order.set_timeout(WRITE_PATIENCE);
+        order.set_timeout(WRITE_TIMEOUT);
         let answer = self.api.access().create_join_token(order).await;
         let answer = answer
             .with_context(|| format!("a join token for {name:?}"))?
@@ -250,12 +250,12 @@ impl Fleet {
     pub fn leaks(&self) -> leak_scan::ScanResult {
         let nodes = self.nodes.iter().map(|node| (node.log(), node.config()));
         let agents = self.agents.iter().map(|agent| (agent.log(), agent.config()));
-        let places = nodes
+        let node_ports = nodes
             .chain(agents)
             .flat_map(|(log, config)| [Some(log), config.parent()]);
         let root_key = fs::read_to_string(self.dir.join("root.key")).unwrap_or_default();
         leak_scan::search(
-            places.flatten().map(Path::to_owned),
+            node_ports.flatten().map(Path::to_owned),
             root_key.split_whitespace().next(),
         )
     }
@@ -296,14 +296,14 @@ async fn view(node: &Node) -> Option<(u64, u64)> {
 
 /// The group as a node sees it by itself.
 async fn cluster(node: &Node) -> Option<GetClusterResponse> {
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(1);
     let level = ReadLevel {
         level: Some(Level::Stale(Default::default())),
     };
-    let asked = GetClusterRequest {
+    let request = GetClusterRequest {
         read: Some(level),
         ..Default::default()
     };
-    let answer = tokio::time::timeout(PATIENCE, node.api().cluster().get_cluster(asked)).await;
+    let answer = tokio::time::timeout(TIMEOUT, node.api().cluster().get_cluster(request)).await;
     Some(answer.ok()?.ok()?.into_inner())
 }

@@ -62,7 +62,7 @@ impl NodeTemplate {
             node_id: node.id,
             data_dir: own.join("data"),
             dir: own,
-            listen: doors(node),
+            listen: listen_addresses(node),
             advertise: dial(node),
             provider_key: dir.join("root.key"),
             peers: peers(node),
@@ -87,7 +87,7 @@ fn config_path(dir: &Path, node: &NodePorts) -> PathBuf {
     dir.join(format!("n{}/registry.toml", node.id))
 }
 
-pub(super) fn doors(node: &NodePorts) -> ListenAddresses {
+pub(super) fn listen_addresses(node: &NodePorts) -> ListenAddresses {
     ListenAddresses {
         api: local(node.api),
         peer: local(node.peer),

@@ -9,7 +9,7 @@ use reeve_bootstrap::{InitOptions, Region, cluster_init};
 use reeve_client::v1::read_level::Level;
 use reeve_client::v1::{GetClusterRequest, ListGroupsRequest, ReadLevel, Role, member, node};
 
-use super::node_template::{NodeTemplate, dial, doors, peers};
+use super::node_template::{NodeTemplate, dial, listen_addresses, peers};
 use super::{Builder, Fleet};
 use crate::agent::Agent;
 use crate::node::Node;
@@ -18,7 +18,7 @@ use crate::port_plan::PortPlan;
 
 pub(super) const ADMIN: &str = "admin";
 /// Far beyond what any stage needs on a loaded machine; a program that dies is noticed at once.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Builder {
     /// Makes the cluster, and what the other nodes must be given by hand.
@@ -33,7 +33,7 @@ impl Builder {
             dir: dir.to_owned(),
             admin: ADMIN.to_owned(),
             regions: self.regions.iter().map(region).collect(),
-            listen: doors(first),
+            listen: listen_addresses(first),
             advertise: dial(first),
             peers: peers(first),
             settings: recipe.settings.clone(),
@@ -101,7 +101,7 @@ impl Fleet {
     }
 
     async fn wait_leader(&self, node: &Node) -> Result<()> {
-        until("the first node to become the leader", PATIENCE, async || {
+        until("the first node to become the leader", TIMEOUT, async || {
             self.ensure_alive()?;
             let cluster = node
                 .api()
@@ -144,7 +144,7 @@ impl Fleet {
     async fn wait_votes(&self, node: &Node) -> Result<()> {
         until(
             &format!("node {} among the voters", node.id()),
-            PATIENCE,
+            TIMEOUT,
             async || {
                 if let Err(dead) = self.ensure_alive() {
                     return Ok(Some(Err(dead)));
@@ -152,11 +152,11 @@ impl Fleet {
                 let level = ReadLevel {
                     level: Some(Level::Stale(Default::default())),
                 };
-                let asked = GetClusterRequest {
+                let request = GetClusterRequest {
                     read: Some(level),
                     ..Default::default()
                 };
-                let cluster = node.api().cluster().get_cluster(asked).await?.into_inner();
+                let cluster = node.api().cluster().get_cluster(request).await?.into_inner();
                 let votes = |n: &&reeve_client::v1::Node| {
                     matches!(n.role(), node::Role::Leader | node::Role::Follower)
                 };
@@ -169,7 +169,7 @@ impl Fleet {
 
     /// Until the leader has heard of every agent that its PostgreSQL answers.
     async fn wait_agents(&self) -> Result<()> {
-        until("every agent to be ready", PATIENCE, async || {
+        until("every agent to be ready", TIMEOUT, async || {
             if let Err(dead) = self.ensure_alive() {
                 return Ok(Some(Err(dead)));
             }

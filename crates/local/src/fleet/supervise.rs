@@ -10,7 +10,7 @@ use super::RestartPolicy;
 use crate::agent::Agent;
 use crate::node::Node;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn start(
     restart: RestartPolicy,
@@ -27,9 +27,9 @@ pub(super) fn start(
 }
 
 async fn run(nodes: Vec<Arc<Node>>, agents: Vec<Arc<Agent>>) {
-    let mut looks = tokio::time::interval(LOOK_EVERY);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
     loop {
-        looks.tick().await;
+        ticks.tick().await;
         let nodes = nodes
             .iter()
             .map(|node| (format!("n{}", node.id()), node.process()));

@@ -58,10 +58,10 @@ fn find(name: &str, dirs: &[PathBuf]) -> Result<PathBuf> {
     if let Some(found) = dirs.iter().map(|dir| dir.join(name)).find(|path| path.is_file()) {
         return Ok(found);
     }
-    let looked: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
+    let searched: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
     bail!(
         "{name} is not in {}; build it, or name its folder in REEVE_BIN_DIR",
-        looked.join(", ")
+        searched.join(", ")
     )
 }
 
@@ -163,12 +163,12 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_named_with_where_it_was_looked_for() {
-        let told = find("reeve-nothing", &["/nowhere".into()])
+        let message = find("reeve-nothing", &["/nowhere".into()])
             .unwrap_err()
             .to_string();
         assert!(
-            told.contains("reeve-nothing") && told.contains("/nowhere"),
-            "{told}"
+            message.contains("reeve-nothing") && message.contains("/nowhere"),
+            "{message}"
         );
     }
 

@@ -69,8 +69,8 @@ impl ProcessIdentity {
     }
 
     /// Waits, blocking, until it is gone; false when it is still there after the patience.
-    pub(crate) fn wait_gone(&self, patience: std::time::Duration) -> bool {
-        let until = std::time::Instant::now() + patience;
+    pub(crate) fn wait_gone(&self, timeout: std::time::Duration) -> bool {
+        let until = std::time::Instant::now() + timeout;
         while self.is_alive() {
             if std::time::Instant::now() >= until {
                 return false;

@@ -18,7 +18,7 @@ use super::host;
 use super::os::ProcessIdentity;
 use crate::postgres;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The page of one owner.
 #[derive(Debug, Serialize, Deserialize)]
@@ -113,9 +113,9 @@ impl PidRecord {
             host::thaw(dir);
         }
         for process in self.processes.values().chain(&postmasters) {
-            if !process.wait_gone(PATIENCE) {
+            if !process.wait_gone(TIMEOUT) {
                 process.signal(Signal::KILL);
-                process.wait_gone(PATIENCE);
+                process.wait_gone(TIMEOUT);
             }
         }
         for dir in hosts() {

@@ -17,7 +17,7 @@ use super::pid_file::PidFile;
 use crate::poll;
 
 /// How long a process may take to leave after SIGTERM; then it is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const LOG_LINES_SHOWN: usize = 12;
 
 /// A program with its arguments, started again and again under one name.
@@ -77,7 +77,7 @@ impl Process {
     }
 
     fn start_in(&self, state: &mut State) -> Result<()> {
-        state.look();
+        state.poll_exit();
         ensure!(state.child.is_none(), "{} is already running", self.name);
         let mut command = self.command(&self.args)?;
         let child = command.process_group(0).spawn();
@@ -123,14 +123,14 @@ impl Process {
 
     pub(crate) fn is_running(&self) -> bool {
         let mut state = self.state.lock();
-        state.look();
+        state.poll_exit();
         state.child.is_some()
     }
 
     /// An error with the end of its log when it has died unasked.
     pub(crate) fn ensure_running(&self) -> Result<()> {
         let mut state = self.state.lock();
-        state.look();
+        state.poll_exit();
         if let (None, Some(ended)) = (&state.child, state.ended) {
             bail!("{} ended with {ended}\n{}", self.name, self.tail());
         }
@@ -140,7 +140,7 @@ impl Process {
     /// Starts it again if it should run and does not.
     pub(crate) fn revive(&self) -> Result<bool> {
         let mut state = self.state.lock();
-        state.look();
+        state.poll_exit();
         let is_missed = state.is_wanted && state.child.is_none();
         if is_missed {
             self.start_in(&mut state)?;
@@ -169,7 +169,7 @@ impl Process {
 
     pub(crate) fn exit_code(&self) -> Option<i32> {
         let mut state = self.state.lock();
-        state.look();
+        state.poll_exit();
         state.ended.and_then(|status| status.code())
     }
 
@@ -185,14 +185,14 @@ impl Process {
 
     /// SIGTERM, patience, then SIGKILL. It stays away until it is started.
     pub(crate) async fn stop(&self) -> Result<()> {
-        self.stop_within(STOP_PATIENCE).await
+        self.stop_within(STOP_TIMEOUT).await
     }
 
-    async fn stop_within(&self, patience: Duration) -> Result<()> {
+    async fn stop_within(&self, timeout: Duration) -> Result<()> {
         self.retire();
         self.signal(Signal::CONT);
         self.signal(Signal::TERM);
-        let left = poll::until("a process to exit", patience, async || {
+        let left = poll::until("a process to exit", timeout, async || {
             Ok((!self.is_running()).then_some(()))
         });
         if left.await.is_err() {
@@ -237,7 +237,7 @@ impl Process {
 
 impl State {
     /// Buries the child if it has died.
-    fn look(&mut self) {
+    fn poll_exit(&mut self) {
         if let Some(Ok(Some(status))) = self.child.as_mut().map(Child::try_wait) {
             self.child = None;
             self.ended = Some(status);
@@ -288,10 +288,10 @@ mod tests {
     async fn one_that_ignores_the_farewell_leaves_anyway() {
         let (_dir, process) = shell("trap '' TERM; echo deaf; while :; do sleep 0.05; done");
         process.start().unwrap();
-        let heard = poll::until("the trap", STOP_PATIENCE, async || {
+        let received = poll::until("the trap", STOP_TIMEOUT, async || {
             Ok(process.tail().contains("deaf").then_some(()))
         });
-        heard.await.unwrap();
+        received.await.unwrap();
         process.pause();
         process.resume();
         process.stop_within(Duration::from_millis(100)).await.unwrap();
@@ -302,13 +302,13 @@ mod tests {
     async fn one_that_dies_is_told_with_the_end_of_its_log() {
         let (_dir, process) = shell("echo no such file >&2; exit 3");
         process.start().unwrap();
-        let dead = poll::until("its death", STOP_PATIENCE, async || {
+        let dead = poll::until("its death", STOP_TIMEOUT, async || {
             Ok(process.ensure_running().err())
         });
-        let told = dead.await.unwrap().to_string();
+        let message = dead.await.unwrap().to_string();
         assert!(
-            told.contains("exit status: 3") && told.contains("no such file"),
-            "{told}"
+            message.contains("exit status: 3") && message.contains("no such file"),
+            "{message}"
         );
         let once = process
             .run_once(vec!["-c".into(), "echo bad token; exit 1".into()])

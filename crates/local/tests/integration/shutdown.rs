@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tonic::{Request, Streaming};
 
 /// Nothing here takes nearly as long.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Longer than the test: who waits for it never ends.
 const DRAIN: &str = "[runtime]\ndrain_ms = 3600000";
 
@@ -33,18 +33,18 @@ async fn a_leader_stops_in_order_and_waits_for_the_work_under_way_alone() -> Res
     kill_process(pid, Signal::TERM)?;
 
     // Leadership goes first.
-    until("another leader", PATIENCE, async || {
-        let seen = look(other).await?;
+    until("another leader", TIMEOUT, async || {
+        let seen = get_cluster(other).await?;
         Ok((![0, first.id()].contains(&seen.leader_id)).then_some(()))
     })
     .await?;
 
     // Then nobody new is let in, and whoever only waits is sent away.
-    let told = ends(&mut watch).await?;
-    ensure!(info(&told).reason == Reason::NodeStopping, "a watch: {told}");
-    let told = ends(&mut tail).await?;
-    ensure!(info(&told).reason == Reason::NodeStopping, "a tail: {told}");
-    until("the door to be closed", PATIENCE, async || {
+    let status = ends(&mut watch).await?;
+    ensure!(info(&status).reason == Reason::NodeStopping, "a watch: {status}");
+    let status = ends(&mut tail).await?;
+    ensure!(info(&status).reason == Reason::NodeStopping, "a tail: {status}");
+    until("the door to be closed", TIMEOUT, async || {
         let knocked = tokio::net::TcpStream::connect(first.address()).await;
         Ok(knocked.is_err().then_some(()))
     })
@@ -53,23 +53,23 @@ async fn a_leader_stops_in_order_and_waits_for_the_work_under_way_alone() -> Res
     // As long as there is work, it is one of the group: what is written now reaches it.
     fleet.token(v1::Role::Service, "while-it-leaves", "", &[]).await?;
     let leader = leader_of(&fleet, first).await?;
-    let written = look(&leader).await?.applied_index;
-    until("the leaving node to have what is written", PATIENCE, async || {
+    let written = get_cluster(&leader).await?.applied_index;
+    until("the leaving node to have what is written", TIMEOUT, async || {
         let leader = leader_of(&fleet, first).await?;
-        let seen = look(&leader).await?;
-        let leaving = seen.nodes.iter().find(|node| node.id == first.id());
-        Ok(leaving.filter(|node| node.matched_index >= written).map(drop))
+        let seen = get_cluster(&leader).await?;
+        let stopping = seen.nodes.iter().find(|node| node.id == first.id());
+        Ok(stopping.filter(|node| node.matched_index >= written).map(drop))
     })
     .await?;
     ensure!(first.is_running(), "it left its work: {:?}", first.exit_code());
 
     // The work ends well, and with it the node.
     let mut sum = Vec::new();
-    while let Some(piece) = tokio::time::timeout(PATIENCE, copy.message()).await?? {
+    while let Some(piece) = tokio::time::timeout(TIMEOUT, copy.message()).await?? {
         sum = piece.sha256;
     }
     ensure!(sum.len() == 32, "the copy came without its end");
-    let code = until("the node to leave", PATIENCE, async || Ok(first.exit_code())).await?;
+    let code = until("the node to leave", TIMEOUT, async || Ok(first.exit_code())).await?;
     ensure!(code == 0, "it ended with {code}");
     in_order(first)
 }
@@ -77,7 +77,7 @@ async fn a_leader_stops_in_order_and_waits_for_the_work_under_way_alone() -> Res
 /// What a node says while it stops, as it stands in its log.
 fn in_order(node: &Node) -> Result<()> {
     let log = std::fs::read_to_string(node.log())?;
-    let said = [
+    let log_messages = [
         "stopping: transferring leadership",
         "no longer accepting calls",
         "calls in progress have finished",
@@ -85,7 +85,7 @@ fn in_order(node: &Node) -> Result<()> {
         "stopped",
     ];
     let mut rest = log.as_str();
-    for words in said {
+    for words in log_messages {
         let at = rest
             .find(words)
             .with_context(|| format!("{words:?} is missing, or too early:\n{log}"))?;
@@ -96,19 +96,19 @@ fn in_order(node: &Node) -> Result<()> {
 }
 
 async fn watch(node: &Node) -> Result<Streaming<v1::WatchResponse>> {
-    let asked = v1::WatchRequest::default();
-    let mut stream = node.api().resolver().watch(asked).await?.into_inner();
-    tokio::time::timeout(PATIENCE, stream.message()).await??;
+    let request = v1::WatchRequest::default();
+    let mut stream = node.api().resolver().watch(request).await?.into_inner();
+    tokio::time::timeout(TIMEOUT, stream.message()).await??;
     Ok(stream)
 }
 
 async fn tail(node: &Node) -> Result<Streaming<v1::TailRecordsResponse>> {
-    let asked = v1::TailRecordsRequest {
+    let request = v1::TailRecordsRequest {
         follow: true,
         ..Default::default()
     };
-    let mut stream = node.api().audit().tail_records(asked).await?.into_inner();
-    tokio::time::timeout(PATIENCE, stream.message()).await??;
+    let mut stream = node.api().audit().tail_records(request).await?.into_inner();
+    tokio::time::timeout(TIMEOUT, stream.message()).await??;
     Ok(stream)
 }
 
@@ -120,12 +120,12 @@ async fn copy(fleet: &Fleet, node: &Node) -> Result<Streaming<v1::SaveSnapshotRe
     };
     let connector = connector(fleet.admin(), ExpectedNode::Node(node.id()))?;
     let channel = channel(node.address(), connector, &tuning)?;
-    let asked = Request::new(v1::SaveSnapshotRequest {});
+    let request = Request::new(v1::SaveSnapshotRequest {});
     let mut stream = ClusterServiceClient::new(channel)
-        .save_snapshot(asked)
+        .save_snapshot(request)
         .await?
         .into_inner();
-    let first = tokio::time::timeout(PATIENCE, stream.message()).await??;
+    let first = tokio::time::timeout(TIMEOUT, stream.message()).await??;
     first
         .and_then(|first| first.about)
         .context("it does not say what comes")?;
@@ -135,7 +135,7 @@ async fn copy(fleet: &Fleet, node: &Node) -> Result<Streaming<v1::SaveSnapshotRe
 /// Reads on until the node ends it.
 async fn ends<T>(stream: &mut Streaming<T>) -> Result<tonic::Status> {
     loop {
-        match tokio::time::timeout(PATIENCE, stream.message()).await? {
+        match tokio::time::timeout(TIMEOUT, stream.message()).await? {
             Ok(Some(_)) => {}
             Ok(None) => anyhow::bail!("it ended without a word"),
             Err(status) => return Ok(status),
@@ -144,20 +144,20 @@ async fn ends<T>(stream: &mut Streaming<T>) -> Result<tonic::Status> {
 }
 
 /// The one that leads now, which is not the one that leaves.
-async fn leader_of(fleet: &Fleet, leaving: &Node) -> Result<std::sync::Arc<Node>> {
-    let mut others = fleet.nodes().iter().filter(|node| node.id() != leaving.id());
-    let asked = others.next().context("another node")?;
-    let leader = look(asked).await?.leader_id;
+async fn leader_of(fleet: &Fleet, stopping: &Node) -> Result<std::sync::Arc<Node>> {
+    let mut others = fleet.nodes().iter().filter(|node| node.id() != stopping.id());
+    let other = others.next().context("another node")?;
+    let leader = get_cluster(other).await?.leader_id;
     let found = fleet.nodes().iter().find(|node| node.id() == leader);
     found
-        .filter(|node| node.id() != leaving.id())
+        .filter(|node| node.id() != stopping.id())
         .cloned()
         .context("there is no leader")
 }
 
-async fn look(node: &Node) -> Result<v1::GetClusterResponse> {
+async fn get_cluster(node: &Node) -> Result<v1::GetClusterResponse> {
     let api: Api = node.api();
-    let mut asked = Request::new(v1::GetClusterRequest::default());
-    asked.set_timeout(PATIENCE);
-    Ok(api.cluster().get_cluster(asked).await?.into_inner())
+    let mut request = Request::new(v1::GetClusterRequest::default());
+    request.set_timeout(TIMEOUT);
+    Ok(api.cluster().get_cluster(request).await?.into_inner())
 }

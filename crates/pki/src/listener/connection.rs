@@ -22,7 +22,7 @@ struct ConnectionState {
     is_watched: AtomicBool,
     /// What is in flight, by the turn that it began in. A look begins the next turn, and there are two of them.
     in_flight: [AtomicUsize; 2],
-    turn: AtomicUsize,
+    phase: AtomicUsize,
 }
 
 /// What somebody has who looks after a connection. It does not keep what is left of one that is closed.
@@ -33,7 +33,7 @@ pub struct StallMonitor(Weak<ConnectionState>);
 #[derive(Debug)]
 pub struct InFlight {
     line: ConnectionHandle,
-    turn: usize,
+    phase: usize,
 }
 
 impl ConnectionHandle {
@@ -46,9 +46,9 @@ impl ConnectionHandle {
 
     /// Counts something that is sent by this connection.
     pub fn in_flight(self) -> InFlight {
-        let turn = self.0.turn.load(Ordering::Relaxed);
-        self.0.in_flight[turn].fetch_add(1, Ordering::Relaxed);
-        InFlight { line: self, turn }
+        let phase = self.0.phase.load(Ordering::Relaxed);
+        self.0.in_flight[phase].fetch_add(1, Ordering::Relaxed);
+        InFlight { line: self, phase }
     }
 
     /// For the first who asks, and for nobody after: one is enough to look after a connection.
@@ -59,10 +59,10 @@ impl ConnectionHandle {
     }
 
     /// Whether something is in flight since before the last look. For the one who has the watch.
-    pub fn look(&self) -> bool {
-        let before = 1 - self.0.turn.load(Ordering::Relaxed);
+    pub fn check_stalled(&self) -> bool {
+        let before = 1 - self.0.phase.load(Ordering::Relaxed);
         let is_stuck = self.0.in_flight[before].load(Ordering::Relaxed) > 0;
-        self.0.turn.store(before, Ordering::Relaxed);
+        self.0.phase.store(before, Ordering::Relaxed);
         is_stuck
     }
 
@@ -88,7 +88,7 @@ impl StallMonitor {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.line.0.in_flight[self.turn].fetch_sub(1, Ordering::Relaxed);
+        self.line.0.in_flight[self.phase].fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -100,16 +100,16 @@ mod tests {
     fn what_is_in_flight_for_a_whole_turn_is_stuck_however_much_comes_and_goes_beside_it() {
         let line = ConnectionHandle::default();
         let send = || line.clone().in_flight();
-        assert!(!line.look() && !line.look(), "nothing is sent");
+        assert!(!line.check_stalled() && !line.check_stalled(), "nothing is sent");
         let slow = send();
-        assert!(!line.look(), "it may have begun a moment ago");
+        assert!(!line.check_stalled(), "it may have begun a moment ago");
         drop(send());
-        assert!(line.look());
+        assert!(line.check_stalled());
         drop(slow);
 
         let mut last = send();
         for _ in 0..5 {
-            assert!(!line.look(), "each is gone before the next look but one");
+            assert!(!line.check_stalled(), "each is gone before the next look but one");
             last = send();
         }
         drop(last);

@@ -29,8 +29,8 @@ use crate::keyed_semaphore::{KeyedPermit, KeyedSemaphore, LimitReached, PermitLi
 use crate::spiffe::{Kind, SpiffeId};
 
 /// Connections at once that are only told that the door is full; in all, and from one network.
-const TOLD_MAX: usize = 256;
-const TOLD_EACH: usize = 64;
+const REJECTING_MAX: usize = 256;
+const REJECTING_PER_ADDRESS: usize = 64;
 /// Connections of agents and nodes beside all others, in all and of one principal. The door's owner leaves descriptors for
 /// them.
 pub const RESERVED_MAX: usize = 512;
@@ -52,7 +52,7 @@ pub struct ConnectionLimits {
     pub handshakes: usize,
     pub handshakes_per_address: usize,
     /// A handshake that takes longer is dropped, waiting for its turn included.
-    pub handshake_patience: Duration,
+    pub handshake_timeout: Duration,
 }
 
 impl Default for ConnectionLimits {
@@ -66,7 +66,7 @@ impl Default for ConnectionLimits {
             connections_silent: 1_024,
             handshakes: 256,
             handshakes_per_address: 64,
-            handshake_patience: Duration::from_secs(3),
+            handshake_timeout: Duration::from_secs(3),
         }
     }
 }
@@ -88,12 +88,12 @@ struct Shared {
     by_principal: KeyedSemaphore<SpiffeId>,
     nameless: KeyedSemaphore<IpAddr>,
     silent: PreHandshakeQueue,
-    told: KeyedSemaphore<IpAddr>,
+    rejecting: KeyedSemaphore<IpAddr>,
     reserved: KeyedSemaphore<SpiffeId>,
     handshakes: Arc<Semaphore>,
     lines: Vec<Arc<Semaphore>>,
     hasher: RandomState,
-    patience: Duration,
+    handshake_timeout: Duration,
 }
 
 /// What a connection holds until it is closed.
@@ -127,8 +127,8 @@ impl ConnectionLimiter {
             "limits.connections_nameless_per_address",
             bounds.connections_nameless_per_address,
         );
-        let told = bound("connections being rejected", TOLD_MAX);
-        let told_each = bound("connections being rejected", TOLD_EACH);
+        let rejecting = bound("connections being rejected", REJECTING_MAX);
+        let rejecting_each = bound("connections being rejected", REJECTING_PER_ADDRESS);
         let reserved = bound("connections of agents and nodes", RESERVED_MAX);
         let reserved_each = bound("connections of one agent or node", RESERVED_EACH);
         let lines = (0..LINES).map(|_| Arc::new(Semaphore::new(bounds.handshakes_per_address)));
@@ -137,12 +137,12 @@ impl ConnectionLimiter {
             by_principal: KeyedSemaphore::new(connections, by_principal),
             nameless: KeyedSemaphore::new(nameless, nameless_each),
             silent: PreHandshakeQueue::new(bounds.connections_silent),
-            told: KeyedSemaphore::new(told, told_each),
+            rejecting: KeyedSemaphore::new(rejecting, rejecting_each),
             reserved: KeyedSemaphore::new(reserved, reserved_each),
             handshakes: Arc::new(Semaphore::new(bounds.handshakes)),
             lines: lines.collect(),
             hasher: RandomState::new(),
-            patience: bounds.handshake_patience,
+            handshake_timeout: bounds.handshake_timeout,
         }))
     }
 
@@ -179,7 +179,7 @@ impl ConnectionLimiter {
 
     fn tell(&self, full: LimitReached, address: IpAddr) -> Option<ConnectionPermits> {
         Some(ConnectionPermits {
-            _seats: HeldPermit::Told(self.0.told.take(network(address)).ok()?),
+            _seats: HeldPermit::Told(self.0.rejecting.take(network(address)).ok()?),
             excess: Some(full),
         })
     }
@@ -202,12 +202,12 @@ impl ConnectionLimiter {
         hands: impl FnOnce(H) -> F,
     ) -> io::Result<T> {
         let line = self.0.hasher.hash_one(network(address)) as usize % LINES;
-        let in_turns = async {
-            let heard = self.0.silent.until(hello).await?;
-            let mut hands = pin!(hands(heard));
+        let queued = async {
+            let received = self.0.silent.until(hello).await?;
+            let mut hands = pin!(hands(received));
             loop {
-                let own = turn(&self.0.lines[line]).await?;
-                let one = turn(&self.0.handshakes).await?;
+                let own = acquire(&self.0.lines[line]).await?;
+                let one = acquire(&self.0.handshakes).await?;
                 let worked = poll_fn(|cx| Poll::Ready(hands.as_mut().poll(cx))).await;
                 drop((own, one));
                 match worked {
@@ -216,7 +216,7 @@ impl ConnectionLimiter {
                 }
             }
         };
-        tokio::time::timeout(self.0.patience, in_turns).await?
+        tokio::time::timeout(self.0.handshake_timeout, queued).await?
     }
 }
 
@@ -242,11 +242,11 @@ impl PreHandshakeQueue {
     }
 
     /// Waits for the first word, unless so many others come meanwhile that it has to leave.
-    async fn until<T>(&self, word: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        let (_place, leaves) = self.enter();
+    async fn until<T>(&self, first_read: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let (_slot, leaves) = self.enter();
         tokio::select! {
             biased;
-            heard = word => heard,
+            received = first_read => received,
             _ = leaves => Err(io::Error::new(io::ErrorKind::TimedOut, "the client sent no TLS handshake, and newer connections needed its slot")),
         }
     }
@@ -260,8 +260,8 @@ impl PreHandshakeQueue {
         waiting.last += 1;
         let number = waiting.last;
         waiting.all.insert(number, stays);
-        let place = QueueSlot { silent: self, number };
-        (place, leaves)
+        let slot = QueueSlot { silent: self, number };
+        (slot, leaves)
     }
 }
 
@@ -278,15 +278,15 @@ impl Drop for QueueSlot<'_> {
 
 /// Rests until what this task has just looked at calls it.
 async fn woken() {
-    let mut has_rested = false;
-    let rest = poll_fn(|_| match std::mem::replace(&mut has_rested, true) {
+    let mut has_yielded = false;
+    let rest = poll_fn(|_| match std::mem::replace(&mut has_yielded, true) {
         true => Poll::Ready(()),
         false => Poll::Pending,
     });
     rest.await;
 }
 
-async fn turn(line: &Arc<Semaphore>) -> io::Result<OwnedSemaphorePermit> {
+async fn acquire(line: &Arc<Semaphore>) -> io::Result<OwnedSemaphorePermit> {
     line.clone().acquire_owned().await.map_err(io::Error::other)
 }
 
@@ -304,7 +304,7 @@ mod tests {
         assert_ne!(of("10.0.0.1"), of("10.0.0.2"));
     }
 
-    fn keeper(bounds: impl FnOnce(&mut ConnectionLimits)) -> ConnectionLimiter {
+    fn limiter(bounds: impl FnOnce(&mut ConnectionLimits)) -> ConnectionLimiter {
         let mut own = ConnectionLimits::default();
         bounds(&mut own);
         ConnectionLimiter::new(own)
@@ -316,25 +316,25 @@ mod tests {
 
     #[test]
     fn one_network_has_its_share_and_another_finds_room() {
-        let keeper = keeper(|b| (b.connections, b.connections_per_address) = (10, 1));
+        let limiter = limiter(|b| (b.connections, b.connections_per_address) = (10, 1));
         let [one, neighbour, other] =
             ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|text| text.parse().unwrap());
-        let _held = keeper.admit(one);
+        let _held = limiter.admit(one);
         assert_eq!(
-            setting(keeper.admit(neighbour)),
+            setting(limiter.admit(neighbour)),
             Some("limits.connections_per_address")
         );
-        assert_eq!(setting(keeper.admit(other)), None);
+        assert_eq!(setting(limiter.admit(other)), None);
     }
 
     #[test]
     fn agents_and_nodes_are_let_in_although_the_door_is_full() {
-        let keeper = keeper(|b| (b.connections, b.connections_per_principal) = (1, 1));
+        let limiter = limiter(|b| (b.connections, b.connections_per_principal) = (1, 1));
         let addresses: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse().unwrap());
         let [flooder, other] = addresses;
         let come = |address, who: &str| {
             let id = SpiffeId::parse(who).unwrap();
-            keeper.recognise(keeper.admit(address)?, address, Some(&id))
+            limiter.recognise(limiter.admit(address)?, address, Some(&id))
         };
         let _full = come(flooder, "spiffe://clinic/svc/web");
         assert_eq!(
@@ -362,18 +362,18 @@ mod tests {
 
     #[test]
     fn a_network_that_floods_a_full_door_does_not_keep_others_from_being_heard() {
-        let keeper = keeper(|b| b.connections = 0);
+        let limiter = limiter(|b| b.connections = 0);
         let [flooder, other]: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse().unwrap());
-        let told: Vec<_> = (0..TOLD_MAX).map_while(|_| keeper.admit(flooder)).collect();
-        assert_eq!(told.len(), TOLD_EACH);
-        assert!(keeper.admit(other).is_some());
+        let rejecting: Vec<_> = (0..REJECTING_MAX).map_while(|_| limiter.admit(flooder)).collect();
+        assert_eq!(rejecting.len(), REJECTING_PER_ADDRESS);
+        assert!(limiter.admit(other).is_some());
     }
 
     #[test]
     fn one_address_does_not_take_all_places_of_those_without_a_name() {
-        let keeper = keeper(|b| (b.connections_nameless, b.connections_nameless_per_address) = (2, 1));
+        let limiter = limiter(|b| (b.connections_nameless, b.connections_nameless_per_address) = (2, 1));
         let addresses: [IpAddr; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"].map(|text| text.parse().unwrap());
-        let come = |address| keeper.recognise(keeper.admit(address)?, address, None);
+        let come = |address| limiter.recognise(limiter.admit(address)?, address, None);
         let [first, second, third] = addresses;
         let _first = come(first);
         assert_eq!(
@@ -387,17 +387,17 @@ mod tests {
 
     #[tokio::test]
     async fn who_leaves_a_handshake_half_done_keeps_nobody_of_its_address_waiting() {
-        let keeper = keeper(|b| (b.handshakes, b.handshakes_per_address) = (1, 1));
+        let limiter = limiter(|b| (b.handshakes, b.handshakes_per_address) = (1, 1));
         let address: IpAddr = "10.0.0.1".parse().unwrap();
         let hello = || std::future::ready(Ok(()));
-        let stalls = || keeper.shake(address, hello(), |()| std::future::pending::<io::Result<()>>());
+        let stalls = || limiter.shake(address, hello(), |()| std::future::pending::<io::Result<()>>());
         let mut half_done: Vec<_> = (0..100).map(|_| Box::pin(stalls())).collect();
         for one in &mut half_done {
             assert!(futures::poll!(one.as_mut()).is_pending());
         }
         // One that waits for an answer in the middle goes on when it comes.
         let (answer, answered) = oneshot::channel();
-        let mut honest = Box::pin(keeper.shake(address, hello(), |()| async move {
+        let mut honest = Box::pin(limiter.shake(address, hello(), |()| async move {
             answered.await.map_err(io::Error::other)
         }));
         assert!(futures::poll!(honest.as_mut()).is_pending());
@@ -412,8 +412,8 @@ mod tests {
         let mut waiting: Vec<_> = (0..3)
             .map(|_| Box::pin(silent.until(std::future::pending::<io::Result<()>>())))
             .collect();
-        for place in &mut waiting {
-            assert!(futures::poll!(place.as_mut()).is_pending());
+        for slot in &mut waiting {
+            assert!(futures::poll!(slot.as_mut()).is_pending());
         }
         assert!(
             futures::poll!(waiting[0].as_mut()).is_ready(),

@@ -44,7 +44,7 @@ use super::{ca, provider};
 use crate::keyed_semaphore::LimitReached;
 
 /// A connection that came when the door was full is closed after this; until then its calls are told so.
-const TOLD_FOR: Duration = Duration::from_secs(2);
+const REJECTING_FOR: Duration = Duration::from_secs(2);
 const READY_CONNECTIONS_MAX: usize = 64;
 /// Between two tries when the process has no descriptor left for a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -119,7 +119,7 @@ async fn accept_loop(
     listener: TcpListener,
     tls: Arc<ServerConfig>,
     credentials: Credentials,
-    keeper: ConnectionLimiter,
+    limiter: ConnectionLimiter,
     ready: ConnectionSender,
 ) {
     loop {
@@ -129,13 +129,13 @@ async fn accept_loop(
         };
         match accepted {
             Ok((tcp, addr)) => {
-                let Some(held) = keeper.admit(addr.ip()) else {
+                let Some(held) = limiter.admit(addr.ip()) else {
                     continue;
                 };
                 let (tls, credentials) = (tls.clone(), credentials.clone());
-                let (keeper, ready) = (keeper.clone(), ready.clone());
+                let (limiter, ready) = (limiter.clone(), ready.clone());
                 tokio::spawn(async move {
-                    match handshake(tcp, addr, held, tls, credentials, &keeper).await {
+                    match handshake(tcp, addr, held, tls, credentials, &limiter).await {
                         // A failed send means that the server is gone, and so is its caller.
                         Ok(connection) => drop(ready.send(Ok(connection)).await),
                         Err(error) => debug!(%addr, %error, "handshake refused"),
@@ -156,11 +156,11 @@ async fn handshake(
     held: ConnectionPermits,
     tls: Arc<ServerConfig>,
     credentials: Credentials,
-    keeper: &ConnectionLimiter,
+    limiter: &ConnectionLimiter,
 ) -> io::Result<TlsConn> {
     tcp.set_nodelay(true)?;
     let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp);
-    let stream = keeper
+    let stream = limiter
         .shake(addr.ip(), hello, |hello| hello.into_stream(tls))
         .await?;
     let leaf = match stream.get_ref().1.peer_certificates() {
@@ -172,7 +172,7 @@ async fn handshake(
         .map(Certificate::spiffe)
         .transpose()
         .map_err(io::Error::other)?;
-    let held = keeper.recognise(held, addr.ip(), spiffe.as_ref());
+    let held = limiter.recognise(held, addr.ip(), spiffe.as_ref());
     let held = held.ok_or_else(|| io::Error::other("the connection limit is reached"))?;
     let peer = Peer {
         spiffe,
@@ -182,7 +182,7 @@ async fn handshake(
         excess: held.excess,
         line: ConnectionHandle::default(),
     };
-    let until = peer.excess.map(|_| Box::pin(tokio::time::sleep(TOLD_FOR)));
+    let until = peer.excess.map(|_| Box::pin(tokio::time::sleep(REJECTING_FOR)));
     Ok(TlsConn {
         stream,
         peer,
@@ -219,7 +219,7 @@ impl TlsConn {
         }
     }
 
-    fn still_told(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn check_rejection_deadline(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let until = self.until.as_mut();
         match until.is_some_and(|until| until.as_mut().poll(cx).is_ready()) {
             true => Err(io::Error::new(
@@ -246,7 +246,7 @@ impl AsyncRead for TlsConn {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.still_welcome()?;
-        self.still_told(cx)?;
+        self.check_rejection_deadline(cx)?;
         self.peer.line.check(cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }

@@ -14,8 +14,8 @@ async fn knock(auth: ClientAuth, bring: impl Fn(&Cluster) -> Option<Leaf>) -> Re
 #[tokio::test]
 async fn callers_are_known_by_their_one_identity() {
     for who in ["node/2", "agent/vn-1", "svc/ehr", "person/linh"] {
-        let said = knock(ClientAuth::Required, |c| Some(c.client(who))).await;
-        assert_eq!(said, Ok(format!("spiffe://hospital/{who}")));
+        let outcome = knock(ClientAuth::Required, |c| Some(c.client(who))).await;
+        assert_eq!(outcome, Ok(format!("spiffe://hospital/{who}")));
     }
 }
 
@@ -31,12 +31,12 @@ async fn no_certificate_passes_only_where_joiners_knock() {
 #[tokio::test]
 async fn the_peer_door_opens_for_nodes_alone() {
     for who in ["agent/vn-1", "svc/ehr", "person/linh"] {
-        let said = knock(ClientAuth::NodesOnly, |c| Some(c.client(who))).await;
-        assert!(said.is_err(), "{who} passed");
+        let outcome = knock(ClientAuth::NodesOnly, |c| Some(c.client(who))).await;
+        assert!(outcome.is_err(), "{who} passed");
     }
     assert!(knock(ClientAuth::NodesOnly, |_| None).await.is_err());
-    let said = knock(ClientAuth::NodesOnly, |c| Some(c.node(2))).await;
-    assert_eq!(said, Ok("spiffe://hospital/node/2".to_owned()));
+    let outcome = knock(ClientAuth::NodesOnly, |c| Some(c.node(2))).await;
+    assert_eq!(outcome, Ok("spiffe://hospital/node/2".to_owned()));
 }
 
 #[tokio::test]
@@ -48,9 +48,9 @@ async fn plain_text_is_hung_up_on() {
         .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
         .await
         .unwrap();
-    let mut said = Vec::new();
-    plain.read_to_end(&mut said).await.ok();
-    assert!(!said.windows(8).any(|w| w == b"hospital"), "{said:?}");
+    let mut outcome = Vec::new();
+    plain.read_to_end(&mut outcome).await.ok();
+    assert!(!outcome.windows(8).any(|w| w == b"hospital"), "{outcome:?}");
 }
 
 #[tokio::test]
@@ -102,8 +102,8 @@ async fn forged_shapes_are_refused() {
         ),
     ];
     for (what, uris, uses) in cases {
-        let said = knock(ClientAuth::Required, |c| Some(c.forged(uris, uses))).await;
-        assert!(said.is_err(), "{what} passed as {said:?}");
+        let outcome = knock(ClientAuth::Required, |c| Some(c.forged(uris, uses))).await;
+        assert!(outcome.is_err(), "{what} passed as {outcome:?}");
     }
     let honest = knock(ClientAuth::Required, |c| {
         Some(c.forged(&[ours], &[Eku::ClientAuth]))
@@ -140,11 +140,11 @@ async fn postgres_certificates_are_no_identity() {
     let usage = Usage::Postgres {
         hosts: vec!["db.example.org".into()],
     };
-    let said = knock(ClientAuth::Required, |c| {
+    let outcome = knock(ClientAuth::Required, |c| {
         Some(c.leaf_at("agent/vn-1", &usage, HOUR, now()))
     })
     .await;
-    assert!(said.is_err(), "{said:?}");
+    assert!(outcome.is_err(), "{outcome:?}");
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ fn statement(at: SystemTime) -> Statement {
     }
 }
 
-fn judge(cluster: &Cluster) -> RecordVerifier {
+fn verifier(cluster: &Cluster) -> RecordVerifier {
     RecordVerifier::new(cluster.name, &cluster.root.cert_pem).unwrap()
 }
 
@@ -41,13 +41,13 @@ fn what_a_node_signed_is_believed_also_after_its_certificate_ended() {
         &cluster.leaf_at("node/3", &usage, Duration::from_secs(30), then),
         then,
     );
-    let (told, node) = judge(&cluster).open(&made).unwrap();
-    assert_eq!((told, node), (statement(then), 3));
+    let (opened, node) = verifier(&cluster).open(&made).unwrap();
+    assert_eq!((opened, node), (statement(then), 3));
     // The stamp is inside: with that leaf nothing can be said later than the leaf lived.
     for at in [now(), now() + year, then - year] {
         let leaf = cluster.leaf_at("node/3", &usage, Duration::from_secs(30), then);
         assert!(matches!(
-            judge(&cluster).open(&signed(&cluster, &leaf, at)),
+            verifier(&cluster).open(&signed(&cluster, &leaf, at)),
             Err(Error::Chain(_))
         ));
     }
@@ -56,7 +56,7 @@ fn what_a_node_signed_is_believed_also_after_its_certificate_ended() {
 #[test]
 fn no_byte_of_a_record_can_be_changed() {
     let cluster = Cluster::new("hospital");
-    let judge = judge(&cluster);
+    let verifier = verifier(&cluster);
     let made = signed(&cluster, &cluster.node(1), now());
     let export = |signed: &SignedRecord| RecordExport {
         format: FORMAT,
@@ -66,7 +66,7 @@ fn no_byte_of_a_record_can_be_changed() {
     let bytes = export(&made).to_bytes().unwrap();
     let first = export(&made);
     assert_eq!(RecordExport::from_bytes(&bytes).unwrap(), first);
-    assert!(judge.open(&first.records[0]).is_ok());
+    assert!(verifier.open(&first.records[0]).is_ok());
     for at in 0..bytes.len() {
         let mut flipped = bytes.clone();
         flipped[at] ^= 1;
@@ -76,7 +76,7 @@ fn no_byte_of_a_record_can_be_changed() {
         // The name on the file proves nothing; everything else is the record.
         for record in read.records.iter().filter(|record| **record != made) {
             assert!(
-                judge.open(record).is_err(),
+                verifier.open(record).is_err(),
                 "byte {at} was flipped and nobody saw it"
             );
         }
@@ -86,8 +86,8 @@ fn no_byte_of_a_record_can_be_changed() {
 #[test]
 fn who_is_no_node_of_this_cluster_says_nothing() {
     let cluster = Cluster::new("hospital");
-    let judge = judge(&cluster);
-    let open = |made: SignedRecord| judge.open(&made).map(drop).unwrap_err();
+    let verifier = verifier(&cluster);
+    let open = |made: SignedRecord| verifier.open(&made).map(drop).unwrap_err();
     for who in ["agent/vn-1", "svc/portal", "person/ann"] {
         let refused = open(signed(&cluster, &cluster.client(who), now()));
         assert!(matches!(refused, Error::NotANode(_)), "{who}: {refused}");
@@ -138,19 +138,19 @@ fn who_is_no_node_of_this_cluster_says_nothing() {
 fn what_a_node_signed_is_not_believed_when_its_numbers_cannot_be() {
     let cluster = Cluster::new("hospital");
     let node = cluster.credentials(&cluster.node(1));
-    let told = |revision: u64| {
-        let mut told = statement(now());
-        told.revision = Revision(revision);
-        judge(&cluster).open(&sign(&told, &node).unwrap()).map(drop)
+    let open_at = |revision: u64| {
+        let mut open_at = statement(now());
+        open_at.revision = Revision(revision);
+        verifier(&cluster).open(&sign(&open_at, &node).unwrap()).map(drop)
     };
-    assert!(told(NUMBER_MAX).is_ok());
+    assert!(open_at(NUMBER_MAX).is_ok());
     for absurd in [NUMBER_MAX + 1, u64::MAX - 1, u64::MAX] {
-        let refused = told(absurd).unwrap_err();
+        let refused = open_at(absurd).unwrap_err();
         assert!(matches!(refused, Error::Absurd(_)), "{refused}");
-        let said = refused.to_string();
+        let message = refused.to_string();
         assert!(
-            said.contains("revision") && said.contains(&absurd.to_string()),
-            "{said}"
+            message.contains("revision") && message.contains(&absurd.to_string()),
+            "{message}"
         );
     }
 }

@@ -32,7 +32,7 @@ pub(super) fn tenant(authority: &Authority, wanted: NewTenantSpec) -> Result<Cre
         connections_max: wanted.connections_max,
         settings: wanted.settings,
         labels: wanted.labels,
-        turn: wanted.turn,
+        turn: wanted.scheduling,
         locale: wanted.locale,
         credential_a: identity.credential_a,
         credential_b: identity.credential_b,

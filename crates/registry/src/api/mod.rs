@@ -78,12 +78,12 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
 /// All services of port 7400, for a server whose connections say who their peer is.
 ///
 /// Once `leaving` is cancelled, what is open for as long as its caller likes ends; calls go on to their ends.
-pub fn routes(rooms: NodeContext, options: Options, leaving: CancellationToken) -> Result<Routes, Error> {
+pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) -> Result<Routes, Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
-    tokio::spawn(services::health::run(reporter, rooms.consensus.clone()));
+    tokio::spawn(services::health::run(reporter, node.consensus.clone()));
     // Many clients, such as Python's and Postman, know only the older version of the protocol.
     let (reflection, reflection_v1alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
-    let desk = HandlerContext::new(rooms, &options.limits, leaving);
+    let ctx = HandlerContext::new(node, &options.limits, shutdown);
 
     let request_bytes = options.limits.request_bytes;
     macro_rules! serve {
@@ -91,8 +91,8 @@ pub fn routes(rooms: NodeContext, options: Options, leaving: CancellationToken) 
             $server::new($handler).max_decoding_message_size(request_bytes)
         };
     }
-    let desk_of = || desk.clone();
-    let resolver = Arc::new(services::resolver::ResolverHandler::new(desk_of()));
+    let context_of = || ctx.clone();
+    let resolver = Arc::new(services::resolver::ResolverHandler::new(context_of()));
     // Nobody needs to be known to ask for health, and none of its questions is long.
     let routes = Routes::new(health.max_decoding_message_size(HEALTH_BYTES_MAX))
         .add_service(reflection.max_decoding_message_size(request_bytes))
@@ -102,62 +102,63 @@ pub fn routes(rooms: NodeContext, options: Options, leaving: CancellationToken) 
         )
         .add_service(serve!(
             TenantServiceServer,
-            services::tenant::TenantHandler { desk: desk_of() }
+            services::tenant::TenantHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             DatabaseServiceServer,
-            services::database::DatabaseHandler { desk: desk_of() }
+            services::database::DatabaseHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             GroupServiceServer,
-            services::group::GroupHandler { desk: desk_of() }
+            services::group::GroupHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             OperationServiceServer,
-            services::operation::OperationHandler { desk: desk_of() }
+            services::operation::OperationHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             ClusterServiceServer,
-            services::cluster::ClusterHandler { desk: desk_of() }
+            services::cluster::ClusterHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             AccessServiceServer,
-            services::access::AccessHandler { desk: desk_of() }
+            services::access::AccessHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             AlertServiceServer,
-            services::alert::AlertHandler { desk: desk_of() }
+            services::alert::AlertHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             MigrationServiceServer,
-            services::migration::MigrationHandler { desk: desk_of() }
+            services::migration::MigrationHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             BackupServiceServer,
-            services::backup::BackupHandler { desk: desk_of() }
+            services::backup::BackupHandler { ctx: context_of() }
         ))
         // A push may be larger than other requests; `room` holds each call to its own limit.
         .add_service(
-            SchemaServiceServer::new(services::schema::SchemaHandler { desk: desk_of() })
+            SchemaServiceServer::new(services::schema::SchemaHandler { ctx: context_of() })
                 .max_decoding_message_size(request_bytes.max(MESSAGE_BYTES_MAX)),
         )
         .add_service(serve!(
             AuditServiceServer,
-            services::audit::AuditHandler { desk: desk_of() }
+            services::audit::AuditHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             AgentServiceServer,
-            services::agent::AgentHandler { desk: desk_of() }
+            services::agent::AgentHandler { ctx: context_of() }
         ));
-    let router = services::resolver::route(routes.into_axum_router(), desk.clone(), request_bytes);
+    let router = services::resolver::route(routes.into_axum_router(), ctx.clone(), request_bytes);
     let mut router = unary::route(router, resolver, request_bytes);
     if options.empty {
         router = unary::route(
             router,
-            Arc::new(services::bench::BenchHandler { desk: desk_of() }),
+            Arc::new(services::bench::BenchHandler { ctx: context_of() }),
             request_bytes,
         );
     }
-    let door = axum::middleware::from_fn_with_state(Arc::new(desk), middleware::admission::door);
-    Ok(Routes::from(router.layer(door)))
+    let admission =
+        axum::middleware::from_fn_with_state(Arc::new(ctx), middleware::admission::admission_middleware);
+    Ok(Routes::from(router.layer(admission)))
 }

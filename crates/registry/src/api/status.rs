@@ -37,11 +37,11 @@ impl From<Denied> for Status {
 pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
     let status = match refusal {
         Refusal::NoCapacity { region, class } => {
-            let class = match class == Class::Dedicated.word() {
+            let class = match class == Class::Dedicated.as_str() {
                 true => Class::Dedicated,
                 false => Class::Shared,
             };
-            let why = no_room(state, region, class);
+            let why = no_capacity_message(state, region, class);
             error::status(Reason::NoCapacity, why, &[("region", region.as_str())])
         }
         other => error::refusal(other),
@@ -90,13 +90,13 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
 }
 
 /// Why no group of a region takes a new database, group by group, and what to do about it.
-fn no_room(state: &State, region: &Name, class: Class) -> String {
-    let word = class.word();
+fn no_capacity_message(state: &State, region: &Name, class: Class) -> String {
+    let class_name = class.as_str();
     // The refusal may be an answer that was remembered.
     let there = state.groups.values().filter(|group| &group.region == region);
     if there.count() > obstacles(state, region, class).count() {
         return format!(
-            "region {region} had no capacity for a {word} tenant, but has now; retry with a new request_id"
+            "region {region} had no capacity for a {class_name} tenant, but has now; retry with a new request_id"
         );
     }
     let mut each = obstacles(state, region, class).map(|(group, why)| format!("{group} {why}"));
@@ -109,7 +109,7 @@ fn no_room(state: &State, region: &Name, class: Class) -> String {
         named.push(format!("and {more} more"));
     }
     format!(
-        "no group in region {region} can take a {word} tenant: {}; fix that, or add an agent there",
+        "no group in region {region} can take a {class_name} tenant: {}; fix that, or add an agent there",
         named.join(", ")
     )
 }
@@ -173,9 +173,9 @@ fn not_offered(status: &Status) -> Status {
         }
         why => format!("{why}; send it without compression"),
     };
-    let mut told = error::status(Reason::NotOffered, message, &[]);
-    *told.metadata_mut() = status.metadata().clone();
-    told
+    let mut refusal = error::status(Reason::NotOffered, message, &[]);
+    *refusal.metadata_mut() = status.metadata().clone();
+    refusal
 }
 
 /// An answer that does not belong to its command: a defect of ours.

@@ -13,32 +13,32 @@ use reeve_consensus::NodeRole;
 const EVERY: Duration = Duration::from_secs(5);
 
 /// Fills gaps until told to stop.
-pub async fn run(rooms: NodeContext, stop: CancellationToken) {
+pub async fn run(node: NodeContext, stop: CancellationToken) {
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = rooms.archive.missing() => {}
+            () = node.archive.missing() => {}
             () = tokio::time::sleep(EVERY) => {}
         }
-        while !stop.is_cancelled() && fill_once(&rooms).await {}
+        while !stop.is_cancelled() && fill_once(&node).await {}
     }
 }
 
 /// Fetches a piece of the first gap from any peer; false when there is none, nobody had it, or it could not be kept.
-async fn fill_once(rooms: &NodeContext) -> bool {
-    let archive = rooms.archive.clone();
+async fn fill_once(node: &NodeContext) -> bool {
+    let archive = node.archive.clone();
     let Ok(Ok(Some((from, to)))) = tokio::task::spawn_blocking(move || archive.wanted()).await else {
         return false;
     };
-    let me = rooms.node_id.0;
-    let peers = rooms
+    let me = node.node_id.0;
+    let peers = node
         .consensus
         .status()
         .nodes
         .into_iter()
         .filter(|n| n.id != me && n.role != NodeRole::Joining);
     for peer in peers {
-        let changes = match fetch_changes(&rooms.consensus, peer.id, from).await {
+        let changes = match fetch_changes(&node.consensus, peer.id, from).await {
             Ok(changes) if !changes.is_empty() => changes,
             Ok(_) => continue,
             Err(error) => {
@@ -48,7 +48,7 @@ async fn fill_once(rooms: &NodeContext) -> bool {
         };
         let count = changes.len();
         for change in changes.into_iter().filter(|change| change.revision <= to) {
-            if let Err(error) = rooms.archive.write(change) {
+            if let Err(error) = node.archive.write(change) {
                 warn!(%error, "cannot write a fetched change to the archive");
                 return false;
             }

@@ -65,7 +65,7 @@ impl BlockFile {
     }
 
     /// Holds room for what comes next, or says why nothing can.
-    pub(super) fn hold_room(&self) -> io::Result<()> {
+    pub(super) fn reserve_space(&self) -> io::Result<()> {
         self.check_sound()?;
         files::hold_ahead(&self.file)
     }

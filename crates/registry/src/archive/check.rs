@@ -99,9 +99,9 @@ impl Store {
         let last = first + changes.len() as u64 - 1;
         for inside in self.keys_within(first + 1, last)? {
             // It was removed when this one was written, and would be found before it.
-            let place = hex::encode(&inside);
+            let location = hex::encode(&inside);
             found.tell(format!(
-                "deleted block {place} has reappeared inside block {first}"
+                "deleted block {location} has reappeared inside block {first}"
             ));
             self.forget_block(&inside)?;
         }
@@ -119,15 +119,15 @@ impl Store {
             let follows = before
                 .is_none_or(|(sequence, chain)| record.sequence == sequence + 1 && record.previous == *chain);
             if !follows {
-                let place = format!("record {} of shard {}", record.sequence, record.shard);
-                found.tell(format!("{place} does not follow the one before it"));
+                let location = format!("record {} of shard {}", record.sequence, record.shard);
+                found.tell(format!("{location} does not follow the one before it"));
                 found.missing.push((revision, revision));
             }
             let chain = (record.sequence, record.chain);
             found.reading.chains.insert(record.shard.clone(), chain);
             if self.index_audit(record, revision)? {
-                let place = format!("record {} of shard {}", record.sequence, record.shard);
-                found.tell(format!("the index had lost {place}"));
+                let location = format!("record {} of shard {}", record.sequence, record.shard);
+                found.tell(format!("the index had lost {location}"));
             }
         }
         for operation in &change.retired {

@@ -11,7 +11,7 @@ const CONF_END: usize = 4;
 const SNAP_END: usize = 12;
 
 /// Names a place in the block file, or else the store's large file.
-pub(super) fn place(dir: &Path, offset: Option<u64>) -> String {
+pub(super) fn damage_location(dir: &Path, offset: Option<u64>) -> String {
     match offset {
         Some(offset) => format!("{}, from byte {offset}", dir.join(block_file::NAME).display()),
         None => dir.join("sled/db").display().to_string(),
@@ -23,7 +23,7 @@ pub(super) fn odd_file(dir: &Path) -> String {
     let inside = dir.join("sled");
     match first_odd(&inside) {
         Ok(Some((path, bytes))) => format!("{path}: checksum mismatch in its {bytes} bytes"),
-        Ok(None) => place(dir, None),
+        Ok(None) => damage_location(dir, None),
         Err(error) => format!("{}: {error}", inside.display()),
     }
 }

@@ -256,7 +256,11 @@ impl Archive {
 
     /// A snapshot brought this State: what lies between is missing here, unless it never was.
     pub fn reach(&self, state: &State) -> Result<(), ArchiveError> {
-        let leaps = state.leaps.iter().map(|leap| (leap.from.0, leap.to.0)).collect();
+        let leaps = state
+            .leaps
+            .iter()
+            .map(|revision_bump| (revision_bump.from.0, revision_bump.to.0))
+            .collect();
         self.shared
             .version
             .fetch_max(state.cluster.version, Ordering::SeqCst);
@@ -436,10 +440,10 @@ impl Archive {
     }
 
     /// Reads with an eye on the store: one that breaks is replaced, and damage is looked into.
-    fn read<T>(&self, look: impl FnOnce(&Store) -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
+    fn read<T>(&self, query: impl FnOnce(&Store) -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
         let store = self.shared.store()?;
-        let looked = open::guarded(|| look(&store));
-        match &looked {
+        let result = open::guarded(|| query(&store));
+        match &result {
             Err(error) if error.is_broken_store() => {
                 let broken = Job::Replace(store, chain(error));
                 self.jobs.ask(broken)?;
@@ -447,6 +451,6 @@ impl Archive {
             Err(ArchiveError::Damaged { .. }) => self.shared.doubted.notify_one(),
             _ => {}
         }
-        looked
+        result
     }
 }

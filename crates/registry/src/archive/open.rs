@@ -12,7 +12,7 @@ use reeve_storage::files;
 use tracing::warn;
 
 use super::ArchiveError;
-use super::locate_damage::{odd_file, place};
+use super::locate_damage::{damage_location, odd_file};
 use super::store::{Cipher, Store};
 use reeve_consensus::damage::{DamageList, DataDirPart, chain};
 
@@ -33,14 +33,14 @@ pub(super) fn open_or_set_aside(
             Ok(store)
         }
         Err(cause) if cause.is_distrust() => {
-            let place = match &cause {
+            let location = match &cause {
                 ArchiveError::Store(_) | ArchiveError::Panicked(_) => odd_file(dir),
-                ArchiveError::Damaged { offset, .. } => place(dir, *offset),
-                _ => place(dir, None),
+                ArchiveError::Damaged { offset, .. } => damage_location(dir, *offset),
+                _ => damage_location(dir, None),
             };
             damages.found(
                 DataDirPart::Archive,
-                format!("{place}: {}; it is set aside and fetched again", chain(&cause)),
+                format!("{location}: {}; it is set aside and fetched again", chain(&cause)),
             );
             set_aside(dir)?;
             open(dir, cipher)
@@ -92,8 +92,8 @@ pub(super) fn open(dir: &Path, cipher: &Arc<dyn Cipher>) -> Result<Store, Archiv
 }
 
 /// Runs something against the store and turns its panic into an error.
-pub(super) fn guarded<T>(look: impl FnOnce() -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
-    catch_unwind(AssertUnwindSafe(look)).unwrap_or_else(|panic| Err(panicked(&*panic)))
+pub(super) fn guarded<T>(read: impl FnOnce() -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
+    catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|panic| Err(panicked(&*panic)))
 }
 
 fn panicked(panic: &(dyn std::any::Any + Send)) -> ArchiveError {

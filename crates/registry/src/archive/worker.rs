@@ -12,7 +12,7 @@ use reeve_storage::files;
 use tracing::{error, info};
 
 use super::check::CheckCursor;
-use super::locate_damage::{odd_file, place};
+use super::locate_damage::{damage_location, odd_file};
 use super::open::{guarded, open, set_aside};
 use super::startup_buffer::StartupBuffer;
 use super::store::Store;
@@ -124,10 +124,10 @@ impl Worker {
         let StartupBuffer { jobs, changes } = early;
         for job in jobs {
             if !self.take(job) {
-                self.write().unwrap_or_else(told);
+                self.write().unwrap_or_else(log_failure);
             }
         }
-        self.write().unwrap_or_else(told);
+        self.write().unwrap_or_else(log_failure);
         self.shared.opened.cancel();
         info!(changes, "the archive is open and has caught up");
         Ok(self)
@@ -142,7 +142,7 @@ impl Worker {
             while next.is_some_and(|job| self.take(job)) {
                 next = linger(&self.inbox, until);
             }
-            self.write().unwrap_or_else(told);
+            self.write().unwrap_or_else(log_failure);
             if let Some(failure) = self.failure()
                 && let Some(failed) = failed.take()
             {
@@ -150,7 +150,7 @@ impl Worker {
             }
         }
         self.on_store(|store| store.write_down(|_| true))
-            .unwrap_or_else(told);
+            .unwrap_or_else(log_failure);
     }
 
     /// Not one that was full: reads go on there, and who flushes next hears of it.
@@ -222,14 +222,14 @@ impl Worker {
                 done.send(flushed).ok();
             }
             Job::Settle(done) => {
-                written.unwrap_or_else(told);
+                written.unwrap_or_else(log_failure);
                 done.send(()).ok();
             }
             Job::Reach(revision, leaps) => {
-                written.unwrap_or_else(told);
+                written.unwrap_or_else(log_failure);
                 // Whatever has failed: an archive that did not know what it lacks would say that it is whole.
                 self.on_store(|store| store.reach(revision.0, &leaps))
-                    .unwrap_or_else(told);
+                    .unwrap_or_else(log_failure);
                 // In this order: who has seen it written looks at the other next.
                 self.shared.reaching.fetch_sub(1, Ordering::SeqCst);
                 self.shared.written.fetch_add(1, Ordering::SeqCst);
@@ -239,7 +239,7 @@ impl Worker {
                 // Whoever asked may have left.
                 done.send(read).ok();
             }
-            Job::Replace(broken, cause) => self.replace(&broken, &cause).unwrap_or_else(told),
+            Job::Replace(broken, cause) => self.replace(&broken, &cause).unwrap_or_else(log_failure),
         }
         let can_keep = !self.shared.is_behind.load(Ordering::SeqCst);
         if can_keep && self.shared.store().is_ok_and(|store| store.gap().is_some()) {
@@ -251,10 +251,10 @@ impl Worker {
     fn check(&self, reading: CheckCursor) -> Result<CheckCursor, ArchiveError> {
         let found = self.on_store(|store| store.check(reading.clone()))?;
         for (offset, what) in found.damages {
-            let place = place(&self.shared.dir, offset);
+            let location = damage_location(&self.shared.dir, offset);
             self.shared
                 .damages
-                .found(DataDirPart::Archive, format!("{place}: {what}"));
+                .found(DataDirPart::Archive, format!("{location}: {what}"));
         }
         self.on_store(|store| store.miss(&found.missing))?;
         if found.reading.is_done {
@@ -286,15 +286,17 @@ impl Worker {
         // Its disk has failed, and what it could not write is gone from under it. The node ends of that, and the log brings
         // it again; a new store would lack all that was ever durable, and hide the failure.
         broken.check_sound()?;
-        let place = odd_file(&self.shared.dir);
+        let location = odd_file(&self.shared.dir);
         self.shared.damages.found(
             DataDirPart::Archive,
-            format!("{place}: {cause}; it is set aside and fetched again"),
+            format!("{location}: {cause}; it is set aside and fetched again"),
         );
         set_aside(&self.shared.dir)?;
         let store = open(&self.shared.dir, &self.shared.cipher)?;
         // It knows what it lacks also where it has no room to say so, and the broken one must go.
-        store.reach(before.last(), &before.leaps()).unwrap_or_else(told);
+        store
+            .reach(before.last(), &before.leaps())
+            .unwrap_or_else(log_failure);
         self.shared
             .store
             .get()
@@ -320,7 +322,7 @@ fn linger(inbox: &Receiver<Job>, until: Instant) -> Option<Job> {
     }
 }
 
-fn told(failure: ArchiveError) {
+fn log_failure(failure: ArchiveError) {
     error!(%failure, "cannot write a change to the archive");
 }
 
@@ -331,7 +333,7 @@ mod tests {
     use super::*;
 
     /// What a thread hears that would linger for a minute, once it does.
-    fn heard(tell: impl FnOnce(JobSender)) -> Option<Job> {
+    fn received_job(tell: impl FnOnce(JobSender)) -> Option<Job> {
         let (queue, inbox) = sync_channel(1);
         let (begins, begun) = sync_channel(0);
         let thread = thread::spawn(move || {
@@ -346,9 +348,9 @@ mod tests {
     #[test]
     fn who_asks_is_not_kept_waiting_and_nor_is_the_end() {
         let (began, minute) = (Instant::now(), Duration::from_secs(60));
-        let asked = heard(|jobs| jobs.ask(Job::Settle(sync_channel(1).0)).unwrap());
-        assert!(matches!(asked, Some(Job::Settle(_))));
-        assert!(heard(drop).is_none());
+        let job = received_job(|jobs| jobs.ask(Job::Settle(sync_channel(1).0)).unwrap());
+        assert!(matches!(job, Some(Job::Settle(_))));
+        assert!(received_job(drop).is_none());
         assert!(began.elapsed() < minute, "it looked only when its time was over");
     }
 }

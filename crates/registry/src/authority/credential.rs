@@ -8,14 +8,14 @@ use super::Authority;
 use crate::keys;
 
 /// Where a login's password is sealed to, so that a swapped envelope does not open.
-pub fn place(tenant: &TenantId, slot: Slot, version: u64) -> String {
+pub fn aad(tenant: &TenantId, slot: Slot, version: u64) -> String {
     format!("credential/{tenant}/{}/{version}", slot.letter())
 }
 
 impl Authority {
     /// A new password for a login, sealed to its place.
     pub fn new_credential(&self, tenant: &TenantId, slot: Slot, version: u64) -> Result<Sealed, keys::Error> {
-        self.seal(&place(tenant, slot, version), self.new_password()?.as_bytes())
+        self.seal(&aad(tenant, slot, version), self.new_password()?.as_bytes())
     }
 
     /// What comes after a tenant's credential in force: on the other login.

@@ -117,7 +117,7 @@ impl Authority {
 }
 
 /// Signs where no node runs: for a folder that is made beside a State that nobody serves yet.
-pub fn issue_alone(
+pub fn issue_offline(
     root: &dyn KeyProvider,
     state: &State,
     csr_pem: &str,

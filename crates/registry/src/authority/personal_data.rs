@@ -16,11 +16,11 @@ impl Authority {
     /// when that key is gone or does not open: the record is then made without personal fields.
     pub fn personal(&self, state: &State, tenant: Option<&TenantId>, source: SocketAddr) -> Option<Sealed> {
         let known = tenant.and_then(|id| state.tenants.get(id));
-        let (key, place) = match known {
+        let (key, aad) = match known {
             Some(tenant) => (&tenant.audit_key, tenant.audit_key.parts().aad.to_owned()),
             None => (state.cluster.audit_key.as_ref()?, FLEET_AUDIT_KEY.to_owned()),
         };
-        let key = self.open(key, &place).ok()?;
+        let key = self.open(key, &aad).ok()?;
         let key = Zeroizing::new(<[u8; 32]>::try_from(key.as_slice()).ok()?);
         let shard = known.map_or("fleet", |tenant| tenant.id.as_str());
         RootKey::new(&key)

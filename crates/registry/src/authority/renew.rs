@@ -21,8 +21,8 @@ pub const RECOVERY_TTL: Duration = Duration::from_secs(86_400);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Clocks jump: nobody sleeps longer than this without looking again.
-const LOOK_EVERY: Duration = Duration::from_secs(600);
-const PATIENCE: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Renews for as long as the node runs.
 pub async fn run(
@@ -32,27 +32,27 @@ pub async fn run(
     api: String,
     stop: CancellationToken,
 ) {
-    let mut asked = match signal(SignalKind::hangup()) {
-        Ok(asked) => asked,
+    let mut hangup = match signal(SignalKind::hangup()) {
+        Ok(hangup) => hangup,
         Err(error) => {
             return warn!(%error, "certificates will not be renewed: cannot install the signal handler");
         }
     };
-    let mut is_asked = credentials.not_after() <= credentials.issued() + RECOVERY_TTL;
+    let mut is_requested = credentials.not_after() <= credentials.issued() + RECOVERY_TTL;
     let mut retry = RETRY_MIN;
     loop {
         let pause = until_half_life(&credentials, SystemTime::now());
-        if !is_asked && pause > Duration::ZERO {
+        if !is_requested && pause > Duration::ZERO {
             tokio::select! {
                 () = stop.cancelled() => return,
-                _ = asked.recv() => is_asked = true,
-                () = tokio::time::sleep(pause.min(LOOK_EVERY)) => {}
+                _ = hangup.recv() => is_requested = true,
+                () = tokio::time::sleep(pause.min(POLL_INTERVAL)) => {}
             }
             continue;
         }
         match renew(&credentials, &identity, node, &api).await {
             Ok(()) => {
-                (is_asked, retry) = (false, RETRY_MIN);
+                (is_requested, retry) = (false, RETRY_MIN);
                 info!("this node's certificate was renewed");
             }
             Err(error) => {
@@ -96,7 +96,7 @@ async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &
     let order = RenewNodeRequest {
         csr_pem: request.csr_pem.clone(),
     };
-    let answer = tokio::time::timeout(PATIENCE, client.renew_node(order)).await??;
+    let answer = tokio::time::timeout(TIMEOUT, client.renew_node(order)).await??;
     let chain = answer.into_inner().certificate_chain_pem;
     let root = std::fs::read_to_string(&identity.ca)?;
     credentials.replace_pem(&chain, &request.key_pem, &root)?;

@@ -13,7 +13,7 @@ use crate::keys::KeyProvider;
 use reeve_consensus::ReadConsistency;
 
 /// A leader that cannot confirm itself for so long is none.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is to be signed, on its way to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ impl Authority {
     pub async fn sign(&self, order: &SigningRequest) -> Result<String, IssueError> {
         let read = self
             .consensus
-            .read(ReadConsistency::Linearizable, Instant::now() + PATIENCE)
+            .read(ReadConsistency::Linearizable, Instant::now() + TIMEOUT)
             .await;
         let view = read.map_err(|error| IssueError::NotLeader(error.to_string()))?;
         if !self.consensus.is_leader() {
@@ -100,11 +100,11 @@ pub(super) fn issue(
     let issuer = Issuer::new(issuing, &key, &cluster.root_ca_pem).map_err(|error| refused(&error))?;
     let ttl = ttl(id.kind());
     // Whoever was let in anew by a clock that was ahead of this one needs a certificate from after that.
-    let anew = state
+    let reenrolled_at = state
         .principals
         .get(&order.principal)
         .and_then(|known| known.anew);
-    let now = anew.map_or(now, |then| now.max(UNIX_EPOCH + Duration::from_millis(then.0)));
+    let now = reenrolled_at.map_or(now, |then| now.max(UNIX_EPOCH + Duration::from_millis(then.0)));
     let issued = issuer
         .issue(&order.csr_pem, &id, &order.usage(), ttl, now)
         .map_err(|error| refused(&error))?;

@@ -41,7 +41,7 @@ pub struct RejectedRecord {
 
 /// Reads each file that ends in `.records`.
 pub fn testimony(folder: &Path, state: &State) -> Result<AgentRecords, BackupError> {
-    let judge = RecordVerifier::new(&state.cluster.name, &state.cluster.root_ca_pem)
+    let verifier = RecordVerifier::new(&state.cluster.name, &state.cluster.root_ca_pem)
         .map_err(|error| BackupError::Odd(format!("its root certificate: {error}")))?;
     let mut files = Vec::new();
     for entry in fs::read_dir(folder).map_err(|error| BackupError::file(folder, error))? {
@@ -63,7 +63,7 @@ pub fn testimony(folder: &Path, state: &State) -> Result<AgentRecords, BackupErr
         ..AgentRecords::default()
     };
     for path in files {
-        hear(&path, state, &judge, &mut testimony)?;
+        hear(&path, state, &verifier, &mut testimony)?;
     }
     Ok(testimony)
 }
@@ -71,7 +71,7 @@ pub fn testimony(folder: &Path, state: &State) -> Result<AgentRecords, BackupErr
 fn hear(
     path: &Path,
     state: &State,
-    judge: &RecordVerifier,
+    verifier: &RecordVerifier,
     testimony: &mut AgentRecords,
 ) -> Result<(), BackupError> {
     let file = path
@@ -102,7 +102,7 @@ fn hear(
         }
     };
     for signed in &export.records {
-        match believe(judge, state, signed) {
+        match believe(verifier, state, signed) {
             Ok(statement) => testimony.statements.push(statement),
             Err(why) => testimony.refused.push(refused(&file, signed, why)),
         }
@@ -111,11 +111,11 @@ fn hear(
 }
 
 /// The statement, if a node of this cluster said it that had not been removed before.
-fn believe(judge: &RecordVerifier, state: &State, signed: &SignedRecord) -> Result<Statement, String> {
+fn believe(verifier: &RecordVerifier, state: &State, signed: &SignedRecord) -> Result<Statement, String> {
     if Mutant::RestoreTakesUnsigned.is_planted() {
         return read(signed).map_err(|error| error.to_string());
     }
-    let (statement, node) = judge.open(signed).map_err(|error: Error| error.to_string())?;
+    let (statement, node) = verifier.open(signed).map_err(|error: Error| error.to_string())?;
     let principal = format!("spiffe://{}/node/{node}", state.cluster.name);
     match state.principals.get(&principal) {
         // A node that was taken off the roll has nothing to say of what came later.
@@ -128,25 +128,25 @@ fn believe(judge: &RecordVerifier, state: &State, signed: &SignedRecord) -> Resu
 }
 
 fn refused(file: &str, signed: &SignedRecord, why: String) -> RejectedRecord {
-    let told = read(signed).ok();
+    let statement = read(signed).ok();
     RejectedRecord {
         file: file.to_owned(),
-        subject: told
+        subject: statement
             .as_ref()
-            .map(|told| told.said.subject().to_string())
+            .map(|statement| statement.said.subject().to_string())
             .unwrap_or_default(),
-        revision: told.map_or(Revision(0), |told| told.revision).0,
+        revision: statement.map_or(Revision(0), |statement| statement.revision).0,
         why,
     }
 }
 
 /// Keys for the audit records of tenants that come back: the old ones were never handed out.
 pub fn audit_keys(
-    heard: &[Statement],
+    statements: &[Statement],
     root: &dyn KeyProvider,
 ) -> Result<BTreeMap<TenantId, Sealed>, BackupError> {
     let mut keys = BTreeMap::new();
-    for statement in heard {
+    for statement in statements {
         if let StatementBody::Hosts(hosted) = &statement.said
             && !keys.contains_key(&hosted.id)
         {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::frame::{Frame, FrameKind, FrameReader};
-use super::save::{Footer, KEY_PLACE, KeyFrame};
+use super::save::{Footer, KEY_AAD, KeyFrame};
 use super::{BackupError, FORMAT, Header};
 use crate::archive::Change;
 use crate::keys::KeyProvider;
@@ -56,7 +56,7 @@ pub fn check(
             (None, None)
         }
         Some(root) => {
-            let (inside, state) = look_inside(&mut frames, &sealer(root, &key)?, take)?;
+            let (inside, state) = check_contents(&mut frames, &sealer(root, &key)?, take)?;
             (Some(inside), Some(state))
         }
     };
@@ -98,7 +98,7 @@ fn sealer(root: &dyn KeyProvider, frame: &KeyFrame) -> Result<EnvelopeKey, Backu
     if frame.key.parts().kid != root.kid() {
         return Err(wrong());
     }
-    let key = root.open(&frame.key, KEY_PLACE).map_err(|_| wrong())?;
+    let key = root.open(&frame.key, KEY_AAD).map_err(|_| wrong())?;
     let key: [u8; 32] = key.as_slice().try_into().map_err(|_| wrong())?;
     Ok(EnvelopeKey::new(&Zeroizing::new(key)))
 }
@@ -107,13 +107,13 @@ fn unpack<'a, T: Deserialize<'a>>(frame: &Frame, plain: &'a [u8]) -> Result<T, B
     rmp_serde::from_slice(plain).map_err(|error| frame.damaged(error.to_string()))
 }
 
-fn look_inside<R: Read>(
+fn check_contents<R: Read>(
     frames: &mut FrameReader<R>,
     sealer: &EnvelopeKey,
     take: &mut dyn FnMut(Change) -> Result<(), BackupError>,
 ) -> Result<(BackupContents, State), BackupError> {
     let open = |frame: &Frame| {
-        let opened = sealer.open(&frame.kind.place(frame.number), &frame.body);
+        let opened = sealer.open(&frame.kind.aad(frame.number), &frame.body);
         opened.map_err(|_| frame.damaged("it cannot be decrypted with its key"))
     };
     let odd = |why: &str| BackupError::Odd(why.to_owned());
@@ -172,8 +172,8 @@ fn fits(header: &Header, state: &State) -> Result<(), BackupError> {
             "the state's hash does not match the header".to_owned(),
         ));
     }
-    let said = (header.revision, header.tenants, &header.cluster_id);
-    if said != (state.revision.0, state.tenants.len() as u64, &state.cluster.id) {
+    let declared = (header.revision, header.tenants, &header.cluster_id);
+    if declared != (state.revision.0, state.tenants.len() as u64, &state.cluster.id) {
         return Err(BackupError::Odd("the state does not match the header".to_owned()));
     }
     Ok(())
@@ -193,7 +193,11 @@ impl ChainVerifier {
     fn new(state: &State) -> ChainVerifier {
         let mut chains = ChainVerifier {
             next: Revision(1),
-            leaps: state.leaps.iter().map(|leap| (leap.from, leap.to)).collect(),
+            leaps: state
+                .leaps
+                .iter()
+                .map(|revision_bump| (revision_bump.from, revision_bump.to))
+                .collect(),
             shards: BTreeMap::new(),
             heads: state
                 .heads
@@ -203,11 +207,11 @@ impl ChainVerifier {
             last: state.revision,
             records: 0,
         };
-        chains.leap();
+        chains.revision_bump();
         chains
     }
 
-    fn leap(&mut self) {
+    fn revision_bump(&mut self) {
         while let Some(to) = self.leaps.get(&self.next) {
             self.next = to.next();
         }
@@ -222,7 +226,7 @@ impl ChainVerifier {
             return Err(BackupError::Odd(why));
         }
         self.next = self.next.next();
-        self.leap();
+        self.revision_bump();
         let Some(record) = &change.record else {
             return Ok(());
         };

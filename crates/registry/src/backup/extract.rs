@@ -55,11 +55,11 @@ fn write(
     let sealer = open_or_make(folder, &survivor.cluster, root)?;
     let cipher = Arc::new(ArchiveCipher::new(sealer.clone()));
     let archive = Archive::open(folder.join("archive"), cipher)?;
-    let heard = |applied| match Change::of(&applied) {
+    let on_applied = |applied| match Change::of(&applied) {
         Some(change) => archive.write(change).map_err(io::Error::other),
         None => Ok(()),
     };
-    let (state, missing) = read_survivor(folder, &survivor.cluster, sealer, heard)?;
+    let (state, missing) = read_survivor(folder, &survivor.cluster, sealer, on_applied)?;
     if state.cluster.id.is_empty() {
         let why = "it holds no state: this node never caught up with its cluster";
         return Err(BackupError::Odd(why.to_owned()));
@@ -78,7 +78,7 @@ fn write(
     let copy = BackupSource {
         state: &state,
         changes: &mut |from| Ok(archive.changes(from, LIMIT_MAX)?),
-        said: &mut |_| {},
+        on_progress: &mut |_| {},
     };
     save(&mut to, root, &header, copy)?;
     to.flush()?;
@@ -113,15 +113,15 @@ impl Drop for ScratchDir {
 }
 
 fn copy_folder(from: &Path, to: &Path) -> Result<(), BackupError> {
-    let told = |error: io::Error| BackupError::file(from, error);
-    for entry in fs::read_dir(from).map_err(told)? {
-        let entry = entry.map_err(told)?;
+    let file_error = |error: io::Error| BackupError::file(from, error);
+    for entry in fs::read_dir(from).map_err(file_error)? {
+        let entry = entry.map_err(file_error)?;
         let target = to.join(entry.file_name());
-        if entry.file_type().map_err(told)?.is_dir() {
-            fs::create_dir(&target).map_err(told)?;
+        if entry.file_type().map_err(file_error)?.is_dir() {
+            fs::create_dir(&target).map_err(file_error)?;
             copy_folder(&entry.path(), &target)?;
         } else {
-            fs::copy(entry.path(), target).map_err(told)?;
+            fs::copy(entry.path(), target).map_err(file_error)?;
         }
     }
     Ok(())

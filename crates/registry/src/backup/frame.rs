@@ -46,7 +46,7 @@ impl FrameKind {
     }
 
     /// What a body is sealed for: the same bytes do not open as another frame, or at another place.
-    pub(super) fn place(self, number: u64) -> Vec<u8> {
+    pub(super) fn aad(self, number: u64) -> Vec<u8> {
         format!("backup/{number}/{}", char::from(self.byte())).into_bytes()
     }
 }

@@ -126,13 +126,13 @@ pub async fn run(verb: OfflineCommand) -> Result<Value, Error> {
             let root = root.map(|root| Arc::new(root) as Arc<dyn KeyProvider>);
             match from.source().await? {
                 Some(source) => {
-                    let mut told = told(&source.verify(root).await?);
-                    told["name"] = source.name().into();
-                    Ok(told)
+                    let mut output = report_json(&source.verify(root).await?);
+                    output["name"] = source.name().into();
+                    Ok(output)
                 }
                 None => {
                     let (report, _) = check(open(&from.file)?, root.as_deref(), &mut |_| Ok(()))?;
-                    Ok(told(&report))
+                    Ok(report_json(&report))
                 }
             }
         }
@@ -172,10 +172,10 @@ pub async fn run(verb: OfflineCommand) -> Result<Value, Error> {
             file,
         } => {
             let found = extract(&data_dir, &root_key, &file)?;
-            let mut told = about(&found.header);
-            told["rolled_back_from"] = found.rolled_back_from.into();
-            told["missing"] = json!(found.missing);
-            Ok(told)
+            let mut output = about(&found.header);
+            output["rolled_back_from"] = found.rolled_back_from.into();
+            output["missing"] = json!(found.missing);
+            Ok(output)
         }
     }
 }
@@ -205,7 +205,7 @@ impl Drop for DownloadedFile {
     }
 }
 
-fn told(report: &VerifyReport) -> Value {
+fn report_json(report: &VerifyReport) -> Value {
     let inside = report.inside.as_ref().map(|inside| {
         let mut object = about(&inside.header);
         object["shards"] = inside.shards.into();

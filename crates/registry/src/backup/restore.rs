@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use reeve_domain::restore as anew;
+use reeve_domain::restore as domain_restore;
 use reeve_domain::restore::{RestoreDecision, RestoredState};
 use reeve_domain::{Stamp, State};
 use reeve_pki::{KeyRequest, Kind, SpiffeId, Usage};
@@ -21,7 +21,7 @@ use super::agent_records::{AgentRecords, RejectedRecord, audit_keys, testimony};
 use super::store::lookup::is_meant;
 use super::{BackupError, Header, check, open};
 use crate::archive::{Archive, Change};
-use crate::authority::issue_alone;
+use crate::authority::issue_offline;
 use crate::keys::{KeyProvider, RootKey, open_or_make};
 use crate::node::ArchiveCipher;
 use reeve_consensus::mutant::Mutant;
@@ -94,7 +94,7 @@ impl MergeVerdict {
         MergeVerdict {
             subject: verdict.subject.to_string(),
             name: verdict.name.clone(),
-            fate: verdict.fate.word().to_owned(),
+            fate: verdict.fate.as_str().to_owned(),
             why: verdict.clashes.iter().map(ToString::to_string).collect(),
             sources: verdict.sources.iter().map(source).collect(),
         }
@@ -124,7 +124,7 @@ pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupErro
         Some(folder) => testimony(folder, &state)?,
         None => AgentRecords::default(),
     };
-    let restored = begin_anew(&mut state, &header, &report.sum, &admin, order, &root, &testimony)?;
+    let restored = restore_state(&mut state, &header, &report.sum, &admin, order, &root, &testimony)?;
 
     let node_id = restored.node.0;
     let node_dir = order.out.join(format!("n{node_id}"));
@@ -189,7 +189,7 @@ pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupErro
     })
 }
 
-fn begin_anew(
+fn restore_state(
     state: &mut State,
     header: &Header,
     sum: &str,
@@ -199,7 +199,7 @@ fn begin_anew(
     testimony: &AgentRecords,
 ) -> Result<RestoredState, BackupError> {
     let (before, leaps) = (state.revision, state.leaps.clone());
-    let anew = anew::Restore {
+    let command = domain_restore::Restore {
         cluster_id: uuid::Uuid::new_v4().to_string(),
         api_address: order.api_address.clone(),
         peer_address: order.peer_address.clone(),
@@ -221,7 +221,7 @@ fn begin_anew(
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let now = Stamp(now.as_ref().map_or(0, Duration::as_millis) as u64);
     let mut restored =
-        anew::restore(state, now, anew).map_err(|error| BackupError::Odd(error.to_string()))?;
+        domain_restore::restore(state, now, command).map_err(|error| BackupError::Odd(error.to_string()))?;
     if Mutant::RestoreWithoutLeap.is_planted() {
         (state.revision, state.leaps) = (before.next(), leaps);
         restored.applied.revision = state.revision;
@@ -272,7 +272,7 @@ fn certify(
     let refused = |why: String| BackupError::Odd(format!("certificate of {who}: {why}"));
     let request = KeyRequest::generate().map_err(|error| refused(error.to_string()))?;
     let ttl = reeve_pki::ca::default_ttl(who.kind());
-    let chain = issue_alone(root, state, &request.csr_pem, who, usage, ttl)
+    let chain = issue_offline(root, state, &request.csr_pem, who, usage, ttl)
         .map_err(|error| refused(error.to_string()))?;
     files::write(&dir.join(key), request.key_pem.as_bytes())?;
     files::write(&dir.join(cert), chain.as_bytes())?;

@@ -17,7 +17,7 @@ use crate::archive::Change;
 use crate::keys::KeyProvider;
 
 /// Where the key of one file is sealed to.
-pub(super) const KEY_PLACE: &str = "backup_key";
+pub(super) const KEY_AAD: &str = "backup_key";
 /// Plain bytes in a block, about.
 const BLOCK_BYTES: usize = 512 << 10;
 
@@ -44,12 +44,16 @@ pub struct BackupSource<'a> {
     /// Gives the changes from a revision on, in order; none when there are none.
     pub changes: &'a mut dyn FnMut(Revision) -> Result<Vec<Change>, BackupError>,
     /// Hears how many changes were written so far.
-    pub said: &'a mut dyn FnMut(u64),
+    pub on_progress: &'a mut dyn FnMut(u64),
 }
 
 /// What a file of this State will say of itself.
 pub fn header(state: &State, node: u64, now: SystemTime) -> Header {
-    let never: u64 = state.leaps.iter().map(|leap| leap.to.0 + 1 - leap.from.0).sum();
+    let never: u64 = state
+        .leaps
+        .iter()
+        .map(|revision_bump| revision_bump.to.0 + 1 - revision_bump.from.0)
+        .sum();
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     Header {
         format: FORMAT,
@@ -82,7 +86,7 @@ pub fn save(
     };
     let frame = KeyFrame {
         format: FORMAT,
-        key: root.seal(KEY_PLACE, key.as_slice())?,
+        key: root.seal(KEY_AAD, key.as_slice())?,
     };
     out.frames.put(FrameKind::Key, &pack(&frame)?)?;
     out.put(FrameKind::Header, &pack(header)?)?;
@@ -128,7 +132,7 @@ fn put_changes<W: Write>(
             }
         }
         next = end.next();
-        (copy.said)(foot.changes);
+        (copy.on_progress)(foot.changes);
     }
     if !block.is_empty() {
         out.put(FrameKind::Changes, &block)?;
@@ -148,7 +152,7 @@ struct EncryptingWriter<W> {
 
 impl<W: Write> EncryptingWriter<W> {
     fn put(&mut self, kind: FrameKind, plain: &[u8]) -> Result<(), BackupError> {
-        let sealed = self.sealer.seal(&kind.place(self.frames.number()), plain)?;
+        let sealed = self.sealer.seal(&kind.aad(self.frames.number()), plain)?;
         Ok(self.frames.put(kind, &sealed)?)
     }
 }

@@ -22,14 +22,14 @@ use crate::policy::{self, SNAPSHOT_KEEP};
 use crate::telemetry::BackupFailure;
 
 /// Between two looks at what is due, at the most.
-const LOOK_MAX: Duration = Duration::from_secs(30);
-const LOOKS_PER_PERIOD: u32 = 4;
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const POLLS_PER_PERIOD: u32 = 4;
 /// After failures the looks are rarer, up to this many times.
 const PAUSE_MAX: u32 = 4;
 /// Further ahead of this clock no backup can be of.
 const AHEAD_MAX_MS: u64 = 3_600_000;
 /// A proposal that takes longer is made anew the next time.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why there is no new backup.
 #[derive(Debug, thiserror::Error)]
@@ -58,37 +58,37 @@ impl ScheduleError {
 }
 
 /// Runs until told to stop; without a schedule, not at all.
-pub async fn run(rooms: NodeContext, settings: Backup, stop: CancellationToken) {
+pub async fn run(node: NodeContext, settings: Backup, stop: CancellationToken) {
     let every = Duration::from_millis(settings.every_ms);
-    rooms.metrics.backup_every_seconds.set(every.as_secs() as i64);
+    node.metrics.backup_every_seconds.set(every.as_secs() as i64);
     if every.is_zero() {
         return;
     }
-    let (look, deadline) = (
-        (every / LOOKS_PER_PERIOD).min(LOOK_MAX),
+    let (poll_interval, deadline) = (
+        (every / POLLS_PER_PERIOD).min(POLL_INTERVAL_MAX),
         Duration::from_millis(settings.deadline_ms),
     );
     let mut failed = 0;
     loop {
-        let round = timeout(deadline, round(&rooms, &settings));
+        let round = timeout(deadline, round(&node, &settings));
         let Some(done) = stop.run_until_cancelled(round).await else {
             return;
         };
         match done.unwrap_or(Err(ScheduleError::Late(deadline))) {
             Ok(()) => {
                 failed = 0;
-                rooms.metrics.backup(None);
+                node.metrics.backup(None);
             }
             Err(failure) => {
                 failed += 1;
                 let trouble = failure.trouble();
                 error!(failure = %error_chain(&failure), reason = trouble.reason, fix = trouble.fix, "the backup failed; it will be retried");
-                rooms.metrics.backup_failures.inc();
-                rooms.metrics.backup(Some(trouble));
+                node.metrics.backup_failures.inc();
+                node.metrics.backup(Some(trouble));
             }
         }
         if stop
-            .run_until_cancelled(sleep(pause(look, failed)))
+            .run_until_cancelled(sleep(pause(poll_interval, failed)))
             .await
             .is_none()
         {
@@ -98,38 +98,38 @@ pub async fn run(rooms: NodeContext, settings: Backup, stop: CancellationToken) 
 }
 
 /// Until the next look, after so many failures without a success.
-fn pause(look: Duration, failed: u32) -> Duration {
-    look * failed.clamp(1, PAUSE_MAX)
+fn pause(poll_interval: Duration, failed: u32) -> Duration {
+    poll_interval * failed.clamp(1, PAUSE_MAX)
 }
 
-async fn round(rooms: &NodeContext, settings: &Backup) -> Result<(), ScheduleError> {
-    let state = rooms.consensus.published().state.clone();
+async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleError> {
+    let state = node.consensus.published().state.clone();
     if state.cluster.id.is_empty() {
         return Ok(());
     }
-    let shelf = BackupStore::open(
+    let store = BackupStore::open(
         &settings.url,
         &settings.s3,
         &state.cluster.name,
         &state.cluster.id,
     )?;
-    let seen = shelf.look().await?;
+    let seen = store.inventory().await?;
     has_come(seen.newest(), now_ms()).map_err(BackupStoreError::from)?;
-    tell(rooms, seen.newest());
-    if !rooms.consensus.is_leader() {
+    tell(node, seen.newest());
+    if !node.consensus.is_leader() {
         return Ok(());
     }
     let slot = Slot::of(now_ms(), settings.every_ms);
     if seen.newest() >= Some(slot) {
-        shelf.tidy(&seen, settings.keep, oldest(settings)).await?;
+        store.tidy(&seen, settings.keep, oldest(settings)).await?;
         return Ok(());
     }
-    if !rooms.archive.is_whole() {
+    if !node.archive.is_whole() {
         debug!("backup postponed: the archive is not complete yet");
         return Ok(());
     }
     // Whoever believes to lead and does not must not act on it.
-    let Ok(permit) = policy::for_pilot(&rooms.consensus).await else {
+    let Ok(permit) = policy::for_controller(&node.consensus).await else {
         debug!("backup postponed: leadership is not confirmed");
         return Ok(());
     };
@@ -140,27 +140,28 @@ async fn round(rooms: &NodeContext, settings: &Backup) -> Result<(), ScheduleErr
         detail: settings.url.clone(),
         validity: None,
     };
-    let said = policy::propose(rooms, permit, Command::Witness(witness), PATIENCE).await;
-    let said = said.map_err(|error| ScheduleError::Unsaid(error.to_string()))?;
-    said.outcome
+    let response = policy::propose(node, permit, Command::Witness(witness), TIMEOUT).await;
+    let response = response.map_err(|error| ScheduleError::Unsaid(error.to_string()))?;
+    response
+        .outcome
         .map_err(|refusal| ScheduleError::Unsaid(refusal.to_string()))?;
 
-    let state = rooms.consensus.published().state.clone();
-    let header = header(&state, rooms.node_id.0, SystemTime::now());
-    let archive = rooms.archive.clone();
-    let kept = shelf
-        .keep(rooms.authority.root(), header, slot, move |save| {
+    let state = node.consensus.published().state.clone();
+    let header = header(&state, node.node_id.0, SystemTime::now());
+    let archive = node.archive.clone();
+    let kept = store
+        .keep(node.authority.root(), header, slot, move |save| {
             save(BackupSource {
                 state: &state,
                 changes: &mut |from: Revision| Ok(archive.changes(from, LIMIT_MAX)?),
-                said: &mut |_| {},
+                on_progress: &mut |_| {},
             })
         })
         .await?;
-    let seen = shelf.look().await?;
-    tell(rooms, seen.newest());
-    let gone = shelf.tidy(&seen, settings.keep, oldest(settings)).await?;
-    let swept = shelf.sweep_uploads(&seen).await.unwrap_or_else(|error| {
+    let seen = store.inventory().await?;
+    tell(node, seen.newest());
+    let gone = store.tidy(&seen, settings.keep, oldest(settings)).await?;
+    let swept = store.sweep_uploads(&seen).await.unwrap_or_else(|error| {
         // The backup is kept all the same.
         warn!(error = %error_chain(&error), "cannot clean up interrupted uploads; add a lifecycle rule to the bucket that aborts incomplete uploads");
         0
@@ -194,9 +195,9 @@ fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
 }
 
 /// The time of a slot stands for all that was there before it.
-fn tell(rooms: &NodeContext, newest: Option<Slot>) {
+fn tell(node: &NodeContext, newest: Option<Slot>) {
     let newest = newest.map_or(0, |slot| slot.0);
-    rooms.metrics.backup_last_success.set((newest / 1_000) as i64);
+    node.metrics.backup_last_success.set((newest / 1_000) as i64);
 }
 
 /// Before it, only the newest stays.
@@ -223,14 +224,14 @@ mod tests {
         let now = 10 * AHEAD_MAX_MS;
         assert_eq!(has_come(None, now), Ok(()));
         assert_eq!(has_come(Some(Slot(now + AHEAD_MAX_MS)), now), Ok(()));
-        let told = has_come(Some(Slot(now + AHEAD_MAX_MS + 1)), now).unwrap_err();
-        assert_eq!(told.reason, Reason::ClockSkew);
+        let message = has_come(Some(Slot(now + AHEAD_MAX_MS + 1)), now).unwrap_err();
+        assert_eq!(message.reason, Reason::ClockSkew);
     }
 
     #[test]
     fn looks_are_rarer_after_failures_and_never_rare() {
-        let look = Duration::from_secs(30);
-        let pauses = [0, 1, 2, 4, 900].map(|failed| pause(look, failed).as_secs());
+        let poll_interval = Duration::from_secs(30);
+        let pauses = [0, 1, 2, 4, 900].map(|failed| pause(poll_interval, failed).as_secs());
         assert_eq!(pauses, [30, 30, 60, 120, 120]);
     }
 }

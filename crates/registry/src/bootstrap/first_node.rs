@@ -22,7 +22,7 @@ use crate::authority::{FLEET_AUDIT_KEY, ISSUING_KEY, seal_new_key};
 use crate::keys::KeyProvider;
 use reeve_consensus::{Consensus, ForwardedProposal};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the first node is told.
 #[derive(Deserialize)]
@@ -133,8 +133,8 @@ pub async fn found(
         entry,
         caller: Vec::new(),
     };
-    let said = consensus.propose(proposal, Instant::now() + PATIENCE).await?;
-    match said.outcome {
+    let response = consensus.propose(proposal, Instant::now() + TIMEOUT).await?;
+    match response.outcome {
         Ok(_) => info!("bootstrapped the cluster"),
         Err(Refusal::AlreadyExists(_)) => info!("the cluster was already bootstrapped"),
         Err(refusal) => bail!("cannot bootstrap the cluster: {refusal}"),

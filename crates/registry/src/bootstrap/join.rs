@@ -26,7 +26,7 @@ use crate::config::Config;
 use reeve_consensus::Consensus;
 use reeve_consensus::release;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Key and request, in the data folder until the answer is there.
 pub const REQUEST: [&str; 2] = ["join.key", "join.csr"];
@@ -65,14 +65,14 @@ pub fn check_seeds(config: &Config) -> anyhow::Result<()> {
 
 /// A quorum must be there without this node, still know it, and take its word.
 pub async fn check_quorum(config: &Config, former: &Credentials) -> anyhow::Result<()> {
-    let asked = GetClusterRequest {
+    let request = GetClusterRequest {
         read: Some(ReadLevel {
             level: Some(Level::Linearizable(Default::default())),
         }),
         ..Default::default()
     };
     let dial = connector(former, ExpectedNode::AnyNode)?;
-    ask(config, &dial, async |mut seed| seed.get_cluster(asked).await).await?;
+    ask(config, &dial, async |mut seed| seed.get_cluster(request).await).await?;
     Ok(())
 }
 
@@ -221,13 +221,13 @@ async fn ask<T>(
     let mut last = None;
     for seed in &config.seeds.api {
         let client = ClusterServiceClient::new(channel(seed, dial.clone(), &Tuning::default())?);
-        match tokio::time::timeout(PATIENCE, call(client)).await {
+        match tokio::time::timeout(TIMEOUT, call(client)).await {
             Ok(Ok(answer)) => return Ok(answer.into_inner()),
             Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
                 last = Some(format!("{seed}: {}", status.message()));
             }
             Ok(Err(status)) => bail!("{}", status.message()),
-            Err(_) => last = Some(format!("{seed}: no answer within {} s", PATIENCE.as_secs())),
+            Err(_) => last = Some(format!("{seed}: no answer within {} s", TIMEOUT.as_secs())),
         }
     }
     bail!("no seed answered; {}", last.unwrap_or_default())
@@ -258,9 +258,9 @@ mod tests {
         let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem).unwrap();
         let id = SpiffeId::parse("spiffe://hospital/node/4").unwrap();
         // Whether the certificate that comes back can be used.
-        let is_good = |asked: &KeyRequest| {
-            let issued = issuer.issue(&asked.csr_pem, &id, &Usage::Client, ca::NODE_TTL, now);
-            Credentials::from_pem(&issued.unwrap().chain_pem, &asked.key_pem, &root.cert_pem).is_ok()
+        let is_good = |key_request: &KeyRequest| {
+            let issued = issuer.issue(&key_request.csr_pem, &id, &Usage::Client, ca::NODE_TTL, now);
+            Credentials::from_pem(&issued.unwrap().chain_pem, &key_request.key_pem, &root.cert_pem).is_ok()
         };
         let folder = tempfile::tempdir().unwrap();
         let made = request(folder.path()).unwrap();
@@ -273,7 +273,10 @@ mod tests {
                 odd[at] ^= 1 << bit;
                 std::fs::write(file, odd).unwrap();
                 match request(folder.path()) {
-                    Ok(asked) => assert!(is_good(&asked), "{name} byte {at} bit {bit}: it was believed"),
+                    Ok(key_request) => assert!(
+                        is_good(&key_request),
+                        "{name} byte {at} bit {bit}: it was believed"
+                    ),
                     Err(error) => assert!(
                         format!("{error:#}").contains(name),
                         "{name} byte {at} bit {bit}: {error:#}"

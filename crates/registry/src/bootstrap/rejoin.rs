@@ -55,11 +55,11 @@ struct RejoinProgress {
 
 impl RejoinProgress {
     fn sum(&self) -> u32 {
-        let said = format!(
+        let message = format!(
             "{:?}/{}/{:?}/{:?}",
             self.was, self.quarantine, self.former, self.joined
         );
-        crc32c::crc32c(said.as_bytes())
+        crc32c::crc32c(message.as_bytes())
     }
 
     fn write(&self, data_dir: &Path) -> anyhow::Result<()> {
@@ -110,7 +110,7 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
             data_dir.display()
         );
     }
-    let _alone = Consensus::lock_folder(data_dir).context("data_dir")?;
+    let _lock = Consensus::lock_folder(data_dir).context("data_dir")?;
     let begun = read_note(data_dir)?;
     // Whatever can be wrong with what was given is told before anything is moved.
     check_keys_apart(config)?;
@@ -224,10 +224,10 @@ fn read_note(data_dir: &Path) -> anyhow::Result<Option<RejoinProgress>> {
     if !path.exists() {
         return Ok(None);
     }
-    let told = || format!("{} is damaged; remove it and run `rejoin` again", path.display());
-    let note: RejoinProgress = serde_json::from_slice(&fs::read(&path)?).with_context(told)?;
+    let damaged_message = || format!("{} is damaged; remove it and run `rejoin` again", path.display());
+    let note: RejoinProgress = serde_json::from_slice(&fs::read(&path)?).with_context(damaged_message)?;
     if note.crc32c.is_some_and(|sum| sum != note.sum()) {
-        bail!(told());
+        bail!(damaged_message());
     }
     Ok(Some(note))
 }
@@ -470,7 +470,7 @@ mod tests {
             data_dir: folder.path().to_owned(),
             ..Config::default()
         };
-        let said = |config: &Config| {
+        let error_of = |config: &Config| {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             format!(
                 "{:#}",
@@ -479,18 +479,18 @@ mod tests {
                     .unwrap_err()
             )
         };
-        assert!(said(&config).contains("/no/token"));
+        assert!(error_of(&config).contains("/no/token"));
         assert_eq!(names(folder.path()), set(&["lock", "owner.json"]));
         let held = Consensus::lock_folder(folder.path()).unwrap();
-        assert!(said(&config).contains("another process uses"));
+        assert!(error_of(&config).contains("another process uses"));
         drop(held);
         let mut keys_inside = config.clone();
         keys_inside.keys.path = folder.path().join("root.key");
-        assert!(said(&keys_inside).contains("root.key is inside data_dir"));
+        assert!(error_of(&keys_inside).contains("root.key is inside data_dir"));
         let gone = Config {
             data_dir: folder.path().join("gone"),
             ..config
         };
-        assert!(said(&gone).contains("use `join`"));
+        assert!(error_of(&gone).contains("use `join`"));
     }
 }

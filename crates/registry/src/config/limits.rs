@@ -134,17 +134,17 @@ impl Default for Rates {
 
 impl Default for Limits {
     fn default() -> Limits {
-        let doors = ConnectionLimits::default();
+        let listener_limits = ConnectionLimits::default();
         Limits {
-            connections: doors.connections,
-            connections_per_address: doors.connections_per_address,
-            connections_per_principal: doors.connections_per_principal,
-            connections_nameless: doors.connections_nameless,
-            connections_nameless_per_address: doors.connections_nameless_per_address,
-            connections_silent: doors.connections_silent,
-            handshakes: doors.handshakes,
-            handshakes_per_address: doors.handshakes_per_address,
-            handshake_ms: doors.handshake_patience.as_millis() as u64,
+            connections: listener_limits.connections,
+            connections_per_address: listener_limits.connections_per_address,
+            connections_per_principal: listener_limits.connections_per_principal,
+            connections_nameless: listener_limits.connections_nameless,
+            connections_nameless_per_address: listener_limits.connections_nameless_per_address,
+            connections_silent: listener_limits.connections_silent,
+            handshakes: listener_limits.handshakes,
+            handshakes_per_address: listener_limits.handshakes_per_address,
+            handshake_ms: listener_limits.handshake_timeout.as_millis() as u64,
             streams_per_connection: 1_024,
             calls: 8_192,
             calls_per_principal: 4_096,
@@ -186,7 +186,7 @@ impl Limits {
             connections_silent: self.connections_silent,
             handshakes: self.handshakes,
             handshakes_per_address: self.handshakes_per_address,
-            handshake_patience: Duration::from_millis(self.handshake_ms),
+            handshake_timeout: Duration::from_millis(self.handshake_ms),
         }
     }
 

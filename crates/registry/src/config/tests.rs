@@ -84,8 +84,8 @@ fn an_error_names_the_field() {
         ("backup.s3.secret_key=hush", "secret_key"),
     ];
     for (flag, field) in wrong {
-        let told = read(&[], &[flag]).unwrap_err().to_string();
-        assert!(told.contains(field), "{flag}: {told}");
+        let message = read(&[], &[flag]).unwrap_err().to_string();
+        assert!(message.contains(field), "{flag}: {message}");
     }
 }
 
@@ -135,11 +135,11 @@ fn a_store_that_cannot_be_is_told_by_its_field() {
         ("backup.s3.endpoint=http://10.0.0.1", "allow_plain_http"),
     ];
     for (flag, field) in wrong {
-        let told = read(&[], &[BUCKET.as_slice(), &[flag]].concat())
+        let message = read(&[], &[BUCKET.as_slice(), &[flag]].concat())
             .unwrap_err()
             .to_string();
-        assert!(told.contains(field), "{flag}: {told}");
-        assert!(!told.contains("hush@"), "{flag}: {told}");
+        assert!(message.contains(field), "{flag}: {message}");
+        assert!(!message.contains("hush@"), "{flag}: {message}");
     }
     for fine in [
         "backup.s3.endpoint=http://127.0.0.1:9000",
@@ -173,8 +173,11 @@ fn a_webhook_or_runbooks_that_cannot_be_are_told_by_their_field() {
     ];
     for flag in wrong {
         let field = flag.split('=').next().unwrap();
-        let told = read(&[], &[flag]).unwrap_err().to_string();
-        assert!(told.contains(field) && !told.contains("hush"), "{flag}: {told}");
+        let message = read(&[], &[flag]).unwrap_err().to_string();
+        assert!(
+            message.contains(field) && !message.contains("hush"),
+            "{flag}: {message}"
+        );
     }
     for fine in [
         "alerts.webhook=https://pager.example/x?key=1",

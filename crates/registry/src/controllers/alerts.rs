@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reeve_domain::Command;
 use reeve_domain::alert::ReportAlerts;
-use reeve_domain::plan::alerts::{AlertHistory, AlertInputs, delta, look};
+use reeve_domain::plan::alerts::{AlertHistory, AlertInputs, delta, evaluate};
 use reeve_domain::tenant::counts::TenantCounts;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What one term of leading remembers.
 struct TermState {
@@ -22,24 +22,24 @@ struct TermState {
     census: TenantCounts,
 }
 
-pub(super) async fn run(rooms: NodeContext, stop: CancellationToken) {
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut term = None;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = ticks.tick() => round(&rooms, &mut term).await,
+            _ = ticks.tick() => round(&node, &mut term).await,
         }
     }
 }
 
-async fn round(rooms: &NodeContext, led: &mut Option<TermState>) {
-    if !rooms.consensus.is_leader() {
+async fn round(node: &NodeContext, led: &mut Option<TermState>) {
+    if !node.consensus.is_leader() {
         *led = None;
         return;
     }
-    let number = rooms.consensus.term();
+    let number = node.consensus.term();
     let term = match led {
         Some(term) if term.number == number => term,
         _ => led.insert(TermState {
@@ -50,20 +50,20 @@ async fn round(rooms: &NodeContext, led: &mut Option<TermState>) {
     };
     // Most looks find nothing new, and ask nobody whether this node leads.
     let mut memory = term.memory.clone();
-    if news(rooms, &mut memory, &mut term.census).await.is_none() {
+    if news(node, &mut memory, &mut term.census).await.is_none() {
         term.memory = memory;
         return;
     }
-    let permit = match policy::for_pilot(&rooms.consensus).await {
+    let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; alert evaluation waits"),
     };
     // Looked at again behind the confirmation: all that an earlier leader has written is in it.
-    let Some(order) = news(rooms, &mut term.memory, &mut term.census).await else {
+    let Some(order) = news(node, &mut term.memory, &mut term.census).await else {
         return;
     };
-    info!(changes = %order.told(), "alerts changed");
-    match policy::propose(rooms, permit, Command::ReportAlerts(order), PATIENCE).await {
+    info!(changes = %order.summary(), "alerts changed");
+    match policy::propose(node, permit, Command::ReportAlerts(order), TIMEOUT).await {
         Ok(committed) => {
             if let Err(refusal) = committed.outcome {
                 warn!(%refusal, "alert changes were not committed; they will be evaluated again");
@@ -75,33 +75,33 @@ async fn round(rooms: &NodeContext, led: &mut Option<TermState>) {
 
 /// What the State does not know yet.
 async fn news(
-    rooms: &NodeContext,
+    node: &NodeContext,
     memory: &mut AlertHistory,
     census: &mut TenantCounts,
 ) -> Option<ReportAlerts> {
-    let published = rooms.consensus.published();
+    let published = node.consensus.published();
     let state = &published.state;
     if state.cluster.id.is_empty() {
         return None;
     }
     let now = controllers::now(state);
-    let sightings = rooms.sightings.own();
-    let (board, terms, all) = (rooms.vitals.clone(), rooms.terms, published.clone());
+    let liveness = node.liveness.own();
+    let (board, terms, all) = (node.database_stats.clone(), node.terms, published.clone());
     let mut counted = std::mem::take(census);
     // It may read every tenant, so it has a thread of its own; but not behind the others, for it holds the board's lock.
-    let look = tokio::task::spawn_blocking(move || {
+    let evaluation = tokio::task::spawn_blocking(move || {
         counted.take(&all.state);
-        let found = board.look(|vitals| {
+        let found = board.with_stats(|stats| {
             let seen = AlertInputs {
-                sightings: &sightings,
-                vitals,
+                liveness: &liveness,
+                stats,
                 census: &counted,
             };
-            look(&all.state, seen, terms, now)
+            evaluate(&all.state, seen, terms, now)
         });
         (found, counted)
     });
-    let (found, counted) = look.await.ok()?;
+    let (found, counted) = evaluation.await.ok()?;
     *census = counted;
     delta(state, &found, memory, now)
 }

@@ -27,7 +27,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
         if !node.consensus.is_leader() {
             continue;
         }
-        let (published, agents, began) = (node.consensus.published(), node.sightings.own(), Instant::now());
+        let (published, agents, began) = (node.consensus.published(), node.liveness.own(), Instant::now());
         let due = threads::in_background(move || {
             schedule::plan(&published.state, &agents, controllers::now(&published.state))
         });
@@ -40,7 +40,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
 }
 
 async fn start(node: &NodeContext, due: Vec<schedule::Due>) {
-    let permit = match policy::for_pilot(&node.consensus).await {
+    let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; no scheduled backup is started"),
     };

@@ -11,28 +11,28 @@ use tracing::{info, warn};
 use crate::{NodeContext, policy};
 
 const EVERY: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(rooms: NodeContext, stop: CancellationToken) {
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut waits = None;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = ticks.tick() => round(&rooms, &mut waits).await,
+            _ = ticks.tick() => round(&node, &mut waits).await,
         }
     }
 }
 
 /// `waits` is what was last said to hold the version: it is said once.
-async fn round(rooms: &NodeContext, waits: &mut Option<Reason>) {
-    if !rooms.consensus.is_leader() {
+async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
+    if !node.consensus.is_leader() {
         *waits = None;
         return;
     }
-    let published = rooms.consensus.published();
-    let order = match plan(&published.state, &rooms.consensus.versions_lately()) {
+    let published = node.consensus.published();
+    let order = match plan(&published.state, &node.consensus.versions_lately()) {
         VersionDecision::Current => return,
         VersionDecision::Wait(reason) if waits.as_ref() == Some(&reason) => return,
         VersionDecision::Wait(reason) => {
@@ -42,7 +42,7 @@ async fn round(rooms: &NodeContext, waits: &mut Option<Reason>) {
         }
         VersionDecision::Raise(order) => order,
     };
-    let permit = match policy::for_pilot(&rooms.consensus).await {
+    let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; raising the cluster version waits"),
     };
@@ -51,7 +51,7 @@ async fn round(rooms: &NodeContext, waits: &mut Option<Reason>) {
         from = published.state.cluster.version,
         "raising the cluster version"
     );
-    match policy::propose(rooms, permit, Command::RaiseVersion(order), PATIENCE).await {
+    match policy::propose(node, permit, Command::RaiseVersion(order), TIMEOUT).await {
         Ok(committed) => {
             if let Err(refusal) = committed.outcome {
                 warn!(%refusal, "the cluster version was not raised; it will be evaluated again");

@@ -14,7 +14,7 @@ use crate::node::peer_rpc::{LeaderRequest, LeaderResponse, ask_leader};
 use reeve_consensus::Consensus;
 
 /// A leader that takes longer to answer has other worries.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// What was said longer ago is forgotten.
 const KEPT_MS: u64 = 600_000;
 /// That is seen to no more often: it reads all of them, on the thread of calls.
@@ -43,7 +43,7 @@ pub struct DatabaseStatsTracker {
 struct TermStats {
     term: u64,
     swept: Stamp,
-    vitals: BTreeMap<TenantId, DatabaseMeasurements>,
+    stats: BTreeMap<TenantId, DatabaseMeasurements>,
 }
 
 impl DatabaseStatsTracker {
@@ -60,8 +60,8 @@ impl DatabaseStatsTracker {
             return self.note(measured);
         }
         let question = LeaderRequest::Measured(measured);
-        let asked = tokio::time::timeout(PATIENCE, ask_leader(&self.consensus, &question)).await;
-        if let Ok(Err(error)) = asked {
+        let response = tokio::time::timeout(TIMEOUT, ask_leader(&self.consensus, &question)).await;
+        if let Ok(Err(error)) = response {
             tracing::debug!(%error, "cannot send database statistics to the leader");
         }
     }
@@ -72,21 +72,21 @@ impl DatabaseStatsTracker {
             return self.own(tenant);
         }
         let question = LeaderRequest::Vitals(tenant.clone());
-        let asked = tokio::time::timeout(PATIENCE, ask_leader(&self.consensus, &question)).await;
-        match asked {
-            Ok(Ok(LeaderResponse::Vitals(vitals))) => vitals,
+        let response = tokio::time::timeout(TIMEOUT, ask_leader(&self.consensus, &question)).await;
+        match response {
+            Ok(Ok(LeaderResponse::Vitals(stats))) => stats,
             _ => None,
         }
     }
 
     /// What this node itself heard as the leader of the present term.
     pub fn own(&self, tenant: &TenantId) -> Option<DatabaseMeasurements> {
-        self.this_term(|own| own.vitals.get(tenant).cloned())
+        self.this_term(|own| own.stats.get(tenant).cloned())
     }
 
     /// Looks at all that this node heard as the leader of the present term.
-    pub fn look<T>(&self, look: impl FnOnce(&BTreeMap<TenantId, DatabaseMeasurements>) -> T) -> T {
-        self.this_term(|own| look(&own.vitals))
+    pub fn with_stats<T>(&self, f: impl FnOnce(&BTreeMap<TenantId, DatabaseMeasurements>) -> T) -> T {
+        self.this_term(|own| f(&own.stats))
     }
 
     /// Writes it down in this node's own memory.
@@ -95,23 +95,22 @@ impl DatabaseStatsTracker {
         self.this_term(|own| {
             if now.0.abs_diff(own.swept.0) >= SWEEP_MS {
                 own.swept = now;
-                own.vitals
-                    .retain(|_, known| now.millis_since(known.at) <= KEPT_MS);
+                own.stats.retain(|_, known| now.millis_since(known.at) <= KEPT_MS);
             }
             let at = |ago_ms: u64| Stamp(now.0.saturating_sub(ago_ms));
             for one in measured {
-                let vitals = DatabaseMeasurements {
+                let stats = DatabaseMeasurements {
                     at: now,
                     tried: one.tried_ago_ms.map(at),
                     audited: one.audited_ago_ms.map(at),
                     ..one.vitals
                 };
-                own.vitals.insert(one.tenant, vitals);
+                own.stats.insert(one.tenant, stats);
             }
         });
     }
 
-    fn this_term<T>(&self, look: impl FnOnce(&mut TermStats) -> T) -> T {
+    fn this_term<T>(&self, f: impl FnOnce(&mut TermStats) -> T) -> T {
         let term = self.consensus.term();
         let mut own = self.own.lock();
         if own.term != term {
@@ -120,6 +119,6 @@ impl DatabaseStatsTracker {
                 ..TermStats::default()
             };
         }
-        look(&mut own)
+        f(&mut own)
     }
 }

@@ -35,7 +35,7 @@ const COPY_AGE_MAX: Duration = Duration::from_millis(900);
 const WANTED_FOR: Duration = Duration::from_secs(30);
 const REFRESH_EVERY: Duration = Duration::from_millis(500);
 /// A leader that takes longer to answer has other worries.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cloneable handle on the board of one node.
 #[derive(Clone)]
@@ -50,13 +50,13 @@ pub struct LivenessTracker {
 #[derive(Default)]
 struct TermHeartbeats {
     term: u64,
-    sightings: AgentLiveness,
+    liveness: AgentLiveness,
 }
 
 /// What the leader last told a follower.
 #[derive(Default)]
 struct FollowerCopy {
-    sightings: AgentLiveness,
+    liveness: AgentLiveness,
     at: Option<Instant>,
     wanted: Option<Instant>,
 }
@@ -77,9 +77,9 @@ impl LivenessTracker {
             self.note(beat);
             return true;
         }
-        let asked =
-            tokio::time::timeout(PATIENCE, ask_leader(&self.consensus, &LeaderRequest::Sight(beat))).await;
-        matches!(asked, Ok(Ok(LeaderResponse::Heard)))
+        let response =
+            tokio::time::timeout(TIMEOUT, ask_leader(&self.consensus, &LeaderRequest::Sight(beat))).await;
+        matches!(response, Ok(Ok(LeaderResponse::Heard)))
     }
 
     /// Who was heard: the leader's memory, or on a follower a copy of it.
@@ -91,7 +91,7 @@ impl LivenessTracker {
         if !is_fresh {
             self.fetch().await;
         }
-        self.copy.lock().sightings.clone()
+        self.copy.lock().liveness.clone()
     }
 
     /// The same without waiting: on a follower the last copy, which is kept fresh while somebody asks.
@@ -102,12 +102,12 @@ impl LivenessTracker {
         let mut copy = self.copy.lock();
         copy.wanted = Some(Instant::now());
         self.wanted.notify_one();
-        copy.sightings.clone()
+        copy.liveness.clone()
     }
 
     /// What this node itself heard as the leader of the present term.
     pub fn own(&self) -> AgentLiveness {
-        self.this_term(|own| own.sightings.clone())
+        self.this_term(|own| own.liveness.clone())
     }
 
     /// Writes a heartbeat down in this node's own memory.
@@ -120,36 +120,36 @@ impl LivenessTracker {
             progress,
         } = beat;
         let seen = wall();
-        let sighting = HeartbeatSample {
+        let heartbeat = HeartbeatSample {
             seen,
             lag_bytes,
             connections,
             audited: last_audit_ms.map(|ago| Stamp(seen.0.saturating_sub(ago))),
             progress,
         };
-        self.this_term(|own| own.sightings.agents.insert(agent, sighting));
+        self.this_term(|own| own.liveness.agents.insert(agent, heartbeat));
     }
 
     /// What was heard in an earlier term is forgotten: who was silent since cannot be told.
-    fn this_term<T>(&self, look: impl FnOnce(&mut TermHeartbeats) -> T) -> T {
+    fn this_term<T>(&self, f: impl FnOnce(&mut TermHeartbeats) -> T) -> T {
         let term = self.consensus.term();
         let mut own = self.own.lock();
         if own.term != term {
             *own = TermHeartbeats {
                 term,
-                sightings: AgentLiveness::default(),
+                liveness: AgentLiveness::default(),
             };
         }
-        look(&mut own)
+        f(&mut own)
     }
 
     async fn fetch(&self) {
-        let asked =
-            tokio::time::timeout(PATIENCE, ask_leader(&self.consensus, &LeaderRequest::Sightings)).await;
-        if let Ok(Ok(LeaderResponse::Sightings(seen))) = asked {
-            let LeaderHeartbeats(sightings) = seen.into_iter().collect();
+        let response =
+            tokio::time::timeout(TIMEOUT, ask_leader(&self.consensus, &LeaderRequest::Sightings)).await;
+        if let Ok(Ok(LeaderResponse::Sightings(seen))) = response {
+            let LeaderHeartbeats(liveness) = seen.into_iter().collect();
             let mut copy = self.copy.lock();
-            (copy.sightings, copy.at) = (sightings, Some(Instant::now()));
+            (copy.liveness, copy.at) = (liveness, Some(Instant::now()));
         }
     }
 

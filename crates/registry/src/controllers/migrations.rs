@@ -65,13 +65,13 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
         return Round::Idle;
     }
     // It may read every tenant.
-    let (seen, liveness) = (published.clone(), context.sightings.own());
+    let (seen, liveness) = (published.clone(), context.liveness.own());
     let planning = tokio::task::spawn_blocking(move || plan(&seen.state, &liveness, with_schedule));
     let orders = planning.await.unwrap_or_default();
     if orders.is_empty() {
         return Round::Waiting;
     }
-    let permit = match policy::for_pilot(&context.consensus).await {
+    let permit = match policy::for_controller(&context.consensus).await {
         Ok(permit) => permit,
         Err(error) => {
             warn!(%error, "leadership is not confirmed; rollouts wait");

@@ -32,15 +32,15 @@ use crate::NodeContext;
 use crate::config::Rotation;
 
 /// Starts all loops; they end with the token.
-pub fn spawn(rooms: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: &CancellationToken) {
-    tasks.spawn(alerts::run(rooms.clone(), stop.clone()));
-    tasks.spawn(backups::run(rooms.clone(), stop.clone()));
-    tasks.spawn(migrations::run(rooms.clone(), stop.clone()));
-    tasks.spawn(operations::run(rooms.clone(), stop.clone()));
-    tasks.spawn(replication::run(rooms.clone(), stop.clone()));
-    tasks.spawn(rotation::run(rooms.clone(), rotation, stop.clone()));
-    tasks.spawn(cluster_version::run(rooms.clone(), stop.clone()));
-    tasks.spawn(liveness::refresh(rooms.sightings.clone(), stop.clone()));
+pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: &CancellationToken) {
+    tasks.spawn(alerts::run(node.clone(), stop.clone()));
+    tasks.spawn(backups::run(node.clone(), stop.clone()));
+    tasks.spawn(migrations::run(node.clone(), stop.clone()));
+    tasks.spawn(operations::run(node.clone(), stop.clone()));
+    tasks.spawn(replication::run(node.clone(), stop.clone()));
+    tasks.spawn(rotation::run(node.clone(), rotation, stop.clone()));
+    tasks.spawn(cluster_version::run(node.clone(), stop.clone()));
+    tasks.spawn(liveness::refresh(node.liveness.clone(), stop.clone()));
 }
 
 /// The leader's time: this machine's clock, never behind the log's.

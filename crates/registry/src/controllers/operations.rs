@@ -14,16 +14,16 @@ use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_millis(250);
 /// A proposal that takes longer is made anew from what is true then.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(rooms: NodeContext, stop: CancellationToken) {
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut led = LeaderTenure::default();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = ticks.tick() => round(&rooms, &mut led).await,
+            _ = ticks.tick() => round(&node, &mut led).await,
         }
     }
 }
@@ -48,20 +48,20 @@ impl LeaderTenure {
     }
 }
 
-async fn round(rooms: &NodeContext, led: &mut LeaderTenure) {
-    if !rooms.consensus.is_leader() {
+async fn round(node: &NodeContext, led: &mut LeaderTenure) {
+    if !node.consensus.is_leader() {
         return;
     }
-    let published = rooms.consensus.published();
+    let published = node.consensus.published();
     let state = &published.state;
-    let (sightings, now) = (rooms.sightings.own(), controllers::now(state));
+    let (liveness, now) = (node.liveness.own(), controllers::now(state));
     let mut due: Vec<Command> = Vec::new();
-    for timeout in operations::plan(state, &sightings, now) {
+    for timeout in operations::plan(state, &liveness, now) {
         info!(operation = %timeout.operation, step = timeout.step, attempt = timeout.attempt, "a step's attempt timed out");
         due.push(Command::TimeoutStep(timeout));
     }
-    if led.for_long(rooms.consensus.term()) {
-        for begin in queue::plan(state, &sightings, now) {
+    if led.for_long(node.consensus.term()) {
+        for begin in queue::plan(state, &liveness, now) {
             info!(operation = %begin.operation, "starting a queued operation: the operations ahead of it wait for unresponsive agents");
             due.push(Command::BeginOperation(begin));
         }
@@ -70,12 +70,12 @@ async fn round(rooms: &NodeContext, led: &mut LeaderTenure) {
         return;
     }
     // Whoever believes to lead and does not must not act on it.
-    let permit = match policy::for_pilot(&rooms.consensus).await {
+    let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; operations wait"),
     };
     for command in due {
-        if let Err(error) = policy::propose(rooms, permit.clone(), command, PATIENCE).await {
+        if let Err(error) = policy::propose(node, permit.clone(), command, TIMEOUT).await {
             warn!(%error, "an operation's command was not committed; retrying");
         }
     }

@@ -50,7 +50,7 @@ pub async fn advance_replication(context: &NodeContext, group: &Name) {
 }
 
 async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()>) {
-    let permit = match policy::for_pilot(&context.consensus).await {
+    let permit = match policy::for_controller(&context.consensus).await {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, %group, "leadership is not confirmed; replication waits"),
     };

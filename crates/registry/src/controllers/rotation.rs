@@ -15,11 +15,10 @@ use crate::{NodeContext, controllers, policy};
 use reeve_consensus::threads;
 
 const EVERY: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(rooms: NodeContext, settings: Rotation, stop: CancellationToken) {
-    rooms
-        .metrics
+pub(super) async fn run(node: NodeContext, settings: Rotation, stop: CancellationToken) {
+    node.metrics
         .rotation_every_seconds
         .set((settings.every_ms / 1_000) as i64);
     if settings.every_ms == 0 {
@@ -31,45 +30,45 @@ pub(super) async fn run(rooms: NodeContext, settings: Rotation, stop: Cancellati
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = ticks.tick() => round(&rooms, settings, &mut census).await,
+            _ = ticks.tick() => round(&node, settings, &mut census).await,
         }
     }
 }
 
-async fn round(rooms: &NodeContext, settings: Rotation, census: &mut TenantCounts) {
+async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts) {
     let mut counted = std::mem::take(census);
-    if !rooms.consensus.is_leader() {
+    if !node.consensus.is_leader() {
         return;
     }
-    let published = rooms.consensus.published();
+    let published = node.consensus.published();
     let state = &published.state;
     let schedule = Schedule {
         every_ms: settings.every_ms,
         at_once_max: settings.at_once,
     };
     // It may read every tenant, and no call shall wait for that. Without a thread the next round looks again.
-    let (seen, sightings) = (published.clone(), rooms.sightings.own());
+    let (seen, liveness) = (published.clone(), node.liveness.own());
     let due = threads::in_background(move || {
         counted.take(&seen.state);
         let now = controllers::now(&seen.state);
-        (due(&seen.state, &counted, &sightings, now, schedule), counted)
+        (due(&seen.state, &counted, &liveness, now, schedule), counted)
     });
     let (due, counted) = due.await.unwrap_or_default();
     *census = counted;
     if due.is_empty() {
         return;
     }
-    let permit = match policy::for_pilot(&rooms.consensus).await {
+    let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; credential rotation waits"),
     };
     for tenant in due {
-        let Some(order) = order(rooms, state, &tenant, settings.grace_ms) else {
+        let Some(order) = order(node, state, &tenant, settings.grace_ms) else {
             continue;
         };
         info!(%tenant, version = order.next.version, "a credential is due for rotation");
         let command = Command::RotateCredential(order);
-        match policy::propose(rooms, permit.clone(), command, PATIENCE).await {
+        match policy::propose(node, permit.clone(), command, TIMEOUT).await {
             Ok(committed) => {
                 if let Err(refusal) = committed.outcome {
                     warn!(%tenant, %refusal, "the rotation was not started; it will be evaluated again");
@@ -83,9 +82,9 @@ async fn round(rooms: &NodeContext, settings: Rotation, census: &mut TenantCount
 }
 
 /// Drawn and sealed on the leader, before anything is proposed.
-fn order(rooms: &NodeContext, state: &State, id: &TenantId, grace_ms: u64) -> Option<Rotate> {
+fn order(node: &NodeContext, state: &State, id: &TenantId, grace_ms: u64) -> Option<Rotate> {
     let tenant = state.tenants.get(id)?;
-    match rooms.authority.next_credential(id, &tenant.credential) {
+    match node.authority.next_credential(id, &tenant.credential) {
         Ok(next) => Some(Rotate {
             tenant: id.clone(),
             operation: OperationId::from_random(rand::random()),

@@ -26,9 +26,9 @@ pub struct NodeContext {
     pub authority: Authority,
     pub metrics: Arc<Metrics>,
     /// Who was heard lately.
-    pub sightings: LivenessTracker,
+    pub liveness: LivenessTracker,
     /// How databases fare.
-    pub vitals: DatabaseStatsTracker,
+    pub database_stats: DatabaseStatsTracker,
     /// What members last reported about replication.
     pub replication: ReplicationTracker,
     /// How old what is trusted may be.

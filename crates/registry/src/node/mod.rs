@@ -63,58 +63,56 @@ pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
         Consensus::make_folder(&config.data_dir, &config.cluster, node_id).context("data_dir")?;
     }
     Consensus::check_folder(&config.data_dir, &config.cluster, node_id).context("data_dir")?;
-    let (rooms, answers) = {
+    let (ctx, answers) = {
         let (config, credentials, root) = (config.clone(), credentials.clone(), root.clone());
         let built = home.spawn(async move { build(&config, node_id, &credentials, root).await });
         built.await.context("cannot initialize the node")??
     };
     let parts = NodeTasks::default();
-    let leaving = parts.calls.stop.clone();
-    let bearer = api::ForwardedCallExecutor::new(rooms.clone(), &config.limits, leaving.clone());
+    let shutdown = parts.calls.stop.clone();
+    let bearer = api::ForwardedCallExecutor::new(ctx.clone(), &config.limits, shutdown.clone());
     answers.open(LeaderServices {
-        authority: rooms.authority.clone(),
-        sightings: rooms.sightings.clone(),
-        vitals: rooms.vitals.clone(),
-        replication: rooms.replication.clone(),
+        authority: ctx.authority.clone(),
+        liveness: ctx.liveness.clone(),
+        database_stats: ctx.database_stats.clone(),
+        replication: ctx.replication.clone(),
         carrier: Arc::new(bearer),
     });
-    let door = serve_peers(
+    let peer_listener = serve_peers(
         config.listen.peer,
-        rooms.clone(),
+        ctx.clone(),
         credentials.clone(),
         parts.peers.clone(),
     );
-    home.spawn(door).await.context("listen.peer")??;
+    home.spawn(peer_listener).await.context("listen.peer")??;
     if let Some(bootstrap) = bootstrap {
-        first_node::found(&rooms.consensus, root.as_ref(), bootstrap, &config.data_dir).await?;
+        first_node::found(&ctx.consensus, root.as_ref(), bootstrap, &config.data_dir).await?;
     }
-    serve_api(&config, &rooms, &credentials, &parts.calls).await?;
+    serve_api(&config, &ctx, &credentials, &parts.calls).await?;
     let probes = parts.peers.clone();
-    parts.peers.tasks.spawn(serve_http(
-        config.listen.http,
-        rooms.clone(),
-        leaving,
-        probes.stop,
-    ));
-    spawn_loops(&config, &rooms, credentials, node_id, &parts.loops);
+    parts
+        .peers
+        .tasks
+        .spawn(serve_http(config.listen.http, ctx.clone(), shutdown, probes.stop));
+    spawn_loops(&config, &ctx, credentials, node_id, &parts.loops);
     info!(node = node_id, api = %config.listen.api, peer = %config.listen.peer, "the node is up");
 
     wait_for_stop().await?;
-    shutdown::in_order(&rooms, parts, Duration::from_millis(config.runtime.drain_ms)).await
+    shutdown::in_order(&ctx, parts, Duration::from_millis(config.runtime.drain_ms)).await
 }
 
 /// What goes on beside the doors.
 fn spawn_loops(
     config: &Config,
-    rooms: &NodeContext,
+    node: &NodeContext,
     credentials: Credentials,
     node_id: u64,
     loops: &TaskGroup,
 ) {
     let (tasks, stop) = (&loops.tasks, &loops.stop);
-    tasks.spawn(backfill::run(rooms.clone(), stop.clone()));
-    tasks.spawn(scrub::run(rooms.clone(), config.scrub, stop.clone()));
-    telemetry::spawn(rooms, credentials.clone(), config.data_dir.clone(), tasks, stop);
+    tasks.spawn(backfill::run(node.clone(), stop.clone()));
+    tasks.spawn(scrub::run(node.clone(), config.scrub, stop.clone()));
+    telemetry::spawn(node, credentials.clone(), config.data_dir.clone(), tasks, stop);
     tasks.spawn(renew::run(
         credentials,
         config.identity.clone(),
@@ -123,14 +121,14 @@ fn spawn_loops(
         stop.clone(),
     ));
     tasks.spawn(admin_token::serve(
-        rooms.clone(),
+        node.clone(),
         config.data_dir.clone(),
         stop.clone(),
     ));
-    controllers::spawn(rooms, config.rotation, tasks, stop);
-    tasks.spawn(notify::run(rooms.clone(), config.alerts.clone(), stop.clone()));
+    controllers::spawn(node, config.rotation, tasks, stop);
+    tasks.spawn(notify::run(node.clone(), config.alerts.clone(), stop.clone()));
     tasks.spawn(backup::schedule::run(
-        rooms.clone(),
+        node.clone(),
         config.backup.clone(),
         stop.clone(),
     ));
@@ -214,7 +212,7 @@ async fn build(
     root: Arc<dyn KeyProvider>,
 ) -> anyhow::Result<(NodeContext, Arc<PeerRpcHandler>)> {
     let disk = disk(config);
-    Consensus::make_room(&config.data_dir, disk).context("data_dir")?;
+    Consensus::ensure_free_space(&config.data_dir, disk).context("data_dir")?;
     let sealer = open_or_make(&config.data_dir, &config.cluster, root.as_ref())?;
     let settings = settings(config, node_id, disk);
     let fatal = Fatal::exit();
@@ -261,10 +259,10 @@ async fn build(
     archive
         .follow(move || Arc::new(published.published().state.clone()))
         .context("the archive")?;
-    let rooms = NodeContext {
+    let node = NodeContext {
         authority: Authority::new(root, consensus.clone(), config.access.person_ttl()),
-        sightings: LivenessTracker::new(consensus.clone()),
-        vitals: DatabaseStatsTracker::new(consensus.clone()),
+        liveness: LivenessTracker::new(consensus.clone()),
+        database_stats: DatabaseStatsTracker::new(consensus.clone()),
         replication: ReplicationTracker::new(consensus.clone()),
         terms: AgeLimits {
             credential_ms: config.rotation.every_ms,
@@ -277,13 +275,13 @@ async fn build(
         node_id: NodeId(node_id),
         cluster: config.cluster.clone(),
     };
-    Ok((rooms, answers))
+    Ok((node, answers))
 }
 
 /// Peers: node certificates only.
 async fn serve_peers(
     listen: std::net::SocketAddr,
-    rooms: NodeContext,
+    node: NodeContext,
     credentials: Credentials,
     part: TaskGroup,
 ) -> anyhow::Result<()> {
@@ -296,7 +294,7 @@ async fn serve_peers(
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(8 << 20)
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
-        .add_service(rooms.consensus.peer_service(true));
+        .add_service(node.consensus.peer_service(true));
     let until = part.stop.cancelled_owned();
     part.tasks.spawn(async move {
         if let Err(error) = server.serve_with_incoming_shutdown(connections, until).await {
@@ -309,7 +307,7 @@ async fn serve_peers(
 /// Clients, agents, people, and those who join.
 async fn serve_api(
     config: &Config,
-    rooms: &NodeContext,
+    node: &NodeContext,
     credentials: &Credentials,
     part: &TaskGroup,
 ) -> anyhow::Result<()> {
@@ -326,7 +324,7 @@ async fn serve_api(
         empty: config.bench.empty,
         limits: config.limits,
     };
-    let routes = api::routes(rooms.clone(), options, part.stop.clone())?;
+    let routes = api::routes(node.clone(), options, part.stop.clone())?;
     let server = Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(20)))
         .max_concurrent_streams(config.limits.streams_per_connection)
@@ -343,11 +341,11 @@ async fn serve_api(
 
 async fn serve_http(
     listen: std::net::SocketAddr,
-    rooms: NodeContext,
-    leaving: CancellationToken,
+    node: NodeContext,
+    shutdown: CancellationToken,
     stop: CancellationToken,
 ) {
-    if let Err(error) = probes::serve(listen, rooms, leaving, stop).await {
+    if let Err(error) = probes::serve(listen, node, shutdown, stop).await {
         warn!(%error, %listen, "the listener for probes and metrics has stopped");
     }
 }
@@ -399,11 +397,11 @@ impl ArchiveCipher {
 }
 
 impl Cipher for ArchiveCipher {
-    fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        self.0.seal(place, plain).map_err(|error| error.to_string())
+    fn seal(&self, aad: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+        self.0.seal(aad, plain).map_err(|error| error.to_string())
     }
 
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
-        self.0.open(place, sealed).map_err(|error| error.to_string())
+    fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
+        self.0.open(aad, sealed).map_err(|error| error.to_string())
     }
 }

@@ -138,11 +138,11 @@ pub async fn ask_leader(
     consensus: &Consensus,
     question: &LeaderRequest,
 ) -> Result<LeaderResponse, PeerRpcError> {
-    let told = consensus
+    let response = consensus
         .ask(pack(question)?)
         .await
         .map_err(|error| PeerRpcError::Unanswered(error.to_string()))?;
-    match unpack(&told)? {
+    match unpack(&response)? {
         LeaderResponse::Refused(why) => Err(PeerRpcError::Refused(why)),
         reply => Ok(reply),
     }
@@ -155,9 +155,9 @@ pub async fn fetch_changes(
     from: Revision,
 ) -> Result<Vec<Change>, PeerRpcError> {
     let range = ArchiveRequest { from };
-    let told = consensus.fetch_archive(node, pack(&range)?).await;
-    let told = told.map_err(|error| PeerRpcError::Unanswered(error.to_string()))?;
-    told.iter().map(|bytes| unpack(bytes)).collect()
+    let response = consensus.fetch_archive(node, pack(&range)?).await;
+    let response = response.map_err(|error| PeerRpcError::Unanswered(error.to_string()))?;
+    response.iter().map(|bytes| unpack(bytes)).collect()
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -169,14 +169,14 @@ struct ArchiveRequest {
 /// Answers what other nodes ask. The other rooms need consensus, which needs this: they come second.
 pub struct PeerRpcHandler {
     archive: Archive,
-    rooms: OnceLock<LeaderServices>,
+    node: OnceLock<LeaderServices>,
 }
 
 /// Who knows what the leader is asked.
 pub struct LeaderServices {
     pub authority: Authority,
-    pub sightings: LivenessTracker,
-    pub vitals: DatabaseStatsTracker,
+    pub liveness: LivenessTracker,
+    pub database_stats: DatabaseStatsTracker,
     pub replication: ReplicationTracker,
     pub carrier: Arc<dyn ForwardedCallHandler>,
 }
@@ -185,40 +185,40 @@ impl PeerRpcHandler {
     pub fn new(archive: Archive) -> PeerRpcHandler {
         PeerRpcHandler {
             archive,
-            rooms: OnceLock::new(),
+            node: OnceLock::new(),
         }
     }
 
     /// From now on questions to the leader are answered.
-    pub fn open(&self, asked: LeaderServices) {
+    pub fn open(&self, services: LeaderServices) {
         // Only the first call counts, and there is only one.
-        let _ = self.rooms.set(asked);
+        let _ = self.node.set(services);
     }
 
     async fn answer(&self, question: LeaderRequest) -> LeaderResponse {
-        let Some(asked) = self.rooms.get() else {
+        let Some(services) = self.node.get() else {
             return LeaderResponse::Refused("this node is still starting".to_owned());
         };
         match question {
-            LeaderRequest::Issue(order) => match asked.authority.sign(&order).await {
+            LeaderRequest::Issue(order) => match services.authority.sign(&order).await {
                 Ok(chain) => LeaderResponse::Issued(chain),
                 Err(error @ IssueError::Refused(_)) => LeaderResponse::Refused(error.to_string()),
                 Err(error) => LeaderResponse::Failed(Status::unavailable(error.to_string()).into()),
             },
             LeaderRequest::Sight(beat) => {
-                asked.sightings.note(beat);
+                services.liveness.note(beat);
                 LeaderResponse::Heard
             }
-            LeaderRequest::Sightings => LeaderResponse::Sightings(seen(&asked.sightings.own())),
+            LeaderRequest::Sightings => LeaderResponse::Sightings(seen(&services.liveness.own())),
             LeaderRequest::Measured(measured) => {
-                asked.vitals.note(measured);
+                services.database_stats.note(measured);
                 LeaderResponse::Heard
             }
-            LeaderRequest::Vitals(tenant) => LeaderResponse::Vitals(asked.vitals.own(&tenant)),
+            LeaderRequest::Vitals(tenant) => LeaderResponse::Vitals(services.database_stats.own(&tenant)),
             LeaderRequest::MayRestart(member) => {
-                LeaderResponse::MayRestart(asked.replication.is_next_to_restart(&member))
+                LeaderResponse::MayRestart(services.replication.is_next_to_restart(&member))
             }
-            LeaderRequest::Carry(call) => match asked.carrier.carry(call).await {
+            LeaderRequest::Carry(call) => match services.carrier.carry(call).await {
                 Ok(answer) => LeaderResponse::Carried(answer),
                 Err(status) => LeaderResponse::Failed(status.into()),
             },
@@ -259,14 +259,14 @@ impl PeerHandlers for PeerRpcHandler {
     }
 }
 
-fn seen(sightings: &AgentLiveness) -> Vec<LastHeartbeat> {
-    let all = sightings.agents.iter().map(|(agent, sighting)| LastHeartbeat {
+fn seen(liveness: &AgentLiveness) -> Vec<LastHeartbeat> {
+    let all = liveness.agents.iter().map(|(agent, heartbeat)| LastHeartbeat {
         agent: agent.clone(),
-        seen: sighting.seen,
-        lag_bytes: sighting.lag_bytes,
-        connections: sighting.connections,
-        audited: sighting.audited,
-        progress: sighting.progress.clone(),
+        seen: heartbeat.seen,
+        lag_bytes: heartbeat.lag_bytes,
+        connections: heartbeat.connections,
+        audited: heartbeat.audited,
+        progress: heartbeat.progress.clone(),
     });
     all.collect()
 }
@@ -329,7 +329,7 @@ mod tests {
             last_audit_ms: None,
             progress: Vec::new(),
         };
-        let vitals = DatabaseMeasurements {
+        let stats = DatabaseMeasurements {
             at: Stamp(9),
             tried: Some(Stamp(8)),
             audited: None,
@@ -348,7 +348,7 @@ mod tests {
             tenant: TenantId::from_random(1),
             tried_ago_ms: Some(5),
             audited_ago_ms: None,
-            vitals: vitals.clone(),
+            vitals: stats.clone(),
         };
         let questions = [
             LeaderRequest::Issue(serde_json::from_str(order).unwrap()),
@@ -377,7 +377,7 @@ mod tests {
             LeaderResponse::Issued("chain".to_owned()),
             LeaderResponse::Heard,
             LeaderResponse::Sightings(vec![seen]),
-            LeaderResponse::Vitals(Some(vitals)),
+            LeaderResponse::Vitals(Some(stats)),
             LeaderResponse::Carried(vec![1, 2]),
             LeaderResponse::Failed(
                 Status::with_details(Code::NotFound, "no node 9", vec![3, 4].into()).into(),
@@ -402,12 +402,12 @@ mod tests {
 
     fn keep<T: Serialize + DeserializeOwned + std::fmt::Debug>(name: &str, all: &[T]) {
         for one in all {
-            let read = gold::kept(&format!("{name}/{}", gold::word(one)), one);
+            let read = gold::kept(&format!("{name}/{}", gold::variant_name(one)), one);
             assert_eq!(format!("{read:?}"), format!("{one:?}"));
         }
-        let words: Vec<String> = all.iter().map(gold::word).collect();
+        let names: Vec<String> = all.iter().map(gold::variant_name).collect();
         assert_eq!(
-            words,
+            names,
             gold::variants::<T>(),
             "{name}: a variant without its golden file"
         );

@@ -26,8 +26,8 @@ type ProbeState = (NodeContext, CancellationToken);
 /// Serves until told to stop; a node that is leaving lives, and is not ready.
 pub async fn serve(
     listen: SocketAddr,
-    rooms: NodeContext,
-    leaving: CancellationToken,
+    node: NodeContext,
+    shutdown: CancellationToken,
     stop: CancellationToken,
 ) -> io::Result<()> {
     let router = Router::new()
@@ -35,7 +35,7 @@ pub async fn serve(
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))
-        .with_state((rooms, leaving));
+        .with_state((node, shutdown));
     let listener = tokio::net::TcpListener::bind(listen).await?;
     axum::serve(listener, router)
         .with_graceful_shutdown(stop.cancelled_owned())
@@ -43,14 +43,14 @@ pub async fn serve(
 }
 
 async fn ready(
-    State((rooms, leaving)): State<ProbeState>,
+    State((node, shutdown)): State<ProbeState>,
     RawQuery(query): RawQuery,
 ) -> (StatusCode, String) {
-    let founded = !rooms.consensus.published().state.cluster.id.is_empty();
-    let leader = rooms.consensus.leadership().borrow().leader;
-    let staleness = rooms.consensus.staleness();
+    let founded = !node.consensus.published().state.cluster.id.is_empty();
+    let leader = node.consensus.leadership().borrow().leader;
+    let staleness = node.consensus.staleness();
     let fresh = staleness.is_some_and(|age| age <= STALENESS_MAX);
-    let stopping = leaving.is_cancelled();
+    let stopping = shutdown.is_cancelled();
     let is_ready = founded && leader.is_some() && fresh && !stopping;
     let code = if is_ready {
         StatusCode::OK
@@ -63,14 +63,14 @@ async fn ready(
         let leader = leader.map_or("none".to_owned(), |id| id.to_string());
         text += &format!(
             "bootstrapped: {founded}\nstopping: {stopping}\nleader: {leader}\nstaleness: {age}\narchive complete: {}\n",
-            rooms.archive.is_whole()
+            node.archive.is_whole()
         );
     }
     (code, text)
 }
 
-async fn metrics(State((rooms, _)): State<ProbeState>) -> Response {
-    match rooms.metrics.page() {
+async fn metrics(State((node, _)): State<ProbeState>) -> Response {
+    match node.metrics.page() {
         Ok(page) => ([(CONTENT_TYPE, OPENMETRICS)], page).into_response(),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }

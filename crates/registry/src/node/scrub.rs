@@ -21,16 +21,16 @@ const DOUBT_PAUSE: Duration = Duration::from_secs(1);
 const AGAIN: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 60_000 });
 
 /// Reads until told to stop.
-pub async fn run(rooms: NodeContext, settings: Scrub, stop: CancellationToken) {
+pub async fn run(node: NodeContext, settings: Scrub, stop: CancellationToken) {
     let bytes_per_second = settings.mb_per_s << 20;
     let rounds = async {
-        rooms.archive.opened().await;
+        node.archive.opened().await;
         loop {
-            let archive = check_archive(&rooms, bytes_per_second).await;
+            let archive = check_archive(&node, bytes_per_second).await;
             let every = Duration::from_millis(settings.every_ms);
             let pause = if archive.is_ok() { every } else { every.min(AGAIN) };
-            let log = rooms.consensus.check_log(bytes_per_second).await;
-            let snapshots = rooms.consensus.check_snapshots(bytes_per_second).await;
+            let log = node.consensus.check_log(bytes_per_second).await;
+            let snapshots = node.consensus.check_snapshots(bytes_per_second).await;
             match archive
                 .and(log.map_err(Into::into))
                 .and(snapshots.map_err(Into::into))
@@ -39,8 +39,7 @@ pub async fn run(rooms: NodeContext, settings: Scrub, stop: CancellationToken) {
                     info!("scrub completed: all data on this node's disk was checked");
                     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
                     let now = now.unwrap_or_default().as_secs();
-                    rooms
-                        .metrics
+                    node.metrics
                         .data_scrub_last
                         .set(i64::try_from(now).unwrap_or(i64::MAX));
                 }
@@ -49,19 +48,19 @@ pub async fn run(rooms: NodeContext, settings: Scrub, stop: CancellationToken) {
                     "scrub incomplete: some data on this node's disk could not be checked"
                 ),
             }
-            wait(&rooms, pause, bytes_per_second).await;
+            wait(&node, pause, bytes_per_second).await;
         }
     };
     stop.run_until_cancelled(rounds).await;
 }
 
 /// Until the next round; meanwhile the archive is read whenever somebody met damage in it.
-async fn wait(rooms: &NodeContext, every: Duration, bytes_per_second: u64) {
+async fn wait(node: &NodeContext, every: Duration, bytes_per_second: u64) {
     let again = async {
         loop {
-            rooms.archive.doubted().await;
+            node.archive.doubted().await;
             tokio::time::sleep(DOUBT_PAUSE).await;
-            if let Err(error) = check_archive(rooms, bytes_per_second).await {
+            if let Err(error) = check_archive(node, bytes_per_second).await {
                 warn!(error = format!("{error:#}"), "the archive could not be scrubbed");
             }
         }
@@ -70,10 +69,10 @@ async fn wait(rooms: &NodeContext, every: Duration, bytes_per_second: u64) {
     let _ = tokio::time::timeout(every, again).await;
 }
 
-async fn check_archive(rooms: &NodeContext, bytes_per_second: u64) -> anyhow::Result<()> {
+async fn check_archive(node: &NodeContext, bytes_per_second: u64) -> anyhow::Result<()> {
     let mut reading = CheckCursor::default();
     while !reading.is_done {
-        let (archive, before) = (rooms.archive.clone(), reading.bytes);
+        let (archive, before) = (node.archive.clone(), reading.bytes);
         reading = tokio::task::spawn_blocking(move || archive.check(reading)).await??;
         let read = reading.bytes - before;
         tokio::time::sleep(Duration::from_secs_f64(read as f64 / bytes_per_second as f64)).await;

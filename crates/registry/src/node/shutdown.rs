@@ -33,9 +33,9 @@ pub(crate) struct NodeTasks {
 }
 
 /// Ends all of it. What takes longer than `drain` is left behind.
-pub(crate) async fn in_order(rooms: &NodeContext, parts: NodeTasks, drain: Duration) -> anyhow::Result<()> {
+pub(crate) async fn in_order(node: &NodeContext, parts: NodeTasks, drain: Duration) -> anyhow::Result<()> {
     info!("stopping: transferring leadership");
-    rooms.consensus.leave().await;
+    node.consensus.leave().await;
 
     info!("stopping: no longer accepting calls");
     let limit = Instant::now() + drain;
@@ -46,7 +46,7 @@ pub(crate) async fn in_order(rooms: &NodeContext, parts: NodeTasks, drain: Durat
         false => warn!("stopping: calls in progress did not finish in time"),
     }
 
-    rooms.consensus.shutdown().await;
+    node.consensus.shutdown().await;
     parts.peers.stop.cancel();
     match parts.peers.ended(limit).await {
         true => info!("stopping: the streams of other nodes are closed"),
@@ -57,8 +57,8 @@ pub(crate) async fn in_order(rooms: &NodeContext, parts: NodeTasks, drain: Durat
     }
     // What waits for it to be opened is in the log: no snapshot is made before the archive has it. What lies
     // before one that the leader sent is a gap after the next start, and is fetched from the others.
-    if rooms.archive.is_open() {
-        let flushed = rooms.archive.flush_durable();
+    if node.archive.is_open() {
+        let flushed = node.archive.flush_durable();
         flushed.context("the archive was not flushed")?;
     }
     info!("stopped");

@@ -38,7 +38,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The longest token.
 const TOKEN_BYTES_MAX: u64 = 8 << 10;
 /// A proposal that takes longer is made anew.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Refused so often in a row for what it says, a message will never be taken, and those behind it wait no longer.
 const REFUSALS_MAX: u32 = 10;
@@ -63,27 +63,27 @@ enum DeliveryError {
 }
 
 /// Runs until told to stop; without a webhook, not at all.
-pub async fn run(rooms: NodeContext, settings: Alerts, stop: CancellationToken) {
+pub async fn run(node: NodeContext, settings: Alerts, stop: CancellationToken) {
     if settings.webhook.is_empty() {
         return;
     }
     let mut failed = 0;
     let mut unwanted = DeliveryProgress::default();
     loop {
-        let round = round(&rooms, &settings, &mut unwanted);
+        let round = round(&node, &settings, &mut unwanted);
         let Some(done) = stop.run_until_cancelled(round).await else {
             return;
         };
         match done {
             Ok(0) => failed = 0,
-            Ok(told) => {
+            Ok(delivered) => {
                 failed = 0;
-                rooms.metrics.alert_delivery("ok");
-                info!(count = told, "delivered alerts to the webhook");
+                node.metrics.alert_delivery("ok");
+                info!(count = delivered, "delivered alerts to the webhook");
             }
             Err(failure) => {
                 failed += 1;
-                rooms.metrics.alert_delivery("failed");
+                node.metrics.alert_delivery("failed");
                 warn!(%failure, "cannot deliver alerts to the webhook; delivery will be retried");
             }
         }
@@ -101,24 +101,24 @@ fn pause(failed: u32) -> Duration {
 
 /// Tells what turned next; how many.
 async fn round(
-    rooms: &NodeContext,
+    node: &NodeContext,
     settings: &Alerts,
     unwanted: &mut DeliveryProgress,
 ) -> Result<usize, DeliveryError> {
-    let published = rooms.consensus.published();
-    if !rooms.consensus.is_leader() || alert::untold(&published.state).is_empty() {
+    let published = node.consensus.published();
+    if !node.consensus.is_leader() || alert::undelivered(&published.state).is_empty() {
         return Ok(0);
     }
-    let permit = policy::for_pilot(&rooms.consensus).await;
+    let permit = policy::for_controller(&node.consensus).await;
     let permit = permit.map_err(|error| DeliveryError::NoLeader(error.to_string()))?;
     // Read behind the confirmation: all that an earlier leader has told is in it.
-    let published = rooms.consensus.published();
+    let published = node.consensus.published();
     let state = &published.state;
     let Some((through, next)) = next(state) else {
         return Ok(0);
     };
     for alert in &next {
-        if !rooms.consensus.is_leader() {
+        if !node.consensus.is_leader() {
             return Err(DeliveryError::NoLeader("another node is the leader".to_owned()));
         }
         if unwanted.is_settled(alert) {
@@ -127,14 +127,14 @@ async fn round(
         match post(settings, payload::body(state, alert, settings)).await {
             Ok(()) => unwanted.was_taken(alert),
             Err(DeliveryError::Refused(status)) if unwanted.was_refused(alert, status) => {
-                rooms.metrics.alert_delivery("left_out");
+                node.metrics.alert_delivery("left_out");
                 warn!(alert = %alert.id, %status, "the webhook permanently rejected this alert; skipping it");
             }
             Err(failure) => return Err(failure),
         }
     }
-    let told = Command::NoteTold(MarkDelivered { through });
-    let committed = policy::propose(rooms, permit, told, PATIENCE).await;
+    let command = Command::NoteTold(MarkDelivered { through });
+    let committed = policy::propose(node, permit, command, TIMEOUT).await;
     let committed = committed.map_err(|error| DeliveryError::Unsaid(error.to_string()))?;
     committed
         .outcome
@@ -186,12 +186,12 @@ impl DeliveryProgress {
 /// What turned first of all that was not told, and when that was. Before anything was ever told, nothing, and the moment
 /// before: from then on no end of what is told is forgotten.
 fn next(state: &State) -> Option<(Revision, Vec<&Alert>)> {
-    let untold = alert::untold(state);
-    let first = untold.first()?.turned;
+    let pending = alert::undelivered(state);
+    let first = pending.first()?.turned;
     if state.alerts_told.is_none() {
         return Some((Revision(first.0.saturating_sub(1)), Vec::new()));
     }
-    let together = untold.into_iter().take_while(|alert| alert.turned == first);
+    let together = pending.into_iter().take_while(|alert| alert.turned == first);
     Some((first, together.collect()))
 }
 

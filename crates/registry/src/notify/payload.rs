@@ -52,7 +52,7 @@ pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
     let labels = LabelMap::from([
         ("alertname", kind.to_owned()),
         ("cluster", state.cluster.name.clone()),
-        ("severity", alert.kind.severity().word().to_owned()),
+        ("severity", alert.kind.severity().as_str().to_owned()),
         ("subject", alert.subject.clone()),
     ]);
     let annotations = LabelMap::from([
@@ -65,7 +65,7 @@ pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
         .map(|(name, value)| format!("{name}={value:?}"))
         .collect();
     let over = alert.resolved.map(|at| time::timestamp(at).to_string());
-    let told = PayloadAlert {
+    let payload = PayloadAlert {
         status: status(alert.is_open()),
         labels: labels.clone(),
         annotations: annotations.clone(),
@@ -78,13 +78,13 @@ pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
         version: "4",
         group_key: format!("{{}}:{{{}}}", named.join(", ")),
         truncated_alerts: 0,
-        status: told.status,
+        status: payload.status,
         receiver: "reeve",
         group_labels: labels.clone(),
         common_labels: labels,
         common_annotations: annotations,
         external_url: "",
-        alerts: [told],
+        alerts: [payload],
     };
     // Maps of words and numbers cannot fail to be written.
     serde_json::to_vec(&message).unwrap_or_default().into()

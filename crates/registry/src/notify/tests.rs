@@ -57,7 +57,7 @@ fn a_message_reads_as_one_of_alertmanagers() {
             ..Alerts::default()
         };
         let alert = state.alerts[&raised(0).id()].clone();
-        let told: Value = serde_json::from_slice(&payload::body(&state, &alert, &settings)).unwrap();
+        let body: Value = serde_json::from_slice(&payload::body(&state, &alert, &settings)).unwrap();
         let labels = json!({
             "alertname": "TenantsNotReady",
             "cluster": "hospital",
@@ -91,7 +91,7 @@ fn a_message_reads_as_one_of_alertmanagers() {
                 "fingerprint": raised(0).id().as_str().trim_start_matches("a_"),
             }],
         });
-        assert_eq!(told, expected);
+        assert_eq!(body, expected);
         report(&mut state, Vec::new(), vec![raised(0).id()]);
     }
 }
@@ -103,22 +103,22 @@ fn each_turn_is_told_in_its_order_and_what_is_told_once_is_told_to_its_end() {
     report(&mut state, Vec::new(), vec![raised(0).id()]);
     let (before, none) = next(&state).unwrap();
     assert_eq!((before, none.len()), (Revision(1), 0));
-    alert::note_told(&mut state, MarkDelivered { through: before }).unwrap();
+    alert::mark_delivered(&mut state, MarkDelivered { through: before }).unwrap();
     report(&mut state, Vec::new(), vec![raised(1).id(), raised(2).id()]);
-    let mut told = Vec::new();
+    let mut delivered = Vec::new();
     while let Some((through, turned)) = next(&state) {
-        told.push(
+        delivered.push(
             turned
                 .iter()
                 .map(|alert| alert.subject.clone())
                 .collect::<Vec<_>>(),
         );
-        alert::note_told(&mut state, MarkDelivered { through }).unwrap();
+        alert::mark_delivered(&mut state, MarkDelivered { through }).unwrap();
     }
-    let mut together = told.pop().unwrap();
+    let mut together = delivered.pop().unwrap();
     together.sort();
     assert_eq!(together, ["vn-1", "vn-2"], "what turned at once");
-    assert_eq!(told, [["vn-0"]]);
+    assert_eq!(delivered, [["vn-0"]]);
 }
 
 #[test]
@@ -163,8 +163,8 @@ async fn webhook(statuses: &'static [StatusCode]) -> (Alerts, Arc<Mutex<Vec<Part
         patience_ms: 300,
         ..Alerts::default()
     };
-    let heard: Arc<Mutex<Vec<Parts>>> = Arc::default();
-    let seen = heard.clone();
+    let received: Arc<Mutex<Vec<Parts>>> = Arc::default();
+    let seen = received.clone();
     let app = Router::new().fallback(move |request: Request| async move {
         let status = statuses.get(seen.lock().len());
         seen.lock().push(request.into_parts().0);
@@ -174,12 +174,12 @@ async fn webhook(statuses: &'static [StatusCode]) -> (Alerts, Arc<Mutex<Vec<Part
         }
     });
     tokio::spawn(axum::serve(listener, app).into_future());
-    (settings, heard)
+    (settings, received)
 }
 
 #[tokio::test]
 async fn only_a_success_says_that_it_was_told() {
-    let (settings, heard) = webhook(&[
+    let (settings, received) = webhook(&[
         StatusCode::INTERNAL_SERVER_ERROR,
         StatusCode::FOUND,
         StatusCode::NO_CONTENT,
@@ -207,7 +207,7 @@ async fn only_a_success_says_that_it_was_told() {
         matches!(failure, DeliveryError::Request(RequestError::Timeout { .. })),
         "{failure}"
     );
-    for request in heard.lock().iter() {
+    for request in received.lock().iter() {
         assert_eq!(request.method, "POST");
         assert_eq!(request.uri, "/hook?key=7");
         assert_eq!(request.headers["authorization"], "Bearer t0ken");
@@ -257,7 +257,7 @@ async fn whoever_shows_a_certificate_that_nobody_vouches_for_is_told_nothing() {
     };
     let failure = post(&settings, Bytes::new()).await.unwrap_err().to_string();
     assert!(failure.contains("not trusted"), "{failure}");
-    assert_eq!(server.asked(), Vec::<String>::new(), "nothing was said to it");
+    assert_eq!(server.requests(), Vec::<String>::new(), "nothing was said to it");
     let trusting = Alerts {
         ca_file: server.ca_file(),
         ..settings

@@ -18,9 +18,10 @@ mod tests;
 pub use caller::Caller;
 pub use leader_check::{LeaderCheck, read_caller, write_caller};
 pub use permit::{
-    Denied, Permit, RoleGrant, decide, for_joiner, for_pilot, for_root_key, for_step, for_strike, standing,
+    Denied, Permit, RoleGrant, authorize_role, decide, for_controller, for_joiner, for_node_removal,
+    for_root_key, for_step,
 };
-pub use propose::{Intent, propose, propose_in_turn, rehearse};
+pub use propose::{Intent, dry_run, propose, propose_with_permit};
 pub use rpc_actions::{action, is_change};
 
 /// What may be witnessed: written down before it happens.

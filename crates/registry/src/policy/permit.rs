@@ -11,7 +11,7 @@ use crate::policy::Caller;
 use reeve_consensus::{Consensus, ReadConsistency, Unavailable};
 
 /// A leader that no quorum confirms within this does not lead.
-const CONFIRM_PATIENCE: Duration = Duration::from_secs(2);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Policy said yes to this. Private fields: it is made here and nowhere else.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub enum Denied {
     #[error("{0} was revoked; an admin can enroll it again")]
     Revoked(String),
     /// The role's table does not hold the action.
-    #[error("the role {} lacks the permission {}; ask an admin for another role", role.word(), action.word())]
+    #[error("the role {} lacks the permission {}; ask an admin for another role", role.as_str(), action.as_str())]
     WrongRole { role: Role, action: Action },
     /// The tenant is outside the caller's scope: to be answered as if it did not exist.
     #[error("no such tenant")]
@@ -56,7 +56,11 @@ pub struct RoleGrant<'a> {
 }
 
 /// Looks the caller up and asks the role's table. It says nothing about any tenant yet.
-pub fn standing<'a>(state: &'a State, caller: &'a Caller, action: Action) -> Result<RoleGrant<'a>, Denied> {
+pub fn authorize_role<'a>(
+    state: &'a State,
+    caller: &'a Caller,
+    action: Action,
+) -> Result<RoleGrant<'a>, Denied> {
     if caller.id().is_empty() {
         return Err(Denied::NoIdentity);
     }
@@ -144,7 +148,7 @@ pub fn decide(
     action: Action,
     tenant: Option<&TenantId>,
 ) -> Result<Permit, Denied> {
-    standing(state, caller, action)?.permit(state, tenant)
+    authorize_role(state, caller, action)?.permit(state, tenant)
 }
 
 /// For an agent that speaks of its own step, and of nobody else's.
@@ -160,7 +164,7 @@ pub fn for_step(state: &State, caller: &Caller, report: &Report) -> Result<Permi
 }
 
 /// For whoever takes a node off the roll: an admin, or that node itself, which came back as a new one.
-pub fn for_strike(state: &State, caller: &Caller, node: NodeId) -> Result<Permit, Denied> {
+pub fn for_node_removal(state: &State, caller: &Caller, node: NodeId) -> Result<Permit, Denied> {
     let action = match caller.node() == Some(node.0) {
         true => Action::KnowSelf,
         false => Action::ChangeCluster,
@@ -191,9 +195,9 @@ pub fn for_joiner(state: &State, caller: &Caller) -> Permit {
 
 /// For the pilot, once a quorum has confirmed that this node leads. The term's end ends it: what was proposed
 /// under an older one is turned away by the log.
-pub async fn for_pilot(consensus: &Consensus) -> Result<Permit, Unavailable> {
+pub async fn for_controller(consensus: &Consensus) -> Result<Permit, Unavailable> {
     let view = consensus
-        .read(ReadConsistency::Linearizable, Instant::now() + CONFIRM_PATIENCE)
+        .read(ReadConsistency::Linearizable, Instant::now() + CONFIRM_TIMEOUT)
         .await?;
     if !consensus.is_leader() {
         return Err(Unavailable::NoLeader);

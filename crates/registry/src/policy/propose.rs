@@ -59,33 +59,33 @@ impl From<Command> for Intent {
 
 /// Proposes, and answers what the state machine made of it. A permit is for one proposal.
 pub async fn propose(
-    rooms: &NodeContext,
+    node: &NodeContext,
     permit: Permit,
     intent: impl Into<Intent>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Committed, Unavailable> {
-    say(rooms, permit, intent.into(), patience, None).await
+    say(node, permit, intent.into(), timeout, None).await
 }
 
 /// The same for a node that leaves, in its turn.
-pub async fn propose_in_turn(
-    rooms: &NodeContext,
+pub async fn propose_with_permit(
+    node: &NodeContext,
     permit: Permit,
     intent: Intent,
-    patience: Duration,
-    turn: &RemovalPermit,
+    timeout: Duration,
+    removal_permit: &RemovalPermit,
 ) -> Result<Committed, Unavailable> {
-    say(rooms, permit, intent, patience, Some(turn)).await
+    say(node, permit, intent, timeout, Some(removal_permit)).await
 }
 
 async fn say(
-    rooms: &NodeContext,
+    node: &NodeContext,
     permit: Permit,
     intent: Intent,
-    patience: Duration,
-    turn: Option<&RemovalPermit>,
+    timeout: Duration,
+    removal_permit: Option<&RemovalPermit>,
 ) -> Result<Committed, Unavailable> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     #[cfg(feature = "mutants")]
     let intent = Intent {
         command: reeve_consensus::release::rehearsed(intent.command),
@@ -97,29 +97,32 @@ async fn say(
         ));
     }
     let caller = leader_check::pack(&permit)?;
-    let published = rooms.consensus.published();
+    let published = node.consensus.published();
     let source = permit.caller.as_ref().map(|caller| caller.address);
     let personal = source.and_then(|source| {
-        rooms
-            .authority
+        node.authority
             .personal(&published.state, permit.tenant.as_ref(), source)
     });
     let mut entry = entry(permit, intent);
     entry.seed.salt = rand::random();
     entry.seed.personal = personal;
     let begun = Instant::now();
-    let (consensus, proposal) = (&rooms.consensus, ForwardedProposal { entry, caller });
-    let answer = match turn {
-        Some(turn) => consensus.propose_in_turn(turn, proposal, deadline).await,
+    let (consensus, proposal) = (&node.consensus, ForwardedProposal { entry, caller });
+    let answer = match removal_permit {
+        Some(removal_permit) => {
+            consensus
+                .propose_with_permit(removal_permit, proposal, deadline)
+                .await
+        }
         None => consensus.propose(proposal, deadline).await,
     };
-    rooms.metrics.proposed(&answer, begun.elapsed());
+    node.metrics.proposed(&answer, begun.elapsed());
     answer
 }
 
 /// What would happen now, told without proposing it. The state given is only looked at, and the request's id is
 /// remembered by the copy alone: one that was used for something else is refused, and this one can be used afterwards.
-pub fn rehearse(permit: Permit, intent: impl Into<Intent>, state: &State) -> (State, Applied) {
+pub fn dry_run(permit: Permit, intent: impl Into<Intent>, state: &State) -> (State, Applied) {
     let mut copy = state.clone();
     let mut entry = entry(permit, intent.into());
     entry.stamp = copy.clock;

@@ -389,7 +389,7 @@ fn an_agent_speaks_for_itself_alone() {
 fn a_node_gives_up_its_own_place_and_lets_in_its_successor_alone() {
     let state = state();
     let node = permit(&state, Role::Node, Action::KnowSelf);
-    let strike = |id| Command::RemoveNode { node: NodeId(id) };
+    let remove_node = |id| Command::RemoveNode { node: NodeId(id) };
     let invite = |role, former: Option<u64>| {
         Command::MintToken(MintToken {
             id: TokenId::from_random(1),
@@ -404,8 +404,8 @@ fn a_node_gives_up_its_own_place_and_lets_in_its_successor_alone() {
         })
     };
     for (command, may) in [
-        (strike(1), true),
-        (strike(2), false),
+        (remove_node(1), true),
+        (remove_node(2), false),
         (invite(Role::Node, Some(1)), true),
         (invite(Role::Node, Some(2)), false),
         (invite(Role::Node, None), false),
@@ -416,11 +416,18 @@ fn a_node_gives_up_its_own_place_and_lets_in_its_successor_alone() {
         assert_eq!(admitted.is_ok(), may, "{command:?}");
     }
     let service = permit(&state, Role::Service, Action::KnowSelf);
-    assert!(!leader_check::covers(&service, &strike(1)));
-    assert!(LeaderCheck.admit(&state, &proposal(&service, strike(1))).is_err());
+    assert!(!leader_check::covers(&service, &remove_node(1)));
+    assert!(
+        LeaderCheck
+            .admit(&state, &proposal(&service, remove_node(1)))
+            .is_err()
+    );
     let admin = permit(&state, Role::Admin, Action::ChangeCluster);
-    assert!(leader_check::covers(&admin, &strike(2)));
-    assert_eq!(LeaderCheck.admit(&state, &proposal(&admin, strike(2))), Ok(()));
+    assert!(leader_check::covers(&admin, &remove_node(2)));
+    assert_eq!(
+        LeaderCheck.admit(&state, &proposal(&admin, remove_node(2))),
+        Ok(())
+    );
 }
 
 #[test]
@@ -465,7 +472,7 @@ fn the_api_page_lists_who_may_make_each_call() {
             .unwrap();
         let action = rpc_actions::action(*rpc);
         let roles = Role::ALL.into_iter().filter(|role| allows(*role, action));
-        let roles: Vec<_> = roles.map(Role::word).collect();
+        let roles: Vec<_> = roles.map(Role::as_str).collect();
         let who = match action {
             Action::Join => "anyone with a join token".to_owned(),
             _ if roles.len() == Role::ALL.len() => "every role".to_owned(),

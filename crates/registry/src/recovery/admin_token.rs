@@ -137,12 +137,12 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Answers requests for as long as the node runs.
-pub async fn serve(rooms: NodeContext, data_dir: PathBuf, stop: CancellationToken) {
+pub async fn serve(node: NodeContext, data_dir: PathBuf, stop: CancellationToken) {
     let serving = async {
         loop {
             sleep(NODE_POLL).await;
             if data_dir.join(REQUEST).exists()
-                && let Err(error) = answer(&rooms, &data_dir).await
+                && let Err(error) = answer(&node, &data_dir).await
             {
                 warn!(
                     error = format!("{error:#}"),
@@ -154,9 +154,9 @@ pub async fn serve(rooms: NodeContext, data_dir: PathBuf, stop: CancellationToke
     stop.run_until_cancelled(serving).await;
 }
 
-async fn answer(rooms: &NodeContext, data_dir: &Path) -> anyhow::Result<()> {
-    let request = take_request(data_dir, rooms.authority.root().as_ref(), controllers::wall())?;
-    let minted = mint(rooms, &request).await;
+async fn answer(node: &NodeContext, data_dir: &Path) -> anyhow::Result<()> {
+    let request = take_request(data_dir, node.authority.root().as_ref(), controllers::wall())?;
+    let minted = mint(node, &request).await;
     if minted.is_ok() {
         warn!(name = %request.name, "an admin token was created with the root key");
     }
@@ -184,31 +184,28 @@ fn take_request(data_dir: &Path, root: &dyn KeyProvider, now: Stamp) -> anyhow::
     Ok(request)
 }
 
-async fn mint(rooms: &NodeContext, request: &Request) -> anyhow::Result<()> {
+async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
-    let view = rooms
-        .consensus
-        .read(ReadConsistency::Linearizable, deadline)
-        .await;
+    let view = node.consensus.read(ReadConsistency::Linearizable, deadline).await;
     let view = view.context("no quorum; start a majority of the nodes and try again")?;
-    let principal = format!("spiffe://{}/person/{}", rooms.cluster, request.name);
+    let principal = format!("spiffe://{}/person/{}", node.cluster, request.name);
     if let Some(known) = view.state().principals.get(&principal) {
         let role = known.role;
         ensure!(
             role == Role::Admin,
             "{} is enrolled as {}; choose another --name",
             request.name,
-            role.word()
+            role.as_str()
         );
     }
     let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let permit = policy::for_root_key(
         view.state(),
-        &Caller::new(Some(rooms.signer.spiffe()), None, local),
+        &Caller::new(Some(node.signer.spiffe()), None, local),
     )?;
     let propose = async |command: Command| -> anyhow::Result<()> {
         let left = deadline.saturating_duration_since(Instant::now());
-        policy::propose(rooms, permit.clone(), command, left)
+        policy::propose(node, permit.clone(), command, left)
             .await?
             .outcome?;
         Ok(())
@@ -235,7 +232,7 @@ async fn mint(rooms: &NodeContext, request: &Request) -> anyhow::Result<()> {
     // A new leader's first entries carry the previous log time. After a long stop such a token is expired at once.
     while Instant::now() < deadline {
         propose(Command::MintToken(order.clone())).await?;
-        let published = rooms.consensus.published();
+        let published = node.consensus.published();
         let token = published.state.tokens.get(&request.id);
         if token.is_some_and(|token| token.expires > controllers::wall()) {
             return Ok(());

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use reeve_domain::NodeId;
 use reeve_pki::{Credentials, KeyRequest, Kind, SpiffeId, Usage};
 
-use crate::authority::{issue_alone, renew};
+use crate::authority::{issue_offline, renew};
 use crate::config::Config;
 use reeve_consensus::{SurvivingNode, read_survivor};
 
@@ -36,7 +36,7 @@ pub fn renew(config: &Config) -> anyhow::Result<u64> {
     let spiffe = SpiffeId::new(&node.cluster, Kind::Node(id))?;
     let usage = Usage::node_at([member.api.as_str(), member.peer.as_str()]);
     let request = KeyRequest::generate()?;
-    let chain = issue_alone(
+    let chain = issue_offline(
         &root,
         &state,
         &request.csr_pem,

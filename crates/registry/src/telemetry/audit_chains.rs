@@ -37,31 +37,31 @@ enum ChainError {
 }
 
 /// Checks twice a day.
-pub(super) async fn run(rooms: NodeContext) {
+pub(super) async fn run(node: NodeContext) {
     let mut pause = FIRST;
     loop {
         sleep(pause).await;
         let (until, heads) = {
-            let state = &rooms.consensus.published().state;
+            let state = &node.consensus.published().state;
             (state.revision, state.heads.clone())
         };
         pause = match check(
-            &rooms.archive,
+            &node.archive,
             until,
             &heads,
-            &rooms.metrics.audit_verified_revision,
+            &node.metrics.audit_verified_revision,
         )
         .await
         {
             Ok(()) => {
                 info!("all audit chains on this node are intact");
-                rooms.metrics.audit_chain_ok.set(1);
-                rooms.metrics.audit_last_verify.set(seconds(SystemTime::now()));
+                node.metrics.audit_chain_ok.set(1);
+                node.metrics.audit_last_verify.set(seconds(SystemTime::now()));
                 EVERY
             }
             Err(ChainError::Broken(broken)) => {
                 error!(%broken, "an audit chain of this node is broken");
-                rooms.metrics.audit_chain_ok.set(0);
+                node.metrics.audit_chain_ok.set(0);
                 EVERY
             }
             Err(ChainError::Unread(error)) => {

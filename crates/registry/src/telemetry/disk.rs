@@ -22,14 +22,14 @@ pub(super) async fn run(metrics: Arc<Metrics>, data_dir: PathBuf) {
     loop {
         ticks.tick().await;
         let (metrics, data_dir) = (metrics.clone(), data_dir.clone());
-        let looked = tokio::task::spawn_blocking(move || look(&metrics, &data_dir)).await;
-        if let Ok(Err(error)) = looked {
+        let result = tokio::task::spawn_blocking(move || measure(&metrics, &data_dir)).await;
+        if let Ok(Err(error)) = result {
             warn!(%error, "cannot measure the data folder");
         }
     }
 }
 
-pub(super) fn look(metrics: &Metrics, data_dir: &Path) -> io::Result<()> {
+pub(super) fn measure(metrics: &Metrics, data_dir: &Path) -> io::Result<()> {
     let disk = rustix::fs::statvfs(data_dir)?;
     metrics
         .data_disk_free_bytes
@@ -89,8 +89,8 @@ impl DirUsage {
     }
 }
 
-fn unless_gone<T>(looked: io::Result<T>) -> io::Result<Option<T>> {
-    match looked {
+fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),

@@ -50,29 +50,29 @@ const OPERATION_STATES: [&str; 5] = ["running", "undoing", "done", "undone", "st
 type Rows<const N: usize> = BTreeMap<Labels<N>, i64>;
 
 /// Looks once a second.
-pub(super) async fn run(rooms: NodeContext, credentials: Credentials) {
+pub(super) async fn run(node: NodeContext, credentials: Credentials) {
     let (mut seen, mut census) = (LastSample::default(), TenantCounts::default());
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for tick in 0_u64.. {
         ticks.tick().await;
-        let published = rooms.consensus.published();
+        let published = node.consensus.published();
         let now = controllers::now(&published.state);
-        seen.group(&rooms, &rooms.consensus.status(), now);
-        count(&rooms, &published.state, now, seen.leads_since);
-        seen.endings(&rooms.metrics, &published.state);
-        certificates(&rooms, &published.state, &credentials);
-        let disk = rooms.consensus.disk_health();
-        rooms.metrics.data_damage_last.show(damage(&rooms));
-        rooms.metrics.disk_full.set(i64::from(disk.full));
-        rooms.metrics.disk_slow.set(i64::from(disk.slow));
-        let owes = rooms.consensus.owes_snapshot();
-        rooms.metrics.raft_snapshot_owed.set(i64::from(owes));
-        let differed = rooms.consensus.differed();
+        seen.group(&node, &node.consensus.status(), now);
+        count(&node, &published.state, now, seen.leads_since);
+        seen.endings(&node.metrics, &published.state);
+        certificates(&node, &published.state, &credentials);
+        let disk = node.consensus.disk_health();
+        node.metrics.data_damage_last.show(damage(&node));
+        node.metrics.disk_full.set(i64::from(disk.full));
+        node.metrics.disk_slow.set(i64::from(disk.slow));
+        let owes = node.consensus.owes_snapshot();
+        node.metrics.raft_snapshot_owed.set(i64::from(owes));
+        let differed = node.consensus.differed();
         let differed = differed.and_then(|age| SystemTime::now().checked_sub(age));
-        rooms.metrics.state_differed_last.set(differed.map_or(0, seconds));
-        rooms.metrics.watch_streams.set(rooms.hub.streams() as i64);
-        let metrics = rooms.metrics.clone();
+        node.metrics.state_differed_last.set(differed.map_or(0, seconds));
+        node.metrics.watch_streams.set(node.hub.streams() as i64);
+        let metrics = node.metrics.clone();
         let counted = threads::in_background(move || {
             if tick.is_multiple_of(BACKUP_TICKS) {
                 metrics.tenant_backups.update(&published.state, now);
@@ -94,17 +94,14 @@ struct LastSample {
 }
 
 impl LastSample {
-    fn group(&mut self, rooms: &NodeContext, status: &RaftStatus, now: Stamp) {
-        let (metrics, me) = (&rooms.metrics, rooms.node_id.0);
+    fn group(&mut self, ctx: &NodeContext, status: &RaftStatus, now: Stamp) {
+        let (metrics, me) = (&ctx.metrics, ctx.node_id.0);
         // A node keeps the name of a leader that is gone until it hears of another: only a quorum's word counts.
-        let heard = rooms
-            .consensus
-            .staleness()
-            .is_some_and(|age| age <= STALENESS_MAX);
+        let has_recent_contact = ctx.consensus.staleness().is_some_and(|age| age <= STALENESS_MAX);
         let leads = status.leader == Some(me);
         metrics
             .raft_has_leader
-            .set(i64::from(status.leader.is_some() && heard));
+            .set(i64::from(status.leader.is_some() && has_recent_contact));
         metrics.raft_is_leader.set(i64::from(leads));
         metrics.raft_term.set(status.term as i64);
         metrics.raft_commit_index.set(status.commit_index as i64);
@@ -135,7 +132,7 @@ impl LastSample {
             .show(silences.unwrap_or_default());
         metrics
             .raft_clock_offset_seconds
-            .show(offsets(rooms.consensus.clock_offsets()));
+            .show(offsets(ctx.consensus.clock_offsets()));
     }
 
     /// Measures the operations that have ended since the last look; the leader alone, so that each is counted once.
@@ -154,11 +151,11 @@ impl LastSample {
 }
 
 /// When damage was last found in each part.
-fn damage(rooms: &NodeContext) -> Rows<1> {
-    let lists = [rooms.archive.damages(), rooms.consensus.damages()];
+fn damage(node: &NodeContext) -> Rows<1> {
+    let lists = [node.archive.damages(), node.consensus.damages()];
     let parts = DataDirPart::ALL.map(|part| {
         let last = lists.iter().filter_map(|list| list.last(part)).max();
-        ([("part", part.word().to_owned())], last.map_or(0, seconds))
+        ([("part", part.as_str().to_owned())], last.map_or(0, seconds))
     });
     parts.into_iter().collect()
 }
@@ -187,7 +184,7 @@ fn silences(status: &RaftStatus, me: u64, leads_for: Duration) -> Rows<1> {
         .iter()
         .filter(|node| node.id != me && node.role == NodeRole::Follower);
     let silence = voters.map(|node| {
-        let silent = node.heard.unwrap_or(leads_for);
+        let silent = node.last_seen.unwrap_or(leads_for);
         ([("peer", node.id.to_string())], silent.as_secs() as i64)
     });
     silence.collect()
@@ -205,7 +202,7 @@ fn count_tenants(metrics: &Metrics, state: &State, mut census: TenantCounts) -> 
     let mut rows = by_region(state, &TENANT_STATES);
     for (status, home, count) in census.counts() {
         let home = home.map(ToString::to_string).unwrap_or_default();
-        rows.insert(in_region(status.word(), home), count as i64);
+        rows.insert(in_region(status.as_str(), home), count as i64);
     }
     metrics.tenants.show(rows);
     let oldest = census.oldest_credential().map_or(0, |at| at.0 / 1_000);
@@ -213,20 +210,22 @@ fn count_tenants(metrics: &Metrics, state: &State, mut census: TenantCounts) -> 
     census
 }
 
-fn count(rooms: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stamp>) {
-    let metrics = &rooms.metrics;
+fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stamp>) {
+    let metrics = &node.metrics;
     metrics.agents.show(agents(state));
-    metrics.replication.update(state, &rooms.replication, now);
+    metrics.replication.update(state, &node.replication, now);
     metrics.isolation_findings.show(findings(state));
     metrics.alerts.show(alerts(state));
-    let untold = state.alerts_told.map_or(0, |_| alert::untold(state).len());
-    metrics.alerts_untold.set(untold as i64);
+    let undelivered_count = state.alerts_told.map_or(0, |_| alert::undelivered(state).len());
+    metrics.alerts_untold.set(undelivered_count as i64);
     let (operations, oldest) = operations(state, now);
     metrics.operations.show(operations);
     metrics.operation_oldest_running_seconds.show(oldest);
-    let heard = leads_since.map(|since| heartbeats(state, &rooms.sightings.own(), since));
-    metrics.agent_last_heartbeat.show(heard.unwrap_or_default());
-    let audited = leads_since.map(|since| audits(state, &rooms.sightings.own(), since));
+    let heartbeat_rows = leads_since.map(|since| heartbeats(state, &node.liveness.own(), since));
+    metrics
+        .agent_last_heartbeat
+        .show(heartbeat_rows.unwrap_or_default());
+    let audited = leads_since.map(|since| audits(state, &node.liveness.own(), since));
     metrics.agent_last_audit.show(audited.unwrap_or_default());
 }
 
@@ -235,7 +234,7 @@ fn alerts(state: &State) -> Rows<2> {
     let row = |severity: Severity, acknowledged: bool| {
         let acknowledged = if acknowledged { "yes" } else { "no" };
         [
-            ("severity", severity.word().to_owned()),
+            ("severity", severity.as_str().to_owned()),
             ("acknowledged", acknowledged.to_owned()),
         ]
     };
@@ -257,7 +256,7 @@ fn agents(state: &State) -> Rows<2> {
     let mut rows = by_region(state, &AGENT_STATES);
     for group in state.groups.values() {
         for member in &group.members {
-            let word = match member.status {
+            let label = match member.status {
                 MemberStatus::Joining => "joining",
                 MemberStatus::Ready => "ready",
                 MemberStatus::Down => "down",
@@ -267,7 +266,7 @@ fn agents(state: &State) -> Rows<2> {
                 .get(&group.name)
                 .and_then(|r| r.regions.get(&member.name));
             *rows
-                .entry(in_region(word, region.unwrap_or(&group.region).to_string()))
+                .entry(in_region(label, region.unwrap_or(&group.region).to_string()))
                 .or_default() += 1;
         }
     }
@@ -277,7 +276,7 @@ fn agents(state: &State) -> Rows<2> {
 /// Open findings of each rule, in each region; each rule at zero: a count that falls to nothing is still a count.
 fn findings(state: &State) -> Rows<3> {
     let labels = |rule: Rule, region: &Name| {
-        let severity = rule.severity().word();
+        let severity = rule.severity().as_str();
         [
             ("rule", rule.code().to_owned()),
             ("severity", severity.to_owned()),
@@ -298,28 +297,32 @@ fn findings(state: &State) -> Rows<3> {
 }
 
 /// Each region with each state at zero: a count that falls to nothing is still a count.
-fn by_region(state: &State, words: &[&'static str]) -> Rows<2> {
+fn by_region(state: &State, labels: &[&'static str]) -> Rows<2> {
     let regions = state.regions.keys();
-    let rows = regions.flat_map(|region| words.iter().map(|word| (in_region(word, region.to_string()), 0)));
+    let rows = regions.flat_map(|region| {
+        labels
+            .iter()
+            .map(|label| (in_region(label, region.to_string()), 0))
+    });
     rows.collect()
 }
 
-fn in_region(word: &str, region: String) -> Labels<2> {
-    [("state", word.to_owned()), ("region", region)]
+fn in_region(label: &str, region: String) -> Labels<2> {
+    [("state", label.to_owned()), ("region", region)]
 }
 
 /// How many of each kind and state, and the age in seconds of the oldest of each kind that has not ended.
 fn operations(state: &State, now: Stamp) -> (Rows<2>, Rows<1>) {
-    let labels = |kind: &str, word: &str| [("kind", kind.to_owned()), ("state", word.to_owned())];
+    let labels = |kind: &str, label: &str| [("kind", kind.to_owned()), ("state", label.to_owned())];
     let mut rows = Rows::new();
     let mut oldest: Rows<1> = OPERATION_KINDS
         .map(|kind| ([("kind", kind.to_owned())], 0))
         .into();
-    for (kind, word) in OPERATION_KINDS
+    for (kind, label) in OPERATION_KINDS
         .iter()
-        .flat_map(|kind| OPERATION_STATES.map(|word| (kind, word)))
+        .flat_map(|kind| OPERATION_STATES.map(|label| (kind, label)))
     {
-        rows.insert(labels(kind, word), 0);
+        rows.insert(labels(kind, label), 0);
     }
     for operation in state.operations.values() {
         let kind = kind_of(operation);
@@ -365,17 +368,17 @@ fn status_of(operation: &Operation) -> &'static str {
 }
 
 /// When each agent was last heard. A new leader has heard nobody: it counts silence from its own beginning.
-fn heartbeats(state: &State, heard: &AgentLiveness, since: Stamp) -> Rows<1> {
+fn heartbeats(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> {
     let members = state.groups.values().flat_map(|group| &group.members);
     last_times(members.map(|member| &member.name), since, |agent| {
-        heard.agents.get(agent).map(|sighting| sighting.seen)
+        liveness.agents.get(agent).map(|heartbeat| heartbeat.seen)
     })
 }
 
 /// When each primary's isolation check last came to the end of a round, likewise. Standbys run none.
-fn audits(state: &State, heard: &AgentLiveness, since: Stamp) -> Rows<1> {
+fn audits(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> {
     let primaries = state.groups.values().map(|group| &group.primary);
-    last_times(primaries, since, |agent| heard.agents.get(agent)?.audited)
+    last_times(primaries, since, |agent| liveness.agents.get(agent)?.audited)
 }
 
 fn last_times<'a>(
@@ -390,7 +393,7 @@ fn last_times<'a>(
     row.collect()
 }
 
-fn certificates(rooms: &NodeContext, state: &State, credentials: &Credentials) {
+fn certificates(node: &NodeContext, state: &State, credentials: &Credentials) {
     let ends = [
         ("node", Some(credentials.not_after())),
         ("issuer", end_of(&state.cluster.issuing_chain_pem)),
@@ -399,7 +402,7 @@ fn certificates(rooms: &NodeContext, state: &State, credentials: &Credentials) {
     let known = ends
         .into_iter()
         .filter_map(|(role, end)| Some(([("role", role.to_owned())], seconds(end?))));
-    rooms.metrics.certificate_not_after.show(known.collect());
+    node.metrics.certificate_not_after.show(known.collect());
 }
 
 /// When the first certificate of a chain ends; nothing before the cluster is founded.
@@ -420,7 +423,7 @@ mod tests {
             peer: String::new(),
             role: *role,
             matched_index: *matched_index,
-            heard: None,
+            last_seen: None,
         };
         RaftStatus {
             leader: Some(leader),
@@ -454,7 +457,7 @@ mod tests {
             (4, NodeRole::Learner, None),
         ];
         let mut status = status(1, &group);
-        status.nodes[1].heard = Some(Duration::from_millis(1_999));
+        status.nodes[1].last_seen = Some(Duration::from_millis(1_999));
         let row = |peer: u64, silent| ([("peer", peer.to_string())], silent);
         let silent = silences(&status, 1, Duration::from_secs(40));
         assert_eq!(silent, [row(2, 1), row(3, 40)].into());
@@ -474,19 +477,23 @@ mod tests {
         for agent in ["old", "silent", "heard"] {
             reeve_domain::group::enrol(&mut state, &name(agent), &name("vn"), &name(agent)).unwrap();
         }
-        let sighting = |seen| reeve_domain::plan::HeartbeatSample {
+        let heartbeat = |seen| reeve_domain::plan::HeartbeatSample {
             seen: Stamp(seen),
             lag_bytes: 0,
             connections: 0,
             audited: None,
             progress: Vec::new(),
         };
-        let heard = AgentLiveness {
-            agents: [(name("old"), sighting(3_000)), (name("heard"), sighting(60_000))].into(),
+        let liveness = AgentLiveness {
+            agents: [
+                (name("old"), heartbeat(3_000)),
+                (name("heard"), heartbeat(60_000)),
+            ]
+            .into(),
         };
         let row = |agent: &str, at| ([("agent", agent.to_owned())], at);
         assert_eq!(
-            heartbeats(&state, &heard, Stamp(20_000)),
+            heartbeats(&state, &liveness, Stamp(20_000)),
             [row("heard", 60), row("old", 20), row("silent", 20)].into()
         );
         let joining = agents(&state)[&in_region("joining", "vn".to_owned())];

@@ -34,17 +34,17 @@ use crate::NodeContext;
 
 /// Starts everything that keeps the gauges true; it ends with the token.
 pub fn spawn(
-    rooms: &NodeContext,
+    node: &NodeContext,
     credentials: Credentials,
     data_dir: PathBuf,
     tasks: &TaskTracker,
     stop: &CancellationToken,
 ) {
     let stop = || stop.clone();
-    tasks.spawn(stop().run_until_cancelled_owned(gauges::run(rooms.clone(), credentials)));
-    tasks.spawn(stop().run_until_cancelled_owned(disk::run(rooms.metrics.clone(), data_dir)));
-    tasks.spawn(stop().run_until_cancelled_owned(state_checksum::run(rooms.clone())));
-    tasks.spawn(stop().run_until_cancelled_owned(audit_chains::run(rooms.clone())));
+    tasks.spawn(stop().run_until_cancelled_owned(gauges::run(node.clone(), credentials)));
+    tasks.spawn(stop().run_until_cancelled_owned(disk::run(node.metrics.clone(), data_dir)));
+    tasks.spawn(stop().run_until_cancelled_owned(state_checksum::run(node.clone())));
+    tasks.spawn(stop().run_until_cancelled_owned(audit_chains::run(node.clone())));
 }
 
 /// Whole seconds since 1970, as Prometheus tells time.

@@ -18,9 +18,9 @@ const QUORUM_EVERY: Duration = Duration::from_millis(250);
 const PART: u32 = 100;
 
 /// Hashes the state when it has changed since the last time.
-pub(super) async fn run(rooms: NodeContext) {
+pub(super) async fn run(node: NodeContext) {
     // Not at once: who waits for a node that starts comes first.
-    while rooms.consensus.staleness().is_none() {
+    while node.consensus.staleness().is_none() {
         sleep(QUORUM_EVERY).await;
     }
     let mut ticks = interval(EVERY);
@@ -29,7 +29,7 @@ pub(super) async fn run(rooms: NodeContext) {
     loop {
         ticks.tick().await;
         let began = Instant::now();
-        let published = rooms.consensus.published();
+        let published = node.consensus.published();
         let revision = published.state.revision;
         if last == Some(revision) {
             continue;
@@ -37,8 +37,8 @@ pub(super) async fn run(rooms: NodeContext) {
         let Ok(checksum) = threads::in_background(move || of(&published)).await else {
             continue;
         };
-        rooms.metrics.state_checksum.set(checksum);
-        rooms.metrics.state_revision.set(revision.0 as i64);
+        node.metrics.state_checksum.set(checksum);
+        node.metrics.state_revision.set(revision.0 as i64);
         last = Some(revision);
         sleep((began.elapsed() * PART).saturating_sub(EVERY)).await;
     }

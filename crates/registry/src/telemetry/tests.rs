@@ -30,13 +30,16 @@ fn every_alert_asks_for_metrics_that_exist() {
         (OF_CLIENTS, clients(), 0),
     ];
     for (path, exported, fewer) in all {
-        let asked = words(&read(path), "reeve_");
-        let unknown: Vec<_> = asked.iter().filter(|name| !exported.contains(*name)).collect();
+        let referenced = names_with_prefix(&read(path), "reeve_");
+        let unknown: Vec<_> = referenced
+            .iter()
+            .filter(|name| !exported.contains(*name))
+            .collect();
         assert!(
             unknown.is_empty(),
             "{path} asks for {unknown:?}, which nobody shows"
         );
-        assert!(asked.len() > fewer, "only {asked:?} are seen");
+        assert!(referenced.len() > fewer, "only {referenced:?} are seen");
     }
 }
 
@@ -79,7 +82,7 @@ fn runbooks_name_metrics_and_verbs_that_exist() {
     let verbs = read("docs/reference/commands.md");
     for name in names("docs/runbooks", ".md") {
         let page = read(&format!("docs/runbooks/{name}.md"));
-        for metric in words(&page, "reeve_") {
+        for metric in names_with_prefix(&page, "reeve_") {
             assert!(
                 exported.contains(&metric),
                 "docs/runbooks/{name}.md names {metric}"
@@ -131,7 +134,7 @@ fn agents() -> BTreeSet<String> {
         .split_once("\n## An agent\n")
         .expect("both programs are on the page");
     let (listed, _) = listed.split_once("\n## A service\n").unwrap_or((listed, ""));
-    words(listed, "reeve_")
+    names_with_prefix(listed, "reeve_")
 }
 
 /// What services show of their client, likewise.
@@ -140,7 +143,7 @@ fn clients() -> BTreeSet<String> {
     let (_, listed) = listed
         .split_once("\n## A service\n")
         .expect("services are on the page");
-    words(listed, "reeve_")
+    names_with_prefix(listed, "reeve_")
 }
 
 /// A page with at least one value of each metric.
@@ -216,7 +219,7 @@ fn page() -> String {
     let folder = tempfile::tempdir().unwrap();
     fs::create_dir(folder.path().join("snapshots")).unwrap();
     fs::write(folder.path().join("snapshots/snapshot-1"), [7; 12]).unwrap();
-    disk::look(&metrics, folder.path()).unwrap();
+    disk::measure(&metrics, folder.path()).unwrap();
     metrics.page().unwrap()
 }
 
@@ -321,9 +324,9 @@ fn exported() -> BTreeSet<String> {
 }
 
 /// Every word that begins like this.
-fn words(text: &str, begin: &str) -> BTreeSet<String> {
+fn names_with_prefix(text: &str, begin: &str) -> BTreeSet<String> {
     let all = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
-    all.filter(|word| word.starts_with(begin))
+    all.filter(|name| name.starts_with(begin))
         .map(str::to_owned)
         .collect()
 }

@@ -183,27 +183,27 @@ mod as_etcd_did {
         let (mut slow, mut quick) = (hub.watch(Revision(0)).unwrap(), hub.watch(Revision(0)).unwrap());
         fill(&hub, 1..=1);
         assert_eq!(revision(&mut slow).await, 1);
-        let (mut heard, mut lagged) = (vec![1], 0);
+        let (mut received, mut lagged) = (vec![1], 0);
         for next in 1..=5_000 {
             fill(&hub, next..=next);
             assert_eq!(revision(&mut quick).await, next);
             if next % 1_500 == 0 {
                 loop {
                     match slow.next().await {
-                        Some(WatchItem::Batch(batch)) => heard.push(batch.revision.0),
+                        Some(WatchItem::Batch(batch)) => received.push(batch.revision.0),
                         Some(WatchItem::Lagged { resume_after }) => {
                             lagged += 1;
                             slow = hub.watch(resume_after).unwrap();
                         }
                         None => panic!("it ended in silence"),
                     }
-                    if heard.last() == Some(&next) {
+                    if received.last() == Some(&next) {
                         break;
                     }
                 }
             }
         }
         assert!(lagged >= 3, "it was told {lagged} times");
-        assert_eq!(heard, (1..=4_500).collect::<Vec<_>>());
+        assert_eq!(received, (1..=4_500).collect::<Vec<_>>());
     }
 }

@@ -91,12 +91,12 @@ pub(super) fn recognise_prisma(entries: &[Entry], plan: &mut Plan) -> Result<(),
 }
 
 fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>, Error> {
-    let word = word(kind);
+    let kind_name = kind_name(kind);
     let numbers: Vec<u32> = listed.iter().map(|listed| listed.number).collect();
     if let Some(why) = misnumbered(&numbers) {
         return Err(Error::new(
             MANIFEST,
-            format!("{word} {why}"),
+            format!("{kind_name} {why}"),
             "number them 1, 2, 3 and so on, each once",
         ));
     }
@@ -115,7 +115,7 @@ fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>,
         {
             return Err(Error::new(
                 MANIFEST,
-                format!("{word} {number}: {file} is outside the folder"),
+                format!("{kind_name} {number}: {file} is outside the folder"),
                 "put it inside",
             ));
         }
@@ -138,7 +138,7 @@ fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>,
 }
 
 pub(super) fn changed(path: &str, kind: Kind) -> Error {
-    let advice = format!("put it back, and list the change as a new {}", word(kind));
+    let advice = format!("put it back, and list the change as a new {}", kind_name(kind));
     Error::new(
         MANIFEST,
         format!("{path} was changed after it was listed"),
@@ -146,7 +146,7 @@ pub(super) fn changed(path: &str, kind: Kind) -> Error {
     )
 }
 
-fn word(kind: Kind) -> &'static str {
+fn kind_name(kind: Kind) -> &'static str {
     if kind == Kind::Seed { "seed" } else { "version" }
 }
 

@@ -86,8 +86,8 @@ mod tests {
         assert!(has_failed(&failed()) && has_failed(&io::Error::other(failed())));
         assert!(!has_failed(&full()) && !has_failed(&io::Error::other("Input/output error")));
         assert!(is_full(&full()) && !is_full(&failed()));
-        let told = rmp_serde::encode::write(&mut Failing, "a State").unwrap_err();
-        assert!(has_failed(&io::Error::other(told)), "also through what encodes");
+        let error = rmp_serde::encode::write(&mut Failing, "a State").unwrap_err();
+        assert!(has_failed(&io::Error::other(error)), "also through what encodes");
     }
 
     struct Failing;

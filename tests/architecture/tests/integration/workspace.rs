@@ -118,14 +118,14 @@ pub fn touched<'a>(paths: &BTreeSet<String>, banned: &[&'a str]) -> Vec<&'a str>
 
 /// Every breach in a folder, as "file names path".
 pub fn breaches(files: &[(String, String)], banned: &[&str]) -> Vec<String> {
-    let said = |(file, text): &(String, String)| {
+    let mentions = |(file, text): &(String, String)| {
         let file = file.clone();
         touched(&paths(text), banned)
             .into_iter()
             .map(move |ban| format!("{file} names {ban}"))
             .collect::<Vec<_>>()
     };
-    files.iter().flat_map(said).collect()
+    files.iter().flat_map(mentions).collect()
 }
 
 /// A source without its comments and the insides of its strings.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use reeve_local::{Fleet, ProxyMode, until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// So long that every connection sees it.
 const BREAK: Duration = Duration::from_millis(50);
 
@@ -13,7 +13,7 @@ pub async fn rotate(fleet: &Fleet) -> Result<()> {
     for node in fleet.nodes() {
         let (file, before) = (node.certificate(), std::fs::read(node.certificate())?);
         node.renew_certificate();
-        until("a new certificate", PATIENCE, async || {
+        until("a new certificate", TIMEOUT, async || {
             let now = std::fs::read(&file).context("its certificate")?;
             Ok((now != before).then_some(()))
         })

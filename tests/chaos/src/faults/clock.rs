@@ -16,7 +16,7 @@ const LIBRARY_ARM: &str = "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.
 const NODES_MAX: u64 = 3 + SPARES;
 pub const HOUR_S: i64 = 3_600;
 /// The library looks at its file once a second.
-pub const HEARD: Duration = Duration::from_millis(1_100);
+pub const CLOCK_RELOAD_DELAY: Duration = Duration::from_millis(1_100);
 /// So long that every connection sees it.
 const BREAK: Duration = Duration::from_millis(50);
 
@@ -75,7 +75,12 @@ impl Clocks {
 
 /// One node's clock is wrong, and everybody else's is right. All its connections are made anew meanwhile, so that every
 /// certificate is judged by it, and its own by the others. False when this world's clocks cannot be set.
-pub async fn alone(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Duration) -> Result<bool> {
+pub async fn inject_on_one_node(
+    world: &mut ChaosFleet,
+    who: NodeRole,
+    jump: Jump,
+    long: Duration,
+) -> Result<bool> {
     let id = world.id(who).await?;
     let Some(clocks) = &world.clocks else {
         return Ok(false);
@@ -85,11 +90,11 @@ pub async fn alone(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Dura
         Jump::Back => -1,
     };
     clocks.set(id, hours * HOUR_S)?;
-    tokio::time::sleep(HEARD).await;
+    tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     break_connections(world, id).await;
     tokio::time::sleep(long).await;
     clocks_right(world)?;
-    tokio::time::sleep(HEARD).await;
+    tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     break_connections(world, id).await;
     ensure!(world.fleet.node(id)?.is_running(), "node {id} has ended");
     Ok(true)
@@ -109,13 +114,13 @@ pub async fn break_connections(world: &ChaosFleet, id: u64) {
 }
 
 /// False when this world's clocks cannot be set.
-pub async fn strike(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Duration) -> Result<bool> {
+pub async fn inject(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Duration) -> Result<bool> {
     let Some(clocks) = &world.clocks else {
         return Ok(false);
     };
     let ids: Vec<u64> = world.fleet.nodes().iter().map(|node| node.id()).collect();
     ids.iter().try_for_each(|id| clocks.set(*id, 2 * HOUR_S))?;
-    tokio::time::sleep(HEARD).await;
+    tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     let id = world.id(who).await?;
     let clocks = world.clocks.as_ref().context("its clocks are gone")?;
     let hours = match jump {
@@ -123,9 +128,9 @@ pub async fn strike(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Dur
         Jump::Back => 1,
     };
     clocks.set(id, hours * HOUR_S)?;
-    tokio::time::sleep(HEARD + long).await;
+    tokio::time::sleep(CLOCK_RELOAD_DELAY + long).await;
     ids.iter().try_for_each(|id| clocks.set(*id, 0))?;
-    tokio::time::sleep(HEARD).await;
+    tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     ensure!(world.fleet.node(id)?.is_running(), "node {id} has ended");
     Ok(true)
 }

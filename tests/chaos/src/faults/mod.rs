@@ -113,11 +113,11 @@ pub const FURTHER: [Fault; 31] = [
 ];
 
 /// Does it for so long, or for as long as it takes. False when this world lacks what it needs.
-pub async fn strike(world: &mut ChaosFleet, fault: Fault, long: Duration) -> Result<bool> {
+pub async fn inject(world: &mut ChaosFleet, fault: Fault, long: Duration) -> Result<bool> {
     match fault {
-        Fault::Kill(crowd) => node::kill::strike(world, crowd, long).await?,
+        Fault::Kill(crowd) => node::kill::inject(world, crowd, long).await?,
         Fault::RiseWithoutWitness => node::kill::all_to_rise_without_a_witness(world, long).await?,
-        Fault::Pause(who) => node::pause::strike(world, who, long).await?,
+        Fault::Pause(who) => node::pause::inject(world, who, long).await?,
         Fault::Cut(who) => network::partition::cut(world, who, long).await?,
         Fault::Isolate(who) => network::partition::isolate(world, who, long).await?,
         Fault::HearsNobody(who) => network::partition::hears_nobody(world, who, long).await?,
@@ -130,16 +130,16 @@ pub async fn strike(world: &mut ChaosFleet, fault: Fault, long: Duration) -> Res
         Fault::LoseHost(who) => return network::packet_loss::host(world, who, long).await,
         Fault::HalfOpen(who) => network::degraded::half_open(world, who, long).await?,
         Fault::Freeze(who) => network::degraded::freeze(world, who, long).await?,
-        Fault::FillDisk(who) => return disk::full::strike(world, who, long).await,
-        Fault::StallDisk(who) => disk::stall::strike(world, who, long).await?,
-        Fault::NoHandles(who) => node::file_descriptors::strike(world, who, long).await.map(drop)?,
-        Fault::Slow(who) => node::slow::strike(world, who, long).await?,
-        Fault::ClockAlone(who, jump) => return clock::alone(world, who, jump, long).await,
-        Fault::Clock(who, jump) => return clock::strike(world, who, jump, long).await,
+        Fault::FillDisk(who) => return disk::full::inject(world, who, long).await,
+        Fault::StallDisk(who) => disk::stall::inject(world, who, long).await?,
+        Fault::NoHandles(who) => node::file_descriptors::inject(world, who, long).await.map(drop)?,
+        Fault::Slow(who) => node::slow::inject(world, who, long).await?,
+        Fault::ClockAlone(who, jump) => return clock::inject_on_one_node(world, who, jump, long).await,
+        Fault::Clock(who, jump) => return clock::inject(world, who, jump, long).await,
         Fault::Replace(who) => return membership::replace(world, who).await,
         Fault::RollingRestart => node::restart::rolling(&world.fleet).await?,
         Fault::RotateCertificates => certificates::rotate(&world.fleet).await?,
-        Fault::FlipBit => return disk::bit_flips::strike(world).await,
+        Fault::FlipBit => return disk::bit_flips::inject(world).await,
         Fault::Upgrade => return upgrade::rolling(&world.fleet).await,
     }
     Ok(true)

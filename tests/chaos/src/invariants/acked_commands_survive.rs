@@ -13,7 +13,7 @@ use reeve_local::{Fleet, until};
 use super::Mutant;
 use crate::history::{History, TenantAction};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What each node says, and a hash of all it knows.
 #[derive(Clone, Debug)]
@@ -67,9 +67,9 @@ pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     Ok(Observation { nodes })
 }
 
-pub fn judge(history: &History, seen: &Observation) -> Result<()> {
+pub fn verify(history: &History, seen: &Observation) -> Result<()> {
     for (n, view) in seen.nodes.iter().enumerate() {
-        judge_view(history, view).with_context(|| format!("as node {} sees it", n + 1))?;
+        verify_view(history, view).with_context(|| format!("as node {} sees it", n + 1))?;
     }
     let first = seen.nodes.first().context("no node was asked")?;
     ensure!(
@@ -79,7 +79,7 @@ pub fn judge(history: &History, seen: &Observation) -> Result<()> {
     Ok(())
 }
 
-fn judge_view(history: &History, view: &NodeView) -> Result<()> {
+fn verify_view(history: &History, view: &NodeView) -> Result<()> {
     for (call, tenant, operation) in history.acked() {
         if !operation.is_empty() {
             ensure!(
@@ -119,7 +119,7 @@ fn judge_view(history: &History, view: &NodeView) -> Result<()> {
 
 /// The state's hash on every node, taken at one and the same revision.
 async fn agreed(fleet: &Fleet) -> Result<Vec<String>> {
-    until("all nodes at one revision", PATIENCE, async || {
+    until("all nodes at one revision", TIMEOUT, async || {
         let mut views = Vec::new();
         for node in fleet.nodes() {
             let level = ReadLevel {
@@ -147,12 +147,12 @@ async fn tenants(api: &Api) -> Result<BTreeMap<String, Vec<(String, State)>>> {
     let mut found: BTreeMap<String, Vec<_>> = BTreeMap::new();
     let mut page_token = String::new();
     loop {
-        let asked = ListTenantsRequest {
+        let request = ListTenantsRequest {
             page_size: 1000,
             page_token,
             ..Default::default()
         };
-        let page = api.tenants().list_tenants(asked).await?.into_inner();
+        let page = api.tenants().list_tenants(request).await?.into_inner();
         for tenant in page.tenants {
             let state = tenant.state();
             found.entry(tenant.slug).or_default().push((tenant.id, state));
@@ -168,12 +168,12 @@ async fn operations(api: &Api) -> Result<Vec<String>> {
     let mut found = Vec::new();
     let mut page_token = String::new();
     loop {
-        let asked = ListOperationsRequest {
+        let request = ListOperationsRequest {
             page_size: 1000,
             page_token,
             ..Default::default()
         };
-        let page = api.operations().list_operations(asked).await?.into_inner();
+        let page = api.operations().list_operations(request).await?.into_inner();
         found.extend(page.operations.into_iter().map(|operation| operation.id));
         if page.next_page_token.is_empty() {
             return Ok(found);
@@ -214,6 +214,6 @@ mod tests {
             ..History::default()
         };
         let seen = Observation { nodes: vec![view; 3] };
-        super::super::hold("acked_commands_survive", &history, &seen, judge, MUTANTS).unwrap();
+        super::super::hold("acked_commands_survive", &history, &seen, verify, MUTANTS).unwrap();
     }
 }

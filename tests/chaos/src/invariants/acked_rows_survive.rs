@@ -17,7 +17,7 @@ pub async fn observe(member: &Postgres, database: &str) -> Result<BTreeSet<Strin
 }
 
 /// Checks rows that were acknowledged before `present` was observed on the primary.
-pub fn judge(acked: &[AckedRow], present: &BTreeSet<String>) -> Result<()> {
+pub fn verify(acked: &[AckedRow], present: &BTreeSet<String>) -> Result<()> {
     ensure!(!acked.is_empty(), "no row was acknowledged");
     let lost: Vec<&AckedRow> = acked.iter().filter(|row| !present.contains(&row.id)).collect();
     if let Some(first) = lost.first() {
@@ -44,8 +44,8 @@ mod tests {
             timeline: 1,
             began: std::time::Instant::now(),
         }];
-        judge(&acked, &["a".to_owned(), "b".to_owned()].into()).unwrap();
-        assert!(is_broken(&judge(&acked, &["b".to_owned()].into()).unwrap_err()));
-        assert!(!is_broken(&judge(&[], &BTreeSet::new()).unwrap_err()));
+        verify(&acked, &["a".to_owned(), "b".to_owned()].into()).unwrap();
+        assert!(is_broken(&verify(&acked, &["b".to_owned()].into()).unwrap_err()));
+        assert!(!is_broken(&verify(&[], &BTreeSet::new()).unwrap_err()));
     }
 }

@@ -13,7 +13,7 @@ use reeve_proto::convert;
 use super::Mutant;
 use crate::history::History;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The heads, and every record up to them as each node serves it.
 #[derive(Clone, Debug)]
@@ -72,8 +72,8 @@ fn longest(seen: &mut Observation) -> Option<&mut Vec<Record>> {
 
 /// Until every node serves the same whole chains: what one of them lost is fetched from the others.
 pub async fn hold(fleet: &Fleet) -> Result<()> {
-    until("the same audit log on every node", PATIENCE, async || {
-        judge(&History::default(), &observe(fleet).await?)?;
+    until("the same audit log on every node", TIMEOUT, async || {
+        verify(&History::default(), &observe(fleet).await?)?;
         Ok(Some(()))
     })
     .await
@@ -118,14 +118,14 @@ pub async fn observe(fleet: &Fleet) -> Result<Observation> {
 /// Follows the shard as far as it was when its head was learnt.
 async fn read(api: &Api, shard: &str, last: u64) -> Result<Vec<Record>> {
     let limit = u32::try_from(last)?;
-    let asked = TailRecordsRequest {
+    let request = TailRecordsRequest {
         shard: shard.to_owned(),
         from_sequence: 1,
         follow: true,
         limit,
         ..Default::default()
     };
-    let mut stream = api.audit().tail_records(asked).await?.into_inner();
+    let mut stream = api.audit().tail_records(request).await?.into_inner();
     let mut records = Vec::new();
     while let Some(answer) = stream.message().await? {
         records.push(convert::record_from_wire(
@@ -135,9 +135,9 @@ async fn read(api: &Api, shard: &str, last: u64) -> Result<Vec<Record>> {
     Ok(records)
 }
 
-pub fn judge(history: &History, seen: &Observation) -> Result<()> {
+pub fn verify(history: &History, seen: &Observation) -> Result<()> {
     for (n, shards) in seen.nodes.iter().enumerate() {
-        judge_node(history, &seen.heads, shards).with_context(|| format!("as node {} keeps it", n + 1))?;
+        verify_node(history, &seen.heads, shards).with_context(|| format!("as node {} keeps it", n + 1))?;
     }
     let first = seen.nodes.first().context("no node was asked")?;
     ensure!(
@@ -147,7 +147,7 @@ pub fn judge(history: &History, seen: &Observation) -> Result<()> {
     Ok(())
 }
 
-fn judge_node(history: &History, heads: &BTreeMap<String, Head>, shards: &Shards) -> Result<()> {
+fn verify_node(history: &History, heads: &BTreeMap<String, Head>, shards: &Shards) -> Result<()> {
     let mut written: BTreeMap<String, usize> = BTreeMap::new();
     for (name, head) in heads {
         let mut verifier = Verifier::new(name);

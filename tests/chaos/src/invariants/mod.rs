@@ -24,15 +24,15 @@ pub fn hold<T: Clone>(
     promise: &str,
     history: &History,
     seen: &T,
-    judge: impl Fn(&History, &T) -> Result<()>,
+    verify: impl Fn(&History, &T) -> Result<()>,
     mutants: &[Mutant<T>],
 ) -> Result<()> {
-    judge(history, seen).map_err(|broken| broken.context(format!("{promise} is broken")))?;
+    verify(history, seen).map_err(|broken| broken.context(format!("{promise} is broken")))?;
     for (name, plant) in mutants {
         let mut mutant = seen.clone();
         plant(&mut mutant);
         ensure!(
-            judge(history, &mutant).is_err(),
+            verify(history, &mutant).is_err(),
             "{promise} does not notice that {name}"
         );
     }

@@ -13,7 +13,7 @@ use super::Mutant;
 use crate::history::{History, TenantAction};
 use crate::workloads::tenant_lifecycle::domain;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Tenants that try each other's doors; all of them would be a square of connections.
 const TENANTS_MAX: usize = 6;
 /// What a refusal at the door is called.
@@ -84,14 +84,19 @@ pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
     let mut held = Vec::new();
     let mut strangers = 0;
     for slug in slugs {
-        let resolution = tenants::heard(&service, &domain(slug)).await?;
-        let asked = GetCredentialRequest {
+        let resolution = tenants::wait_resolved(&service, &domain(slug)).await?;
+        let request = GetCredentialRequest {
             tenant_id: resolution.tenant.to_string(),
             ..Default::default()
         };
-        let credential = service.api().resolver().get_credential(asked).await?.into_inner();
+        let credential = service
+            .api()
+            .resolver()
+            .get_credential(request)
+            .await?
+            .into_inner();
         // A tenant that was just resumed resolves before its agent has lifted the block.
-        until("a tenant's own login", PATIENCE, async || {
+        until("a tenant's own login", TIMEOUT, async || {
             let code = knock(&resolution, &credential, &resolution).await?;
             Ok(code.is_empty().then_some(()))
         })
@@ -156,7 +161,7 @@ async fn knock(own: &Resolution, credential: &GetCredentialResponse, other: &Res
         .password(&credential.password)
         .ssl_mode(PgSslMode::VerifyFull)
         .ssl_root_cert_from_pem(own.server_ca_pem().as_bytes().to_vec());
-    let opened = tokio::time::timeout(PATIENCE, PgConnection::connect_with(&options)).await?;
+    let opened = tokio::time::timeout(TIMEOUT, PgConnection::connect_with(&options)).await?;
     match opened {
         Ok(connection) => {
             connection.close().await?;
@@ -167,7 +172,7 @@ async fn knock(own: &Resolution, credential: &GetCredentialResponse, other: &Res
     }
 }
 
-pub fn judge(_history: &History, seen: &Observation) -> Result<()> {
+pub fn verify(_history: &History, seen: &Observation) -> Result<()> {
     ensure!(
         seen.tries.iter().any(|tried| tried.from != tried.to),
         "nobody tried to cross"
@@ -217,6 +222,6 @@ mod tests {
             rights: Vec::new(),
         };
         let history = History::default();
-        super::super::hold("no_role_crosses", &history, &seen, judge, MUTANTS).unwrap();
+        super::super::hold("no_role_crosses", &history, &seen, verify, MUTANTS).unwrap();
     }
 }

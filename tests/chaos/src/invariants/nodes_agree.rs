@@ -8,23 +8,23 @@ use reeve_local::{Fleet, until};
 
 use crate::violation::Violation;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// What a node finds in its folder that was stopped because its State was not the others'.
 const CONDEMNED: &str = "diverged.json";
 
 pub async fn hold(fleet: &Fleet) -> Result<()> {
-    until("the same State on every node", PATIENCE, async || {
+    until("the same State on every node", TIMEOUT, async || {
         if let Some(found) = strayed(fleet) {
             return Ok(Some(Err(found)));
         }
         let mut seen = Vec::new();
         for node in fleet.nodes() {
             let mut api = node.api().cluster();
-            let asked = GetClusterRequest {
+            let request = GetClusterRequest {
                 with_state_hash: true,
                 ..Default::default()
             };
-            let answer = api.get_cluster(asked).await;
+            let answer = api.get_cluster(request).await;
             let cluster = answer
                 .with_context(|| format!("asking node {}", node.id()))?
                 .into_inner();

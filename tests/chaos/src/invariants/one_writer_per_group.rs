@@ -10,7 +10,7 @@ use crate::violation::Violation;
 use crate::workloads::write_sampler::Sample;
 
 /// Checks the writes that the members of one group accepted.
-pub fn judge(samples: &[Sample]) -> Result<()> {
+pub fn verify(samples: &[Sample]) -> Result<()> {
     ensure!(!samples.is_empty(), "no member accepted a write");
     let mut firsts: BTreeMap<i32, &Sample> = BTreeMap::new();
     for sample in samples {
@@ -51,26 +51,26 @@ mod tests {
     #[test]
     fn only_a_write_that_begins_after_a_later_primary_wrote_is_a_violation() {
         let start = Instant::now();
-        let judged = |writes: &[(&str, i32, u64, u64)]| {
+        let verdict = |writes: &[(&str, i32, u64, u64)]| {
             let sample = |&(member, timeline, began, ended): &(&str, i32, u64, u64)| Sample {
                 member: member.to_owned(),
                 timeline,
                 began: start + Duration::from_secs(began),
                 ended: start + Duration::from_secs(ended),
             };
-            judge(&writes.iter().map(sample).collect::<Vec<_>>()).map_err(|error| is_broken(&error))
+            verify(&writes.iter().map(sample).collect::<Vec<_>>()).map_err(|error| is_broken(&error))
         };
-        assert_eq!(judged(&[("a", 1, 0, 1), ("b", 2, 2, 3), ("a", 3, 4, 5)]), Ok(()));
+        assert_eq!(verdict(&[("a", 1, 0, 1), ("b", 2, 2, 3), ("a", 3, 4, 5)]), Ok(()));
         assert_eq!(
-            judged(&[("b", 2, 2, 3), ("a", 1, 0, 9)]),
+            verdict(&[("b", 2, 2, 3), ("a", 1, 0, 9)]),
             Ok(()),
             "a late response"
         );
         assert_eq!(
-            judged(&[("b", 2, 6, 7), ("b", 2, 2, 3), ("a", 1, 4, 5)]),
+            verdict(&[("b", 2, 6, 7), ("b", 2, 2, 3), ("a", 1, 4, 5)]),
             Err(true)
         );
-        assert_eq!(judged(&[("a", 2, 0, 1), ("b", 2, 2, 3)]), Err(true));
-        assert_eq!(judged(&[]), Err(false), "nothing was shown");
+        assert_eq!(verdict(&[("a", 2, 0, 1), ("b", 2, 2, 3)]), Err(true));
+        assert_eq!(verdict(&[]), Err(false), "nothing was shown");
     }
 }

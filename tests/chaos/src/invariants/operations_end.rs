@@ -11,7 +11,7 @@ use reeve_local::{Fleet, tenants, until};
 use super::Mutant;
 use crate::history::History;
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Operations, and what PostgreSQL holds beside what the registry knows.
 #[derive(Clone, Debug)]
@@ -58,15 +58,15 @@ fn set_last(seen: &mut Observation, state: State) {
 
 /// Waits until nothing runs any more, then looks.
 pub async fn observe(fleet: &Fleet) -> Result<Observation> {
-    let operations = until("all operations to end", PATIENCE, async || {
-        let asked = ListOperationsRequest {
+    let operations = until("all operations to end", TIMEOUT, async || {
+        let request = ListOperationsRequest {
             page_size: 1000,
             ..Default::default()
         };
         let listed = fleet
             .api()
             .operations()
-            .list_operations(asked)
+            .list_operations(request)
             .await?
             .into_inner()
             .operations;
@@ -78,14 +78,14 @@ pub async fn observe(fleet: &Fleet) -> Result<Observation> {
         state: operation.state(),
         waits_for: format!("{}{}", operation.waits_for, operation.detail),
     };
-    let asked = ListTenantsRequest {
+    let request = ListTenantsRequest {
         page_size: 1000,
         ..Default::default()
     };
     let listed = fleet
         .api()
         .tenants()
-        .list_tenants(asked)
+        .list_tenants(request)
         .await?
         .into_inner()
         .tenants;
@@ -106,7 +106,7 @@ const THINGS: &str = "SELECT DISTINCT substr(name, 1, 14) FROM (
     SELECT datname::text AS name FROM pg_database UNION ALL SELECT rolname::text FROM pg_roles
 ) AS named WHERE name ~ '^t_[0-9a-f]{12}'";
 
-pub fn judge(history: &History, seen: &Observation) -> Result<()> {
+pub fn verify(history: &History, seen: &Observation) -> Result<()> {
     for (call, _, operation) in history.acked().filter(|(_, _, operation)| !operation.is_empty()) {
         let found = seen.operations.iter().find(|ended| ended.id == operation);
         let ended = found.with_context(|| format!("{operation} of {} is not known", call.slug))?;
@@ -166,6 +166,6 @@ mod tests {
             calls: vec![call],
             ..History::default()
         };
-        super::super::hold("operations_end", &history, &seen, judge, MUTANTS).unwrap();
+        super::super::hold("operations_end", &history, &seen, verify, MUTANTS).unwrap();
     }
 }

@@ -6,12 +6,12 @@ use crate::linearizability::Completion;
 use crate::linearizability::register::OpResult;
 use crate::workloads::registers::{GLANCE_MAX, LocalRead, RegisterEvent};
 
-pub fn judge(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
-    let mut told: Vec<(u64, u64)> = seen.iter().filter_map(told).collect();
-    told.sort_unstable();
+pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
+    let mut acked: Vec<(u64, u64)> = seen.iter().filter_map(acked_write).collect();
+    acked.sort_unstable();
     // The largest revision that anybody knew of by then.
     let mut largest = 0;
-    for (_, revision) in &mut told {
+    for (_, revision) in &mut acked {
         largest = largest.max(*revision);
         *revision = largest;
     }
@@ -25,8 +25,8 @@ pub fn judge(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
         };
         // The node speaks of a moment after it was asked, less the age.
         let speaks_of = glance.asked_ns.saturating_sub(age_ns);
-        let known = told.partition_point(|(at, _)| *at < speaks_of);
-        let least = known.checked_sub(1).map_or(0, |last| told[last].1);
+        let known = acked.partition_point(|(at, _)| *at < speaks_of);
+        let least = known.checked_sub(1).map_or(0, |last| acked[last].1);
         ensure!(
             glance.revision >= least,
             "revision {least} had been told before the moment that this speaks of: {glance:?}"
@@ -40,7 +40,7 @@ pub fn judge(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
     Ok(())
 }
 
-fn told(seen: &RegisterEvent) -> Option<(u64, u64)> {
+fn acked_write(seen: &RegisterEvent) -> Option<(u64, u64)> {
     match &seen.answer {
         Completion::Known {
             said:
@@ -61,13 +61,16 @@ mod tests {
 
     #[test]
     fn a_view_that_is_older_than_it_says_is_noticed() {
-        let said = OpResult::Done { revision: 7 };
+        let response = OpResult::Done { revision: 7 };
         let seen = [RegisterEvent {
             client: 1,
             key: "a".to_owned(),
             op: Op::Write(String::new()),
             asked_ns: 0,
-            answer: Completion::Known { said, at_ns: 100 },
+            answer: Completion::Known {
+                said: response,
+                at_ns: 100,
+            },
         }];
         let glance = |age_ns, revision, is_flagged| LocalRead {
             node: 1,
@@ -76,19 +79,19 @@ mod tests {
             revision,
             is_flagged,
         };
-        judge(&seen, &[glance(Some(0), 7, false), glance(Some(950), 3, false)]).unwrap();
-        judge(&seen, &[glance(None, 3, true)]).unwrap();
+        verify(&seen, &[glance(Some(0), 7, false), glance(Some(950), 3, false)]).unwrap();
+        verify(&seen, &[glance(None, 3, true)]).unwrap();
         assert!(
-            judge(&seen, &[glance(Some(800), 6, false)]).is_err(),
+            verify(&seen, &[glance(Some(800), 6, false)]).is_err(),
             "older than it says"
         );
         assert!(
-            judge(&seen, &[glance(None, 7, false)]).is_err(),
+            verify(&seen, &[glance(None, 7, false)]).is_err(),
             "unknown, and not flagged"
         );
         let old = GLANCE_MAX.as_nanos() as u64 + 1;
         assert!(
-            judge(&seen, &[glance(Some(old), 7, false)]).is_err(),
+            verify(&seen, &[glance(Some(old), 7, false)]).is_err(),
             "too old, and not flagged"
         );
     }

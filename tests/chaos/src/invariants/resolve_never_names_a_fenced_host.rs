@@ -29,21 +29,21 @@ pub const MUTANTS: &[Mutant<History>] = &[
     }),
 ];
 
-fn plant(history: &mut History, level: Level, asked: u64, revision: u64, fence: &Fence) {
+fn plant(history: &mut History, level: Level, requested_at: u64, revision: u64, fence: &Fence) {
     let hosts = vec!["127.0.0.1:5432".to_owned()];
     let revision = Some(revision);
     history.answers.push(ResolveRecord {
         node: 1,
         level,
-        asked,
-        answered: asked,
+        requested_at,
+        answered: requested_at,
         revision,
         group: fence.group.clone(),
         hosts,
     });
 }
 
-pub fn judge(history: &History) -> Result<()> {
+pub fn verify(history: &History) -> Result<()> {
     for fence in &history.fences {
         let about = history
             .answers
@@ -62,7 +62,7 @@ pub fn judge(history: &History) -> Result<()> {
             );
             // Between the fence's acknowledgement and the wish to lower it, from first to last.
             let came_after =
-                answer.asked > fence.raised && fence.lowered.is_none_or(|to| answer.answered < to);
+                answer.requested_at > fence.raised && fence.lowered.is_none_or(|to| answer.answered < to);
             let must_know = answer.level == Level::Linearizable && came_after;
             ensure!(
                 !must_know || answer.hosts.is_empty(),
@@ -85,11 +85,11 @@ mod tests {
 
     /// Asked before, behind and after one fence, by nodes that are late to different degrees.
     fn honest() -> History {
-        let answer = |level, asked, revision, hosts: &[&str]| ResolveRecord {
+        let answer = |level, requested_at, revision, hosts: &[&str]| ResolveRecord {
             node: 1,
             level,
-            asked,
-            answered: asked + 1,
+            requested_at,
+            answered: requested_at + 1,
             revision: Some(revision),
             group: "vn-1".into(),
             hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
@@ -119,6 +119,6 @@ mod tests {
     #[test]
     fn honest_answers_pass_and_every_mutant_is_noticed() {
         let history = honest();
-        super::super::hold("fence", &history, &history, |_, seen| judge(seen), MUTANTS).unwrap();
+        super::super::hold("fence", &history, &history, |_, seen| verify(seen), MUTANTS).unwrap();
     }
 }

@@ -11,12 +11,12 @@ use crate::workloads::registers::{NOBODY, RegisterEvent};
 struct Change<'a> {
     seen: &'a RegisterEvent,
     asked_ns: u64,
-    told_ns: u64,
+    acked_ns: u64,
     revision: u64,
 }
 
 /// Over all registers together, which a search by key does not see.
-pub fn judge(seen: &[RegisterEvent]) -> Result<()> {
+pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
     let mut changes: Vec<Change> = seen.iter().filter_map(change).collect();
     let mut by_revision: BTreeMap<u64, &RegisterEvent> = BTreeMap::new();
     for change in &changes {
@@ -29,12 +29,12 @@ pub fn judge(seen: &[RegisterEvent]) -> Result<()> {
         );
     }
     // In the order of asking, what had been told by then is the least that may come.
-    let mut told: Vec<(u64, u64)> = changes.iter().map(|c| (c.told_ns, c.revision)).collect();
-    told.sort_unstable();
+    let mut acked: Vec<(u64, u64)> = changes.iter().map(|c| (c.acked_ns, c.revision)).collect();
+    acked.sort_unstable();
     changes.sort_by_key(|change| change.asked_ns);
-    let (mut told, mut least) = (told.into_iter().peekable(), 0);
+    let (mut acked, mut least) = (acked.into_iter().peekable(), 0);
     for change in &changes {
-        while let Some((_, revision)) = told.next_if(|(at, _)| *at < change.asked_ns) {
+        while let Some((_, revision)) = acked.next_if(|(at, _)| *at < change.asked_ns) {
             least = least.max(revision);
         }
         ensure!(
@@ -55,7 +55,7 @@ fn change(seen: &RegisterEvent) -> Option<Change<'_>> {
         } if seen.client != NOBODY => Some(Change {
             seen,
             asked_ns: seen.asked_ns,
-            told_ns: *at_ns,
+            acked_ns: *at_ns,
             revision: *revision,
         }),
         _ => None,
@@ -68,23 +68,26 @@ mod tests {
     use crate::linearizability::register::Op;
 
     fn write(key: &str, asked_ns: u64, at_ns: u64, revision: u64) -> RegisterEvent {
-        let said = OpResult::Done { revision };
+        let response = OpResult::Done { revision };
         RegisterEvent {
             client: 1,
             key: key.to_owned(),
             op: Op::Write(String::new()),
             asked_ns,
-            answer: Completion::Known { said, at_ns },
+            answer: Completion::Known {
+                said: response,
+                at_ns,
+            },
         }
     }
 
     #[test]
     fn a_revision_that_comes_twice_or_too_late_is_noticed() {
         let honest = [write("a", 0, 10, 1), write("b", 1, 9, 2), write("a", 11, 12, 3)];
-        judge(&honest).unwrap();
+        verify(&honest).unwrap();
         let twice = [write("a", 0, 10, 1), write("b", 11, 12, 1)];
-        assert!(judge(&twice).is_err());
+        assert!(verify(&twice).is_err());
         let back = [write("a", 0, 10, 5), write("b", 11, 12, 4)];
-        assert!(judge(&back).is_err());
+        assert!(verify(&back).is_err());
     }
 }

@@ -6,7 +6,7 @@ use reeve_domain::audit::Verifier;
 use super::audit_chain_whole::Observation;
 
 /// Gives back the last stamp, in milliseconds since 1970.
-pub fn judge(seen: &Observation) -> Result<u64> {
+pub fn verify(seen: &Observation) -> Result<u64> {
     let mut newest = 0;
     for shards in &seen.nodes {
         for (name, records) in shards {

@@ -12,14 +12,14 @@ pub fn is_linearizable<M: Model>(events: &[EventOf<M>]) -> bool {
 }
 
 fn some_order<M: Model>(state: &M::State, open: &[&EventOf<M>]) -> bool {
-    if open.iter().all(|event| event.said().is_none()) {
+    if open.iter().all(|event| event.response().is_none()) {
         return true;
     }
     (0..open.len()).any(|at| {
         let next = open[at];
         // Nobody may come after one that was asked when it was already over.
         let is_first = open.iter().all(|other| other.over_ns() >= next.asked_ns);
-        let Some(after) = M::step(state, &next.op, next.said()).filter(|_| is_first) else {
+        let Some(after) = M::step(state, &next.op, next.response()).filter(|_| is_first) else {
             return false;
         };
         let rest: Vec<_> = open

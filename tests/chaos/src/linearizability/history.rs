@@ -26,9 +26,9 @@ pub enum Completion<Said> {
 }
 
 impl<Op, Said> Event<Op, Said> {
-    pub fn said(&self) -> Option<&Said> {
+    pub fn response(&self) -> Option<&Said> {
         match &self.answer {
-            Completion::Known { said, .. } => Some(said),
+            Completion::Known { said: response, .. } => Some(response),
             Completion::Unknown | Completion::Failed => None,
         }
     }

@@ -26,7 +26,7 @@ pub trait Model {
 
     /// The state after an operation that was answered so; none when it cannot be answered so in this state. An
     /// operation that nobody heard of again is given without an answer, and has been done.
-    fn step(state: &Self::State, op: &Self::Op, said: Option<&Self::Said>) -> Option<Self::State>;
+    fn step(state: &Self::State, op: &Self::Op, response: Option<&Self::Said>) -> Option<Self::State>;
 }
 
 /// An event of this model's.

@@ -64,8 +64,8 @@ impl Model for Register {
     type Op = Op;
     type Said = OpResult;
 
-    fn step(held: &RegisterState, op: &Op, said: Option<&OpResult>) -> Option<RegisterState> {
-        match (op, said) {
+    fn step(held: &RegisterState, op: &Op, response: Option<&OpResult>) -> Option<RegisterState> {
+        match (op, response) {
             (Op::Read, None) => Some(held.clone()),
             (Op::Read, Some(OpResult::Value { value, changed })) => {
                 let fits = match held.changed {

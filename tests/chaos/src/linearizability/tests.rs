@@ -9,13 +9,16 @@ use super::{Completion, Event, Verdict, brute_force, check};
 
 type RegisterEvent = Event<Op, OpResult>;
 
-fn event(client: usize, op: Op, asked_ns: u64, said: OpResult, at_ns: u64) -> RegisterEvent {
+fn event(client: usize, op: Op, asked_ns: u64, response: OpResult, at_ns: u64) -> RegisterEvent {
     Event {
         client,
         key: "cho-ray".into(),
         op,
         asked_ns,
-        answer: Completion::Known { said, at_ns },
+        answer: Completion::Known {
+            said: response,
+            at_ns,
+        },
     }
 }
 
@@ -120,15 +123,15 @@ fn the_classic_cases_are_told_apart() {
         "what was not done is read"
     );
 
-    let set = |changed, asked, said, at| {
+    let set = |changed, started, response, at| {
         event(
             3,
             Op::CompareAndSet {
                 changed,
                 value: "c".into(),
             },
-            asked,
-            said,
+            started,
+            response,
             at,
         )
     };
@@ -167,7 +170,7 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
         done_ns = asked_ns.max(done_ns + 1) + chance.random_range(0..5);
         let at_ns = done_ns + chance.random_range(0..30);
         free[client] = at_ns;
-        let (op, said, written) = match chance.random_range(0..4) {
+        let (op, response, written) = match chance.random_range(0..4) {
             0 | 1 => (
                 Op::Read,
                 OpResult::Value {
@@ -213,7 +216,7 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
         if let Some(new) = written {
             (value, changed) = (new, revision);
         }
-        let mut event = event(client, op, asked_ns, said, at_ns);
+        let mut event = event(client, op, asked_ns, response, at_ns);
         if chance.random_range(0..unheard_in) == 0 {
             event.answer = Completion::Unknown;
         }
@@ -224,7 +227,10 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
 
 /// One thing about it is changed: a time, or an answer.
 fn lie(chance: &mut StdRng, events: &mut [RegisterEvent]) {
-    let said: Vec<OpResult> = events.iter().filter_map(|event| event.said().cloned()).collect();
+    let responses: Vec<OpResult> = events
+        .iter()
+        .filter_map(|event| event.response().cloned())
+        .collect();
     let at = chance.random_range(0..events.len());
     let event = &mut events[at];
     let Completion::Known { said: now, at_ns } = &mut event.answer else {
@@ -234,7 +240,7 @@ fn lie(chance: &mut StdRng, events: &mut [RegisterEvent]) {
         0 => *at_ns = event.asked_ns,
         1 => {
             let same_kind = |other: &&OpResult| std::mem::discriminant(*other) == std::mem::discriminant(now);
-            let others: Vec<&OpResult> = said.iter().filter(same_kind).collect();
+            let others: Vec<&OpResult> = responses.iter().filter(same_kind).collect();
             if let Some(other) = others.choose(chance) {
                 *now = (*other).clone();
             }
@@ -270,12 +276,12 @@ fn a_long_history_is_judged_and_its_contradiction_named() {
     assert_eq!(check::<Register>(&events), Verdict::Linearizable);
     let lied = events
         .iter()
-        .rposition(|event| matches!(event.said(), Some(OpResult::Value { .. })))
+        .rposition(|event| matches!(event.response(), Some(OpResult::Value { .. })))
         .unwrap();
-    let Completion::Known { said, .. } = &mut events[lied].answer else {
+    let Completion::Known { said: response, .. } = &mut events[lied].answer else {
         unreachable!()
     };
-    *said = OpResult::Value {
+    *response = OpResult::Value {
         value: "never written".into(),
         changed: 3,
     };

@@ -162,7 +162,7 @@ impl<'a, M: Model> Search<'a, M> {
             }
             let (op, next) = (node.op, node.next);
             let event = self.events[op];
-            let after = M::step(&state, &event.op, event.said()).filter(|after| {
+            let after = M::step(&state, &event.op, event.response()).filter(|after| {
                 let with = placed.with(op);
                 seen.insert((with, after.clone()))
             });
@@ -213,18 +213,21 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     fn contradiction(&self, longest: &[usize]) -> Contradiction {
-        let told = |op: &usize| {
+        let describe = |op: &usize| {
             let event = self.events[*op];
             let ms = |ns: u64| ns as f64 / 1e6;
-            let (asked, op, client) = (ms(event.asked_ns), &event.op, event.client);
+            let (started, op, client) = (ms(event.asked_ns), &event.op, event.client);
             match &event.answer {
-                Completion::Known { said, at_ns } => {
+                Completion::Known {
+                    said: response,
+                    at_ns,
+                } => {
                     format!(
-                        "{asked:9.3} to {:9.3} ms  client {client}: {op:?} → {said:?}",
+                        "{started:9.3} to {:9.3} ms  client {client}: {op:?} → {response:?}",
                         ms(*at_ns)
                     )
                 }
-                _ => format!("{asked:9.3} ms on  client {client}: {op:?} → never heard of"),
+                _ => format!("{started:9.3} ms on  client {client}: {op:?} → never heard of"),
             }
         };
         let is_placed = |op: &usize| longest.contains(op);
@@ -238,8 +241,8 @@ impl<'a, M: Model> Search<'a, M> {
         let stuck = open.filter(|op| self.events[*op].asked_ns <= first_over);
         Contradiction {
             key: self.key.to_owned(),
-            order: longest.iter().map(told).collect(),
-            stuck: stuck.map(|op| told(&op)).collect(),
+            order: longest.iter().map(describe).collect(),
+            stuck: stuck.map(|op| describe(&op)).collect(),
         }
     }
 }

@@ -58,11 +58,11 @@ impl Trace {
             .stderr(Stdio::piped())
             .spawn()
             .context("strace (a Debian package) is missing")?;
-        let mut said = String::new();
+        let mut output = String::new();
         let stderr = strace.stderr.take().context("strace has no standard error")?;
         let mut stderr = BufReader::new(stderr);
-        stderr.read_line(&mut said)?;
-        ensure!(said.contains("attached"), "strace did not attach: {said}");
+        stderr.read_line(&mut output)?;
+        ensure!(output.contains("attached"), "strace did not attach: {output}");
         // It names each thread that begins later. If nobody read on, it would end there and let go of the process.
         std::thread::spawn(move || std::io::copy(&mut stderr, &mut std::io::sink()));
         Ok(Trace {
@@ -104,16 +104,16 @@ fn parse(text: &str) -> Vec<Syscall> {
     let mut halves: HashMap<&str, &str> = HashMap::new();
     let mut calls = Vec::new();
     for line in text.lines() {
-        let Some((thread, said)) = line.split_once(' ') else {
+        let Some((thread, output)) = line.split_once(' ') else {
             continue;
         };
-        let said = said.trim_start();
-        if said.ends_with("<unfinished ...>") {
-            halves.insert(thread, said);
-        } else if let Some((_, rest)) = said.split_once("<... ") {
+        let output = output.trim_start();
+        if output.ends_with("<unfinished ...>") {
+            halves.insert(thread, output);
+        } else if let Some((_, rest)) = output.split_once("<... ") {
             calls.extend(halves.remove(thread).and_then(|first| call(first, rest)));
         } else {
-            calls.extend(call(said, said));
+            calls.extend(call(output, output));
         }
     }
     calls
@@ -166,16 +166,16 @@ mod tests {
     fn a_trace_goes_on_when_its_process_begins_others() {
         const OTHERS: usize = 30;
         let folder = tempfile::tempdir().unwrap();
-        let (go, said) = (folder.path().join("go"), folder.path().join("said"));
+        let (go, output_file) = (folder.path().join("go"), folder.path().join("said"));
         let script = format!(
             "while [ ! -e {} ]; do :; done; for i in $(seq {OTHERS}); do (echo $i >>{}); done; exec sleep 60",
             go.display(),
-            said.display()
+            output_file.display()
         );
         let mut shell = Command::new("sh").args(["-c", &script]).spawn().unwrap();
         let trace = Trace::attach(shell.id() as i32, "write", &[]).unwrap();
         std::fs::write(go, "").unwrap();
-        let lines = || std::fs::read_to_string(&said).map_or(0, |text| text.lines().count());
+        let lines = || std::fs::read_to_string(&output_file).map_or(0, |text| text.lines().count());
         while lines() < OTHERS {
             std::thread::sleep(std::time::Duration::from_millis(10));
         }

@@ -22,7 +22,7 @@ pub async fn play() -> Result<()> {
         Fault::Clock(Follower, Back),
     ];
     super::on(&mut world, 21, &faults).await?;
-    let newest_ms = timestamps_monotonic::judge(&audit_chain_whole::observe(&world.fleet).await?)?;
+    let newest_ms = timestamps_monotonic::verify(&audit_chain_whole::observe(&world.fleet).await?)?;
     // All nodes were two hours ahead of this process for a while; otherwise no clock was moved.
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
     let ahead_ms = newest_ms.saturating_sub(now_ms);

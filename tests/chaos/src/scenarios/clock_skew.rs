@@ -14,11 +14,11 @@ use crate::chaos_fleet::NodeRole::{Follower, Leader};
 use crate::chaos_fleet::{ChaosFleet, NodeRole, registry};
 use crate::faults::certificates;
 use crate::faults::clock::Jump::{Ahead, Back};
-use crate::faults::clock::{HEARD, HOUR_S, Jump, break_connections, clocks_right};
+use crate::faults::clock::{CLOCK_RELOAD_DELAY, HOUR_S, Jump, break_connections, clocks_right};
 use crate::invariants::{audit_chain_whole, timestamps_monotonic};
 use crate::nemesis::{play_while, registers};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn play() -> Result<()> {
     let mut world = ChaosFleet::with_clocks(registry(), 25).await?;
@@ -39,8 +39,8 @@ pub async fn play() -> Result<()> {
         Ok(())
     })
     .await?;
-    played.judge()?;
-    timestamps_monotonic::judge(&audit_chain_whole::observe(&world.fleet).await?)?;
+    played.verify()?;
+    timestamps_monotonic::verify(&audit_chain_whole::observe(&world.fleet).await?)?;
     world.shutdown().await
 }
 
@@ -53,13 +53,13 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
     };
     let clocks = world.clocks.as_ref().context("its clocks are gone")?;
     clocks.set(id, hours * HOUR_S)?;
-    tokio::time::sleep(HEARD).await;
+    tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     // Every certificate is judged by it, and its own by the others.
     break_connections(world, id).await;
     world.fleet.wait_whole().await?;
 
     let name = format!("{who:?}-{jump:?}").to_lowercase();
-    let service = until("a new service", PATIENCE, async || {
+    let service = until("a new service", TIMEOUT, async || {
         Ok(Some(world.fleet.enroll(Role::Operator, &name, &[]).await?))
     })
     .await?;
@@ -69,7 +69,7 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
     let greet = async |world: &ChaosFleet| {
         for node in world.fleet.nodes() {
             let api = Api::connect(&[node.address().to_owned()], &service)?;
-            until("an answer to a new identity", PATIENCE, async || {
+            until("an answer to a new identity", TIMEOUT, async || {
                 Ok(Some(
                     api.cluster().get_cluster(GetClusterRequest::default()).await?,
                 ))
@@ -82,7 +82,7 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
     greet(world).await.context("while its clock is wrong")?;
 
     clocks_right(world)?;
-    tokio::time::sleep(HEARD).await;
+    tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     break_connections(world, id).await;
     world.fleet.wait_whole().await?;
     greet(world).await.context("after its clock is right again")?;
@@ -103,7 +103,7 @@ fn region(name: &str) -> CreateRegionRequest {
 
 /// However often it is asked for, the answer is the first one.
 async fn create(api: &Api, order: &CreateRegionRequest) -> Result<()> {
-    until("the first answer again", PATIENCE, async || {
+    until("the first answer again", TIMEOUT, async || {
         match api.groups().create_region(order.clone()).await {
             Ok(_) => Ok(Some(Ok(()))),
             Err(status) if status.code() == tonic::Code::AlreadyExists => Ok(Some(Err(anyhow::anyhow!(

@@ -14,7 +14,7 @@ use crate::chaos_fleet::registry;
 
 const CLIENTS: usize = 1_000;
 const REGION: &str = "vn";
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 /// The longest that a registry honours.
 const DEADLINE: std::time::Duration = std::time::Duration::from_secs(30);
 /// A thousand at one value, and one wins: so each has several turns.
@@ -25,33 +25,33 @@ pub async fn play() -> Result<()> {
     let _hands = fake_agent::region(&fleet, REGION, 1).await?;
     let order = tenants::order("hot", "hot.example", REGION, "ehr");
     let made = tenants::create(fleet.api(), order).await?;
-    tenants::ended(fleet.api(), &made.id, PATIENCE).await?;
+    tenants::ended(fleet.api(), &made.id, TIMEOUT).await?;
     let tenant: Arc<str> = made.tenant_id.into();
     set(fleet.api(), &tenant, 0, "")
         .await
         .context("the first value")?;
 
-    let doors: Vec<Api> = fleet.nodes().iter().map(|node| node.api()).collect();
-    let clients = (0..CLIENTS).map(|n| tokio::spawn(raise(doors[n % doors.len()].clone(), tenant.clone())));
-    let (mut told, mut unknown) = (0, 0);
+    let apis: Vec<Api> = fleet.nodes().iter().map(|node| node.api()).collect();
+    let clients = (0..CLIENTS).map(|n| tokio::spawn(raise(apis[n % apis.len()].clone(), tenant.clone())));
+    let (mut acked, mut unknown) = (0, 0);
     for raised in join_all(clients).await {
         let raised = raised??;
-        (told, unknown) = (told + raised.told, unknown + raised.unknown);
+        (acked, unknown) = (acked + raised.acked, unknown + raised.unknown);
     }
     let (value, _) = get(fleet.api(), &tenant).await?;
-    println!("{CLIENTS} clients raised it {told} times, and {unknown} times they do not know");
+    println!("{CLIENTS} clients raised it {acked} times, and {unknown} times they do not know");
     ensure!(
-        (told..=told + unknown).contains(&value),
-        "they were told that they raised it {told} times, {unknown} answers are missing, and it is {value}"
+        (acked..=acked + unknown).contains(&value),
+        "they were told that they raised it {acked} times, {unknown} answers are missing, and it is {value}"
     );
-    ensure!(told >= TURNS, "it was raised only {told} times");
+    ensure!(acked >= TURNS, "it was raised only {acked} times");
     fleet.shutdown().await
 }
 
 /// How often it won, and how often it does not know.
 #[derive(Default)]
 struct IncrementCounts {
-    told: u64,
+    acked: u64,
     unknown: u64,
 }
 
@@ -65,7 +65,7 @@ async fn raise(api: Api, tenant: Arc<str>) -> Result<IncrementCounts> {
             Err(error) => return Err(error),
         };
         match set(&api, &tenant, value + 1, &etag).await {
-            Ok(()) => raised.told += 1,
+            Ok(()) => raised.acked += 1,
             // Somebody else was faster.
             Err(Error::Conflict(_)) => {}
             Err(error) if error.is_transient() => raised.unknown += 1,
@@ -88,11 +88,11 @@ fn patiently<T>(order: T) -> Request<T> {
 
 async fn get(api: &Api, tenant: &str) -> Result<(u64, String)> {
     let level = Some(Level::Linearizable(Linearizable {}));
-    let asked = GetTenantRequest {
+    let request = GetTenantRequest {
         tenant: tenant.to_owned(),
         read: Some(ReadLevel { level }),
     };
-    let answer = api.tenants().get_tenant(patiently(asked)).await?.into_inner();
+    let answer = api.tenants().get_tenant(patiently(request)).await?.into_inner();
     let found = answer.tenant.context("no tenant came")?;
     Ok((found.display_name.parse()?, found.etag))
 }

@@ -42,7 +42,7 @@ async fn as_one_copy(seed: u64, faults: &[Fault]) -> Result<()> {
 async fn on(world: &mut ChaosFleet, seed: u64, faults: &[Fault]) -> Result<()> {
     let mut registers = registers(world).await?;
     let played = play(world, &mut registers, faults, seed).await?;
-    let heard = played.heard();
-    println!("{heard} of {} operations were answered", played.seen.len());
-    played.judge()
+    let completed = played.completed();
+    println!("{completed} of {} operations were answered", played.seen.len());
+    played.verify()
 }

@@ -19,8 +19,8 @@ const REGION: &str = "vn";
 /// Its tenants change together: one revision, several of them.
 const GROUP: &str = "vn-1";
 const TENANTS: usize = 4;
-const PATIENCE: Duration = Duration::from_secs(3);
-const ONBOARD_PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(3);
+const ONBOARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Who changes things, and the revisions of the changes that were acknowledged.
 pub struct ChangeWorkload {
@@ -39,7 +39,7 @@ impl ChangeWorkload {
             let slug = slug(number);
             let order = tenants::order(&slug, &format!("{slug}.example"), REGION, "ehr");
             let made = tenants::create(fleet.api(), order).await?;
-            tenants::ended(fleet.api(), &made.id, ONBOARD_PATIENCE).await?;
+            tenants::ended(fleet.api(), &made.id, ONBOARD_TIMEOUT).await?;
         }
         Ok(ChangeWorkload {
             api: fleet.api().clone(),
@@ -68,7 +68,7 @@ impl ChangeWorkload {
                 }
             }
         };
-        let revision = tokio::time::timeout(ONBOARD_PATIENCE, last)
+        let revision = tokio::time::timeout(ONBOARD_TIMEOUT, last)
             .await
             .context("no change is acknowledged any more")?;
         self.acked.insert(revision);
@@ -156,6 +156,6 @@ fn slug(number: usize) -> String {
 
 fn patiently<T>(order: T) -> Request<T> {
     let mut request = Request::new(order);
-    request.set_timeout(PATIENCE);
+    request.set_timeout(TIMEOUT);
     request
 }

@@ -17,7 +17,7 @@ struct StreamPosition {
 }
 
 /// Fails with the first property that does not hold. `acked` are revisions of changes that their makers know of.
-pub fn judge(streams: &[Stream], acked: &BTreeSet<u64>) -> Result<()> {
+pub fn verify(streams: &[Stream], acked: &BTreeSet<u64>) -> Result<()> {
     let truth = truth(streams)?;
     for stream in streams {
         one(stream, &truth).map_err(|broken| broken.context(format!("{stream}")))?;
@@ -30,8 +30,8 @@ pub fn judge(streams: &[Stream], acked: &BTreeSet<u64>) -> Result<()> {
 fn truth(streams: &[Stream]) -> Result<BTreeMap<u64, Change>> {
     let mut truth: BTreeMap<u64, Change> = BTreeMap::new();
     for stream in streams {
-        for heard in &stream.heard {
-            let StreamMessage::Delta(revision, change) = heard else {
+        for received in &stream.messages {
+            let StreamMessage::Delta(revision, change) = received else {
                 continue;
             };
             let known = truth.entry(*revision).or_insert_with(|| change.clone());
@@ -46,33 +46,33 @@ fn truth(streams: &[Stream]) -> Result<BTreeMap<u64, Change>> {
 
 fn one(stream: &Stream, truth: &BTreeMap<u64, Change>) -> Result<()> {
     let lists = stream.after == 0;
-    let mut place = StreamPosition {
+    let mut position = StreamPosition {
         after: stream.after,
         upto: (!lists).then_some(stream.after),
         last: stream.after,
         bookmark: 0,
     };
     let mut is_over = false;
-    for heard in &stream.heard {
-        ensure!(!is_over, "something came after the last word: {heard:?}");
-        match heard {
+    for received in &stream.messages {
+        ensure!(!is_over, "something came after the last word: {received:?}");
+        match received {
             StreamMessage::Initial(_) => ensure!(
-                place.upto.is_none(),
+                position.upto.is_none(),
                 "unique: a tenant was listed outside of a listing"
             ),
             StreamMessage::InitialDone(revision) => {
                 ensure!(
-                    place.upto.is_none(),
+                    position.upto.is_none(),
                     "unique: a listing ended twice, or without being asked for"
                 );
-                (place.upto, place.last) = (Some(*revision), *revision);
+                (position.upto, position.last) = (Some(*revision), *revision);
             }
-            StreamMessage::Delta(revision, _) => delta(&mut place, *revision, truth)?,
-            StreamMessage::Bookmark(revision) => bookmark(&mut place, *revision, truth)?,
+            StreamMessage::Delta(revision, _) => delta(&mut position, *revision, truth)?,
+            StreamMessage::Bookmark(revision) => bookmark(&mut position, *revision, truth)?,
             StreamMessage::Lagged(revision) => {
                 is_over = true;
                 if *revision > 0 {
-                    delivered(&mut place, *revision, truth, "reliable")?;
+                    delivered(&mut position, *revision, truth, "reliable")?;
                 }
             }
             StreamMessage::Compacted(_) => is_over = true,
@@ -81,37 +81,40 @@ fn one(stream: &Stream, truth: &BTreeMap<u64, Change>) -> Result<()> {
     Ok(())
 }
 
-fn delta(place: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Change>) -> Result<()> {
-    let Some(upto) = place.upto else {
+fn delta(position: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Change>) -> Result<()> {
+    let Some(upto) = position.upto else {
         bail!("ordered: revision {revision} came before the listing was whole");
     };
     ensure!(
-        revision > place.after,
+        revision > position.after,
         "resumable: revision {revision} came, and what comes after {} was asked for",
-        place.after
+        position.after
     );
-    ensure!(revision != place.last, "unique: revision {revision} came twice");
     ensure!(
-        revision > place.bookmark,
+        revision != position.last,
+        "unique: revision {revision} came twice"
+    );
+    ensure!(
+        revision > position.bookmark,
         "bookmarkable: revision {revision} came after a bookmark at {}",
-        place.bookmark
+        position.bookmark
     );
     ensure!(
-        revision > place.last,
+        revision > position.last,
         "ordered: revision {revision} came after {}",
-        place.last
+        position.last
     );
     ensure!(
         revision > upto,
         "resumable: revision {revision} came, and {upto} was there already"
     );
-    delivered(place, revision - 1, truth, "reliable")?;
-    (place.upto, place.last) = (Some(revision), revision);
+    delivered(position, revision - 1, truth, "reliable")?;
+    (position.upto, position.last) = (Some(revision), revision);
     Ok(())
 }
 
-fn bookmark(place: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Change>) -> Result<()> {
-    if place.upto.is_none() {
+fn bookmark(position: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Change>) -> Result<()> {
+    if position.upto.is_none() {
         ensure!(
             revision == 0,
             "bookmarkable: a bookmark at {revision} before the listing was whole"
@@ -119,29 +122,29 @@ fn bookmark(place: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Cha
         return Ok(());
     }
     ensure!(
-        revision >= place.bookmark,
+        revision >= position.bookmark,
         "bookmarkable: {revision} came after {}",
-        place.bookmark
+        position.bookmark
     );
-    place.bookmark = revision;
-    delivered(place, revision, truth, "bookmarkable")
+    position.bookmark = revision;
+    delivered(position, revision, truth, "bookmarkable")
 }
 
 /// Everything up to a revision was delivered by now.
 fn delivered(
-    place: &mut StreamPosition,
+    position: &mut StreamPosition,
     revision: u64,
     truth: &BTreeMap<u64, Change>,
     property: &str,
 ) -> Result<()> {
-    let upto = place.upto.unwrap_or_default();
+    let upto = position.upto.unwrap_or_default();
     if revision <= upto {
         return Ok(());
     }
     if let Some((missing, _)) = truth.range(upto + 1..=revision).next() {
         bail!("{property}: revision {missing} was not delivered between {upto} and {revision}");
     }
-    place.upto = Some(revision);
+    position.upto = Some(revision);
     Ok(())
 }
 
@@ -211,8 +214,8 @@ fn are_covered(streams: &[Stream], from: u64, to: u64) -> bool {
 
 fn listing(stream: &Stream) -> Option<(u64, Change, &Stream)> {
     let mut listed = Change::new();
-    for heard in &stream.heard {
-        match heard {
+    for received in &stream.messages {
+        match received {
             StreamMessage::Initial(resolution) => {
                 listed.insert(resolution.tenant_id.clone(), Some((**resolution).clone()));
             }
@@ -228,8 +231,8 @@ impl Stream {
     pub fn covers(&self) -> (u64, u64) {
         let mut from = (self.after > 0).then_some(self.after);
         let mut to = self.after;
-        for heard in &self.heard {
-            match heard {
+        for received in &self.messages {
+            match received {
                 StreamMessage::InitialDone(revision) => (from, to) = (Some(*revision), *revision),
                 StreamMessage::Delta(revision, _) | StreamMessage::Bookmark(revision) if from.is_some() => {
                     to = to.max(*revision)
@@ -263,24 +266,24 @@ mod tests {
         StreamMessage::Delta(revision, Change::from([("u".to_owned(), None)]))
     }
 
-    fn stream(after: u64, heard: Vec<StreamMessage>) -> Stream {
+    fn stream(after: u64, messages: Vec<StreamMessage>) -> Stream {
         Stream {
             watcher: 0,
             node: 1,
             after,
-            heard,
+            messages,
         }
     }
 
-    fn said(streams: &[Stream], acked: &[u64]) -> String {
-        let judged = judge(streams, &acked.iter().copied().collect());
-        judged.map_or_else(|broken| format!("{broken:#}"), |()| "whole".to_owned())
+    fn verdict(streams: &[Stream], acked: &[u64]) -> String {
+        let verdict = verify(streams, &acked.iter().copied().collect());
+        verdict.map_or_else(|broken| format!("{broken:#}"), |()| "whole".to_owned())
     }
 
     #[test]
     fn each_property_is_missed_by_its_name() {
         let good = stream(1, vec![delta(2), delta(3), StreamMessage::Bookmark(5), delta(6)]);
-        assert_eq!(said(std::slice::from_ref(&good), &[3, 6]), "whole");
+        assert_eq!(verdict(std::slice::from_ref(&good), &[3, 6]), "whole");
         let cases: [(&str, Stream); 9] = [
             ("unique", stream(1, vec![delta(2), delta(2)])),
             ("ordered", stream(1, vec![delta(2), delta(3), delta(2)])),
@@ -296,11 +299,11 @@ mod tests {
             ("reliable", stream(1, vec![delta(2), StreamMessage::Lagged(6)])),
         ];
         for (property, bad) in cases {
-            let found = said(&[good.clone(), bad.clone()], &[]);
+            let found = verdict(&[good.clone(), bad.clone()], &[]);
             assert!(found.contains(property), "{property}: {found} of {bad:?}");
         }
-        assert!(said(std::slice::from_ref(&good), &[4]).contains("nobody heard of revision 4"));
-        assert_eq!(said(&[good], &[99]), "whole", "nobody listened any more");
+        assert!(verdict(std::slice::from_ref(&good), &[4]).contains("nobody heard of revision 4"));
+        assert_eq!(verdict(&[good], &[99]), "whole", "nobody listened any more");
     }
 
     #[test]
@@ -317,19 +320,19 @@ mod tests {
         let moved = StreamMessage::Delta(7, Change::from([("t".to_owned(), Some(tenant("b")))]));
         let follows = stream(4, vec![moved, StreamMessage::Bookmark(8)]);
         assert_eq!(
-            said(&[lists("a", 5), lists("b", 8), follows.clone()], &[]),
+            verdict(&[lists("a", 5), lists("b", 8), follows.clone()], &[]),
             "whole"
         );
-        assert!(said(&[lists("a", 5), lists("a", 8), follows.clone()], &[]).contains("reliable"));
+        assert!(verdict(&[lists("a", 5), lists("a", 8), follows.clone()], &[]).contains("reliable"));
         let both = [lists("a", 5), lists("b", 8)];
-        assert_eq!(said(&both, &[]), "whole", "nobody listened in between");
+        assert_eq!(verdict(&both, &[]), "whole", "nobody listened in between");
         let late = stream(6, vec![StreamMessage::Bookmark(8)]);
-        assert_eq!(said(&[both[0].clone(), both[1].clone(), late], &[]), "whole");
+        assert_eq!(verdict(&[both[0].clone(), both[1].clone(), late], &[]), "whole");
         let early = stream(4, vec![StreamMessage::Bookmark(6)]);
         let late = stream(6, vec![StreamMessage::Bookmark(8)]);
-        assert!(said(&[both[0].clone(), both[1].clone(), early, late], &[]).contains("reliable"));
+        assert!(verdict(&[both[0].clone(), both[1].clone(), early, late], &[]).contains("reliable"));
         let gone = StreamMessage::Delta(7, Change::from([("t".to_owned(), None)]));
         let follows = stream(4, vec![gone, StreamMessage::Bookmark(8)]);
-        assert!(said(&[lists("a", 5), lists("a", 8), follows], &[]).contains("nobody's"));
+        assert!(verdict(&[lists("a", 5), lists("a", 8), follows], &[]).contains("nobody's"));
     }
 }

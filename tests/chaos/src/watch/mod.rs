@@ -34,5 +34,5 @@ pub struct Stream {
     pub node: u64,
     /// The revision it was to begin after; 0 for the present state.
     pub after: u64,
-    pub heard: Vec<StreamMessage>,
+    pub messages: Vec<StreamMessage>,
 }

@@ -95,32 +95,32 @@ impl Watchers {
     }
 
     /// Looks at what they heard so far.
-    pub fn look<T>(&self, look: impl FnOnce(&[Stream]) -> T) -> T {
-        look(&self.streams.lock())
+    pub fn with_streams<T>(&self, read: impl FnOnce(&[Stream]) -> T) -> T {
+        read(&self.streams.lock())
     }
 }
 
 impl Watcher {
     async fn run(mut self) {
         let mut after = 0;
-        for turn in 0.. {
-            let (node, api) = self.nodes[turn / 2 % self.nodes.len()].clone();
+        for attempt in 0.. {
+            let (node, api) = self.nodes[attempt / 2 % self.nodes.len()].clone();
             let stream = Stream {
                 watcher: self.number,
                 node,
                 after,
-                heard: Vec::new(),
+                messages: Vec::new(),
             };
-            let place = {
+            let index = {
                 let mut streams = self.streams.lock();
                 streams.push(stream);
                 streams.len() - 1
             };
-            self.listen(&api, after, place).await;
+            self.listen(&api, after, index).await;
             let (from, to, must_list) = {
-                let stream = &self.streams.lock()[place];
+                let stream = &self.streams.lock()[index];
                 let (from, to) = stream.covers();
-                let last = stream.heard.last();
+                let last = stream.messages.last();
                 let must_list = matches!(last, Some(StreamMessage::Compacted(_) | StreamMessage::Lagged(0)));
                 (from, to, must_list)
             };
@@ -138,7 +138,7 @@ impl Watcher {
     }
 
     /// One stream, until it breaks, its watcher has had enough, or all that is waited for has come.
-    async fn listen(&mut self, api: &Api, after: u64, place: usize) {
+    async fn listen(&mut self, api: &Api, after: u64, index: usize) {
         let request = WatchRequest {
             after_revision: after,
             bookmark_interval: BOOKMARK_EVERY.try_into().ok(),
@@ -156,7 +156,7 @@ impl Watcher {
         let mut count = 0;
         while count < enough {
             let has_come = |goal: &Option<u64>| {
-                let to = self.streams.lock()[place].covers().1;
+                let to = self.streams.lock()[index].covers().1;
                 goal.is_some_and(|goal| to >= goal)
             };
             let message = tokio::select! {
@@ -165,11 +165,13 @@ impl Watcher {
                 _ = goal.wait_for(has_come) => return,
             };
             let Ok(Ok(Some(message))) = message else { return };
-            let Some(heard) = heard(message) else { return };
-            if matches!(heard, StreamMessage::Delta(..)) {
+            let Some(received) = stream_message(message) else {
+                return;
+            };
+            if matches!(received, StreamMessage::Delta(..)) {
                 count += 1;
             }
-            self.streams.lock()[place].heard.push(heard);
+            self.streams.lock()[index].messages.push(received);
             if self.temper == Behaviour::Slow {
                 tokio::time::sleep(Duration::from_millis(self.chance.random_range(1..60))).await;
             }
@@ -177,7 +179,7 @@ impl Watcher {
     }
 }
 
-fn heard(message: WatchResponse) -> Option<StreamMessage> {
+fn stream_message(message: WatchResponse) -> Option<StreamMessage> {
     Some(match message.event? {
         Event::Initial(resolution) => StreamMessage::Initial(Box::new(resolution)),
         Event::InitialDone(done) => StreamMessage::InitialDone(done.revision),

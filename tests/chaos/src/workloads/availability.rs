@@ -15,8 +15,8 @@ use tonic::Request;
 const REGION: &str = "callers";
 /// What a patient service allows for one call.
 const DEADLINE: Duration = Duration::from_secs(30);
-const ONBOARD_PATIENCE: Duration = Duration::from_secs(60);
-const PROGRESS_PATIENCE: Duration = Duration::from_secs(60);
+const ONBOARD_TIMEOUT: Duration = Duration::from_secs(60);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Callers at work, each with a value of its own.
@@ -37,7 +37,7 @@ impl AvailabilityWorkload {
             let slug = format!("caller-{number}");
             let order = tenants::order(&slug, &format!("{slug}.example"), REGION, "ehr");
             let made = tenants::create(fleet.api(), order).await?;
-            tenants::ended(fleet.api(), &made.id, ONBOARD_PATIENCE).await?;
+            tenants::ended(fleet.api(), &made.id, ONBOARD_TIMEOUT).await?;
             let written = Arc::new(AtomicU64::new(0));
             done.push(written.clone());
             let api = Api::connect(&addresses, fleet.admin())?;
@@ -76,7 +76,7 @@ impl AvailabilityWorkload {
             done.iter().map(|done| done.load(Ordering::Relaxed)).collect()
         };
         let before = read(&self.done);
-        until("every caller to go on", PROGRESS_PATIENCE, async || {
+        until("every caller to go on", PROGRESS_TIMEOUT, async || {
             if let Some(ended) = self.working.try_join_next() {
                 return Ok(Some(ended?));
             }

@@ -157,11 +157,11 @@ async fn call(channel: Channel, number: usize) -> Result<(), Status> {
         _ => {
             let mut cluster = ClusterServiceClient::new(channel);
             // The dearest answer there is: all that the node knows is read for it.
-            let asked = GetClusterRequest {
+            let query = GetClusterRequest {
                 with_state_hash: true,
                 ..Default::default()
             };
-            cluster.get_cluster(asked).await.map(drop)
+            cluster.get_cluster(query).await.map(drop)
         }
     }
 }

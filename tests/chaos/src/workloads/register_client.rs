@@ -16,13 +16,13 @@ use crate::linearizability::register::{Op, OpResult};
 use crate::linearizability::{Completion, Event};
 
 /// A call that takes longer has an unknown end.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two operations of one client, so that a history of minutes can still be judged.
 const PAUSE_MS: std::ops::Range<u64> = 1..20;
 
 pub(crate) struct Client {
     pub(crate) number: usize,
-    pub(crate) doors: Arc<Mutex<Vec<Api>>>,
+    pub(crate) apis: Arc<Mutex<Vec<Api>>>,
     pub(crate) glances: Arc<Mutex<Vec<LocalRead>>>,
     pub(crate) ids: Vec<String>,
     pub(crate) seen: Arc<Mutex<Vec<RegisterEvent>>>,
@@ -38,12 +38,12 @@ impl Client {
         let pause = self.chance.random_range(PAUSE_MS);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let at = self.chance.random_range(0..self.ids.len());
-        let api = self.door();
+        let api = self.pick_api();
         let asked_ns = now(self.began);
         let new = format!("{}-{asked_ns}", self.number);
         match self.chance.random_range(0..12) {
             10.. => self.glance(&api, at, asked_ns).await,
-            0..5 => self.look(&api, at, asked_ns).await,
+            0..5 => self.read_register(&api, at, asked_ns).await,
             5..8 => self.change(&api, at, asked_ns, new, None).await,
             _ => {
                 let etag = Some(self.known[at].clone()).filter(|etag| !etag.is_empty());
@@ -52,9 +52,9 @@ impl Client {
         }
     }
 
-    fn door(&mut self) -> Api {
-        let doors = self.doors.lock();
-        doors[self.chance.random_range(0..doors.len())].clone()
+    fn pick_api(&mut self) -> Api {
+        let apis = self.apis.lock();
+        apis[self.chance.random_range(0..apis.len())].clone()
     }
 
     /// Reads what a node has in its memory, and how old that is at most.
@@ -74,11 +74,11 @@ impl Client {
         });
     }
 
-    async fn look(&mut self, api: &Api, at: usize, asked_ns: u64) {
+    async fn read_register(&mut self, api: &Api, at: usize, asked_ns: u64) {
         // A read that brought nothing says nothing.
         if let Ok(tenant) = read(api, &self.ids[at]).await {
             self.known[at] = tenant.etag.clone();
-            let said = Some(value(&tenant));
+            let response = Some(value(&tenant));
             note(
                 &self.seen,
                 self.began,
@@ -86,7 +86,7 @@ impl Client {
                 &self.ids[at],
                 Op::Read,
                 asked_ns,
-                said,
+                response,
             );
         }
     }
@@ -110,9 +110,9 @@ impl Client {
             update_mask: vec!["display_name".to_owned()],
             ..Default::default()
         });
-        request.set_timeout(PATIENCE);
+        request.set_timeout(TIMEOUT);
         let answer = api.tenants().update_tenant(request).await;
-        let said = match answer.map_err(Error::from) {
+        let response = match answer.map_err(Error::from) {
             Ok(answer) => {
                 let changed = answer.into_inner();
                 self.known[at] = changed.tenant.unwrap_or_default().etag;
@@ -130,7 +130,7 @@ impl Client {
             &self.ids[at],
             op,
             asked_ns,
-            said,
+            response,
         );
     }
 }
@@ -146,11 +146,11 @@ pub(crate) fn note(
     key: &str,
     op: Op,
     asked_ns: u64,
-    said: Option<OpResult>,
+    response: Option<OpResult>,
 ) {
-    let answer = match said {
-        Some(said) => Completion::Known {
-            said,
+    let answer = match response {
+        Some(response) => Completion::Known {
+            said: response,
             at_ns: now(began),
         },
         None => Completion::Unknown,
@@ -176,7 +176,7 @@ async fn ask(api: &Api, id: &str, level: Level) -> Result<GetTenantResponse, ton
         tenant: id.to_owned(),
         read: Some(ReadLevel { level: Some(level) }),
     });
-    request.set_timeout(PATIENCE);
+    request.set_timeout(TIMEOUT);
     Ok(api.tenants().get_tenant(request).await?.into_inner())
 }
 

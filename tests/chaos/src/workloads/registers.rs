@@ -18,9 +18,9 @@ use crate::linearizability::Event;
 use crate::linearizability::register::{Op, OpResult};
 
 const REGION: &str = "vn";
-const ONBOARD_PATIENCE: Duration = Duration::from_secs(60);
+const ONBOARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// For the reads that a history begins and ends with.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How old a glance may be before it must be flagged.
 pub const GLANCE_MAX: Duration = Duration::from_millis(500);
 
@@ -47,7 +47,7 @@ pub struct Registers {
     ids: Vec<String>,
     seen: Arc<Mutex<Vec<RegisterEvent>>>,
     glances: Arc<Mutex<Vec<LocalRead>>>,
-    doors: Arc<Mutex<Vec<Api>>>,
+    apis: Arc<Mutex<Vec<Api>>>,
     began: Instant,
     _hands: JoinSet<()>,
 }
@@ -61,14 +61,14 @@ impl Registers {
             let slug = format!("register-{number}");
             let order = tenants::order(&slug, &format!("{slug}.example"), REGION, "ehr");
             let made = tenants::create(fleet.api(), order).await?;
-            tenants::ended(fleet.api(), &made.id, ONBOARD_PATIENCE).await?;
+            tenants::ended(fleet.api(), &made.id, ONBOARD_TIMEOUT).await?;
             ids.push(made.tenant_id);
         }
         Ok(Registers {
             ids,
             seen: Arc::default(),
             glances: Arc::default(),
-            doors: Arc::default(),
+            apis: Arc::default(),
             began: Instant::now(),
             _hands: hands,
         })
@@ -79,8 +79,8 @@ impl Registers {
         (self.seen, self.glances, self.began) = (Arc::default(), Arc::default(), Instant::now());
         self.meet(fleet);
         for id in &self.ids {
-            let tenant = insist(fleet, id).await?.1;
-            let said = Some(OpResult::Done {
+            let tenant = with_retries(fleet, id).await?.1;
+            let response = Some(OpResult::Done {
                 revision: tenant.mod_revision,
             });
             note(
@@ -90,7 +90,7 @@ impl Registers {
                 id,
                 Op::Write(tenant.display_name),
                 0,
-                said,
+                response,
             );
         }
         Ok(())
@@ -103,13 +103,13 @@ impl Registers {
 
     /// From here on the clients ask the nodes that are there now.
     pub fn meet(&self, fleet: &Fleet) {
-        *self.doors.lock() = fleet.nodes().iter().map(|node| node.api()).collect();
+        *self.apis.lock() = fleet.nodes().iter().map(|node| node.api()).collect();
     }
 
     /// How many answers were heard so far.
-    pub fn heard(&self) -> usize {
+    pub fn completed(&self) -> usize {
         let seen = self.seen.lock();
-        seen.iter().filter(|event| event.said().is_some()).count()
+        seen.iter().filter(|event| event.response().is_some()).count()
     }
 
     /// When a write and a read were both answered that were asked for from a moment on.
@@ -117,12 +117,12 @@ impl Registers {
         let from_ns = from.as_nanos() as u64;
         let seen = self.seen.lock();
         let first = |is_meant: fn(&OpResult) -> bool| {
-            let asked = seen.iter().filter(|event| event.asked_ns >= from_ns);
-            let answered = asked.filter(|event| event.said().is_some_and(is_meant));
+            let events = seen.iter().filter(|event| event.asked_ns >= from_ns);
+            let answered = events.filter(|event| event.response().is_some_and(is_meant));
             answered.map(Event::over_ns).min()
         };
-        let written = first(|said| matches!(said, OpResult::Done { .. }))?;
-        let read = first(|said| matches!(said, OpResult::Value { .. }))?;
+        let written = first(|response| matches!(response, OpResult::Done { .. }))?;
+        let read = first(|response| matches!(response, OpResult::Value { .. }))?;
         Some(Duration::from_nanos(written.max(read)))
     }
 
@@ -137,7 +137,7 @@ impl Registers {
         for number in 0..clients {
             let mut client = Client {
                 number,
-                doors: self.doors.clone(),
+                apis: self.apis.clone(),
                 glances: self.glances.clone(),
                 ids: self.ids.clone(),
                 seen: self.seen.clone(),
@@ -158,8 +158,8 @@ impl Registers {
     /// Reads each register once more, and gives everything that was seen.
     pub async fn end(&self, fleet: &Fleet) -> Result<Vec<RegisterEvent>> {
         for id in &self.ids {
-            let (asked, tenant) = insist(fleet, id).await?;
-            let asked_ns = (asked - self.began).as_nanos() as u64;
+            let (started, tenant) = with_retries(fleet, id).await?;
+            let asked_ns = (started - self.began).as_nanos() as u64;
             note(
                 &self.seen,
                 self.began,
@@ -175,10 +175,10 @@ impl Registers {
 }
 
 /// Reads a register until somebody answers: when that was asked, and what it holds.
-async fn insist(fleet: &Fleet, id: &str) -> Result<(Instant, Tenant)> {
-    until("an answer of the registry", PATIENCE, async || {
-        let asked = Instant::now();
-        Ok(Some((asked, read(fleet.api(), id).await?)))
+async fn with_retries(fleet: &Fleet, id: &str) -> Result<(Instant, Tenant)> {
+    until("an answer of the registry", TIMEOUT, async || {
+        let started = Instant::now();
+        Ok(Some((started, read(fleet.api(), id).await?)))
     })
     .await
 }

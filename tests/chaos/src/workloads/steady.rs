@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 const WRITERS: usize = 4;
 const READERS: usize = 3;
 /// One try may span an election; all of them span a node that restarts.
-const TRY_PATIENCE: Duration = Duration::from_secs(10);
+const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 6;
 
 /// What was acknowledged so far.
@@ -25,7 +25,7 @@ type AckedWrites = Arc<Mutex<BTreeSet<String>>>;
 
 /// Writers and readers at work.
 pub struct SteadyWorkload {
-    told: AckedWrites,
+    acked: AckedWrites,
     is_over: Arc<AtomicBool>,
     has_failed: Arc<AtomicBool>,
     tasks: JoinSet<Result<()>>,
@@ -44,27 +44,27 @@ impl SteadyWorkload {
     }
 
     fn knowing(fleet: &Fleet, known: usize) -> Result<SteadyWorkload> {
-        let (told, is_over) = (AckedWrites::default(), Arc::new(AtomicBool::new(false)));
+        let (acked, is_over) = (AckedWrites::default(), Arc::new(AtomicBool::new(false)));
         let has_failed = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
         for number in 0..WRITERS + READERS {
-            let mut doors = fleet.addresses();
-            let first = number % doors.len();
-            doors.rotate_left(first);
-            doors.truncate(known);
-            let api = Api::connect(&doors, fleet.admin())?;
-            let (told, is_over, has_failed) = (told.clone(), is_over.clone(), has_failed.clone());
+            let mut addresses = fleet.addresses();
+            let first = number % addresses.len();
+            addresses.rotate_left(first);
+            addresses.truncate(known);
+            let api = Api::connect(&addresses, fleet.admin())?;
+            let (acked, is_over, has_failed) = (acked.clone(), is_over.clone(), has_failed.clone());
             tasks.spawn(async move {
                 let ended = match number < WRITERS {
-                    true => write(&api, number, &told, &is_over).await,
-                    false => read(&api, &told, &is_over).await,
+                    true => write(&api, number, &acked, &is_over).await,
+                    false => read(&api, &acked, &is_over).await,
                 };
                 has_failed.fetch_or(ended.is_err(), Ordering::Relaxed);
                 ended
             });
         }
         Ok(SteadyWorkload {
-            told,
+            acked,
             is_over,
             has_failed,
             tasks,
@@ -78,7 +78,7 @@ impl SteadyWorkload {
 
     /// How much was acknowledged so far.
     pub fn acknowledged(&self) -> usize {
-        self.told.lock().len()
+        self.acked.lock().len()
     }
 
     /// Ends them, and looks on every node for all that was acknowledged. How much that was.
@@ -87,17 +87,17 @@ impl SteadyWorkload {
         while let Some(ended) = self.tasks.join_next().await {
             ended??;
         }
-        let told = self.told.lock().clone();
+        let acked = self.acked.lock().clone();
         for node in fleet.nodes() {
             let there = regions(&node.api()).await?;
-            let lost: Vec<_> = told.difference(&there).collect();
+            let lost: Vec<_> = acked.difference(&there).collect();
             ensure!(lost.is_empty(), "node {} lost {lost:?}", node.id());
         }
-        Ok(told.len())
+        Ok(acked.len())
     }
 }
 
-async fn write(api: &Api, number: usize, told: &AckedWrites, is_over: &AtomicBool) -> Result<()> {
+async fn write(api: &Api, number: usize, acked: &AckedWrites, is_over: &AtomicBool) -> Result<()> {
     for count in 0.. {
         if is_over.load(Ordering::Relaxed) {
             break;
@@ -106,15 +106,15 @@ async fn write(api: &Api, number: usize, told: &AckedWrites, is_over: &AtomicBoo
         create_region(api, &name)
             .await
             .with_context(|| format!("making {name}"))?;
-        told.lock().insert(name);
+        acked.lock().insert(name);
     }
     Ok(())
 }
 
 /// All that was acknowledged before it was asked must be in the answer.
-async fn read(api: &Api, told: &AckedWrites, is_over: &AtomicBool) -> Result<()> {
+async fn read(api: &Api, acked: &AckedWrites, is_over: &AtomicBool) -> Result<()> {
     while !is_over.load(Ordering::Relaxed) {
-        let before = told.lock().clone();
+        let before = acked.lock().clone();
         let there = regions(api).await.context("reading")?;
         let missed: Vec<_> = before.difference(&there).collect();
         ensure!(missed.is_empty(), "a linearizable read missed {missed:?}");
@@ -132,7 +132,7 @@ pub async fn create_region(api: &Api, name: &str) -> Result<(), Status> {
         }),
         ..Default::default()
     };
-    insist(async || {
+    with_retries(async || {
         api.groups()
             .create_region(patiently(order.clone()))
             .await
@@ -147,12 +147,12 @@ async fn regions(api: &Api) -> Result<BTreeSet<String>, Status> {
     let order = ListRegionsRequest {
         read: Some(ReadLevel { level }),
     };
-    let listed = insist(|| async { api.groups().list_regions(patiently(order)).await }).await?;
+    let listed = with_retries(|| async { api.groups().list_regions(patiently(order)).await }).await?;
     let regions = listed.into_inner().regions.into_iter();
     Ok(regions.map(|region| region.name).collect())
 }
 
-async fn insist<T, F>(ask: impl Fn() -> F) -> Result<T, Status>
+async fn with_retries<T, F>(ask: impl Fn() -> F) -> Result<T, Status>
 where
     F: Future<Output = Result<T, Status>>,
 {
@@ -168,6 +168,6 @@ where
 
 fn patiently<T>(order: T) -> Request<T> {
     let mut request = Request::new(order);
-    request.set_timeout(TRY_PATIENCE);
+    request.set_timeout(TRY_TIMEOUT);
     request
 }

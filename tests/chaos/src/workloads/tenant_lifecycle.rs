@@ -21,9 +21,9 @@ use crate::cluster::{CHANNEL, REGIONS};
 use crate::history::{Call, Fence, Level, Outcome, Recorder, ResolveRecord, TenantAction};
 
 /// One try may span an election; many tries span everything that is done to the fleet here.
-const TRY_PATIENCE: Duration = Duration::from_secs(10);
+const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 12;
-const OPERATION_PATIENCE: Duration = Duration::from_secs(90);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One tenant's life, told to the registry through whichever node serves.
 pub struct TenantLifecycle<'a> {
@@ -60,7 +60,7 @@ impl<'a> TenantLifecycle<'a> {
                 .into_inner();
             Ok(answer.operation.unwrap_or_default())
         };
-        let answered = insist(send).await;
+        let answered = with_retries(send).await;
         let outcome = self.note(
             TenantAction::Create,
             &order.request_id,
@@ -69,7 +69,7 @@ impl<'a> TenantLifecycle<'a> {
         let Outcome::Acked { operation, .. } = outcome else {
             return Ok(());
         };
-        let again = insist(send).await.context("the same request once more")?;
+        let again = with_retries(send).await.context("the same request once more")?;
         ensure!(
             again.id == operation,
             "one request made operations {operation} and {}",
@@ -95,7 +95,7 @@ impl<'a> TenantLifecycle<'a> {
                 .into_inner();
             Ok((answer.tenant.unwrap_or_default().id, String::new()))
         };
-        self.note(TenantAction::Suspend, &order.request_id, insist(send).await);
+        self.note(TenantAction::Suspend, &order.request_id, with_retries(send).await);
 
         let order = ResumeTenantRequest {
             request_id: new_id(),
@@ -111,7 +111,7 @@ impl<'a> TenantLifecycle<'a> {
                 .into_inner();
             Ok((answer.tenant.unwrap_or_default().id, String::new()))
         };
-        self.note(TenantAction::Resume, &order.request_id, insist(send).await);
+        self.note(TenantAction::Resume, &order.request_id, with_retries(send).await);
         Ok(())
     }
 
@@ -132,7 +132,7 @@ impl<'a> TenantLifecycle<'a> {
                 .into_inner();
             Ok(answer.operation.unwrap_or_default())
         };
-        let answered = insist(send).await.map(|op| (op.tenant_id, op.id));
+        let answered = with_retries(send).await.map(|op| (op.tenant_id, op.id));
         match self.note(TenantAction::Delete, &order.request_id, answered) {
             Outcome::Acked { operation, .. } => self.end(&operation).await,
             _ => Ok(()),
@@ -140,7 +140,7 @@ impl<'a> TenantLifecycle<'a> {
     }
 
     async fn end(&self, operation: &str) -> Result<()> {
-        let ended = tenants::ended(self.api, operation, OPERATION_PATIENCE).await?;
+        let ended = tenants::ended(self.api, operation, OPERATION_TIMEOUT).await?;
         let is_done = ended.state() == operation::State::Done;
         ensure!(
             is_done,
@@ -187,7 +187,7 @@ pub async fn serve(
     is_over: &AtomicBool,
     served: &AtomicU64,
 ) -> Result<()> {
-    tenants::heard(service, &domain(slug)).await?;
+    tenants::wait_resolved(service, &domain(slug)).await?;
     while !is_over.load(Ordering::Relaxed) {
         let resolution = service.resolve(&Selector::domain(&domain(slug))?).await?;
         let pool = service.pool(&resolution, Access::Write).await?;
@@ -206,7 +206,7 @@ pub async fn serve(
 }
 
 /// Sends the same request until somebody says yes or no.
-async fn insist<T, F: Future<Output = Result<T, Status>>>(send: impl Fn() -> F) -> Result<T, Status> {
+async fn with_retries<T, F: Future<Output = Result<T, Status>>>(send: impl Fn() -> F) -> Result<T, Status> {
     let mut last = Status::unavailable("never sent");
     for _ in 0..TRIES_MAX {
         match send().await {
@@ -230,7 +230,7 @@ fn is_transient(status: &Status) -> bool {
 
 fn patiently<T>(order: T) -> Request<T> {
     let mut request = Request::new(order);
-    request.set_timeout(TRY_PATIENCE);
+    request.set_timeout(TRY_TIMEOUT);
     request
 }
 
@@ -255,7 +255,7 @@ pub async fn ask(
             kind: claim::Kind::Domain.into(),
             key: domain(slug),
         };
-        let asked = recorder.now();
+        let requested_at = recorder.now();
         let read = Some(ReadLevel { level: wire(*level) });
         let request = ResolveRequest {
             claim: Some(claim),
@@ -287,7 +287,7 @@ pub async fn ask(
         let answer = ResolveRecord {
             node: node.id(),
             level: *level,
-            asked,
+            requested_at,
             answered,
             revision,
             group: found,
@@ -335,7 +335,7 @@ pub async fn fence_for_a_while(
     answers_after(recorder, group, |answer| answer.hosts.is_empty()).await?;
     until(
         "PostgreSQL to refuse a login",
-        OPERATION_PATIENCE,
+        OPERATION_TIMEOUT,
         async || match PgConnection::connect_with(login).await {
             Ok(_) => Ok(None),
             Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("28000") => Ok(Some(())),
@@ -365,7 +365,7 @@ pub async fn fence_for_a_while(
     });
     answers_after(recorder, group, |answer| !answer.hosts.is_empty()).await?;
     // The agent lifts the block at its next report, after the registry already resolves the group again.
-    until("PostgreSQL to accept a login", OPERATION_PATIENCE, async || {
+    until("PostgreSQL to accept a login", OPERATION_TIMEOUT, async || {
         Ok(Some(PgConnection::connect_with(login).await?.close().await?))
     })
     .await
@@ -379,7 +379,7 @@ async fn answers_after(
 ) -> Result<()> {
     const EACH: usize = 6;
     let from = recorder.with(|history| history.answers.len());
-    until("answers of every node", OPERATION_PATIENCE, async || {
+    until("answers of every node", OPERATION_TIMEOUT, async || {
         let counts = recorder.with(|history| {
             let new = history
                 .answers

@@ -45,7 +45,7 @@ pub struct WriteSampler {
 
 /// A tenant's current login, with the server's certificate verified. The caller sets the port.
 pub async fn login(service: &reeve_client::Fleet, domain: &str) -> Result<PgConnectOptions> {
-    let resolution = tenants::heard(service, domain).await?;
+    let resolution = tenants::wait_resolved(service, domain).await?;
     let request = GetCredentialRequest {
         tenant_id: resolution.tenant.to_string(),
         ..Default::default()

@@ -48,25 +48,25 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
         .env("TMPDIR", reachable(&home)?)
         .stdin(Stdio::null())
         .output()?;
-    let told = String::from_utf8_lossy(&output.stdout);
+    let text = String::from_utf8_lossy(&output.stdout);
     ensure!(
         output.status.success(),
-        "{told}\n{}",
+        "{text}\n{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    ensure!(told.trim_end().ends_with("demo: ok"), "{told}");
-    ensure!(told.contains("visits through the web service"), "{told}");
-    ensure!(told.contains("patients are back"), "{told}");
-    ensure!(told.contains("paused, 0 hospitals changed"), "{told}");
-    ensure!(told.contains(" migrated, 0 failed"), "{told}");
+    ensure!(text.trim_end().ends_with("demo: ok"), "{text}");
+    ensure!(text.contains("visits through the web service"), "{text}");
+    ensure!(text.contains("patients are back"), "{text}");
+    ensure!(text.contains("paused, 0 hospitals changed"), "{text}");
+    ensure!(text.contains(" migrated, 0 failed"), "{text}");
     ensure!(
-        told.contains("write downtime") && told.contains(": 0 acknowledged rows lost"),
-        "{told}"
+        text.contains("write downtime") && text.contains(": 0 acknowledged rows lost"),
+        "{text}"
     );
     let mut shown = output.stdout.iter().chain(&output.stderr);
     ensure!(
         !shown.any(|byte| b"\x1b\r".contains(byte)),
-        "a spinner or a colour off a terminal: {told:?}"
+        "a spinner or a colour off a terminal: {text:?}"
     );
     let left = left_running_in(&home.path().display().to_string())?;
     ensure!(left.is_empty(), "still running: {left:?}");
@@ -74,10 +74,10 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
     let output = Command::new(program("reeve")?)
         .args(["demo", "--examples", "/nowhere"])
         .output()?;
-    let told = String::from_utf8_lossy(&output.stderr);
+    let text = String::from_utf8_lossy(&output.stderr);
     ensure!(
-        !output.status.success() && told.contains("/nowhere"),
-        "no clear reason: {told}"
+        !output.status.success() && text.contains("/nowhere"),
+        "no clear reason: {text}"
     );
     Ok(())
 }

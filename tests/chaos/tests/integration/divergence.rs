@@ -8,7 +8,7 @@ use reeve_chaos::probes::metrics::metric;
 use reeve_client::v1::Role;
 use reeve_local::{Fleet, Node, until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const FATAL: i32 = 70;
 
 /// A fleet where this node strays, and has ended for it.
@@ -19,7 +19,7 @@ async fn without(odd: u64) -> Result<Fleet> {
         .await?;
     let strayed = fleet.node(odd)?;
     let mut written = 0;
-    until("the end of the node that strayed", PATIENCE, async || {
+    until("the end of the node that strayed", TIMEOUT, async || {
         written += 1;
         fleet
             .token(Role::Service, &format!("w-{written}"), "", &[])
@@ -36,8 +36,8 @@ async fn without(odd: u64) -> Result<Fleet> {
 }
 
 /// Waits until one of those that remain says that nodes differed.
-async fn is_told(fleet: &Fleet, odd: u64) -> Result<()> {
-    until("the metric of it", PATIENCE, async || {
+async fn is_reported(fleet: &Fleet, odd: u64) -> Result<()> {
+    until("the metric of it", TIMEOUT, async || {
         for node in fleet.nodes().iter().filter(|node| node.id() != odd) {
             if number(node, "reeve_state_differed_last_timestamp_seconds").await? > 0 {
                 return Ok(Some(()));
@@ -57,7 +57,7 @@ async fn a_node_that_strays_is_stopped_and_stays_away() -> Result<()> {
     let fleet = without(3).await?;
     let strayed = fleet.node(3)?;
     strayed.start()?;
-    until("its second end", PATIENCE, async || {
+    until("its second end", TIMEOUT, async || {
         Ok((!strayed.is_running()).then_some(()))
     })
     .await?;
@@ -72,8 +72,8 @@ async fn a_node_that_strays_is_stopped_and_stays_away() -> Result<()> {
         "an innocent node ended"
     );
     fleet.token(Role::Service, "without-it", "", &[]).await?;
-    is_told(&fleet, 3).await?;
-    until("the leader to miss its voter", PATIENCE, async || {
+    is_reported(&fleet, 3).await?;
+    until("the leader to miss its voter", TIMEOUT, async || {
         let leader = fleet.leader().await?;
         let silent = number(leader, "reeve_raft_peer_silent_seconds{peer=\"3\"}").await?;
         let failed = number(leader, "reeve_raft_peer_send_failures_total{peer=\"3\"}").await?;
@@ -87,6 +87,6 @@ async fn a_node_that_strays_is_stopped_and_stays_away() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_strays_tells_the_others_before_it_ends() -> Result<()> {
     let fleet = without(1).await?;
-    is_told(&fleet, 1).await?;
+    is_reported(&fleet, 1).await?;
     fleet.shutdown().await
 }

@@ -18,11 +18,11 @@ use reeve_client::v1::{
 use reeve_client::{Access, grpc::Api};
 use reeve_local::{Fleet, tenants, until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn onboard(api: &Api, slug: &str, region: &str) -> Result<String> {
     let operation = tenants::create(api, tenants::order(slug, &domain(slug), region, CHANNEL)).await?;
-    let ended = tenants::ended(api, &operation.id, PATIENCE).await?;
+    let ended = tenants::ended(api, &operation.id, TIMEOUT).await?;
     ensure!(
         ended.state() == State::Done,
         "{slug} ended {:?}: {} {}",
@@ -73,7 +73,7 @@ async fn every_node_takes_orders_and_postgres_obeys(fleet: &Fleet) -> Result<()>
     }
     let service = fleet.service_client("first", &[]).await?;
     for (slug, id) in &made {
-        let resolution = tenants::heard(&service, &domain(slug)).await?;
+        let resolution = tenants::wait_resolved(&service, &domain(slug)).await?;
         ensure!(
             resolution.tenant.as_str() == id,
             "{slug} resolves to {}",
@@ -100,7 +100,7 @@ async fn every_node_takes_orders_and_postgres_obeys(fleet: &Fleet) -> Result<()>
             let read = Some(ReadLevel {
                 level: Some(Level::Linearizable(Default::default())),
             });
-            let asked = ResolveRequest {
+            let request = ResolveRequest {
                 claim: Some(claim),
                 read,
                 ..Default::default()
@@ -108,7 +108,7 @@ async fn every_node_takes_orders_and_postgres_obeys(fleet: &Fleet) -> Result<()>
             let found = node
                 .api()
                 .resolver()
-                .resolve(asked)
+                .resolve(request)
                 .await?
                 .into_inner()
                 .resolution;
@@ -125,9 +125,9 @@ async fn every_node_takes_orders_and_postgres_obeys(fleet: &Fleet) -> Result<()>
 async fn a_request_happens_once(fleet: &Fleet) -> Result<()> {
     let order = tenants::order("only-one", &domain("only-one"), "vn", CHANNEL);
     let before = tenants::create(fleet.api(), order.clone()).await?;
-    let (dead, _) = leader_killed::strike(fleet).await?;
+    let (dead, _) = leader_killed::inject(fleet).await?;
     for node in fleet.nodes().iter().filter(|node| node.id() != dead) {
-        let again = until("the same answer", PATIENCE, async || {
+        let again = until("the same answer", TIMEOUT, async || {
             Ok(Some(tenants::create(&node.api(), order.clone()).await?))
         });
         let again = again.await?;
@@ -153,16 +153,16 @@ async fn a_request_happens_once(fleet: &Fleet) -> Result<()> {
         reason == Some(reeve_client::v1::ErrorReason::RequestIdReused),
         "{status}"
     );
-    let ended = tenants::ended(fleet.api(), &before.id, PATIENCE).await?;
+    let ended = tenants::ended(fleet.api(), &before.id, TIMEOUT).await?;
     ensure!(ended.state() == State::Done, "{:?}", ended.state());
-    let asked = ListTenantsRequest {
+    let request = ListTenantsRequest {
         page_size: 1000,
         ..Default::default()
     };
     let listed = fleet
         .api()
         .tenants()
-        .list_tenants(asked)
+        .list_tenants(request)
         .await?
         .into_inner()
         .tenants;
@@ -179,7 +179,7 @@ async fn a_watch_goes_on_where_it_was(fleet: &Fleet) -> Result<()> {
     )?;
     let (mut after, mut seen) = (0, Vec::new());
     // Whichever node answers may hear of the watcher itself a moment later.
-    until("a first listing", PATIENCE, async || {
+    until("a first listing", TIMEOUT, async || {
         Ok(listen(&api, &mut after, &mut seen, async |_| Ok(true))
             .await?
             .then_some(()))
@@ -196,18 +196,18 @@ async fn a_watch_goes_on_where_it_was(fleet: &Fleet) -> Result<()> {
             ..Default::default()
         };
         let mut request = tonic::Request::new(order);
-        request.set_timeout(PATIENCE);
+        request.set_timeout(TIMEOUT);
         anyhow::Ok(fleet.api().tenants().suspend_tenant(request).await.map(drop)?)
     };
     suspend("by-n1").await?;
-    let (dead, _) = leader_killed::strike(fleet).await?;
+    let (dead, _) = leader_killed::inject(fleet).await?;
     suspend("by-n2").await?;
     suspend("by-n3").await?;
     let suspended = async |seen: &[(u64, String, i32)]| {
         let state = i32::from(tenant::State::Suspended);
         Ok(seen.iter().filter(|(_, _, s)| *s == state).count() >= 3)
     };
-    tokio::time::timeout(PATIENCE, async {
+    tokio::time::timeout(TIMEOUT, async {
         loop {
             // The node behind the stream may be the one that died: resumed from the last revision heard.
             if let Ok(true) = listen(&api, &mut after, &mut seen, suspended).await {
@@ -237,11 +237,11 @@ async fn listen(
     seen: &mut Vec<(u64, String, i32)>,
     is_enough: impl AsyncFn(&[(u64, String, i32)]) -> Result<bool>,
 ) -> Result<bool> {
-    let asked = WatchRequest {
+    let request = WatchRequest {
         after_revision: *after,
         ..Default::default()
     };
-    let mut stream = api.resolver().watch(asked).await?.into_inner();
+    let mut stream = api.resolver().watch(request).await?.into_inner();
     while let Some(message) = tokio::time::timeout(Duration::from_secs(5), stream.message()).await?? {
         match message.event.context("a message without an event")? {
             Event::Initial(_) => {}
@@ -283,7 +283,7 @@ async fn services_notice_nothing(fleet: &Fleet) -> Result<()> {
     let killing = async {
         let struck = async {
             more(&served).await?;
-            let (dead, _) = leader_killed::strike(fleet).await?;
+            let (dead, _) = leader_killed::inject(fleet).await?;
             more(&served).await?;
             leader_killed::mend(fleet, dead).await
         };
@@ -298,7 +298,7 @@ async fn services_notice_nothing(fleet: &Fleet) -> Result<()> {
 
 async fn more(served: &AtomicU64) -> Result<()> {
     let from = served.load(Ordering::Relaxed);
-    until("services to go on", PATIENCE, async || {
+    until("services to go on", TIMEOUT, async || {
         Ok((served.load(Ordering::Relaxed) > from + 20).then_some(()))
     })
     .await
@@ -321,15 +321,15 @@ async fn a_node_that_was_away_catches_up(fleet: &Fleet) -> Result<()> {
     }
     away.start()?;
     fleet.wait_whole().await?;
-    until("one state on every node", PATIENCE, async || {
+    until("one state on every node", TIMEOUT, async || {
         let mut views = Vec::new();
         for node in fleet.nodes() {
-            let asked = GetClusterRequest {
+            let request = GetClusterRequest {
                 read: stale(),
                 with_state_hash: true,
                 content_only: false,
             };
-            let cluster = node.api().cluster().get_cluster(asked).await?.into_inner();
+            let cluster = node.api().cluster().get_cluster(request).await?.into_inner();
             views.push((cluster.freshness.unwrap_or_default().revision, cluster.state_hash));
         }
         Ok(views.windows(2).all(|pair| pair[0] == pair[1]).then_some(()))
@@ -347,7 +347,7 @@ async fn a_tenant_leaves_without_a_trace(fleet: &Fleet) -> Result<()> {
     };
     let answer = fleet.api().tenants().delete_tenant(order).await?.into_inner();
     let operation = answer.operation.context("a deletion without an operation")?;
-    let ended = tenants::ended(fleet.api(), &operation.id, PATIENCE).await?;
+    let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
     ensure!(
         ended.state() == State::Done,
         "{:?} {}",

@@ -20,21 +20,21 @@ const CALLS: usize = 60;
 const WRITES: usize = 40;
 /// Enough was refused to say that the bounds were reached.
 const REFUSED_MIN: u64 = 500;
-const PATIENCE: Duration = Duration::from_secs(120);
-const TRY_PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// One flood at a time: each is meant to take all that a machine has.
-static TURN: Mutex<()> = Mutex::const_new(());
+static SERIAL: Mutex<()> = Mutex::const_new(());
 /// What a node may come to hold under a flood.
 const RESIDENT_MAX: u64 = 512 << 20;
 
 /// As any admin asks: of the first node that answers. The flooded one may not, for it answers one caller after the other,
 /// and a new connection waits its turn among those of the same address, the flooder's.
 async fn cluster(admin: &Api) -> Result<GetClusterResponse> {
-    until("a node to answer an admin", PATIENCE, async || {
+    until("a node to answer an admin", TIMEOUT, async || {
         let mut request = Request::new(GetClusterRequest::default());
-        request.set_timeout(TRY_PATIENCE);
-        let asked = admin.cluster().get_cluster(request).await;
-        Ok(asked.ok().map(|answer| answer.into_inner()))
+        request.set_timeout(TRY_TIMEOUT);
+        let response = admin.cluster().get_cluster(request).await;
+        Ok(response.ok().map(|answer| answer.into_inner()))
     })
     .await
 }
@@ -64,7 +64,7 @@ async fn play(fleet: &Fleet) -> Result<()> {
         while written < WRITES || flood.counts.refused.load(Relaxed) < REFUSED_MIN {
             // As any admin beside a flood: the first answer may be that he should come back.
             let name = format!("w-{written}");
-            until("a change beside the flood", PATIENCE, async || {
+            until("a change beside the flood", TIMEOUT, async || {
                 fleet.token(Role::Service, &name, "", &[]).await.map(Some)
             })
             .await?;
@@ -72,7 +72,7 @@ async fn play(fleet: &Fleet) -> Result<()> {
         }
         anyhow::Ok(())
     };
-    let in_time = tokio::time::timeout(PATIENCE, writing).await;
+    let in_time = tokio::time::timeout(TIMEOUT, writing).await;
     let resident = resident_bytes(leader)?;
     let after = cluster(fleet.api()).await?;
     let counts = flood.end().await;
@@ -108,7 +108,7 @@ async fn play(fleet: &Fleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_leads_on_and_others_are_served_while_one_caller_floods_it() -> Result<()> {
-    let _turn = TURN.lock().await;
+    let _lock = SERIAL.lock().await;
     // Other tests may want the same cores: a heartbeat may be a little late here.
     let fleet = registry()
         .node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan")
@@ -120,7 +120,7 @@ async fn the_leader_leads_on_and_others_are_served_while_one_caller_floods_it() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_is_elected_while_one_caller_floods_everybody_who_is_left() -> Result<()> {
-    let _turn = TURN.lock().await;
+    let _lock = SERIAL.lock().await;
     let fleet = registry()
         .node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan")
         .start()
@@ -131,15 +131,15 @@ async fn a_leader_is_elected_while_one_caller_floods_everybody_who_is_left() -> 
     let floods = left
         .map(|node| Flood::begin(node, &flooder, CONNECTIONS / 2, CALLS))
         .collect::<Result<Vec<_>>>()?;
-    until("the bounds to be reached", PATIENCE, async || {
+    until("the bounds to be reached", TIMEOUT, async || {
         let enough = |flood: &Flood| flood.counts.refused.load(Relaxed) >= REFUSED_MIN;
         Ok(floods.iter().all(enough).then_some(()))
     })
     .await?;
     fleet.node(dead)?.kill9()?;
-    let heir = fleet.leader().await?.id();
-    ensure!(heir != dead, "node {heir} leads although it is dead");
-    until("a change under the new leader", PATIENCE, async || {
+    let new_leader = fleet.leader().await?.id();
+    ensure!(new_leader != dead, "node {new_leader} leads although it is dead");
+    until("a change under the new leader", TIMEOUT, async || {
         fleet
             .token(Role::Service, "under-the-heir", "", &[])
             .await
@@ -164,7 +164,7 @@ async fn a_leader_is_elected_while_one_caller_floods_everybody_who_is_left() -> 
 /// that it is the flood and not the machine that decides.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_heartbeats_wait_behind_calls_is_found() -> Result<()> {
-    let _turn = TURN.lock().await;
+    let _lock = SERIAL.lock().await;
     let fleet = registry()
         .node_env("REEVE_MUTANT", "heavy_calls")
         .node_env("REEVE_REGISTRY_RUNTIME__WORKER_THREADS", "1")

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use reeve_chaos::chaos_fleet::{ChaosFleet, NodeRole, registry};
 use reeve_chaos::faults::node::kill::KillTarget;
-use reeve_chaos::faults::{Fault, strike};
+use reeve_chaos::faults::{Fault, inject};
 use reeve_client::v1::{CreateRegionRequest, ListRegionsRequest, Region};
 use reeve_client::{grpc::Api, request_id};
 use tonic::{Code, Request};
@@ -19,12 +19,12 @@ const FAULTS: [Fault; 3] = [
 ];
 const HURT: Duration = Duration::from_millis(900);
 /// So short that many an answer is not waited for; each try waits a little longer, so that a slow machine ends as well.
-const IMPATIENCE: Duration = Duration::from_millis(40);
+const IMTIMEOUT: Duration = Duration::from_millis(40);
 const MORE: Duration = Duration::from_millis(5);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Asks a node after the other until one answers, and once more after that: the answer must be a yes each time.
-async fn create(doors: &[Api], name: &str) -> Result<()> {
+async fn create(apis: &[Api], name: &str) -> Result<()> {
     let order = CreateRegionRequest {
         request_id: request_id(),
         region: Some(Region {
@@ -35,8 +35,8 @@ async fn create(doors: &[Api], name: &str) -> Result<()> {
     };
     let mut yes = 0;
     let asking = async {
-        let mut impatience = IMPATIENCE;
-        for api in doors.iter().cycle() {
+        let mut impatience = IMTIMEOUT;
+        for api in apis.iter().cycle() {
             let mut request = Request::new(order.clone());
             request.set_timeout(impatience);
             impatience += MORE;
@@ -53,23 +53,23 @@ async fn create(doors: &[Api], name: &str) -> Result<()> {
         }
         Ok(())
     };
-    tokio::time::timeout(PATIENCE, asking)
+    tokio::time::timeout(TIMEOUT, asking)
         .await
         .with_context(|| format!("{name} was never made"))?
 }
 
 /// Makes regions while the leader is hurt, and counts what there is.
 async fn play(world: &mut ChaosFleet) -> Result<()> {
-    let doors: Vec<Api> = world.fleet.nodes().iter().map(|node| node.api()).collect();
+    let apis: Vec<Api> = world.fleet.nodes().iter().map(|node| node.api()).collect();
     let making = async {
         for number in 0..REGIONS {
-            create(&doors, &format!("r-{number}")).await?;
+            create(&apis, &format!("r-{number}")).await?;
         }
         Ok(())
     };
     let hurting = async {
         for fault in FAULTS {
-            strike(world, fault, HURT).await?;
+            inject(world, fault, HURT).await?;
         }
         world.fleet.wait_whole().await
     };

@@ -17,7 +17,7 @@ use reeve_chaos::{cluster, faults};
 use reeve_local::{Fleet, tenants, until};
 use sqlx::postgres::PgConnectOptions;
 
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 const ANCHORS: usize = 2;
 const TELLERS: [&str; 3] = ["an", "binh", "chi"];
 
@@ -67,7 +67,7 @@ async fn promises_hold_while_things_break() -> Result<()> {
         "operations_end",
         &history,
         &seen,
-        operations_end::judge,
+        operations_end::verify,
         operations_end::MUTANTS,
     )?;
     let seen = survive::observe(&fleet).await?;
@@ -75,7 +75,7 @@ async fn promises_hold_while_things_break() -> Result<()> {
         "acked_commands_survive",
         &history,
         &seen,
-        survive::judge,
+        survive::verify,
         survive::MUTANTS,
     )?;
     let seen = no_role_crosses::observe(&fleet, &history).await?;
@@ -83,7 +83,7 @@ async fn promises_hold_while_things_break() -> Result<()> {
         "no_role_crosses",
         &history,
         &seen,
-        no_role_crosses::judge,
+        no_role_crosses::verify,
         no_role_crosses::MUTANTS,
     )?;
     let seen = audit_chain_whole::observe(&fleet).await?;
@@ -91,16 +91,16 @@ async fn promises_hold_while_things_break() -> Result<()> {
         "audit_chain_whole",
         &history,
         &seen,
-        audit_chain_whole::judge,
+        audit_chain_whole::verify,
         audit_chain_whole::MUTANTS,
     )?;
-    let judge = |_: &_, seen: &_| resolve_never_names_a_fenced_host::judge(seen);
+    let verify = |_: &_, seen: &_| resolve_never_names_a_fenced_host::verify(seen);
     let mutants = resolve_never_names_a_fenced_host::MUTANTS;
     hold(
         "resolve_never_names_a_fenced_host",
         &history,
         &history,
-        judge,
+        verify,
         mutants,
     )?;
     planted(&fleet, &history)
@@ -119,7 +119,7 @@ async fn planted(fleet: &Fleet, history: &History) -> Result<()> {
     postgres.ask("postgres", grant).await?;
     let seen = no_role_crosses::observe(fleet, history).await?;
     ensure!(
-        no_role_crosses::judge(history, &seen).is_err(),
+        no_role_crosses::verify(history, &seen).is_err(),
         "a role granted across is not noticed"
     );
     postgres
@@ -127,7 +127,7 @@ async fn planted(fleet: &Fleet, history: &History) -> Result<()> {
         .await?;
     let seen = operations_end::observe(fleet).await?;
     ensure!(
-        operations_end::judge(history, &seen).is_err(),
+        operations_end::verify(history, &seen).is_err(),
         "an orphan role is not noticed"
     );
     Ok(())
@@ -162,7 +162,7 @@ async fn tell(fleet: &Fleet, recorder: &Recorder, teller: &str, load: &Load) -> 
 async fn break_things(fleet: &Fleet, load: &Load) -> Result<()> {
     for _ in 0..2 {
         progress(load).await?;
-        let (dead, _) = leader_killed::strike(fleet).await?;
+        let (dead, _) = leader_killed::inject(fleet).await?;
         progress(load).await?;
         leader_killed::mend(fleet, dead).await?;
     }
@@ -170,7 +170,7 @@ async fn break_things(fleet: &Fleet, load: &Load) -> Result<()> {
         die_at(fleet, step).await?;
     }
     progress(load).await?;
-    follower_frozen::strike(fleet).await?;
+    follower_frozen::inject(fleet).await?;
     progress(load).await?;
     faults::network::follower_frozen::mend(fleet).await?;
     progress(load).await
@@ -184,7 +184,7 @@ async fn die_at(fleet: &Fleet, step: &str) -> Result<()> {
         let slug = format!("orphan-{}-{n}", step.replace('_', "-"));
         let order = tenants::order(&slug, &domain(&slug), agent.region(), cluster::CHANNEL);
         let operation = tenants::create(fleet.api(), order).await?;
-        if let Some(ended) = agent_killed::strike(fleet, agent, &operation.id, step).await? {
+        if let Some(ended) = agent_killed::inject(fleet, agent, &operation.id, step).await? {
             let state = ended.state();
             ensure!(
                 state == reeve_client::v1::operation::State::Done,
@@ -203,10 +203,10 @@ async fn progress(load: &Load) -> Result<()> {
         load.served.load(Ordering::Relaxed),
         load.stories.load(Ordering::Relaxed),
     );
-    until("services and stories to go on", PATIENCE, async || {
+    until("services and stories to go on", TIMEOUT, async || {
         let has_served = load.served.load(Ordering::Relaxed) > served + 5;
-        let has_told = load.stories.load(Ordering::Relaxed) > stories;
-        Ok((has_served && has_told).then_some(()))
+        let has_progressed = load.stories.load(Ordering::Relaxed) > stories;
+        Ok((has_served && has_progressed).then_some(()))
     })
     .await
 }

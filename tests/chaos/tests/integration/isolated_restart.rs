@@ -11,10 +11,10 @@ use reeve_client::v1::{
 use reeve_local::{Fleet, Node, ProxyMode, fake_agent, tenants, until};
 use tonic::{Code, Request, Status};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// What needs the others is given up soon; what a node can say alone comes on a slow machine, too.
-const OTHERS_PATIENCE: Duration = Duration::from_secs(2);
-const ALONE_PATIENCE: Duration = Duration::from_secs(30);
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
+const ISOLATED_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn levels(revision: u64) -> [Level; 4] {
     [
@@ -25,10 +25,10 @@ fn levels(revision: u64) -> [Level; 4] {
     ]
 }
 
-fn patience(level: Level) -> Duration {
+fn timeout_for(level: Level) -> Duration {
     match level {
-        Level::Linearizable(_) | Level::AtLeastRevision(_) => OTHERS_PATIENCE,
-        _ => ALONE_PATIENCE,
+        Level::Linearizable(_) | Level::AtLeastRevision(_) => OTHERS_TIMEOUT,
+        _ => ISOLATED_TIMEOUT,
     }
 }
 
@@ -41,17 +41,17 @@ async fn resolve(node: &Node, level: Level) -> Result<Freshness, Status> {
         read: Some(ReadLevel { level: Some(level) }),
         ..Default::default()
     });
-    request.set_timeout(patience(level));
+    request.set_timeout(timeout_for(level));
     let answer = node.api().resolver().resolve(request).await?.into_inner();
     Ok(answer.freshness.unwrap_or_default())
 }
 
-async fn look(node: &Node, level: Level) -> Result<Freshness, Status> {
+async fn read_freshness(node: &Node, level: Level) -> Result<Freshness, Status> {
     let mut request = Request::new(GetClusterRequest {
         read: Some(ReadLevel { level: Some(level) }),
         ..Default::default()
     });
-    request.set_timeout(patience(level));
+    request.set_timeout(timeout_for(level));
     let answer = node.api().cluster().get_cluster(request).await?.into_inner();
     Ok(answer.freshness.unwrap_or_default())
 }
@@ -67,11 +67,14 @@ async fn watch(node: &Node, after_revision: u64) -> Result<()> {
         Ok(stream) => {
             let mut stream = stream.into_inner();
             loop {
-                match tokio::time::timeout(ALONE_PATIENCE, stream.message()).await? {
-                    Ok(Some(said)) => match said.event {
-                        Some(Event::Bookmark(said)) => {
-                            let said = said.freshness.unwrap_or_default();
-                            ensure!(said.stale && said.staleness.is_none(), "a bookmark: {said:?}");
+                match tokio::time::timeout(ISOLATED_TIMEOUT, stream.message()).await? {
+                    Ok(Some(response)) => match response.event {
+                        Some(Event::Bookmark(response)) => {
+                            let response = response.freshness.unwrap_or_default();
+                            ensure!(
+                                response.stale && response.staleness.is_none(),
+                                "a bookmark: {response:?}"
+                            );
                         }
                         other => bail!("after {after_revision} a watcher was told {other:?}"),
                     },
@@ -94,8 +97,8 @@ async fn list(node: &Node) -> Result<Option<u64>> {
         Ok(stream) => stream.into_inner(),
         Err(_) => return Ok(None),
     };
-    while let Ok(Some(said)) = stream.message().await {
-        if let Some(Event::InitialDone(done)) = said.event {
+    while let Ok(Some(response)) = stream.message().await {
+        if let Some(Event::InitialDone(done)) = response.event {
             return Ok(Some(done.revision));
         }
     }
@@ -108,7 +111,7 @@ async fn what_a_node_says_before_it_has_recovered_is_flagged() -> Result<()> {
     let fleet = Fleet::builder().regions(no_regions).start().await?;
     let _hands = fake_agent::region(&fleet, "vn", 1).await?;
     let made = tenants::create(fleet.api(), tenants::order("kept", "kept.example", "vn", "ehr")).await?;
-    tenants::ended(fleet.api(), &made.id, PATIENCE).await?;
+    tenants::ended(fleet.api(), &made.id, TIMEOUT).await?;
     let leader = fleet.leader().await?.id();
     let node = fleet.node(if leader == 3 { 2 } else { 3 })?;
     let known = resolve(node, Level::Linearizable(Default::default())).await?;
@@ -124,8 +127,10 @@ async fn what_a_node_says_before_it_has_recovered_is_flagged() -> Result<()> {
         }
     }
     node.start()?;
-    let first = until("an answer", PATIENCE, async || {
-        Ok(Some(look(node, Level::Stale(Default::default())).await?))
+    let first = until("an answer", TIMEOUT, async || {
+        Ok(Some(
+            read_freshness(node, Level::Stale(Default::default())).await?,
+        ))
     })
     .await?;
     ensure!(
@@ -134,11 +139,14 @@ async fn what_a_node_says_before_it_has_recovered_is_flagged() -> Result<()> {
     );
     let mut answered = 0;
     for level in levels(first.revision) {
-        for said in [look(node, level).await, resolve(node, level).await] {
-            match said {
-                Ok(said) => {
+        for response in [read_freshness(node, level).await, resolve(node, level).await] {
+            match response {
+                Ok(response) => {
                     answered += 1;
-                    ensure!(said.stale && said.staleness.is_none(), "{level:?}: {said:?}");
+                    ensure!(
+                        response.stale && response.staleness.is_none(),
+                        "{level:?}: {response:?}"
+                    );
                 }
                 Err(status) => {
                     let info = reeve_proto::error::info(&status);
@@ -166,12 +174,12 @@ async fn what_a_node_says_before_it_has_recovered_is_flagged() -> Result<()> {
     watch(node, first.revision).await?;
 
     fleet.hops().heal();
-    until("an answer that is not flagged", PATIENCE, async || {
-        let said = resolve(node, Level::Linearizable(Default::default())).await?;
-        Ok((!said.stale && said.revision >= known.revision).then_some(()))
+    until("an answer that is not flagged", TIMEOUT, async || {
+        let response = resolve(node, Level::Linearizable(Default::default())).await?;
+        Ok((!response.stale && response.revision >= known.revision).then_some(()))
     })
     .await?;
-    let listed = until("a listing", PATIENCE, async || list(node).await).await?;
+    let listed = until("a listing", TIMEOUT, async || list(node).await).await?;
     ensure!(listed >= known.revision, "it lists revision {listed}");
     fleet.shutdown().await
 }

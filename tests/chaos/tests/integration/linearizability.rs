@@ -29,9 +29,12 @@ async fn registers_are_as_one_copy_while_the_nodes_are_hurt() -> Result<()> {
     let mut world = ChaosFleet::start(registry(), SEED).await?;
     let mut registers = registers(&world).await?;
     let played = play(&mut world, &mut registers, &faults, SEED).await?;
-    let heard = played.heard();
-    println!("{heard} of {} operations answered, {faults:?}", played.seen.len());
-    played.judge()?;
+    let completed = played.completed();
+    println!(
+        "{completed} of {} operations answered, {faults:?}",
+        played.seen.len()
+    );
+    played.verify()?;
     world.shutdown().await
 }
 
@@ -55,7 +58,7 @@ async fn must_be_noticed(nodes: Builder, mutant: &str, faults: &[Fault]) -> Resu
     let mut registers = registers(&world).await?;
     for round in 0..ROUNDS_MAX {
         let played = play(&mut world, &mut registers, faults, SEED + round).await;
-        let Err(found) = played.and_then(|played| played.judge()) else {
+        let Err(found) = played.and_then(|played| played.verify()) else {
             continue;
         };
         if !is_broken(&found) {

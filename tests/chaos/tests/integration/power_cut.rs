@@ -51,15 +51,15 @@ async fn what_was_acknowledged_is_there_after_a_power_cut() -> Result<()> {
         ensure!(found == 1, "{slug} holds its row {found} times");
     }
     let history = recorder.history();
-    operations_end::judge(&history, &operations_end::observe(&fleet).await?)?;
-    acked_commands_survive::judge(&history, &acked_commands_survive::observe(&fleet).await?)?;
-    audit_chain_whole::judge(&history, &audit_chain_whole::observe(&fleet).await?)?;
+    operations_end::verify(&history, &operations_end::observe(&fleet).await?)?;
+    acked_commands_survive::verify(&history, &acked_commands_survive::observe(&fleet).await?)?;
+    audit_chain_whole::verify(&history, &audit_chain_whole::observe(&fleet).await?)?;
     fleet.shutdown().await
 }
 
 async fn pool(fleet: &Fleet, slug: &str) -> Result<sqlx::PgPool> {
     let name = format!("cut-{:08x}", rand::random::<u32>());
     let service = fleet.service_client(&name, &[]).await?;
-    let resolution = reeve_local::tenants::heard(&service, &domain(slug)).await?;
+    let resolution = reeve_local::tenants::wait_resolved(&service, &domain(slug)).await?;
     Ok(service.pool(&resolution, Access::Write).await?)
 }

@@ -11,7 +11,7 @@ use reeve_client::v1::{GetClusterRequest, Role, Vitals};
 use reeve_local::{Fleet, Node, fake_agent, registry_program, tenants, until};
 use reeve_support::s3::{ACCESS_KEY, Fault, Options, Rule, SECRET_KEY, Server};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const KEEP: usize = 3;
 const WRONG: &str = "the-key-of-another-store";
 
@@ -59,7 +59,7 @@ impl BackupFixture {
 
     /// Waits until a backup was kept that was not there before.
     async fn one_more(&self, before: &BTreeSet<String>) -> Result<()> {
-        until("one more backup", PATIENCE, async || {
+        until("one more backup", TIMEOUT, async || {
             let newest = self.named(".kept")?.pop_last();
             Ok((newest > before.last().cloned()).then_some(()))
         })
@@ -68,7 +68,7 @@ impl BackupFixture {
 
     /// Waits until nothing half done is left, and no more is kept than was asked for.
     async fn tidy(&self) -> Result<()> {
-        until("a tidy shelf", PATIENCE, async || {
+        until("a tidy shelf", TIMEOUT, async || {
             let (marks, files) = (self.named(".kept")?, self.named(".snapshot")?);
             let is_tidy = marks.len() <= KEEP + 1 && files.len() <= marks.len() + 1;
             Ok((is_tidy && self.server.uploads().is_empty()).then_some(()))
@@ -81,7 +81,7 @@ impl BackupFixture {
         let output = self
             .registry(&["snapshot", "verify", "--file", "s3://backups/reeve"])
             .await?;
-        ensure!(output.status.success(), "{}", said(&output));
+        ensure!(output.status.success(), "{}", output_text(&output));
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
@@ -107,18 +107,18 @@ impl BackupFixture {
     }
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     let both = [output.stdout.as_slice(), output.stderr.as_slice()].concat();
     String::from_utf8_lossy(&both).into_owned()
 }
 
-async fn vitals(node: &Node) -> Result<Vitals> {
-    let asked = node
+async fn node_stats(node: &Node) -> Result<Vitals> {
+    let response = node
         .api()
         .cluster()
         .get_cluster(GetClusterRequest::default())
         .await?;
-    asked.into_inner().vitals.context("no vitals")
+    response.into_inner().vitals.context("no vitals")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,7 +129,7 @@ async fn the_next_leader_keeps_the_backup_that_a_dead_one_had_begun() -> Result<
 
     let rule = Rule::each("PUT", ".snapshot", Fault::Stall { after: 1_000 });
     ground.server.fail(rule);
-    until("an upload that has begun", PATIENCE, async || {
+    until("an upload that has begun", TIMEOUT, async || {
         Ok((ground.server.failed() > 0).then_some(()))
     })
     .await?;
@@ -138,9 +138,9 @@ async fn the_next_leader_keeps_the_backup_that_a_dead_one_had_begun() -> Result<
     ground.server.heal();
     let before = ground.named(".kept")?;
     ground.one_more(&before).await?;
-    let told = ground.verify().await?;
-    ensure!(told["inside"]["node"].as_u64() != Some(dead), "{told}");
-    ensure!(told["inside"]["records"].as_u64() > Some(1), "{told}");
+    let text = ground.verify().await?;
+    ensure!(text["inside"]["node"].as_u64() != Some(dead), "{text}");
+    ensure!(text["inside"]["records"].as_u64() > Some(1), "{text}");
 
     ground.fleet.node(dead)?.start()?;
     ground.one_more(&ground.named(".kept")?).await?;
@@ -157,7 +157,7 @@ async fn a_leader_that_dies_between_two_parts_leaves_nothing_behind() -> Result<
     ground.server.fail(rule);
     until(
         "an upload that has come to its second part",
-        PATIENCE,
+        TIMEOUT,
         async || Ok((ground.server.failed() > 0).then_some(())),
     )
     .await?;
@@ -169,9 +169,9 @@ async fn a_leader_that_dies_between_two_parts_leaves_nothing_behind() -> Result<
         "the upload was given up in time"
     );
     ground.one_more(&ground.named(".kept")?).await?;
-    let told = ground.verify().await?;
-    ensure!(told["inside"]["node"].as_u64() != Some(dead), "{told}");
-    ensure!(told["inside"]["records"].as_u64() > Some(MANY as u64), "{told}");
+    let text = ground.verify().await?;
+    ensure!(text["inside"]["node"].as_u64() != Some(dead), "{text}");
+    ensure!(text["inside"]["records"].as_u64() > Some(MANY as u64), "{text}");
     ground.fleet.node(dead)?.start()?;
     ground.tidy().await?;
     ground.verify().await?;
@@ -199,7 +199,7 @@ async fn a_leader_that_comes_back_in_the_middle_of_its_upload_takes_nobodys_plac
     ground.one_more(&BTreeSet::new()).await?;
     let rule = Rule::first(1, "PUT", ".snapshot", Fault::Stall { after: 1_000 });
     ground.server.fail(rule);
-    until("an upload that has begun", PATIENCE, async || {
+    until("an upload that has begun", TIMEOUT, async || {
         Ok((ground.server.failed() > 0).then_some(()))
     })
     .await?;
@@ -208,7 +208,7 @@ async fn a_leader_that_comes_back_in_the_middle_of_its_upload_takes_nobodys_plac
     // The next one keeps the backup of the same time, and the old one goes on with its own.
     ground.one_more(&ground.named(".kept")?).await?;
     old.resume();
-    until("an old leader that knows it was too late", PATIENCE, async || {
+    until("an old leader that knows it was too late", TIMEOUT, async || {
         let log = std::fs::read_to_string(old.log())?;
         Ok(log
             .contains("another node has already stored this backup")
@@ -233,8 +233,8 @@ async fn a_wrong_key_is_told_by_every_node_and_needs_no_restart() -> Result<()> 
     ground.one_more(&BTreeSet::new()).await?;
     std::fs::write(ground.server.secret_key_file(), WRONG)?;
     for node in ground.fleet.nodes() {
-        let trouble = until("a node that says why", PATIENCE, async || {
-            Ok(vitals(node).await?.backup_trouble)
+        let trouble = until("a node that says why", TIMEOUT, async || {
+            Ok(node_stats(node).await?.backup_trouble)
         })
         .await?;
         ensure!(trouble.reason == "wrong_key", "{trouble:?}");
@@ -246,16 +246,16 @@ async fn a_wrong_key_is_told_by_every_node_and_needs_no_restart() -> Result<()> 
     let refused = ground
         .registry(&["snapshot", "verify", "--file", "s3://backups/reeve"])
         .await?;
-    let told = said(&refused);
-    ensure!(!refused.status.success() && told.contains("wrong_key"), "{told}");
-    ensure!(!told.contains(WRONG), "{told}");
+    let text = output_text(&refused);
+    ensure!(!refused.status.success() && text.contains("wrong_key"), "{text}");
+    ensure!(!text.contains(WRONG), "{text}");
 
     std::fs::write(ground.server.secret_key_file(), SECRET_KEY)?;
     let before = ground.named(".kept")?;
     ground.one_more(&before).await?;
     for node in ground.fleet.nodes() {
-        until("a node that is well again", PATIENCE, async || {
-            Ok(vitals(node).await?.backup_trouble.is_none().then_some(()))
+        until("a node that is well again", TIMEOUT, async || {
+            Ok(node_stats(node).await?.backup_trouble.is_none().then_some(()))
         })
         .await?;
     }

@@ -24,7 +24,7 @@ use reeve_local::{Fleet, ProxyMode, until};
 use reeve_pki::KeyRequest;
 
 const REGISTERS: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const BETWEEN: Duration = Duration::from_millis(500);
 
 fn at_new() -> String {
@@ -50,7 +50,7 @@ async fn an_upgrade_node_by_node_costs_nothing_and_what_is_new_waits_for_the_las
         change(&fleet, id, NEW).await?;
         if id < 3 {
             refuses_new(&fleet.node(id)?.api(), "next-too-early", 3).await?;
-            until("more writes", PATIENCE, async || {
+            until("more writes", TIMEOUT, async || {
                 Ok((steady.acknowledged() > before).then_some(()))
             })
             .await?;
@@ -74,7 +74,7 @@ async fn an_upgrade_node_by_node_costs_nothing_and_what_is_new_waits_for_the_las
         seen: registers.end(&fleet).await?,
         glances: registers.glances(),
     };
-    played.judge()?;
+    played.verify()?;
     same_everywhere(&fleet).await?;
     let raises = raises(fleet.api()).await?;
     ensure!(raises == 1, "the version rose {raises} times");
@@ -149,7 +149,7 @@ async fn an_old_program_is_told_by_a_snapshot_too() -> Result<()> {
     let node = fleet.node(3)?;
     let snapshots = node.data_dir().join("snapshots");
     let mut written = 0;
-    until("a snapshot behind the raise", PATIENCE, async || {
+    until("a snapshot behind the raise", TIMEOUT, async || {
         written += 1;
         create_region(fleet.api(), &format!("next-{written}")).await?;
         let made = std::fs::read_dir(&snapshots)?.count();
@@ -185,7 +185,7 @@ async fn snapshots_are_installed_before_and_after_the_version_rises() -> Result<
     }
     ensure!(by_a_snapshot(&fleet).await? == OLDEST);
     change(&fleet, 3, current).await?;
-    until("the version to rise", PATIENCE, async || {
+    until("the version to rise", TIMEOUT, async || {
         Ok((cluster(fleet.node(3)?).await?.cluster_version == current).then_some(()))
     })
     .await?;
@@ -206,7 +206,7 @@ async fn records_that_a_kill_took_from_the_index_are_found() -> Result<()> {
     same_everywhere(&fleet).await?;
     audit_chain_whole::hold(&fleet).await?;
     for node in fleet.nodes() {
-        until("a node to read its files again", PATIENCE, async || {
+        until("a node to read its files again", TIMEOUT, async || {
             let last = metric(node, "reeve_data_scrub_last_timestamp_seconds").await?;
             Ok((last != "0").then_some(()))
         })
@@ -256,7 +256,7 @@ async fn a_read_that_misses_what_was_acknowledged_is_found() -> Result<()> {
     let late = leader % 3 + 1;
     fleet.hops().set_between(leader, late, ProxyMode::Delay(BETWEEN));
     let steady = SteadyWorkload::begin_apart(&fleet)?;
-    until("a reader to notice", 3 * PATIENCE, async || {
+    until("a reader to notice", 3 * TIMEOUT, async || {
         Ok((steady.has_failed() || steady.acknowledged() > ENOUGH).then_some(()))
     })
     .await?;
@@ -288,7 +288,7 @@ async fn a_version_that_rises_before_all_can_follow_is_found() -> Result<()> {
     for id in [2, 3] {
         gives_up(fleet.node(id)?, &[&at_new(), "install the program"]).await?;
     }
-    until("the version to rise", PATIENCE, async || {
+    until("the version to rise", TIMEOUT, async || {
         let version = cluster(fleet.node(1)?).await?.cluster_version;
         Ok((version == NEW).then_some(()))
     })
@@ -319,7 +319,7 @@ async fn a_node_that_meets_an_unknown_command_stops_and_goes_on_once_it_is_upgra
             ..Default::default()
         };
         old.api().cluster().transfer_leader(order).await?;
-        until("another leader", PATIENCE, async || {
+        until("another leader", TIMEOUT, async || {
             Ok((fleet.leader().await?.id() != 3).then_some(()))
         })
         .await?;

@@ -3,21 +3,21 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use reeve_interop::{Case, Language, Program, ResolveQuery, TestFleet, Toolchain, ask, judge};
+use reeve_interop::{Case, Language, Program, ResolveQuery, TestFleet, Toolchain, ask, verify};
 use serde_json::Value;
 
-use super::{places, service_config};
+use super::{connection_args, service_config};
 
 /// Every case is as the table says; what is not is told whole.
 pub(super) fn agrees(language: &str, cases: &[Case], seen: &[Value]) -> Result<()> {
     let mut wrong = Vec::new();
     for case in cases {
-        let told: Vec<_> = seen
+        let outcome: Vec<_> = seen
             .iter()
             .filter(|line| line["name"] == case.name.as_str())
             .collect();
-        ensure!(!told.is_empty(), "{language} says nothing of {:?}", case.name);
-        let found = told.iter().flat_map(|told| judge(case, told));
+        ensure!(!outcome.is_empty(), "{language} says nothing of {:?}", case.name);
+        let found = outcome.iter().flat_map(|outcome| verify(case, outcome));
         wrong.extend(found.map(|why| format!("{}: {why}", case.name)));
     }
     ensure!(
@@ -29,7 +29,7 @@ pub(super) fn agrees(language: &str, cases: &[Case], seen: &[Value]) -> Result<(
 }
 
 /// Each case by its call; and what a service asks its fleet, as it asks it.
-pub(super) async fn asked_by_rust(world: &TestFleet, cases: &[Case]) -> Result<Vec<Value>> {
+pub(super) async fn run_with_rust(world: &TestFleet, cases: &[Case]) -> Result<Vec<Value>> {
     let (mut seen, mut by_fleet) = (Vec::new(), 0);
     for case in cases {
         let question = ResolveQuery::of(case);
@@ -40,25 +40,25 @@ pub(super) async fn asked_by_rust(world: &TestFleet, cases: &[Case]) -> Result<V
             all.push(question.ask(&fleet).await);
             by_fleet += 1;
         }
-        seen.extend(all.into_iter().map(|mut told| {
-            told["name"] = case.name.as_str().into();
-            told
+        seen.extend(all.into_iter().map(|mut outcome| {
+            outcome["name"] = case.name.as_str().into();
+            outcome
         }));
     }
     ensure!(by_fleet > 50, "only {by_fleet} cases went through a fleet");
     Ok(seen)
 }
 
-pub(super) async fn asked_by(
+pub(super) async fn run_with_language(
     world: &TestFleet,
     tools: &Toolchain,
     language: Language,
     cases: &[Case],
 ) -> Result<Vec<Value>> {
-    asked_with(world, tools, language, cases, &service_config()).await
+    run_with(world, tools, language, cases, &service_config()).await
 }
 
-async fn asked_with(
+async fn run_with(
     world: &TestFleet,
     tools: &Toolchain,
     language: Language,
@@ -68,7 +68,7 @@ async fn asked_with(
     let file = world.identities().join("cases.json");
     std::fs::write(&file, serde_json::to_string(cases)?)?;
     let mut command = tools.command(language, "contract");
-    command.args(places(world, language, world.identities(), config));
+    command.args(connection_args(world, language, world.identities(), config));
     command.arg(&file);
     Program::start(command)?.leave().await
 }
@@ -97,7 +97,7 @@ pub(super) async fn only_python_asks_for_health(
         (Language::Node, unknown, "OK"),
     ] {
         std::fs::write(&config, planted)?;
-        let seen = asked_with(world, tools, language, &cases[..1], &config).await?;
+        let seen = run_with(world, tools, language, &cases[..1], &config).await?;
         ensure!(seen[0]["code"] == code, "{language:?}: {seen:?}");
     }
     Ok(())

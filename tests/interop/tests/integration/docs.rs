@@ -123,12 +123,12 @@ fn list<'a>(value: &'a Value, key: &str) -> Result<&'a Vec<Value>> {
 #[test]
 fn the_shipped_config_retries_only_idempotent_calls() {
     let shipped = read("deploy/clients/service-config.json");
-    let judged = |from: &str, to: &str| {
+    let check_edit = |from: &str, to: &str| {
         assert!(shipped.contains(from), "nothing was planted: {from}");
         repeated(&serde_json::from_str(&shipped.replace(from, to)).unwrap())
     };
     assert_eq!(
-        judged("{", "{").unwrap(),
+        check_edit("{", "{").unwrap(),
         [
             "Resolve",
             "BatchResolve",
@@ -151,7 +151,7 @@ fn the_shipped_config_retries_only_idempotent_calls() {
             "is repeated",
         ),
     ] {
-        let told = judged(from, to).unwrap_err().to_string();
-        assert!(told.contains(why), "{to}: {told}");
+        let message = check_edit(from, to).unwrap_err().to_string();
+        assert!(message.contains(why), "{to}: {message}");
     }
 }

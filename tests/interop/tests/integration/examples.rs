@@ -10,7 +10,7 @@ use reeve_local::until;
 use super::node_failures::rotate;
 use super::{DOMAIN, service_config};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rust, whose fleet follows every change by itself.
 pub(super) async fn rust(world: &TestFleet) -> Result<()> {
@@ -52,7 +52,7 @@ async fn logged_in(world: &TestFleet, former: &str) -> Result<String> {
          WHERE ssl AND datname = '{}' AND application_name NOT LIKE 'reeve-%'",
         world.id("cho-ray")?
     );
-    until("a login over TLS", PATIENCE, async || {
+    until("a login over TLS", TIMEOUT, async || {
         let logins = world.fleet.postgres("vn-1")?.ask("postgres", &sessions).await?;
         let is_one = logins.lines().count() == 1 && logins.trim() != former;
         Ok(is_one.then(|| logins.trim().to_owned()))

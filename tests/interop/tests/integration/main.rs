@@ -24,9 +24,9 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
     let tools = Toolchain::ready()?;
     let world = TestFleet::start().await?;
     let cases = cases(world.known())?;
-    contract::agrees("Rust", &cases, &contract::asked_by_rust(&world, &cases).await?)?;
+    contract::agrees("Rust", &cases, &contract::run_with_rust(&world, &cases).await?)?;
     for language in LANGUAGES {
-        let seen = contract::asked_by(&world, &tools, language, &cases).await?;
+        let seen = contract::run_with_language(&world, &tools, language, &cases).await?;
         contract::agrees(&format!("{language:?}"), &cases, &seen)?;
         tls_verification::verifies(&world, &tools, language).await?;
     }
@@ -56,7 +56,7 @@ fn service_config() -> PathBuf {
 }
 
 /// What every program is told first. Node holds a node's identity against the cluster's name; Python, its host.
-fn places(world: &TestFleet, language: Language, identity: &Path, config: &Path) -> Vec<OsString> {
+fn connection_args(world: &TestFleet, language: Language, identity: &Path, config: &Path) -> Vec<OsString> {
     let mut all = vec![world.nodes().into(), identity.into()];
     if language == Language::Node {
         all.push(world.fleet.cluster().into());

@@ -6,13 +6,13 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::IdentityFiles;
 use reeve_client::v1::operation::State;
 use reeve_client::v1::{ListCredentialsRequest, RotateCredentialRequest, TransferLeaderRequest};
-use reeve_interop::{Language, Program, TestFleet, Toolchain, judge_watch};
+use reeve_interop::{Language, Program, TestFleet, Toolchain, verify_watch};
 use reeve_local::{tenants, until};
 use serde_json::Value;
 
-use super::{DOMAIN, places, service_config};
+use super::{DOMAIN, connection_args, service_config};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than anything here waits: a change of the credential that ends before was acknowledged.
 const GRACE: Duration = Duration::from_secs(600);
 const TENANT: &str = "cho-ray";
@@ -21,7 +21,7 @@ const TENANT: &str = "cho-ray";
 pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<()> {
     let mut service = start(world, tools, language)?;
     let version = service
-        .until("a connection", |said| connected(said).last().copied())
+        .until("a connection", |output| connected(output).last().copied())
         .await?;
     service.until("a watch", watched_node).await?;
     all_answer(world, &mut service).await?;
@@ -29,8 +29,8 @@ pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Langua
     let (victim, changes) = kill_the_leader(world, &mut service).await?;
     rotate(world).await?;
     service
-        .until("a connection with the next credential", |said| {
-            connected(said)
+        .until("a connection with the next credential", |output| {
+            connected(output)
                 .last()
                 .filter(|next| **next == version + 1)
                 .copied()
@@ -41,22 +41,22 @@ pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Langua
     freeze_the_watched_node(world, &mut service).await?;
     all_answer(world, &mut service).await?;
 
-    let said = service.leave().await?;
-    let left = said.last().and_then(|line| line["identity"].as_str());
+    let output = service.leave().await?;
+    let left = output.last().and_then(|line| line["identity"].as_str());
     let successor = IdentityFiles::in_folder(world.identity(left.context("no successor")?)).credentials()?;
     let former = IdentityFiles::in_folder(world.identity("ehr")).credentials()?;
     ensure!(
         successor.spiffe() == former.spiffe() && successor.serial() != former.serial(),
         "the certificate was not renewed"
     );
-    let failed: Vec<_> = said.iter().filter(|line| line["event"] == "failed").collect();
+    let failed: Vec<_> = output.iter().filter(|line| line["event"] == "failed").collect();
     ensure!(failed.is_empty(), "calls failed: {failed:?}");
     ensure!(
-        connected(&said) == [version, version + 1],
+        connected(&output) == [version, version + 1],
         "{:?}",
-        connected(&said)
+        connected(&output)
     );
-    judge_watch(&said, &changes)?;
+    verify_watch(&output, &changes)?;
     ensure!(
         holders(world).await? == 0,
         "it left, and still counts as one who holds a credential"
@@ -71,12 +71,12 @@ pub(super) async fn leaves_a_node_that_is_alone(
     language: Language,
 ) -> Result<()> {
     let mut service = start(world, tools, language)?;
-    let alone = service.until("a watch", watched_node).await?;
-    let others = || world.fleet.nodes().iter().filter(|node| node.id() != alone);
-    let from = service.said()?.len();
+    let first_node = service.until("a watch", watched_node).await?;
+    let others = || world.fleet.nodes().iter().filter(|node| node.id() != first_node);
+    let from = service.output()?.len();
     others().for_each(|node| node.pause());
-    let left = service.until("its watch to be given up", |said| {
-        let mut all = said[from..].iter();
+    let left = service.until("its watch to be given up", |output| {
+        let mut all = output[from..].iter();
         all.any(|line| line["kind"] == "broken" && line["code"] == "CANCELLED")
             .then_some(())
     });
@@ -85,13 +85,20 @@ pub(super) async fn leaves_a_node_that_is_alone(
     left?;
     let change = world.change(TENANT, &format!("{language:?} is back")).await?;
     service
-        .until("the next change to be heard", |said| heard(said, change))
+        .until("the next change to be heard", |output| {
+            received_change(output, change)
+        })
         .await
 }
 
 fn start(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<Program> {
     let mut command = tools.command(language, "live");
-    command.args(places(world, language, &world.identity("ehr"), &service_config()));
+    command.args(connection_args(
+        world,
+        language,
+        &world.identity("ehr"),
+        &service_config(),
+    ));
     command.arg(DOMAIN);
     Program::start(command)
 }
@@ -103,49 +110,51 @@ async fn kill_the_leader(world: &TestFleet, service: &mut Program) -> Result<(u6
     for nth in 0..3 {
         changes.push(world.change(TENANT, &format!("before {nth}")).await?);
     }
-    let before = service.said()?.len();
+    let before = service.output()?.len();
     world.fleet.node(victim)?.kill9()?;
-    let after = service.said()?.len();
+    let after = service.output()?.len();
     for nth in 0..3 {
         changes.push(world.change(TENANT, &format!("after {nth}")).await?);
     }
     service
-        .until("its watch to break", |said| {
-            let mut all = said[before..].iter();
+        .until("its watch to break", |output| {
+            let mut all = output[before..].iter();
             all.any(|line| line["kind"] == "broken").then_some(())
         })
         .await?;
     let last = changes.last().copied().unwrap_or_default();
     service
-        .until("the last change to be heard", |said| heard(said, last))
+        .until("the last change to be heard", |output| {
+            received_change(output, last)
+        })
         .await?;
     answers_come_without(service, after, victim).await?;
     Ok((victim, changes))
 }
 
 /// The versions that it has connected with, each over TLS.
-fn connected(said: &[Value]) -> Vec<u64> {
-    let all = said
+fn connected(output: &[Value]) -> Vec<u64> {
+    let all = output
         .iter()
         .filter(|line| line["event"] == "connected" && line["encrypted"] == true);
     all.filter_map(|line| line["version"].as_u64()).collect()
 }
 
 /// The node that its watch hangs on, by its last word.
-fn watched_node(said: &[Value]) -> Option<u64> {
-    let last = said.iter().rfind(|line| line["event"] == "watch")?;
+fn watched_node(output: &[Value]) -> Option<u64> {
+    let last = output.iter().rfind(|line| line["event"] == "watch")?;
     last["node"].as_u64()
 }
 
-fn heard(said: &[Value], revision: u64) -> Option<()> {
-    let all = said.iter().filter(|line| line["kind"] == "delta");
+fn received_change(output: &[Value], revision: u64) -> Option<()> {
+    let all = output.iter().filter(|line| line["kind"] == "delta");
     all.filter_map(|line| line["revision"].as_u64())
         .any(|seen| seen >= revision)
         .then_some(())
 }
 
-fn answered_without(said: &[Value], level: &str, node: u64) -> Option<()> {
-    let mut all = said
+fn answered_without(output: &[Value], level: &str, node: u64) -> Option<()> {
+    let mut all = output
         .iter()
         .filter(|line| line["event"] == "resolved" && line["level"] == level);
     all.any(|line| !names(line, node)).then_some(())
@@ -159,14 +168,16 @@ fn names(line: &Value, node: u64) -> bool {
 
 /// From now on each node answers, and has seen all that was acknowledged: the next one may die.
 async fn all_answer(world: &TestFleet, service: &mut Program) -> Result<()> {
-    let from = service.said()?.len();
+    let from = service.output()?.len();
     for node in world.fleet.nodes() {
-        let told = format!("an answer of node {}", node.id());
-        let answered = |said: &[Value]| {
-            let mut all = said[from..].iter().filter(|line| line["level"] == "linearizable");
+        let description = format!("an answer of node {}", node.id());
+        let answered = |output: &[Value]| {
+            let mut all = output[from..]
+                .iter()
+                .filter(|line| line["level"] == "linearizable");
             all.any(|line| names(line, node.id())).then_some(())
         };
-        service.until(&told, answered).await?;
+        service.until(&description, answered).await?;
     }
     Ok(())
 }
@@ -177,8 +188,8 @@ async fn freeze_the_watched_node(world: &TestFleet, service: &mut Program) -> Re
     let node = world.fleet.node(frozen)?;
     node.pause();
     let gone_on = async {
-        let from = service.said()?.len();
-        let other = |said: &[Value]| watched_node(said).filter(|watched| *watched != frozen);
+        let from = service.output()?.len();
+        let other = |output: &[Value]| watched_node(output).filter(|watched| *watched != frozen);
         service.until("a watch on another node", other).await?;
         answers_come_without(service, from, frozen).await
     };
@@ -190,9 +201,11 @@ async fn freeze_the_watched_node(world: &TestFleet, service: &mut Program) -> Re
 /// Of both levels, from a line on.
 async fn answers_come_without(service: &mut Program, from: usize, node: u64) -> Result<()> {
     for level in ["bounded", "linearizable"] {
-        let told = format!("{level} answers of the others alone");
+        let description = format!("{level} answers of the others alone");
         service
-            .until(&told, |said| answered_without(&said[from..], level, node))
+            .until(&description, |output| {
+                answered_without(&output[from..], level, node)
+            })
             .await?;
     }
     Ok(())
@@ -200,8 +213,8 @@ async fn answers_come_without(service: &mut Program, from: usize, node: u64) -> 
 
 /// Hands leadership to the node that the watch hangs on: who dies is the leader, and takes the watch along.
 async fn lead_from_the_watched_node(world: &TestFleet, service: &mut Program) -> Result<u64> {
-    until("the watched node to lead", PATIENCE, async || {
-        let watched = watched_node(service.said()?).context("its watch is silent")?;
+    until("the watched node to lead", TIMEOUT, async || {
+        let watched = watched_node(service.output()?).context("its watch is silent")?;
         let leader = world.fleet.leader().await?;
         if leader.id() == watched {
             return Ok(Some(watched));
@@ -230,7 +243,7 @@ pub(super) async fn rotate(world: &TestFleet) -> Result<()> {
         .await?
         .into_inner()
         .operation;
-    let ended = tenants::ended(api, &operation.context("no operation")?.id, PATIENCE).await?;
+    let ended = tenants::ended(api, &operation.context("no operation")?.id, TIMEOUT).await?;
     ensure!(
         ended.state() == State::Done,
         "the credential was not changed: {ended:?}"
@@ -240,7 +253,7 @@ pub(super) async fn rotate(world: &TestFleet) -> Result<()> {
 
 /// How many processes hold a credential of the tenant.
 async fn holders(world: &TestFleet) -> Result<u32> {
-    let asked = ListCredentialsRequest {
+    let request = ListCredentialsRequest {
         tenant: TENANT.to_owned(),
         ..Default::default()
     };
@@ -248,7 +261,7 @@ async fn holders(world: &TestFleet) -> Result<u32> {
         .fleet
         .api()
         .databases()
-        .list_credentials(asked)
+        .list_credentials(request)
         .await?
         .into_inner();
     Ok(listed.credentials.first().context("no credential")?.client_count)

@@ -6,11 +6,11 @@ use anyhow::{Result, ensure};
 use reeve_interop::{Language, Program, TestFleet, Toolchain};
 use reeve_proto::Rpc;
 
-use super::{places, service_config};
+use super::{connection_args, service_config};
 
 pub(super) async fn describes_every_service(world: &TestFleet, tools: &Toolchain) -> Result<()> {
     let mut command = tools.command(Language::Python, "reflection");
-    command.args(places(
+    command.args(connection_args(
         world,
         Language::Python,
         &world.identity("ehr"),

@@ -7,7 +7,7 @@ use reeve_interop::{Language, Program, TestFleet, Toolchain};
 use reeve_pki::ca;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{DOMAIN, places, service_config};
+use super::{DOMAIN, connection_args, service_config};
 
 /// Also this machine, and in no certificate.
 const OTHER_HOST: &str = "127.0.0.2";
@@ -27,22 +27,31 @@ pub(super) async fn verifies(world: &TestFleet, tools: &Toolchain, language: Lan
         std::io::Result::Ok(())
     });
     let mut command = tools.command(language, "walls");
-    command.args(places(world, language, &world.identity("ehr"), &service_config()));
+    command.args(connection_args(
+        world,
+        language,
+        &world.identity("ehr"),
+        &service_config(),
+    ));
     command
         .args([DOMAIN, OTHER_HOST, &other_port.to_string()])
         .arg(root);
-    let said = Program::start(command)?.leave().await?;
+    let output = Program::start(command)?.leave().await?;
     leading.abort();
-    let told = |what: &str| said.iter().find(|line| line["what"] == what);
+    let line_for = |what: &str| output.iter().find(|line| line["what"] == what);
     let refused = |what: &str, why: &str| {
-        let line = told(what).filter(|line| line["event"] == "refused");
-        line.is_some_and(|line| line["told"].as_str().is_some_and(|told| told.contains(why)))
+        let line = line_for(what).filter(|line| line["event"] == "refused");
+        line.is_some_and(|line| {
+            line["told"]
+                .as_str()
+                .is_some_and(|line_for| line_for.contains(why))
+        })
     };
     ensure!(
-        told("nothing").is_some_and(|line| line["event"] == "let in")
+        line_for("nothing").is_some_and(|line| line["event"] == "let in")
             && refused("host", "does not match")
             && refused("root", "is not the one named with the credential"),
-        "{language:?}: {said:?}"
+        "{language:?}: {output:?}"
     );
     Ok(())
 }

@@ -4,10 +4,10 @@ use super::*;
 use serde_json::json;
 
 /// Words of the agent's own program.
-const WORD: FieldKind = FieldKind::Text(|text| is_visible(text, 0, 64));
+const SHORT_TEXT: FieldKind = FieldKind::Text(|text| is_visible(text, 0, 64));
 const TENANT: &str = "t_0123456789ab";
 
-pub(super) fn doors() -> Vec<RpcSpec> {
+pub(super) fn rpc_specs() -> Vec<RpcSpec> {
     vec![hello(), beat(), report(), findings(), health()]
 }
 
@@ -25,16 +25,16 @@ fn facts(part: &str) -> Fields {
     const HOST: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| text == "ABC"));
     const NETWORK: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| is_visible(text, 1, 63)));
     const PORT: FieldKind = FieldKind::OnlyBad(&FieldKind::Number(|port| (1..=65_535).contains(&port)));
-    const TOLD: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| is_line(text, 64)));
+    const MESSAGE: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| is_line(text, 64)));
     vec![
         (path("facts"), ANY),
         (path("facts.endpoints"), FieldKind::Many(16)),
         (path("facts.endpoints[].network"), NETWORK),
         (path("facts.endpoints[].host"), HOST),
         (path("facts.endpoints[].port"), PORT),
-        (path("facts.postgres_version"), TOLD),
+        (path("facts.postgres_version"), MESSAGE),
         (path("facts.postgres_up"), ANY),
-        (path("facts.system_identifier"), TOLD),
+        (path("facts.system_identifier"), MESSAGE),
         // Nothing of it is refused: it is left out, or cut.
         (path("facts.unusable_channels.*"), ANY),
         (path("facts.schemas.*"), ANY),
@@ -54,8 +54,8 @@ fn hello() -> RpcSpec {
         fields: all([
             vec![
                 ("hello", FieldKind::Part(Some("message"))),
-                ("hello.boot_id", WORD),
-                ("hello.version", WORD),
+                ("hello.boot_id", SHORT_TEXT),
+                ("hello.version", SHORT_TEXT),
                 ("hello.held_epochs.*", FieldKind::Unread),
                 ("hello.held_records", ANY),
                 ("hello.held_records[].subject", NEVER),

@@ -122,7 +122,7 @@ fn of_a_tenant() -> Vec<RpcSpec> {
         unknown(
             "BackupService/MoveTenant",
             json!({}),
-            all([vec![("to", EMPTY_OR_NOT)], turn()]),
+            all([vec![("to", EMPTY_OR_NOT)], scheduling()]),
         ),
         unknown(
             "BackupService/CloneTenant",
@@ -138,9 +138,14 @@ fn of_a_tenant() -> Vec<RpcSpec> {
             "BackupService/RestoreTenant",
             json!({"source": latest}),
             Reason::BackupNotFound,
-            all([source(), turn()]),
+            all([source(), scheduling()]),
         ),
-        confirmed("BackupService/UndoRestore", json!({}), Reason::WrongState, turn()),
+        confirmed(
+            "BackupService/UndoRestore",
+            json!({}),
+            Reason::WrongState,
+            scheduling(),
+        ),
         confirmed(
             "BackupService/DiscardReplaced",
             json!({}),

@@ -29,7 +29,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ],
                 change(),
                 locks(),
-                turn(),
+                scheduling(),
             ]),
         ),
         spec(

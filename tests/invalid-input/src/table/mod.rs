@@ -31,7 +31,7 @@ pub struct RpcSpec {
 }
 
 /// Calls that have nothing to fill in, and why they are not asked.
-pub const NOT_ASKED: [(&str, &str); 2] = [
+pub const NOT_CALLED: [(&str, &str); 2] = [
     (
         "BenchService/Empty",
         "served only where it is measured, and empty",
@@ -43,13 +43,13 @@ pub const NOT_ASKED: [(&str, &str); 2] = [
 ];
 
 /// All calls.
-pub fn doors(world: &TestFleet) -> Vec<RpcSpec> {
-    let mut all = tenants::doors(world);
-    all.extend(registry::doors(world));
-    all.extend(schemas::doors());
+pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
+    let mut all = tenants::rpc_specs(world);
+    all.extend(registry::rpc_specs(world));
+    all.extend(schemas::rpc_specs());
     all.extend(migrations::specs());
     all.extend(backups::specs());
-    all.extend(agents::doors());
+    all.extend(agents::rpc_specs());
     all.extend(replication::specs());
     all
 }
@@ -152,7 +152,7 @@ fn page() -> Fields {
     vec![("page_size", ANY), ("page_token", EMPTY_OR_NOT)]
 }
 
-fn turn() -> Fields {
+fn scheduling() -> Fields {
     vec![
         ("turn", FieldKind::Part(None)),
         ("turn.on_conflict", FieldKind::Enum(true)),
@@ -168,7 +168,7 @@ fn all(parts: impl IntoIterator<Item = Fields>) -> Fields {
 mod tests {
     use super::*;
 
-    fn door(fields: Fields) -> RpcSpec {
+    fn spec(fields: Fields) -> RpcSpec {
         RpcSpec {
             call: "TenantService/GetTenant",
             who: Caller::Admin,
@@ -182,7 +182,7 @@ mod tests {
     fn a_field_without_a_row_and_a_row_without_a_field_are_told() {
         let paths = ["tenant".to_owned(), "read".to_owned(), "read.stale".to_owned()];
         let paths: Vec<_> = paths.iter().collect();
-        let hold = |fields| door(fields).hold(&paths).map_err(|error| error.to_string());
+        let hold = |fields| spec(fields).hold(&paths).map_err(|error| error.to_string());
         assert_eq!(hold(vec![("tenant", NEVER), ("read.*", ANY)]), Ok(()));
         assert!(
             hold(vec![("tenant", NEVER)])

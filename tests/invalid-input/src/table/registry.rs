@@ -3,7 +3,7 @@
 use super::*;
 use serde_json::json;
 
-pub(super) fn doors(world: &TestFleet) -> Vec<RpcSpec> {
+pub(super) fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     let csr = world.csr.as_str();
     let mut all = nodes(csr);
     all.extend(joins(world.token.id(), &world.token.secret_text(), csr));

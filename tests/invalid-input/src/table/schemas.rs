@@ -8,7 +8,7 @@ const HASH: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 /// Only the wrong lengths are sent.
 const BAD_HASH: FieldKind = FieldKind::OnlyBad(&FieldKind::Sha256);
 
-pub(super) fn doors() -> Vec<RpcSpec> {
+pub(super) fn rpc_specs() -> Vec<RpcSpec> {
     let file = json!({"path": "1.sql", "checksum": "0".repeat(64), "chunkHashes": [HASH]});
     let list = json!([{"name": "1", "file": file, "downFile": file}]);
     vec![

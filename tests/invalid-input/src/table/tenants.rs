@@ -5,7 +5,7 @@ use serde_json::json;
 
 const NOBODY: &str = "nobody";
 
-pub(super) fn doors(world: &TestFleet) -> Vec<RpcSpec> {
+pub(super) fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     let (tenant, operation) = (world.tenant.as_str(), world.operation.as_str());
     let mut all = lifecycle();
     all.extend(databases());
@@ -62,7 +62,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("labels{}", FieldKind::Labels),
                     ("validate_only", ANY),
                 ],
-                turn(),
+                scheduling(),
             ]),
         },
         RpcSpec {
@@ -169,7 +169,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("allowlist_cidrs[]", NEVER),
                     ("ends_all", ANY),
                 ],
-                turn(),
+                scheduling(),
             ]),
         },
         RpcSpec {
@@ -188,7 +188,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("skip_backup", ANY),
                     ("validate_only", ANY),
                 ],
-                turn(),
+                scheduling(),
             ]),
         },
     ]
@@ -222,7 +222,7 @@ fn databases() -> Vec<RpcSpec> {
                     ("validate_only", ANY),
                     ("tenant", NEVER),
                 ],
-                turn(),
+                scheduling(),
             ]),
         },
         RpcSpec {
@@ -244,7 +244,7 @@ fn databases() -> Vec<RpcSpec> {
                         }),
                     ),
                 ],
-                turn(),
+                scheduling(),
             ]),
         },
         RpcSpec {

@@ -76,13 +76,13 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
         ),
         ("one without a name", ours.forged(&[], client)?, "alert"),
     ] {
-        let said = knock(world, &ours, &leaf).await;
-        let faults = match &said {
+        let outcome = knock(world, &ours, &leaf).await;
+        let faults = match &outcome {
             Ok(()) => vec!["it was let in".to_owned()],
-            Err(told) if told.contains(alert) => Vec::new(),
-            Err(told) => vec![format!("{told} does not say {alert}")],
+            Err(message) if message.contains(alert) => Vec::new(),
+            Err(message) => vec![format!("{message} does not say {alert}")],
         };
-        note(watch, tally, name, faults, &format!("{said:?}")).await?;
+        note(watch, tally, name, faults, &format!("{outcome:?}")).await?;
     }
     // The forge itself is good: what it makes as it should be comes in, and then nobody knows it.
     let stranger = ours.issued("svc/stranger", SystemTime::now())?;
@@ -97,11 +97,18 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
     .await?;
     let mut nobody = AccessServiceClient::new(world.channel(Caller::Nobody)?);
     let refused = nobody.who_am_i(WhoAmIRequest {}).await;
-    let told = refused
+    let message = refused
         .err()
         .map(|status| format!("{:?}", error::info(&status).reason));
-    let told = told.unwrap_or_default();
-    note(watch, tally, "no certificate", unauthenticated(&told), &told).await
+    let message = message.unwrap_or_default();
+    note(
+        watch,
+        tally,
+        "no certificate",
+        unauthenticated(&message),
+        &message,
+    )
+    .await
 }
 
 fn unauthenticated(reason: &str) -> Vec<String> {
@@ -114,7 +121,7 @@ fn unauthenticated(reason: &str) -> Vec<String> {
 async fn who_am_i(world: &TestFleet, forge: &TestIssuer, leaf: &Leaf) -> Result<String> {
     let credentials = Credentials::from_pem(&leaf.chain, &leaf.key, &forge.root.cert_pem)?;
     let dial = connector(&credentials, ExpectedNode::AnyNode)?;
-    let channel = channel(&world.asked, dial, &Tuning::default())?;
+    let channel = channel(&world.target_address, dial, &Tuning::default())?;
     let answer = AccessServiceClient::new(channel).who_am_i(WhoAmIRequest {}).await;
     let reason = answer
         .err()
@@ -166,7 +173,7 @@ async fn knock(world: &TestFleet, forge: &TestIssuer, leaf: &Leaf) -> Result<(),
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let tcp = TcpStream::connect(&world.asked).await?;
+        let tcp = TcpStream::connect(&world.target_address).await?;
         let name = "127.0.0.1".try_into()?;
         let mut tls = tokio_rustls::TlsConnector::from(Arc::new(config))
             .connect(name, tcp)

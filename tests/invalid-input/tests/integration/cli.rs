@@ -22,7 +22,7 @@ const UNAVAILABLE: i32 = 6;
 pub struct CliCase {
     pub words: Vec<String>,
     code: i32,
-    told: Vec<&'static str>,
+    expected_text: Vec<&'static str>,
 }
 
 pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tally) -> Result<()> {
@@ -49,7 +49,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
         faults.extend(watch.changes().await?);
         tally.note(&format!("reeve {}", row.words.join(" ")), faults, &shown(&ran));
     }
-    for row in program.doors() {
+    for row in program.connection_cases() {
         let ran = program.bare(&row.words)?;
         let mut faults = row.faults(&ran);
         faults.extend(watch.changes().await?);
@@ -67,7 +67,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
 
 /// A schema's folder that is not as its list says.
 fn folders() -> impl Iterator<Item = CliCase> {
-    let told = [
+    let expected_text = [
         ["version 2 is missing", "number them"],
         ["version 1 is listed twice", "number them"],
         ["V001__people.sql was changed", "put it back"],
@@ -75,7 +75,7 @@ fn folders() -> impl Iterator<Item = CliCase> {
     ];
     spoilt()
         .into_iter()
-        .zip(told)
+        .zip(expected_text)
         .map(|((channel, _), [what, next])| {
             let create = [
                 "tenant",
@@ -95,10 +95,10 @@ fn folders() -> impl Iterator<Item = CliCase> {
 }
 
 fn table(world: &TestFleet) -> Vec<CliCase> {
-    let create = |more: &[&str], code, told: &[&'static str]| {
+    let create = |more: &[&str], code, expected_text: &[&'static str]| {
         let mut words = vec!["tenant", "create", "da-nang", "--region", "vn"];
         words.extend(more);
-        row(&words, code, told)
+        row(&words, code, expected_text)
     };
     let operation = world.operation.as_str();
     vec![
@@ -297,7 +297,7 @@ fn table(world: &TestFleet) -> Vec<CliCase> {
 
 impl CliCase {
     pub fn faults(&self, ran: &Output) -> Vec<String> {
-        let said = String::from_utf8_lossy(&ran.stderr);
+        let output = String::from_utf8_lossy(&ran.stderr);
         let mut faults = Vec::new();
         if ran.status.code() != Some(self.code) {
             faults.push(format!(
@@ -309,16 +309,19 @@ impl CliCase {
         if !ran.stdout.is_empty() {
             faults.push("it has a result".to_owned());
         }
-        if !said.lines().any(|line| line.starts_with("error: ")) {
+        if !output.lines().any(|line| line.starts_with("error: ")) {
             faults.push("it does not say what".to_owned());
         }
         // The command line's own errors show how it is said.
         let next = ["  fix: ", "  try again in: ", "--help"];
-        if !next.iter().any(|next| said.contains(next)) {
+        if !next.iter().any(|next| output.contains(next)) {
             faults.push("it does not say what to do".to_owned());
         }
-        let missing = self.told.iter().filter(|told| !said.contains(**told));
-        faults.extend(missing.map(|told| format!("it does not tell {told:?}")));
+        let missing = self
+            .expected_text
+            .iter()
+            .filter(|expected_text| !output.contains(**expected_text));
+        faults.extend(missing.map(|expected_text| format!("it does not tell {expected_text:?}")));
         faults
     }
 }
@@ -336,7 +339,7 @@ impl CliRunner<'_> {
 
     /// As the fleet's admin.
     pub fn run(&self, words: &[String]) -> Result<Output> {
-        self.run_at(&self.world.asked, words)
+        self.run_at(&self.world.target_address, words)
     }
 
     /// The same, of whoever answers there.
@@ -356,7 +359,7 @@ impl CliRunner<'_> {
 
     /// The same, as a shell reads it: none of these words needs quotes.
     pub fn line(&self, words: &[String]) -> String {
-        let words = self.as_admin(words, &self.world.asked);
+        let words = self.as_admin(words, &self.world.target_address);
         format!("{} {}", self.path.display(), words.join(" "))
     }
 
@@ -389,36 +392,51 @@ impl CliRunner<'_> {
     /// Certificates that are shown by mistake.
     fn mistaken(&self) -> Result<Vec<CliCase>> {
         let ca = self.world.fleet.admin_files().ca;
-        let written = |(name, leaf, told): (&str, Leaf, &'static str)| {
+        let written = |(name, leaf, expected_text): (&str, Leaf, &'static str)| {
             let (cert, key) = (format!("{name}.crt"), format!("{name}.key"));
             let (cert, key) = (self.world.folder().join(cert), self.world.folder().join(key));
             std::fs::write(&cert, leaf.chain)?;
             std::fs::write(&key, leaf.key)?;
-            let words = ["tenant", "ls", "--timeout", "5s", "--nodes", &self.world.asked];
+            let words = [
+                "tenant",
+                "ls",
+                "--timeout",
+                "5s",
+                "--nodes",
+                &self.world.target_address,
+            ];
             let files = ["--ca", text(&ca), "--cert", text(&cert), "--key", text(&key)];
-            Ok(row(&[words.as_slice(), &files].concat(), NOT_ALLOWED, &[told]))
+            Ok(row(
+                &[words.as_slice(), &files].concat(),
+                NOT_ALLOWED,
+                &[expected_text],
+            ))
         };
         mistaken(self.world)?.into_iter().map(written).collect()
     }
 
     /// Who is asked, and as whom.
-    fn doors(&self) -> Vec<CliCase> {
+    fn connection_cases(&self) -> Vec<CliCase> {
         let files = self.world.fleet.admin_files();
         let (ca, cert, key) = (text(&files.ca), text(&files.cert), text(&files.key));
         let node = self.world.fleet.dir().join("n1/node.key.pem");
-        let asked = self.world.asked.as_str();
-        let list = |more: &[&str], code, told: &[&'static str]| {
+        let address = self.world.target_address.as_str();
+        let list = |more: &[&str], code, expected_text: &[&'static str]| {
             let mut words = vec!["tenant", "ls", "--timeout", "5s"];
             words.extend(more);
-            row(&words, code, told)
+            row(&words, code, expected_text)
         };
         vec![
             list(&[], USAGE, &["--nodes"]),
-            list(&["--nodes", asked, "--ca", ca, "--cert", cert], USAGE, &["--key"]),
+            list(
+                &["--nodes", address, "--ca", ca, "--cert", cert],
+                USAGE,
+                &["--key"],
+            ),
             list(
                 &[
                     "--nodes",
-                    asked,
+                    address,
                     "--ca",
                     "/nowhere.crt",
                     "--cert",
@@ -430,12 +448,21 @@ impl CliRunner<'_> {
                 &["/nowhere.crt"],
             ),
             list(
-                &["--nodes", asked, "--ca", ca, "--cert", cert, "--key", text(&node)],
+                &[
+                    "--nodes",
+                    address,
+                    "--ca",
+                    ca,
+                    "--cert",
+                    cert,
+                    "--key",
+                    text(&node),
+                ],
                 NOT_ALLOWED,
                 &["key"],
             ),
             list(
-                &["--nodes", asked, "--ca", ca, "--cert", ca, "--key", key],
+                &["--nodes", address, "--ca", ca, "--cert", ca, "--key", key],
                 NOT_ALLOWED,
                 &["certificate"],
             ),
@@ -454,11 +481,11 @@ impl CliRunner<'_> {
     }
 }
 
-pub fn row(words: &[&str], code: i32, told: &[&'static str]) -> CliCase {
+pub fn row(words: &[&str], code: i32, expected_text: &[&'static str]) -> CliCase {
     CliCase {
         words: self::words(words),
         code,
-        told: told.to_vec(),
+        expected_text: expected_text.to_vec(),
     }
 }
 
@@ -471,6 +498,6 @@ fn text(path: &Path) -> &str {
 }
 
 pub fn shown(ran: &Output) -> String {
-    let said: String = String::from_utf8_lossy(&ran.stderr).chars().take(700).collect();
-    format!("{:?} {said}", ran.status.code())
+    let output: String = String::from_utf8_lossy(&ran.stderr).chars().take(700).collect();
+    format!("{:?} {output}", ran.status.code())
 }

@@ -100,13 +100,13 @@ fn much() -> [(&'static str, CliCase); 2] {
     let ranges: Vec<String> = (0..BATCH)
         .map(|i| format!("10.{}.{}.0/24", i / 256, i % 256))
         .collect();
-    let with = |first: &[&str], more: &[String], told: &[&'static str]| {
+    let with = |first: &[&str], more: &[String], expected_text: &[&'static str]| {
         let all: Vec<&str> = first
             .iter()
             .copied()
             .chain(more.iter().map(String::as_str))
             .collect();
-        row(&all, USAGE, told)
+        row(&all, USAGE, expected_text)
     };
     [
         (
@@ -194,8 +194,8 @@ async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraField
 
 /// What is wrong with the answer to somebody who only tried: each form says that nothing was changed.
 fn untrue(ran: &Output, form: &str) -> Vec<String> {
-    let said = String::from_utf8_lossy(&ran.stdout);
-    let told = match form {
+    let output = String::from_utf8_lossy(&ran.stdout);
+    let expected_text = match form {
         "json" => "\"dry_run\": true",
         "jsonl" => "\"dry_run\":true",
         "yaml" => "dry_run: true",
@@ -206,8 +206,8 @@ fn untrue(ran: &Output, form: &str) -> Vec<String> {
     if ran.status.code() != Some(0) {
         faults.push(format!("it ends with {:?}", ran.status.code()));
     }
-    if !said.contains(told) || !said.contains("would") && !said.contains("WOULD") {
-        faults.push(format!("it does not say {told:?}: {said}"));
+    if !output.contains(expected_text) || !output.contains("would") && !output.contains("WOULD") {
+        faults.push(format!("it does not say {expected_text:?}: {output}"));
     }
     faults
 }
@@ -251,17 +251,17 @@ async fn stale(program: &CliRunner<'_>, watch: &mut ChangeDetector) -> Result<(C
     program.world.fleet.api().tenants().update_tenant(change).await?;
     watch.forget().await?;
     typing.stdin.take().context("no keys")?.write_all(b"bach-mai\n")?;
-    let mut said = Vec::new();
-    screen.read_to_end(&mut said)?;
+    let mut output = Vec::new();
+    screen.read_to_end(&mut output)?;
     let status = typing.wait()?;
     // A terminal has one stream for both, and shows what is typed.
-    let said = String::from_utf8_lossy(&said).replace("\r\n", "\n");
+    let output = String::from_utf8_lossy(&output).replace("\r\n", "\n");
     Ok((
         row,
         Output {
             status,
             stdout: Vec::new(),
-            stderr: said.into_bytes(),
+            stderr: output.into_bytes(),
         },
     ))
 }

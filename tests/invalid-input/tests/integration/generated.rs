@@ -8,7 +8,7 @@ use reeve_invalid_input::fixture::{Caller, TestFleet};
 use reeve_invalid_input::invalid_values::{self, Expect};
 use reeve_invalid_input::raw_call::{self, DEADLINE, DEADLINE_SHORT, Outcome};
 use reeve_invalid_input::rejection::{self, BaselineOutcome};
-use reeve_invalid_input::table::{self, NOT_ASKED, RpcSpec};
+use reeve_invalid_input::table::{self, NOT_CALLED, RpcSpec};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
@@ -27,32 +27,32 @@ const REQUEST_ID: &str = "bad-1";
 
 pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tally) -> Result<()> {
     let pool = fields::pool()?;
-    let doors = table::doors(world);
+    let rpc_specs = table::rpc_specs(world);
     for method in fields::methods(&pool) {
         let name = fields::name(&method);
-        let own: Vec<&RpcSpec> = doors.iter().filter(|door| door.rpc() == name).collect();
-        let is_left_out = NOT_ASKED.iter().any(|(call, _)| *call == name);
+        let own: Vec<&RpcSpec> = rpc_specs.iter().filter(|spec| spec.rpc() == name).collect();
+        let is_left_out = NOT_CALLED.iter().any(|(call, _)| *call == name);
         ensure!(
             own.is_empty() == is_left_out,
             "{name} is not in the table, or is said not to be asked and is"
         );
         let paths = fields::paths(&method.input());
-        let told: Vec<&String> = own.iter().flat_map(|door| door.own(&paths)).collect();
-        let missing = paths.iter().find(|path| !told.contains(path));
+        let covered: Vec<&String> = own.iter().flat_map(|spec| spec.own(&paths)).collect();
+        let missing = paths.iter().find(|path| !covered.contains(path));
         ensure!(
             is_left_out || missing.is_none(),
             "{name}: {missing:?} is in no part of the table"
         );
-        for door in own {
-            door.hold(&door.own(&paths))?;
+        for spec in own {
+            spec.hold(&spec.own(&paths))?;
             let mut asking = RpcRunner {
-                channel: world.channel(door.who)?,
+                channel: world.channel(spec.who)?,
                 method: &method,
-                door,
+                spec,
                 watch: &mut *watch,
                 tally: &mut *tally,
             };
-            asking.play(&door.own(&paths)).await?;
+            asking.play(&spec.own(&paths)).await?;
         }
     }
     Ok(())
@@ -61,18 +61,18 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
 struct RpcRunner<'a> {
     channel: Channel,
     method: &'a MethodDescriptor,
-    door: &'a RpcSpec,
+    spec: &'a RpcSpec,
     watch: &'a mut ChangeDetector,
     tally: &'a mut Tally,
 }
 
 impl RpcRunner<'_> {
     async fn play(&mut self, paths: &[&String]) -> Result<()> {
-        let base = DynamicMessage::deserialize(self.method.input(), &self.door.base);
-        let mut base = base.with_context(|| format!("{}: the request", self.door.call))?;
+        let base = DynamicMessage::deserialize(self.method.input(), &self.spec.base);
+        let mut base = base.with_context(|| format!("{}: the request", self.spec.call))?;
         let unnamed = base.clone();
         self.renew(&mut base);
-        if self.door.ends != BaselineOutcome::Changes {
+        if self.spec.ends != BaselineOutcome::Changes {
             self.row("as it is", base.encode_to_vec(), Expect::Legal, false)
                 .await?;
         }
@@ -106,7 +106,7 @@ impl RpcRunner<'_> {
         let (bytes, field) = (base.encode_to_vec(), text_field(UNKNOWN_FIELD, b"x"));
         let more = [&bytes[..], &field].concat();
         if !self.is_change() {
-            return match self.door.ends {
+            return match self.spec.ends {
                 BaselineOutcome::Changes => Ok(()),
                 _ => self.row(WHAT, more, Expect::Legal, false).await,
             };
@@ -139,7 +139,7 @@ impl RpcRunner<'_> {
 
     async fn fields(&mut self, unnamed: &DynamicMessage, paths: &[&String]) -> Result<()> {
         for path in paths {
-            let kind = self.door.kind(path).context("a row")?;
+            let kind = self.spec.kind(path).context("a row")?;
             for mut row in invalid_values::rows(unnamed, path, kind)? {
                 self.renew(&mut row.message);
                 let bytes = row.message.encode_to_vec();
@@ -167,9 +167,9 @@ impl RpcRunner<'_> {
         let bytes = base.encode_to_vec();
         self.row("bytes without a meaning", vec![0xff; 16], request(), false)
             .await?;
-        let length = match self.door.who {
+        let length = match self.spec.who {
             Caller::Nobody => TOO_LONG_JOINER,
-            _ if self.door.call == "SchemaService/PushSchema" => TOO_LONG_PUSH,
+            _ if self.spec.call == "SchemaService/PushSchema" => TOO_LONG_PUSH,
             _ => TOO_LONG,
         };
         let long = [bytes.clone(), text_field(UNKNOWN_FIELD, &vec![b'x'; length])].concat();
@@ -190,7 +190,7 @@ impl RpcRunner<'_> {
     }
 
     async fn row(&mut self, what: &str, bytes: Vec<u8>, expect: Expect, is_slow: bool) -> Result<()> {
-        let name = format!("{} {what}", self.door.call);
+        let name = format!("{} {what}", self.spec.call);
         let deadline = if is_slow { DEADLINE_SHORT } else { DEADLINE };
         let mut metadata = MetadataMap::new();
         metadata.insert("grpc-timeout", deadline.parse()?);
@@ -198,7 +198,7 @@ impl RpcRunner<'_> {
         let is_bad = expect != Expect::Legal;
         let outcome = raw_call::ask(&self.channel, self.method, messages, metadata, is_bad).await;
         let mut faults = match &outcome {
-            Ok(outcome) => rejection::faults(&expect, &self.door.ends, outcome),
+            Ok(outcome) => rejection::faults(&expect, &self.spec.ends, outcome),
             Err(stuck) => vec![format!("{stuck:#}")],
         };
         faults.extend(self.watch.changes().await?);
@@ -208,19 +208,19 @@ impl RpcRunner<'_> {
 
     /// In a session a greeting comes first; and health is never answered, so that a beat behind it is.
     fn messages(&self, bytes: Vec<u8>, expect: &Expect) -> Result<Vec<Vec<u8>>> {
-        let said = |json: serde_json::Value| -> Result<Vec<u8>> {
+        let encode = |json: serde_json::Value| -> Result<Vec<u8>> {
             Ok(DynamicMessage::deserialize(self.method.input(), json)?.encode_to_vec())
         };
-        let Some((_, part)) = self.door.call.split_once('#') else {
+        let Some((_, part)) = self.spec.call.split_once('#') else {
             return Ok(vec![bytes]);
         };
         let mut messages = Vec::new();
         if part != HELLO {
-            messages.push(said(serde_json::json!({"hello": {}}))?);
+            messages.push(encode(serde_json::json!({"hello": {}}))?);
         }
         messages.push(bytes);
         if *expect == Expect::Legal && ["health", HELLO].contains(&part) {
-            messages.push(said(serde_json::json!({"beat": {}}))?);
+            messages.push(encode(serde_json::json!({"beat": {}}))?);
         }
         Ok(messages)
     }

@@ -20,7 +20,7 @@ use tower::ServiceExt;
 use crate::{ChangeDetector, Tally, note};
 
 /// Somebody who is asked something odd answers, or hangs up, within this.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const SETTINGS: u8 = 4;
 const HEADERS: u8 = 1;
@@ -54,14 +54,14 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
         ("x-real-ip", long.as_str()),
     ] {
         // Nobody reads them, or reads them as nothing: the answer is as without.
-        let asked = resolve(world, &[(name, value)]).await;
-        let faults = asked.as_ref().err().cloned().into_iter().collect();
+        let response = resolve(world, &[(name, value)]).await;
+        let faults = response.as_ref().err().cloned().into_iter().collect();
         note(
             watch,
             tally,
             &format!("{name}: {:.40}", value),
             faults,
-            &format!("{asked:?}"),
+            &format!("{response:?}"),
         )
         .await?;
     }
@@ -87,8 +87,8 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
     for call in spoken() {
         let seen = speak(world, &call).await;
         let faults = match &seen {
-            Ok(seen) if seen == call.told => Vec::new(),
-            Ok(seen) => vec![format!("{seen:?}, and {:?} was expected", call.told)],
+            Ok(seen) if seen == call.expected => Vec::new(),
+            Ok(seen) => vec![format!("{seen:?}, and {:?} was expected", call.expected)],
             Err(error) => vec![format!("{error:#}")],
         };
         note(
@@ -113,8 +113,8 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
 }
 
 async fn resolve(world: &TestFleet, headers: &[(&str, &str)]) -> Result<(), String> {
-    let told = |error: &dyn std::fmt::Display| error.to_string();
-    let channel = world.channel(Caller::Service).map_err(|error| told(&error))?;
+    let to_text = |error: &dyn std::fmt::Display| error.to_string();
+    let channel = world.channel(Caller::Service).map_err(|error| to_text(&error))?;
     let mut request = Request::new(ResolveRequest {
         claim: Some(Claim {
             kind: Kind::Slug.into(),
@@ -123,12 +123,12 @@ async fn resolve(world: &TestFleet, headers: &[(&str, &str)]) -> Result<(), Stri
         ..Default::default()
     });
     for (name, value) in headers {
-        let name = AsciiMetadataKey::from_bytes(name.as_bytes()).map_err(|error| told(&error))?;
-        let value = AsciiMetadataValue::try_from(*value).map_err(|error| told(&error))?;
+        let name = AsciiMetadataKey::from_bytes(name.as_bytes()).map_err(|error| to_text(&error))?;
+        let value = AsciiMetadataValue::try_from(*value).map_err(|error| to_text(&error))?;
         request.metadata_mut().append(name, value);
     }
     let answer = ResolverServiceClient::new(channel).resolve(request).await;
-    answer.map(drop).map_err(|status| told(&status))
+    answer.map(drop).map_err(|status| to_text(&status))
 }
 
 /// What goes before the wire's own headers, or in their place.
@@ -232,22 +232,22 @@ fn odd_headers() -> Vec<(&'static str, &'static str, Vec<Header<'static>>)> {
 /// A call with one thing odd about it, and what it is answered: the status of HTTP, that of gRPC and the reason.
 struct HeaderCase {
     name: &'static str,
-    told: &'static str,
+    expected: &'static str,
     method: Method,
     path: &'static str,
     header: (&'static str, &'static [u8]),
 }
 
 fn spoken() -> Vec<HeaderCase> {
-    let with = |name, told, header| HeaderCase {
+    let with = |name, expected, header| HeaderCase {
         name,
-        told,
+        expected,
         method: Method::POST,
         path: RESOLVE,
         header,
     };
-    let content = |name, told, content| with(name, told, ("content-type", content));
-    let plain = |name, told| with(name, told, ("te", b"trailers"));
+    let content = |name, expected, content| with(name, expected, ("content-type", content));
+    let plain = |name, expected| with(name, expected, ("te", b"trailers"));
     let bad = "200 3 BAD_FIELD";
     let not_offered = "200 12 NOT_OFFERED";
     vec![
@@ -299,17 +299,21 @@ async fn speak(world: &TestFleet, call: &HeaderCase) -> Result<String> {
     let ended = body.collect().await.map_err(|error| anyhow!("{error}"))?;
     let status = Status::from_header_map(&parts.headers)
         .or_else(|| ended.trailers().and_then(Status::from_header_map));
-    let told = status.map(|status| {
-        let reason = error::word(error::info(&status).reason);
+    let summary = status.map(|status| {
+        let reason = error::reason_name(error::info(&status).reason);
         format!(" {} {reason}", status.code() as i32)
     });
-    Ok(format!("{}{}", parts.status.as_u16(), told.unwrap_or_default()))
+    Ok(format!(
+        "{}{}",
+        parts.status.as_u16(),
+        summary.unwrap_or_default()
+    ))
 }
 
 /// Sends one call as bytes, and waits until it is answered, reset or hung up on.
 async fn raw(world: &TestFleet, headers: &[Header<'_>]) -> Result<&'static str> {
     let dial = connector(&world.service, ExpectedNode::AnyNode)?;
-    let (host, port) = world.asked.rsplit_once(':').context("an address")?;
+    let (host, port) = world.target_address.rsplit_once(':').context("an address")?;
     let mut tls = dial.dial(host, port.parse()?).await?;
     let block: Vec<u8> = headers.iter().flat_map(|header| literal(*header)).collect();
     let mut sent = [PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[])].concat();
@@ -337,7 +341,7 @@ async fn raw(world: &TestFleet, headers: &[Header<'_>]) -> Result<&'static str> 
             }
         }
     };
-    tokio::time::timeout(PATIENCE, answer)
+    tokio::time::timeout(TIMEOUT, answer)
         .await
         .context("nothing came of it")
 }

@@ -56,19 +56,19 @@ pub struct ChangeDetector {
 impl ChangeDetector {
     async fn begin(world: &TestFleet) -> Result<ChangeDetector> {
         let api = world.api()?;
-        let before = fingerprint::look(&api).await?;
+        let before = fingerprint::capture(&api).await?;
         Ok(ChangeDetector { api, before })
     }
 
     /// What was prepared meanwhile is no fault.
     pub async fn forget(&mut self) -> Result<()> {
-        self.before = fingerprint::look(&self.api).await?;
+        self.before = fingerprint::capture(&self.api).await?;
         Ok(())
     }
 
     /// What changed since the last look.
     pub async fn changes(&mut self) -> Result<Vec<String>> {
-        let after = fingerprint::look(&self.api).await?;
+        let after = fingerprint::capture(&self.api).await?;
         let held = fingerprint::hold(&self.api, &self.before, &after).await;
         self.before = after;
         Ok(held.err().map(|error| format!("{error:#}")).into_iter().collect())

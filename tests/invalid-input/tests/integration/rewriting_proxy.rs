@@ -42,7 +42,7 @@ pub struct RewritingProxy {
 impl RewritingProxy {
     pub async fn start(world: &TestFleet, more: ExtraFields) -> Result<RewritingProxy> {
         let (node, more) = (world.channel(Caller::Admin)?, Arc::new(more));
-        let door = tower::service_fn(move |request: Request<Body>| {
+        let service = tower::service_fn(move |request: Request<Body>| {
             let answer = pass(node.clone(), more.clone(), request);
             async move {
                 let failed = |error: anyhow::Error| Status::internal(format!("{error:#}")).into_http();
@@ -53,7 +53,7 @@ impl RewritingProxy {
         let address = listener.local_addr()?.to_string();
         let tls = server_config(&world.node, ClientAuth::Optional)?;
         let callers = incoming(listener, tls, &world.node, ConnectionLimits::default());
-        let serving = tokio::spawn(Server::builder().serve_with_incoming(door, callers));
+        let serving = tokio::spawn(Server::builder().serve_with_incoming(service, callers));
         Ok(RewritingProxy {
             address,
             task: serving.abort_handle(),
@@ -81,8 +81,8 @@ impl ExtraFields {
         let (mut head, body) = request.into_parts();
         head.uri = self.into.parse()?;
         head.headers.remove(CONTENT_LENGTH);
-        let said = body.collect().await?.to_bytes();
-        let own = said.get(FRAME_HEAD_BYTES..).context("no message")?;
+        let bytes = body.collect().await?.to_bytes();
+        let own = bytes.get(FRAME_HEAD_BYTES..).context("no message")?;
         let length = u32::try_from(own.len() + self.fields.len())?;
         let mut frame = vec![0];
         frame.extend(length.to_be_bytes());

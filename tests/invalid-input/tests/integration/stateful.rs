@@ -49,9 +49,9 @@ impl StatefulCases<'_> {
         &mut self,
         name: &str,
         expect: Expect,
-        asked: impl Future<Output = Result<Response<T>, Status>>,
+        call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<()> {
-        let outcome = match asked.await {
+        let outcome = match call.await {
             Ok(_) => Outcome::Done,
             Err(status) => Outcome::Refused(status),
         };
@@ -109,14 +109,14 @@ impl StatefulCases<'_> {
             &format!("X-Tenant: {}", "a".repeat(129)),
         ] {
             let key = claim(v1::claim::Kind::Header, header);
-            let asked = v1::ResolveRequest {
+            let request = v1::ResolveRequest {
                 claim: Some(key),
                 ..Default::default()
             };
             let channel = self.world.channel(Caller::Service)?;
             let mut resolver = ResolverServiceClient::new(channel);
             let name = format!("header {header:?}");
-            self.refused(&name, field("claim.key"), resolver.resolve(asked))
+            self.refused(&name, field("claim.key"), resolver.resolve(request))
                 .await?;
         }
         for cidr in [
@@ -273,21 +273,21 @@ impl StatefulCases<'_> {
             .await?;
         }
         let mut operations = self.world.api()?.operations();
-        let asked = v1::ListOperationsRequest {
+        let request = v1::ListOperationsRequest {
             page_token: token,
             ..Default::default()
         };
         self.refused(
             "a token of another call",
             field("page_token"),
-            operations.list_operations(asked),
+            operations.list_operations(request),
         )
         .await
     }
 
     async fn much(&mut self) -> Result<()> {
         let claims = vec![claim(v1::claim::Kind::Slug, "cho-ray"); BATCH];
-        let asked = v1::BatchResolveRequest {
+        let request = v1::BatchResolveRequest {
             claims,
             ..Default::default()
         };
@@ -296,7 +296,7 @@ impl StatefulCases<'_> {
         self.refused(
             "a batch of ten thousand",
             field("claims"),
-            resolver.batch_resolve(asked),
+            resolver.batch_resolve(request),
         )
         .await?;
         self.create("ten thousand ranges", field("allowlist_cidrs"), |order| {
@@ -372,7 +372,7 @@ impl StatefulCases<'_> {
             ),
             ("a node at no host", csr, "a'b:7400", field("api_address")),
         ] {
-            let asked = v1::JoinNodeRequest {
+            let request = v1::JoinNodeRequest {
                 token_id: node.id().to_owned(),
                 token_secret: node.secret_text().to_string(),
                 csr_pem: csr.to_owned(),
@@ -381,7 +381,7 @@ impl StatefulCases<'_> {
                 version_min: 1,
                 version_max: 99,
             };
-            self.refused(name, expect, cluster.join_node(asked)).await?;
+            self.refused(name, expect, cluster.join_node(request)).await?;
         }
         let mut agents = AgentServiceClient::new(self.world.channel(Caller::Nobody)?);
         for (name, csr, host, expect) in [
@@ -393,14 +393,14 @@ impl StatefulCases<'_> {
             ),
             ("an agent at no host", csr, "-", field("postgres_hosts[0]")),
         ] {
-            let asked = v1::JoinRequest {
+            let request = v1::JoinRequest {
                 token_id: agent.id().to_owned(),
                 token_secret: agent.secret_text().to_string(),
                 csr_pem: csr.to_owned(),
                 postgres_csr_pem: self.world.csr.clone(),
                 postgres_hosts: vec![host.to_owned()],
             };
-            self.refused(name, expect, agents.join(asked)).await?;
+            self.refused(name, expect, agents.join(request)).await?;
         }
         Ok(())
     }
@@ -427,18 +427,18 @@ impl StatefulCases<'_> {
             .into_inner();
         let expires = minted.expire_time.context("no time")?;
         let expires = (expires.seconds, expires.nanos);
-        let patience = Duration::from_secs(10);
-        until("its time to be over", patience, async || {
-            let asked = v1::GetClusterRequest::default();
+        let timeout = Duration::from_secs(10);
+        until("its time to be over", timeout, async || {
+            let request = v1::GetClusterRequest::default();
             let cluster = self
                 .world
                 .fleet
                 .api()
                 .cluster()
-                .get_cluster(asked)
+                .get_cluster(request)
                 .await?
                 .into_inner();
-            let now = cluster.vitals.and_then(|vitals| vitals.now).context("no clock")?;
+            let now = cluster.vitals.and_then(|stats| stats.now).context("no clock")?;
             Ok(((now.seconds, now.nanos) > expires).then_some(()))
         })
         .await?;
@@ -472,7 +472,7 @@ impl StatefulCases<'_> {
         }
         let channel = self.world.channel(Caller::Service)?;
         let mut resolver = ResolverServiceClient::new(channel);
-        let asked = v1::ResolveRequest {
+        let request = v1::ResolveRequest {
             claim: Some(claim(v1::claim::Kind::Slug, "bach-mai")),
             ..Default::default()
         };
@@ -480,7 +480,7 @@ impl StatefulCases<'_> {
         self.refused(
             "a service asks for a tenant of others",
             hidden,
-            resolver.resolve(asked),
+            resolver.resolve(request),
         )
         .await
     }

@@ -61,7 +61,7 @@ impl Backend {
 impl S3 for Backend {
     async fn put_object(&self, req: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
         self.require_checksum(req.input.checksum_sha256.as_ref())?;
-        let _alone = match req.input.if_none_match.is_some() {
+        let _lock = match req.input.if_none_match.is_some() {
             true => Some(self.0.one_by_one.lock().await),
             false => None,
         };
@@ -148,7 +148,7 @@ impl S3 for Backend {
         let prefix = req.input.prefix.unwrap_or_default();
         let uploads = self.0.uploads.lock();
         let found = uploads.iter().filter(|(_, key)| key.starts_with(&prefix));
-        let told = found.map(|(id, key)| MultipartUpload {
+        let listed = found.map(|(id, key)| MultipartUpload {
             key: Some(key.clone()),
             upload_id: Some(id.clone()),
             ..Default::default()
@@ -156,7 +156,7 @@ impl S3 for Backend {
         Ok(S3Response::new(ListMultipartUploadsOutput {
             bucket: Some(req.input.bucket),
             prefix: Some(prefix.clone()),
-            uploads: Some(told.collect()),
+            uploads: Some(listed.collect()),
             ..Default::default()
         }))
     }

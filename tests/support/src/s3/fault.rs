@@ -59,7 +59,7 @@ pub(crate) struct Faults(Mutex<Inner>);
 struct Inner {
     rules: Vec<Rule>,
     met: usize,
-    asked: Vec<String>,
+    requests: Vec<String>,
 }
 
 impl Faults {
@@ -72,10 +72,10 @@ impl Faults {
     }
 
     /// What becomes of this one.
-    pub(crate) fn judge(&self, method: &str, path: &str) -> Option<Fault> {
+    pub(crate) fn fault_for(&self, method: &str, path: &str) -> Option<Fault> {
         let mut inner = self.0.lock();
         inner
-            .asked
+            .requests
             .push(format!("{method} {}", path.trim_start_matches('/')));
         let fits = |rule: &&mut Rule| rule.times > 0 && rule.method == method && path.contains(rule.holds);
         let rule = inner.rules.iter_mut().find(fits)?;
@@ -96,7 +96,7 @@ impl Faults {
         self.0.lock().met
     }
 
-    pub(crate) fn asked(&self) -> Vec<String> {
-        self.0.lock().asked.clone()
+    pub(crate) fn requests(&self) -> Vec<String> {
+        self.0.lock().requests.clone()
     }
 }

@@ -58,7 +58,7 @@ pub struct Server {
     address: SocketAddr,
     is_tls: bool,
     faults: Arc<Faults>,
-    desk: Backend,
+    backend: Backend,
     serving: JoinHandle<()>,
 }
 
@@ -68,8 +68,8 @@ impl Server {
         let dir = tempfile::tempdir()?;
         std::fs::create_dir_all(dir.path().join("store").join(BUCKET))?;
         keys::write(dir.path())?;
-        let desk = Backend::open(&dir.path().join("store"), options.object_lock)?;
-        let mut service = S3ServiceBuilder::new(desk.clone());
+        let backend = Backend::open(&dir.path().join("store"), options.object_lock)?;
+        let mut service = S3ServiceBuilder::new(backend.clone());
         service.set_auth(SimpleAuth::from_single(ACCESS_KEY, SECRET_KEY));
         let mut config = S3Config::default();
         config.presigned_url_max_skew_time_secs = options.clock_skew_s;
@@ -87,7 +87,7 @@ impl Server {
             address,
             is_tls: options.tls,
             faults,
-            desk,
+            backend,
             serving,
         })
     }
@@ -142,12 +142,12 @@ impl Server {
 
     /// Keys of uploads that were begun and neither ended nor were given up.
     pub fn uploads(&self) -> Vec<String> {
-        self.desk.uploads()
+        self.backend.uploads()
     }
 
     /// How often each object was written in one request.
     pub fn written(&self) -> BTreeMap<String, usize> {
-        self.desk.written()
+        self.backend.written()
     }
 
     /// From now on.
@@ -166,8 +166,8 @@ impl Server {
     }
 
     /// What was asked, as `PUT backups/reeve/name?query`.
-    pub fn asked(&self) -> Vec<String> {
-        self.faults.asked()
+    pub fn requests(&self) -> Vec<String> {
+        self.faults.requests()
     }
 }
 

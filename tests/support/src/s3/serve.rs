@@ -62,7 +62,7 @@ async fn answer(
     faults: &Faults,
 ) -> Result<Response<Body>, Error> {
     let path = request.uri().to_string();
-    match faults.judge(request.method().as_str(), &path) {
+    match faults.fault_for(request.method().as_str(), &path) {
         None => carry_out(request, s3).await,
         Some(Fault::Busy) => {
             faults.meet();

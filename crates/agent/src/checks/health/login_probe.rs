@@ -14,7 +14,7 @@ use crate::postgres::identifiers::{Ident, RoleSuffix};
 use crate::postgres::{Error, Instance};
 
 /// Whoever takes longer is not served.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// A password that is not, or not any more, the one in force.
 const WRONG_PASSWORD: &str = "28P01";
 
@@ -26,9 +26,9 @@ pub(super) struct LoginSuccess {
 }
 
 /// Whether there is a door to come in by, and a login.
-pub(super) fn has_door(host: &Instance, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
+pub(super) fn has_hba_rules(host: &Instance, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
-    (has(RoleSuffix::A) || has(RoleSuffix::B)) && host.doors_of(tenant).is_some()
+    (has(RoleSuffix::A) || has(RoleSuffix::B)) && host.hba_rules_of(tenant).is_some()
 }
 
 /// Tries once; none when the registry gives no password to try with. One that is refused may have been changed: another
@@ -64,7 +64,7 @@ async fn try_once(host: &Instance, tenant: &TenantId, login: &Login) -> Result<L
         let _ = session.close().await;
         Ok(LoginSuccess { took, schema_version })
     };
-    let in_time = tokio::time::timeout(PATIENCE, coming).await;
+    let in_time = tokio::time::timeout(TIMEOUT, coming).await;
     in_time.unwrap_or_else(|_| Err(Error::retry("TIMEOUT", "the login probe timed out")))
 }
 

@@ -71,11 +71,11 @@ impl HealthPlan {
     fn known_for(&self, tenants: usize, took: Duration) -> Duration {
         let many = self.tries.max(self.least_tries(tenants)).max(1);
         let rounds = tenants.div_ceil(many).max(1);
-        let turn = self
+        let permit = self
             .every
             .max(took)
             .saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
-        turn.saturating_mul(3).saturating_add(SPARE)
+        permit.saturating_mul(3).saturating_add(SPARE)
     }
 }
 
@@ -98,7 +98,7 @@ pub struct DatabaseHealth {
     /// When a try last began, whatever it came to, or that it came to nothing.
     begun: Option<Instant>,
     /// The times that only the registry knows are not in it.
-    pub vitals: DatabaseMeasurements,
+    pub stats: DatabaseMeasurements,
 }
 
 impl DatabaseHealth {
@@ -122,14 +122,14 @@ impl DatabaseHealth {
                 self.failures = 0;
                 self.came = self.tried;
                 self.verified_state = Some(self.login_state.clone());
-                self.vitals.tried_ms = Some(came.took.as_millis() as u64);
+                self.stats.tried_ms = Some(came.took.as_millis() as u64);
                 self.verdict = Some(Ok(came.schema_version));
             }
             Err(why) => {
                 self.failures += 1;
                 self.verified_state = None;
                 if self.failures >= FAILURES_MIN {
-                    self.vitals.tried_ms = None;
+                    self.stats.tried_ms = None;
                     self.verdict = Some(Err(why));
                 }
             }
@@ -138,9 +138,9 @@ impl DatabaseHealth {
 
     fn note_inside(&mut self, inside: DatabaseSize) {
         self.is_measured = true;
-        self.vitals.size_bytes = Some(inside.size_bytes);
-        self.vitals.live_rows = Some(inside.live_rows);
-        self.vitals.dead_rows = Some(inside.dead_rows);
+        self.stats.size_bytes = Some(inside.size_bytes);
+        self.stats.live_rows = Some(inside.live_rows);
+        self.stats.dead_rows = Some(inside.dead_rows);
     }
 }
 
@@ -205,15 +205,15 @@ impl HealthChecker {
     async fn run_rounds(&self) {
         let mut ticks = tokio::time::interval(self.plan.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut turn = HealthSchedule::default();
+        let mut schedule = HealthSchedule::default();
         loop {
             ticks.tick().await;
-            self.round(&mut turn).await;
+            self.round(&mut schedule).await;
         }
     }
 
     /// One round. What could not be looked at keeps what was known of it; who hears it sees how old that is.
-    pub async fn round(&self, turn: &mut HealthSchedule) {
+    pub async fn round(&self, schedule: &mut HealthSchedule) {
         let began = Instant::now();
         let known = self.tenants.known();
         self.keys.keep_only(&known);
@@ -226,7 +226,7 @@ impl HealthChecker {
                 for (id, load) in loads.into_iter().filter(|(id, _)| known.contains(id)) {
                     let credential = self.tenants.credential_version(&id);
                     let fares = board.entry(id).or_default();
-                    load.put(&mut fares.vitals);
+                    load.put(&mut fares.stats);
                     fares.login_state = format!("{} {credential:?}", load.login_state);
                     if fares.is_verified() {
                         fares.came = Some(began);
@@ -236,10 +236,10 @@ impl HealthChecker {
             // Without a PostgreSQL that answers nobody is tried: the instance as a whole is told of elsewhere.
             Err(error) => return warn!(%error, "cannot read connection and activity statistics"),
         }
-        let chosen = self.chosen(turn, &known);
+        let chosen = self.chosen(schedule, &known);
         self.try_to_come_in(chosen, began).await;
-        self.look_inside(turn, &known).await;
-        self.forget_versions(turn.began.replace(began).unwrap_or(began));
+        self.collect_statistics(schedule, &known).await;
+        self.forget_versions(schedule.began.replace(began).unwrap_or(began));
         *self.took.lock() = began.elapsed();
         // Kept for a link that is busy just now.
         self.news.notify_one();
@@ -282,23 +282,23 @@ impl HealthChecker {
     }
 
     /// Who is tried now, of those with a door to come in by.
-    fn chosen(&self, turn: &mut HealthSchedule, known: &BTreeSet<TenantId>) -> BTreeSet<TenantId> {
+    fn chosen(&self, schedule: &mut HealthSchedule, known: &BTreeSet<TenantId>) -> BTreeSet<TenantId> {
         let logins = self.host.logins();
-        let with_door: BTreeSet<TenantId> = known
+        let with_hba_rules: BTreeSet<TenantId> = known
             .iter()
-            .filter(|tenant| login_probe::has_door(&self.host, &logins, tenant))
+            .filter(|tenant| login_probe::has_hba_rules(&self.host, &logins, tenant))
             .cloned()
             .collect();
         let mut board = self.board.lock();
         // Routine probes go to verified tenants only: one that already fails cannot reveal a fault that affects all.
         let is_verified = |id: &TenantId| board.get(id).is_some_and(DatabaseHealth::is_verified);
         let (verified, mut due): (BTreeSet<_>, BTreeSet<_>) =
-            with_door.iter().cloned().partition(is_verified);
+            with_hba_rules.iter().cloned().partition(is_verified);
         let count = u32::try_from(verified.len()).unwrap_or(u32::MAX);
         let period = self.plan.login_every.min(ANY_LOGIN_EVERY * count);
-        due.extend(turn.logins.next(&verified, self.plan.every, period));
-        let least = self.plan.least_tries(with_door.len());
-        let chosen = turn.tries(&board, &due, self.plan.tries, least);
+        due.extend(schedule.logins.next(&verified, self.plan.every, period));
+        let least = self.plan.least_tries(with_hba_rules.len());
+        let chosen = schedule.tries(&board, &due, self.plan.tries, least);
         let now = Instant::now();
         for (_, fares) in board.iter_mut().filter(|(id, _)| chosen.contains(*id)) {
             fares.begun = Some(now);
@@ -306,27 +306,27 @@ impl HealthChecker {
         chosen
     }
 
-    async fn look_inside(&self, turn: &mut HealthSchedule, known: &BTreeSet<TenantId>) {
+    async fn collect_statistics(&self, schedule: &mut HealthSchedule, known: &BTreeSet<TenantId>) {
         let due: BTreeSet<TenantId> = {
             let mut board = self.board.lock();
             let HealthPlan {
                 every, measure_every, ..
             } = self.plan;
-            for id in turn.measurements.next(known, every, measure_every) {
+            for id in schedule.measurements.next(known, every, measure_every) {
                 board.entry(id).and_modify(|fares| fares.is_measured = false);
             }
             let due = board.iter().filter(|(_, fares)| !fares.is_measured);
             due.map(|(id, _)| id.clone()).collect()
         };
-        let chosen = turn.inside.next(&due, self.plan.databases);
-        let looks = chosen.into_iter().map(|tenant| async move {
-            let looked = statistics::inside(&self.host, &tenant).await;
-            (tenant, looked)
+        let chosen = schedule.inside.next(&due, self.plan.databases);
+        let queries = chosen.into_iter().map(|tenant| async move {
+            let result = statistics::inside(&self.host, &tenant).await;
+            (tenant, result)
         });
-        let looked: Vec<_> = stream::iter(looks).buffer_unordered(AT_ONCE).collect().await;
+        let result: Vec<_> = stream::iter(queries).buffer_unordered(AT_ONCE).collect().await;
         let mut board = self.board.lock();
-        for (tenant, looked) in looked {
-            match (looked, board.get_mut(&tenant)) {
+        for (tenant, result) in result {
+            match (result, board.get_mut(&tenant)) {
                 (Ok(inside), Some(fares)) => fares.note_inside(inside),
                 (Err(error), _) => warn!(%error, %tenant, "cannot read a database's statistics"),
                 (Ok(_), None) => {}
@@ -373,7 +373,7 @@ mod tests {
         assert_eq!(fares.verdict, None);
         fares.note(came());
         assert_eq!(
-            (fares.verdict.clone(), fares.vitals.tried_ms),
+            (fares.verdict.clone(), fares.stats.tried_ms),
             (Some(Ok(Some(6))), Some(12))
         );
         let proved = fares.proved();
@@ -385,7 +385,7 @@ mod tests {
         );
         fares.note(not());
         assert_eq!(fares.verdict, Some(Err((Cause::TurnedAway, "28P01".to_owned()))));
-        assert_eq!(fares.vitals.tried_ms, None);
+        assert_eq!(fares.stats.tried_ms, None);
         fares.note(came());
         assert_eq!(fares.verdict, Some(Ok(Some(6))));
     }

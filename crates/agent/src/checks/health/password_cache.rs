@@ -29,7 +29,7 @@ struct CachedPassword {
     /// The credential's, as far as was heard before it was asked for.
     version: Option<u64>,
     /// When another may be asked for, should it be refused.
-    asked: Backoff,
+    refetch: Backoff,
 }
 
 impl PasswordCache {
@@ -61,13 +61,13 @@ impl PasswordCache {
     /// Whether another one may be asked for, now that this one was refused.
     pub(super) fn may_ask(&self, tenant: &TenantId, now: Instant) -> bool {
         let held = self.held.lock();
-        held.get(tenant).is_none_or(|key| key.asked.is_due(now))
+        held.get(tenant).is_none_or(|key| key.refetch.is_due(now))
     }
 
     /// It let in: should it be refused one day, another is asked for at once.
     pub(super) fn fits(&self, tenant: &TenantId) {
         if let Some(key) = self.held.lock().get_mut(tenant) {
-            key.asked = Backoff::of(PAUSE);
+            key.refetch = Backoff::of(PAUSE);
         }
     }
 
@@ -82,14 +82,14 @@ impl PasswordCache {
                 .ok()?,
         );
         let mut held = self.held.lock();
-        let mut asked = held
+        let mut refetch = held
             .remove(tenant)
-            .map_or_else(|| Backoff::of(PAUSE), |key| key.asked);
-        asked.note(now);
+            .map_or_else(|| Backoff::of(PAUSE), |key| key.refetch);
+        refetch.note(now);
         let key = CachedPassword {
             login: login.clone(),
             version,
-            asked,
+            refetch,
         };
         held.insert(tenant.clone(), key);
         Some(login)
@@ -106,7 +106,7 @@ mod tests {
     /// A registry that counts how often it is asked.
     #[derive(Default)]
     struct FakeRegistry {
-        asked: Mutex<u32>,
+        fetches: Mutex<u32>,
         version: Mutex<u64>,
     }
 
@@ -117,7 +117,7 @@ mod tests {
         }
 
         async fn fetch(&self, _: &TenantId, _: CredentialSelector) -> Result<Login, String> {
-            *self.asked.lock() += 1;
+            *self.fetches.lock() += 1;
             Ok(Login {
                 slot: Slot::A,
                 password: Zeroizing::new(String::new()),
@@ -154,7 +154,7 @@ mod tests {
                     keys.ask(&id, at).await.unwrap();
                 }
             }
-            *registry.asked.lock()
+            *registry.fetches.lock()
         };
         assert_eq!(
             refused(0, 60).await,

@@ -51,12 +51,12 @@ impl HealthSchedule {
     pub(super) fn tries(
         &mut self,
         board: &BTreeMap<TenantId, DatabaseHealth>,
-        with_door: &BTreeSet<TenantId>,
+        with_hba_rules: &BTreeSet<TenantId>,
         many: usize,
         least: usize,
     ) -> BTreeSet<TenantId> {
-        let mut chosen = again(board, with_door, many.div_ceil(2));
-        let others = with_door - &chosen;
+        let mut chosen = again(board, with_hba_rules, many.div_ceil(2));
+        let others = with_hba_rules - &chosen;
         let left = many.saturating_sub(chosen.len()).max(least);
         chosen.extend(self.tries.next(&others, left));
         chosen
@@ -67,11 +67,11 @@ impl HealthSchedule {
 /// among equals whoever waits longest.
 fn again(
     board: &BTreeMap<TenantId, DatabaseHealth>,
-    with_door: &BTreeSet<TenantId>,
+    with_hba_rules: &BTreeSet<TenantId>,
     many: usize,
 ) -> BTreeSet<TenantId> {
     let failed = board.iter().filter(|(_, fares)| fares.failures > 0);
-    let mut failed: Vec<_> = failed.filter(|(id, _)| with_door.contains(*id)).collect();
+    let mut failed: Vec<_> = failed.filter(|(id, _)| with_hba_rules.contains(*id)).collect();
     failed.sort_by_key(|(_, fares)| (fares.failures >= FAILURES_MIN, fares.begun));
     failed.into_iter().take(many).map(|(id, _)| id.clone()).collect()
 }
@@ -88,7 +88,7 @@ mod tests {
     struct Fixture {
         board: BTreeMap<TenantId, DatabaseHealth>,
         all: BTreeSet<TenantId>,
-        turn: HealthSchedule,
+        schedule: HealthSchedule,
         now: Instant,
     }
 
@@ -101,14 +101,14 @@ mod tests {
                     .map(|id| (id.clone(), DatabaseHealth::default()))
                     .collect(),
                 all,
-                turn: HealthSchedule::default(),
+                schedule: HealthSchedule::default(),
                 now: Instant::now(),
             }
         }
 
         /// One round; whoever `proves` says so of has a verdict, and it is no.
         fn round(&mut self, proves: impl Fn(&TenantId) -> bool) -> BTreeSet<TenantId> {
-            let chosen = self.turn.tries(&self.board, &self.all, TRIES, 1);
+            let chosen = self.schedule.tries(&self.board, &self.all, TRIES, 1);
             self.now += Duration::from_secs(10);
             for id in &chosen {
                 let fares = self.board.get_mut(id).unwrap();
@@ -171,7 +171,7 @@ mod tests {
             let fares = ward.board.get_mut(id).unwrap();
             fares.note(Err((Cause::Unreachable, "57P03".to_owned())));
         }
-        let chosen = ward.turn.tries(&ward.board, &ward.all, TRIES, 8);
+        let chosen = ward.schedule.tries(&ward.board, &ward.all, TRIES, 8);
         assert_eq!(chosen.len(), TRIES / 2 + 8);
     }
 }

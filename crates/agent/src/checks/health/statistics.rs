@@ -54,13 +54,13 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub(super) fn put(&self, vitals: &mut DatabaseMeasurements) {
-        vitals.connections = u32::try_from(self.sessions).unwrap_or(u32::MAX);
-        vitals.slow_statements = u32::try_from(self.slow).unwrap_or(u32::MAX);
-        vitals.oldest_transaction_s = u64::try_from(self.oldest_s).unwrap_or_default();
-        vitals.hits_permille = permille(self.hit, self.read);
-        vitals.deadlocks = u64::try_from(self.deadlocks).unwrap_or_default();
-        vitals.xid_age = u64::try_from(self.xid_age).unwrap_or_default();
+    pub(super) fn put(&self, stats: &mut DatabaseMeasurements) {
+        stats.connections = u32::try_from(self.sessions).unwrap_or(u32::MAX);
+        stats.slow_statements = u32::try_from(self.slow).unwrap_or(u32::MAX);
+        stats.oldest_transaction_s = u64::try_from(self.oldest_s).unwrap_or_default();
+        stats.hits_permille = permille(self.hit, self.read);
+        stats.deadlocks = u64::try_from(self.deadlocks).unwrap_or_default();
+        stats.xid_age = u64::try_from(self.xid_age).unwrap_or_default();
     }
 }
 
@@ -114,8 +114,8 @@ pub(super) async fn inside(host: &Instance, tenant: &TenantId) -> Result<Databas
     .fetch_one(&mut session)
     .await?;
     let count = |at: usize| -> Result<u64, Error> {
-        let told: i64 = row.try_get(at)?;
-        Ok(u64::try_from(told).unwrap_or_default())
+        let value: i64 = row.try_get(at)?;
+        Ok(u64::try_from(value).unwrap_or_default())
     };
     Ok(DatabaseSize {
         size_bytes: count(0)?,

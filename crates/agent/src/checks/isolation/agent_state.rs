@@ -11,7 +11,7 @@ use super::{CheckTarget, found};
 use crate::postgres::Instance;
 
 /// One of each tenant, whatever is kept of it: taken away it is all at once.
-pub(super) fn look(host: &Instance, whom: CheckTarget<'_>) -> Vec<ObservedFinding> {
+pub(super) fn check(host: &Instance, whom: CheckTarget<'_>) -> Vec<ObservedFinding> {
     let CheckTarget::All(known) = whom else {
         return Vec::new();
     };
@@ -19,7 +19,7 @@ pub(super) fn look(host: &Instance, whom: CheckTarget<'_>) -> Vec<ObservedFindin
     let with_login = logins
         .keys()
         .filter_map(|role| TenantId::parse(role.rsplit_once('_')?.0).ok());
-    let kept: BTreeSet<TenantId> = host.all_doors().into_keys().chain(with_login).collect();
+    let kept: BTreeSet<TenantId> = host.all_hba_rules().into_keys().chain(with_login).collect();
     let strange = kept.difference(known).map(|tenant| {
         let subject = format!("{NOBODYS}HBA rules or login of {tenant}, in the agent's own files");
         found(Rule::Unknown, Some(tenant.clone()), subject, "")

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::delivery::DeliveryState;
-use super::{AllowedObjects, CheckTarget, database, found, look};
+use super::{AllowedObjects, CheckTarget, check, database, found};
 use crate::checks::round_robin::RoundRobin;
 use crate::postgres::{Error, Instance};
 
@@ -91,7 +91,7 @@ pub struct IsolationChecker {
     host: Instance,
     plan: Arc<IsolationPlan>,
     tenants: Arc<dyn TenantSource>,
-    told: Arc<Mutex<FindingsState>>,
+    state: Arc<Mutex<FindingsState>>,
     news: Arc<Notify>,
 }
 
@@ -100,7 +100,7 @@ struct FindingsState {
     last: Option<RoundResult>,
     /// What is open as far as this life has seen.
     open: BTreeSet<ObservedFinding>,
-    heard: DeliveryState,
+    delivery: DeliveryState,
 }
 
 impl IsolationChecker {
@@ -110,46 +110,46 @@ impl IsolationChecker {
             host,
             plan: Arc::new(plan),
             tenants,
-            told: Arc::default(),
+            state: Arc::default(),
             news: Arc::default(),
         }
     }
 
     /// The last round that came to its end, and what is open.
     pub fn last(&self) -> Option<(RoundResult, usize)> {
-        let told = self.told.lock();
-        Some((told.last.clone()?, told.open.len()))
+        let state = self.state.lock();
+        Some((state.last.clone()?, state.open.len()))
     }
 
     /// Forgets all rounds: the instance is no longer the primary, and another agent's checks count.
     pub fn reset(&self) {
-        *self.told.lock() = FindingsState::default();
+        *self.state.lock() = FindingsState::default();
     }
 
     /// Whether it is open as far as this life has seen.
     pub fn is_open(&self, found: &ObservedFinding) -> bool {
-        self.told.lock().open.contains(found)
+        self.state.lock().open.contains(found)
     }
 
     /// The oldest round that the registry has not acknowledged.
-    pub fn untold(&self) -> Option<RoundResult> {
-        self.told.lock().heard.next().cloned()
+    pub fn next_pending(&self) -> Option<RoundResult> {
+        self.state.lock().delivery.next().cloned()
     }
 
     /// The registry has heard this round, and with it all before; whether it took it: what it turned away it does not know.
     pub fn acknowledged(&self, number: u64, taken: bool) {
-        self.told.lock().heard.answered(number, taken);
+        self.state.lock().delivery.answered(number, taken);
         self.news.notify_waiters();
     }
 
     /// What the last round told that the registry took; none while a round waits for its answer.
-    pub fn heard(&self) -> Option<BTreeSet<ObservedFinding>> {
-        self.told.lock().heard.taken().cloned()
+    pub fn accepted_findings(&self) -> Option<BTreeSet<ObservedFinding>> {
+        self.state.lock().delivery.taken().cloned()
     }
 
     /// When each tenant's database was last looked into, of which the registry knows all that was found.
-    pub fn looked(&self) -> BTreeMap<TenantId, Instant> {
-        self.told.lock().heard.looked().clone()
+    pub fn last_checked(&self) -> BTreeMap<TenantId, Instant> {
+        self.state.lock().delivery.last_checked().clone()
     }
 
     /// Returns when there is something to tell.
@@ -163,10 +163,10 @@ impl IsolationChecker {
     }
 
     /// One round.
-    pub async fn round(&self, turn: &mut IsolationSchedule) -> Result<RoundResult, Error> {
+    pub async fn round(&self, schedule: &mut IsolationSchedule) -> Result<RoundResult, Error> {
         let began = Instant::now();
         let known = self.tenants.known();
-        let mut found = look(&self.host, &self.plan.allowed, CheckTarget::All(&known)).await?;
+        let mut found = check(&self.host, &self.plan.allowed, CheckTarget::All(&known)).await?;
         let kept = self
             .tenants
             .departed()
@@ -177,16 +177,16 @@ impl IsolationChecker {
         let mut scope = CheckCoverage::default();
         // What a step is at work on is not judged, and may be locked: nobody waits for it.
         let still = &known - &self.tenants.touched_since(began);
-        for tenant in turn.around.next(&still, self.plan.databases_of(known.len())) {
-            match database::look(&self.host, &self.plan.allowed, &tenant).await {
+        for tenant in schedule.around.next(&still, self.plan.databases_of(known.len())) {
+            match database::check(&self.host, &self.plan.allowed, &tenant).await {
                 Ok(more) => {
                     found.extend(more);
-                    turn.dark.remove(&tenant);
+                    schedule.dark.remove(&tenant);
                     scope.inside.insert(tenant);
                 }
                 Err(error) => {
                     warn!(%error, %tenant, "cannot run the isolation check in a database");
-                    found.extend(turn.unproved(&tenant, &error));
+                    found.extend(schedule.unproved(&tenant, &error));
                 }
             }
         }
@@ -198,10 +198,10 @@ impl IsolationChecker {
                 .is_none_or(|of| !scope.half_done.contains(of))
         };
         found.retain(is_whole);
-        turn.settle(&known, &scope.half_done);
-        turn.number += 1;
+        schedule.settle(&known, &scope.half_done);
+        schedule.number += 1;
         Ok(RoundResult {
-            number: turn.number,
+            number: schedule.number,
             ended: Instant::now(),
             took: began.elapsed(),
             found,
@@ -213,9 +213,9 @@ impl IsolationChecker {
     pub fn tell(&self, mut round: RoundResult) {
         (round.found, round.scope.truncated) = worst(round.found);
         let known = self.tenants.known();
-        let mut told = self.told.lock();
+        let mut state = self.state.lock();
         let now: BTreeSet<ObservedFinding> = round.found.iter().cloned().collect();
-        for new in now.difference(&told.open) {
+        for new in now.difference(&state.open) {
             let tenant = new.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
             warn!(
                 rule = new.rule.code(),
@@ -231,7 +231,7 @@ impl IsolationChecker {
                 && !now.iter().any(|more| more.hides(open.rule, tenant))
                 && round.scope.closes(open.rule, tenant, &open.subject, is_here)
         };
-        let (gone, open): (BTreeSet<_>, BTreeSet<_>) = std::mem::take(&mut told.open)
+        let (gone, open): (BTreeSet<_>, BTreeSet<_>) = std::mem::take(&mut state.open)
             .into_iter()
             .partition(|open| is_gone(open));
         for gone in gone {
@@ -241,11 +241,11 @@ impl IsolationChecker {
                 "an isolation finding is resolved"
             );
         }
-        told.open = open.into_iter().chain(now).collect();
-        told.heard.tell(round.clone());
-        told.heard.keep_only(&known);
-        told.last = Some(round);
-        drop(told);
+        state.open = open.into_iter().chain(now).collect();
+        state.delivery.tell(round.clone());
+        state.delivery.keep_only(&known);
+        state.last = Some(round);
+        drop(state);
         self.news.notify_waiters();
     }
 }
@@ -336,20 +336,20 @@ mod tests {
 
     #[test]
     fn a_database_that_stays_dark_is_told_the_third_time() {
-        let (mut turn, tenant) = (IsolationSchedule::default(), TenantId::from_random(1));
+        let (mut schedule, tenant) = (IsolationSchedule::default(), TenantId::from_random(1));
         let error = Error::retry("57014", "it took too long");
-        assert_eq!(turn.unproved(&tenant, &error), None);
-        assert_eq!(turn.unproved(&tenant, &error), None);
-        let told = turn.unproved(&tenant, &error).unwrap();
-        assert_eq!(told.subject, "t_000000000001: could not be checked");
+        assert_eq!(schedule.unproved(&tenant, &error), None);
+        assert_eq!(schedule.unproved(&tenant, &error), None);
+        let finding = schedule.unproved(&tenant, &error).unwrap();
+        assert_eq!(finding.subject, "t_000000000001: could not be checked");
         let (known, nobody) = (BTreeSet::from([tenant.clone()]), BTreeSet::new());
-        turn.settle(&known, &nobody);
-        assert!(turn.unproved(&tenant, &error).is_some());
+        schedule.settle(&known, &nobody);
+        assert!(schedule.unproved(&tenant, &error).is_some());
         for (known, half_done) in [(&known, &known), (&nobody, &nobody)] {
-            turn.settle(known, half_done);
-            assert_eq!(turn.unproved(&tenant, &error), None, "counted anew");
-            assert_eq!(turn.unproved(&tenant, &error), None);
-            assert!(turn.unproved(&tenant, &error).is_some());
+            schedule.settle(known, half_done);
+            assert_eq!(schedule.unproved(&tenant, &error), None, "counted anew");
+            assert_eq!(schedule.unproved(&tenant, &error), None);
+            assert!(schedule.unproved(&tenant, &error).is_some());
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::postgres::identifiers::Ident;
 use crate::postgres::{Error, Instance, Statement};
 
 /// `$1`: extensions that may be there. Objects below 16384 came with PostgreSQL.
-const LOOK: &str = "
+const CHECK_QUERY: &str = "
     SELECT format('extension %s', extname) FROM pg_extension WHERE extname <> ALL ($1)
     UNION ALL SELECT format('event trigger %s', evtname) FROM pg_event_trigger
     UNION ALL SELECT format('foreign data wrapper %s', fdwname) FROM pg_foreign_data_wrapper
@@ -92,16 +92,16 @@ const REVOKE: &str = added_rights!(
 );
 
 /// Looks into a tenant's database. The search path holds nothing of the tenant's.
-pub(super) async fn look(
+pub(super) async fn check(
     host: &Instance,
     allowed: &AllowedObjects,
     tenant: &TenantId,
 ) -> Result<Vec<ObservedFinding>, Error> {
-    look_into(host, allowed, tenant, tenant.as_str()).await
+    check_database(host, allowed, tenant, tenant.as_str()).await
 }
 
 /// The same for any of the tenant's databases.
-pub(super) async fn look_into(
+pub(super) async fn check_database(
     host: &Instance,
     allowed: &AllowedObjects,
     tenant: &TenantId,
@@ -112,7 +112,7 @@ pub(super) async fn look_into(
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'")
         .execute(&mut session)
         .await?;
-    let objects: Vec<String> = sqlx::query_scalar(LOOK)
+    let objects: Vec<String> = sqlx::query_scalar(CHECK_QUERY)
         .bind(&allowed.extensions)
         .fetch_all(&mut session)
         .await?;

@@ -11,35 +11,35 @@ use tokio::time::Instant;
 use super::RoundResult;
 
 /// Rounds that wait for the registry; the oldest go first.
-const UNTOLD_MAX: usize = 32;
+const PENDING_MAX: usize = 32;
 
 /// Rounds on their way to the registry, and what came of those before.
 #[derive(Default)]
 pub(super) struct DeliveryState {
     /// Not answered yet, oldest first.
-    untold: VecDeque<RoundResult>,
+    pending: VecDeque<RoundResult>,
     taken: BTreeSet<ObservedFinding>,
     /// When a database was last looked into in a round that was taken, with nothing left out.
-    looked: BTreeMap<TenantId, Instant>,
+    last_checked: BTreeMap<TenantId, Instant>,
 }
 
 impl DeliveryState {
     /// One more waits.
     pub(super) fn tell(&mut self, round: RoundResult) {
-        self.untold.push_back(round);
-        while self.untold.len() > UNTOLD_MAX {
-            self.untold.pop_front();
+        self.pending.push_back(round);
+        while self.pending.len() > PENDING_MAX {
+            self.pending.pop_front();
         }
     }
 
     /// The oldest that is not answered.
     pub(super) fn next(&self) -> Option<&RoundResult> {
-        self.untold.front()
+        self.pending.front()
     }
 
     /// The registry has answered to this round, and with it to all before; whether it took it.
     pub(super) fn answered(&mut self, number: u64, taken: bool) {
-        while let Some(round) = self.untold.pop_front_if(|round| round.number <= number) {
+        while let Some(round) = self.pending.pop_front_if(|round| round.number <= number) {
             if taken && round.number == number {
                 self.take(round);
             }
@@ -55,24 +55,25 @@ impl DeliveryState {
             };
             let inside = scope.inside.difference(&scope.half_done);
             let inside = inside.filter(is_whole).cloned();
-            self.looked.extend(inside.map(|tenant| (tenant, round.ended)));
+            self.last_checked
+                .extend(inside.map(|tenant| (tenant, round.ended)));
         }
         self.taken = round.found.into_iter().collect();
     }
 
     /// Forgets when it looked at all others.
     pub(super) fn keep_only(&mut self, known: &BTreeSet<TenantId>) {
-        self.looked.retain(|tenant, _| known.contains(tenant));
+        self.last_checked.retain(|tenant, _| known.contains(tenant));
     }
 
     /// When each database was last looked into, as far as the registry knows all that was found there.
-    pub(super) fn looked(&self) -> &BTreeMap<TenantId, Instant> {
-        &self.looked
+    pub(super) fn last_checked(&self) -> &BTreeMap<TenantId, Instant> {
+        &self.last_checked
     }
 
     /// What the last round told that was taken; none while one waits for its answer.
     pub(super) fn taken(&self) -> Option<&BTreeSet<ObservedFinding>> {
-        self.untold.is_empty().then_some(&self.taken)
+        self.pending.is_empty().then_some(&self.taken)
     }
 }
 
@@ -100,29 +101,31 @@ mod tests {
 
     #[test]
     fn what_the_registry_turned_away_it_does_not_know() {
-        let mut heard = DeliveryState::default();
-        let is = |heard: &DeliveryState, of: u64| assert_eq!(heard.taken(), Some(&BTreeSet::from([one(of)])));
-        heard.tell(round(1));
-        assert_eq!(heard.taken(), None, "it waits for its answer");
-        heard.answered(1, true);
-        is(&heard, 1);
-        heard.tell(round(2));
-        heard.answered(1, true);
-        assert_eq!(heard.next().unwrap().number, 2, "an old answer once more");
-        heard.answered(2, false);
-        is(&heard, 1);
-        heard.tell(round(3));
-        heard.tell(round(4));
-        heard.answered(3, true);
-        assert_eq!(heard.taken(), None, "another waits");
-        heard.answered(4, false);
-        is(&heard, 3);
+        let mut delivery = DeliveryState::default();
+        let is = |delivery: &DeliveryState, of: u64| {
+            assert_eq!(delivery.taken(), Some(&BTreeSet::from([one(of)])))
+        };
+        delivery.tell(round(1));
+        assert_eq!(delivery.taken(), None, "it waits for its answer");
+        delivery.answered(1, true);
+        is(&delivery, 1);
+        delivery.tell(round(2));
+        delivery.answered(1, true);
+        assert_eq!(delivery.next().unwrap().number, 2, "an old answer once more");
+        delivery.answered(2, false);
+        is(&delivery, 1);
+        delivery.tell(round(3));
+        delivery.tell(round(4));
+        delivery.answered(3, true);
+        assert_eq!(delivery.taken(), None, "another waits");
+        delivery.answered(4, false);
+        is(&delivery, 3);
     }
 
     #[test]
     fn a_database_was_looked_into_when_the_registry_knows_what_was_found_there() {
         let [one, two, three] = [1, 2, 3].map(TenantId::from_random);
-        let mut heard = DeliveryState::default();
+        let mut delivery = DeliveryState::default();
         let mut say = |number, inside: &[&TenantId], half_done: &[&TenantId], truncated, taken| {
             let of = |all: &[&TenantId]| all.iter().map(|id| (*id).clone()).collect();
             let scope = CheckCoverage {
@@ -131,21 +134,21 @@ mod tests {
                 inside: of(inside),
                 ..CheckCoverage::default()
             };
-            let told = RoundResult {
+            let result = RoundResult {
                 scope,
                 ..round(number)
             };
-            let ended = told.ended;
-            heard.tell(told);
-            heard.answered(number, taken);
-            (ended, heard.looked().clone())
+            let ended = result.ended;
+            delivery.tell(result);
+            delivery.answered(number, taken);
+            (ended, delivery.last_checked().clone())
         };
-        let (first, looked) = say(1, &[&one], &[], false, true);
-        assert_eq!(looked, [(one.clone(), first)].into(), "and into no other");
+        let (first, last_checked) = say(1, &[&one], &[], false, true);
+        assert_eq!(last_checked, [(one.clone(), first)].into(), "and into no other");
         let (_, same) = say(2, &[&one, &two], &[], false, false);
-        assert_eq!(same, looked, "it was turned away");
+        assert_eq!(same, last_checked, "it was turned away");
         let (_, same) = say(3, &[&one, &two], &[], true, true);
-        assert_eq!(same, looked, "something was left out");
+        assert_eq!(same, last_checked, "something was left out");
         let (fourth, next) = say(4, &[&two, &three], &[&three], false, true);
         assert_eq!(
             next,
@@ -160,20 +163,20 @@ mod tests {
             },
             ..round(5)
         };
-        heard.tell(cut);
-        heard.answered(5, true);
-        assert_eq!(heard.looked(), &next, "not all of it was told");
-        heard.keep_only(&[two.clone()].into());
-        assert_eq!(heard.looked(), &BTreeMap::from([(two, fourth)]));
+        delivery.tell(cut);
+        delivery.answered(5, true);
+        assert_eq!(delivery.last_checked(), &next, "not all of it was told");
+        delivery.keep_only(&[two.clone()].into());
+        assert_eq!(delivery.last_checked(), &BTreeMap::from([(two, fourth)]));
     }
 
     #[test]
     fn the_oldest_make_room() {
-        let mut heard = DeliveryState::default();
-        for number in 1..=UNTOLD_MAX as u64 + 2 {
-            heard.tell(round(number));
+        let mut delivery = DeliveryState::default();
+        for number in 1..=PENDING_MAX as u64 + 2 {
+            delivery.tell(round(number));
         }
-        assert_eq!(heard.next().unwrap().number, 3);
-        assert_eq!(heard.untold.len(), UNTOLD_MAX);
+        assert_eq!(delivery.next().unwrap().number, 3);
+        assert_eq!(delivery.pending.len(), PENDING_MAX);
     }
 }

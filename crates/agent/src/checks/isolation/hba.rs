@@ -32,18 +32,18 @@ const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules)
         AND NOT (type = 'hostssl' AND user_name = ARRAY['ctl_replicator'] AND auth_method = 'cert' \
             AND database <@ ARRAY['replication', 'postgres'] AND coalesce('map=members' = ANY (options), false))";
 
-pub(super) async fn look(
+pub(super) async fn check(
     host: &Instance,
     session: &mut PgConnection,
     whom: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
     type Row = (Option<String>, String, Option<String>, String);
     let open: Vec<Row> = sqlx::query_as(OPEN).fetch_all(&mut *session).await?;
-    let told = open.into_iter().map(|(of, what, why, detail)| {
+    let findings = open.into_iter().map(|(of, what, why, detail)| {
         let subject = why.map_or(what.clone(), |why| format!("{what}: {why}"));
         found(Rule::Hba, tenant(of), subject, detail)
     });
-    let mut all: Vec<ObservedFinding> = told.collect();
+    let mut all: Vec<ObservedFinding> = findings.collect();
     all.extend(strangers(host, session, whom).await?);
     Ok(all)
 }
@@ -55,14 +55,14 @@ async fn strangers(
     whom: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let (mut tenants, mut ranges) = (Vec::new(), Vec::new());
-    let doors = host.all_doors().into_iter();
-    for (tenant, listed) in doors.filter(|(tenant, _)| whom.is_about(tenant)) {
+    let hba_rules = host.all_hba_rules().into_iter();
+    for (tenant, listed) in hba_rules.filter(|(tenant, _)| whom.is_about(tenant)) {
         for range in host.lets_in(&listed) {
             tenants.push(tenant.to_string());
             ranges.push(range.to_string());
         }
     }
-    let told: Vec<(Option<String>, String, String)> = sqlx::query_as(
+    let state: Vec<(Option<String>, String, String)> = sqlx::query_as(
         "WITH allowed AS (SELECT * FROM unnest($1::text[], $2::text[]) AS a (tenant, range)), \
          strange (tenant, role, place) AS ( \
          SELECT DISTINCT left(usename, 14), usename::text, host(client_addr) FROM pg_stat_activity \
@@ -77,7 +77,7 @@ async fn strangers(
     .bind(whom.only())
     .fetch_all(&mut *session)
     .await?;
-    let named = told.into_iter().map(|(of, role, from)| {
+    let named = state.into_iter().map(|(of, role, from)| {
         let subject = format!("role {role}: is connected from {from}, which is not allowed");
         found(Rule::Session, tenant(of), subject, "")
     });

@@ -25,7 +25,7 @@ struct Role {
     sum: String,
 }
 
-pub(super) async fn look(
+pub(super) async fn check(
     host: &Instance,
     session: &mut PgConnection,
     whom: CheckTarget<'_>,
@@ -49,12 +49,12 @@ pub(super) async fn look(
         })
     });
     Ok(roles
-        .flat_map(|role| judge(&role, wanted.get(&role.name).map(String::as_str)))
+        .flat_map(|role| check_role(&role, wanted.get(&role.name).map(String::as_str)))
         .collect())
 }
 
 /// What is wrong with a role whose password should have this sum; none: it should not log in at all.
-fn judge(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
+fn check_role(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
     let odd = |rule, why: &str| {
         found(
             rule,
@@ -101,7 +101,7 @@ mod tests {
     }
 
     fn codes(role: Role, wanted: Option<&str>) -> Vec<&'static str> {
-        judge(&role, wanted).iter().map(|f| f.rule.code()).collect()
+        check_role(&role, wanted).iter().map(|f| f.rule.code()).collect()
     }
 
     #[test]

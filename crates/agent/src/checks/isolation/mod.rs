@@ -113,17 +113,17 @@ pub async fn plans(
 }
 
 /// Everything that all databases share.
-pub async fn look(
+pub async fn check(
     host: &Instance,
     allowed: &AllowedObjects,
     whom: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut session = begin(host).await?;
-    let mut found = shared_catalogs::look(&mut session, allowed, whom).await?;
-    found.extend(logins::look(host, &mut session, whom).await?);
-    found.extend(settings::look(host, &mut session).await?);
-    found.extend(hba::look(host, &mut session, whom).await?);
-    found.extend(agent_state::look(host, whom));
+    let mut found = shared_catalogs::check(&mut session, allowed, whom).await?;
+    found.extend(logins::check(host, &mut session, whom).await?);
+    found.extend(settings::check(host, &mut session).await?);
+    found.extend(hba::check(host, &mut session, whom).await?);
+    found.extend(agent_state::check(host, whom));
     found.extend(foreign(host).await);
     Ok(found)
 }
@@ -131,37 +131,38 @@ pub async fn look(
 /// Generated files of the instance that are not what was written; no session is needed to see it.
 pub async fn foreign(host: &Instance) -> Vec<ObservedFinding> {
     let files = host.foreign_files().await;
-    let told = files.iter().map(|file| {
+    let findings = files.iter().map(|file| {
         let subject = format!("{file} differs from what the agent wrote");
         found(Rule::Hba, None, subject, "")
     });
-    told.collect()
+    findings.collect()
 }
 
 /// What keeps one tenant from being let in: the instance's own walls, and the tenant's, inside and out. How many others
 /// there are costs next to nothing.
-pub async fn look_at(
+pub async fn check_tenant(
     host: &Instance,
     allowed: &AllowedObjects,
     tenant: &TenantId,
 ) -> Result<Vec<ObservedFinding>, Error> {
-    let mut found = look(host, allowed, CheckTarget::One(tenant)).await?;
-    found.extend(database::look(host, allowed, tenant).await?);
+    let mut found = check(host, allowed, CheckTarget::One(tenant)).await?;
+    found.extend(database::check(host, allowed, tenant).await?);
     found.retain(|found| found.bars(tenant));
     Ok(found)
 }
 
 /// What would keep the tenant from being let in if this side database became its own.
-pub(crate) async fn look_at_side(
+pub(crate) async fn check_side_database(
     host: &Instance,
     allowed: &AllowedObjects,
     tenant: &TenantId,
     database: &str,
 ) -> Result<Vec<ObservedFinding>, Error> {
-    let mut found = shared_catalogs::look(&mut begin(host).await?, allowed, CheckTarget::One(tenant)).await?;
+    let mut found =
+        shared_catalogs::check(&mut begin(host).await?, allowed, CheckTarget::One(tenant)).await?;
     // What is wrong elsewhere must not keep a tenant from being restored.
     found.retain(|found| found.subject.contains(database));
-    found.extend(database::look_into(host, allowed, tenant, database).await?);
+    found.extend(database::check_database(host, allowed, tenant, database).await?);
     found.retain(|found| found.bars(tenant));
     Ok(found)
 }
@@ -194,8 +195,8 @@ fn plain(text: &str, bytes_max: usize) -> String {
 }
 
 /// The tenant of an id that a query told.
-fn tenant(told: Option<String>) -> Option<TenantId> {
-    told.and_then(|id| TenantId::parse(&id).ok())
+fn tenant(text: Option<String>) -> Option<TenantId> {
+    text.and_then(|id| TenantId::parse(&id).ok())
 }
 
 #[cfg(test)]

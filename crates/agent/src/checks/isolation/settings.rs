@@ -19,7 +19,10 @@ const PRELOADED: &str = "shared_preload_libraries";
 const OF_MEMBERS: [&str; 2] = ["setting ssl_key_file", "setting restart_after_crash"];
 const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 
-pub(super) async fn look(host: &Instance, session: &mut PgConnection) -> Result<Vec<ObservedFinding>, Error> {
+pub(super) async fn check(
+    host: &Instance,
+    session: &mut PgConnection,
+) -> Result<Vec<ObservedFinding>, Error> {
     let found = compare(host, session).await?;
     if !found.iter().any(|one| OF_MEMBERS.contains(&one.subject.as_str())) {
         return Ok(found);

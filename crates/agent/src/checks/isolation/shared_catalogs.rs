@@ -32,7 +32,7 @@ macro_rules! tenant_in {
 /// there, `$3`: the tenant that it is about, or none for all: then what is another tenant's is left out.
 ///
 /// `roles` and `dbs` tell each name's tenant once, however many rows name it.
-macro_rules! look {
+macro_rules! check_query {
     ($($part:expr),* $(,)?) => {
         concat!(
             "WITH RECURSIVE roles (oid, name, tenant) AS MATERIALIZED (
@@ -48,10 +48,10 @@ macro_rules! look {
     };
 }
 
-const LOOKS: [(Rule, &str); 10] = [
+const CHECK_QUERIES: [(Rule, &str); 10] = [
     (
         Rule::Grant,
-        look!(
+        check_query!(
             // Rights are told apart first: else the roles may be gone through for each database.
             "WITH a AS MATERIALIZED (
                 SELECT d.oid, d.datdba, g.grantee, g.privilege_type, g.is_grantable FROM pg_database d
@@ -73,7 +73,7 @@ const LOOKS: [(Rule, &str); 10] = [
     ),
     (
         Rule::Membership,
-        look!(
+        check_query!(
             "WITH RECURSIVE c (m, g) AS (
                 SELECT member, roleid FROM pg_auth_members
                 UNION SELECT c.m, a.roleid FROM c JOIN pg_auth_members a ON a.member = c.g)
@@ -87,7 +87,7 @@ const LOOKS: [(Rule, &str); 10] = [
     ),
     (
         Rule::Attribute,
-        look!(
+        check_query!(
             "SELECT ", tenant_of!("rolname"), ",
                 format('role %s: %s', rolname, concat_ws(' ',
                     CASE WHEN rolsuper THEN 'SUPERUSER' END, CASE WHEN rolcreaterole THEN 'CREATEROLE' END,
@@ -103,7 +103,7 @@ const LOOKS: [(Rule, &str); 10] = [
     ),
     (
         Rule::Reference,
-        look!(
+        check_query!(
             // Every object of every tenant has rows here: of one tenant they are found by index, and of all by what is
             // different about them.
             "SELECT coalesce(b.tenant, r.tenant), format('database %s: an object in %s refers to role %s', b.name, s.classid::regclass, r.name)
@@ -117,7 +117,7 @@ const LOOKS: [(Rule, &str); 10] = [
     ),
     (
         Rule::Unknown,
-        look!(
+        check_query!(
             "SELECT ", tenant_in!("d.datname"), ", format('database %s: %s', d.datname, why)
              FROM pg_database d CROSS JOIN LATERAL (VALUES
                 (d.datistemplate AND d.datname NOT IN ('template0', 'template1'), 'is a template'),
@@ -128,7 +128,7 @@ const LOOKS: [(Rule, &str); 10] = [
     ),
     (
         Rule::Session,
-        look!(
+        check_query!(
             // PostgreSQL 18 shows those, too, who have not proved yet who they are: they are not inside.
             "SELECT coalesce(", tenant_in!("datname"), ", ", tenant_of!("usename"), "),
                 format('%s: is connected %s', coalesce('role ' || usename::text, 'a dropped role'),
@@ -144,7 +144,7 @@ const LOOKS: [(Rule, &str); 10] = [
     ),
     (
         Rule::Clear,
-        look!(
+        check_query!(
             "SELECT ", tenant_of!("a.usename"), ", format('%s: connected from %s without TLS',
                 coalesce('role ' || a.usename::text, 'a dropped role'), host(a.client_addr))
              FROM pg_stat_ssl s JOIN pg_stat_activity a ON a.pid = s.pid
@@ -153,7 +153,7 @@ const LOOKS: [(Rule, &str); 10] = [
     ),
     (
         Rule::RoleSetting,
-        look!(
+        check_query!(
             "SELECT coalesce(", tenant_of!("r.rolname"), ", ", tenant_in!("d.datname"), "),
                 format('%s: has settings of its own', concat_ws(' in ', CASE s.setrole WHEN 0 THEN NULL ELSE 'role ' || r.rolname END,
                     CASE s.setdatabase WHEN 0 THEN NULL ELSE 'database ' || d.datname END,
@@ -177,7 +177,7 @@ const LOOKS: [(Rule, &str); 10] = [
     ),
     (
         Rule::Object,
-        look!(
+        check_query!(
             "WITH a AS MATERIALIZED (
                 SELECT 'tablespace ' || t.spcname AS what, t.spcowner AS owner, g.grantee, g.privilege_type
                 FROM pg_tablespace t CROSS JOIN LATERAL aclexplode(coalesce(t.spcacl, acldefault('t', t.spcowner))) g
@@ -191,7 +191,7 @@ const LOOKS: [(Rule, &str); 10] = [
     ),
     (
         Rule::Object,
-        look!(
+        check_query!(
             "SELECT ", tenant_in!("s.database"), ", format('replication slot %s: %s', s.slot_name,
                 coalesce('in database ' || s.database::text, 'physical'))
              FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid
@@ -228,7 +228,7 @@ pub(super) async fn plans(
     whom: CheckTarget<'_>,
 ) -> Result<Vec<(Rule, String)>, Error> {
     let mut plans = Vec::new();
-    for (rule, sql) in LOOKS {
+    for (rule, sql) in CHECK_QUERIES {
         let lines: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(format!("EXPLAIN {sql}")))
             .bind(allowed.all_roles())
             .bind(&allowed.databases)
@@ -240,7 +240,7 @@ pub(super) async fn plans(
     Ok(plans)
 }
 
-pub(super) async fn look(
+pub(super) async fn check(
     session: &mut PgConnection,
     allowed: &AllowedObjects,
     whom: CheckTarget<'_>,
@@ -248,15 +248,15 @@ pub(super) async fn look(
     let roles = allowed.all_roles();
     let only = whom.only();
     let mut all = Vec::new();
-    for (rule, sql) in LOOKS {
+    for (rule, sql) in CHECK_QUERIES {
         let rows: Vec<(Option<String>, String)> = sqlx::query_as(sql)
             .bind(&roles)
             .bind(&allowed.databases)
             .bind(&only)
             .fetch_all(&mut *session)
             .await?;
-        let told = rows.into_iter();
-        all.extend(told.map(|(of, subject)| found(rule, tenant(of), subject, "")));
+        let findings = rows.into_iter();
+        all.extend(findings.map(|(of, subject)| found(rule, tenant(of), subject, "")));
     }
     let strangers: Vec<(Option<String>, String, String)> = sqlx::query_as(STRANGERS)
         .bind(&roles)

@@ -36,7 +36,7 @@ impl Instance {
     /// Writes the configuration and the TLS files where the instance may read them.
     pub(crate) fn configure(&self) -> Result<(), Error> {
         let (settings, owner) = (&self.inner.settings, &self.inner.owner);
-        self.place_tls()?;
+        self.install_tls()?;
         self.write_conf()?;
         owner.file(
             &settings.data_dir.join("pg_ident.conf"),
@@ -51,19 +51,19 @@ impl Instance {
         Ok(self.inner.owner.file(&path, self.conf().as_bytes())?)
     }
 
-    pub(crate) fn place_tls(&self) -> Result<(), Error> {
+    pub(crate) fn install_tls(&self) -> Result<(), Error> {
         let settings = &self.inner.settings;
-        let place = |from: &Path, to: &str| -> Result<(), Error> {
+        let install = |from: &Path, to: &str| -> Result<(), Error> {
             Ok(self
                 .inner
                 .owner
                 .file(&settings.data_dir.join(to), &read_pem(from)?)?)
         };
-        place(&settings.tls.cert, "reeve_server.crt")?;
-        place(&settings.tls.ca, "reeve_root.crt")?;
+        install(&settings.tls.cert, "reeve_server.crt")?;
+        install(&settings.tls.ca, "reeve_root.crt")?;
         match self.has_standbys() {
-            true => self.place_member_tls(),
-            false => place(&settings.tls.key, "reeve_server.key"),
+            true => self.install_member_tls(),
+            false => install(&settings.tls.key, "reeve_server.key"),
         }
     }
 

@@ -41,7 +41,7 @@ pub enum HbaProbeResult {
     Refused(String),
 }
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 impl HbaProbe {
@@ -60,8 +60,8 @@ impl HbaProbe {
 
     /// Knocks once.
     pub async fn go(&self) -> Result<HbaProbeResult, Error> {
-        match tokio::time::timeout(PATIENCE, self.knock()).await {
-            Ok(said) => said,
+        match tokio::time::timeout(TIMEOUT, self.knock()).await {
+            Ok(response) => response,
             Err(_) => Err(Error::retry(
                 "KNOCK",
                 "PostgreSQL did not answer the connection probe",
@@ -110,17 +110,17 @@ impl HbaProbe {
     }
 
     async fn speak<S: AsyncRead + AsyncWrite + Unpin>(&self, mut socket: S) -> Result<HbaProbeResult, Error> {
-        let mut words = vec![("user", self.user.as_str()), ("database", self.database.as_str())];
-        words.extend(self.replication.map(|kind| ("replication", kind)));
+        let mut parameters = vec![("user", self.user.as_str()), ("database", self.database.as_str())];
+        parameters.extend(self.replication.map(|kind| ("replication", kind)));
         let mut hello = BytesMut::new();
-        frontend::startup_message(words, &mut hello)?;
+        frontend::startup_message(parameters, &mut hello)?;
         socket.write_all(&hello).await?;
-        let mut heard = BytesMut::new();
+        let mut received = BytesMut::new();
         loop {
-            if socket.read_buf(&mut heard).await? == 0 || heard.len() > ANSWER_BYTES_MAX {
+            if socket.read_buf(&mut received).await? == 0 || received.len() > ANSWER_BYTES_MAX {
                 return Err(Error::retry("KNOCK", "PostgreSQL closed the connection"));
             }
-            match Message::parse(&mut heard)? {
+            match Message::parse(&mut received)? {
                 None => {}
                 Some(Message::AuthenticationOk) => return Ok(HbaProbeResult::LetIn),
                 Some(Message::ErrorResponse(body)) => return Ok(HbaProbeResult::Refused(sqlstate(&body))),

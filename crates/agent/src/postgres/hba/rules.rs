@@ -26,7 +26,7 @@ pub(crate) struct HbaRules {
     /// Held while the file is rendered and written. Unlike `turn`, it is never held while waiting for PostgreSQL.
     writer: Mutex<Writer>,
     /// One change of the instance's files at a time.
-    pub(crate) turn: tokio::sync::Mutex<()>,
+    pub(crate) update_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -44,7 +44,7 @@ const IN_FORCE_MAX: Duration = Duration::from_secs(10);
 const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8";
 /// When the server that forked this session read its files; only a new session says that, and not when it did so itself.
 const LOADED: &str = "SELECT (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8";
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl HbaRules {
     pub(crate) fn open(folder: &Path) -> io::Result<HbaRules> {
@@ -58,7 +58,7 @@ impl HbaRules {
             access: Mutex::new(SavedAccess::read(folder)?),
             mode: watch::Sender::default(),
             writer: Mutex::default(),
-            turn: tokio::sync::Mutex::new(()),
+            update_lock: tokio::sync::Mutex::new(()),
         })
     }
 
@@ -94,20 +94,20 @@ impl HbaRules {
 impl Instance {
     /// Tenants that are refused although they have rules.
     pub fn blocked(&self) -> Blocked {
-        self.inner.doors.access.lock().blocked.clone()
+        self.inner.hba_rules.access.lock().blocked.clone()
     }
 
     pub fn is_blocked(&self, tenant: &TenantId) -> bool {
-        self.inner.doors.access.lock().blocked.contains(tenant)
+        self.inner.hba_rules.access.lock().blocked.contains(tenant)
     }
 
     /// Applies the registry's answer. The allowlists count only on an instance that is or was last a standby: on a
     /// primary the answer may be older than what a step has just done, and may lack tenants after a restore.
     pub fn admit(&self, allowlists: Allowlists, mut blocked: Blocked) -> Result<(), Error> {
-        let rules = &self.inner.doors;
+        let rules = &self.inner.hba_rules;
         let mut writer = rules.writer.lock();
         // A suspended tenant whose deletion has begun, or that a restored registry lacks, is not admitted by that.
-        let is_unlisted = |id: &TenantId| !allowlists.contains_key(id) && self.doors_of(id).is_some();
+        let is_unlisted = |id: &TenantId| !allowlists.contains_key(id) && self.hba_rules_of(id).is_some();
         blocked
             .tenants
             .extend(self.blocked().tenants.into_iter().filter(is_unlisted));
@@ -123,12 +123,12 @@ impl Instance {
 
     /// Repeats writes of the rules that have failed.
     pub(crate) fn retry_hba(&self) -> Result<(), Error> {
-        let mut writer = self.inner.doors.writer.lock();
+        let mut writer = self.inner.hba_rules.writer.lock();
         self.flush_hba(&mut writer)
     }
 
     pub(in crate::postgres) fn switch_hba(&self, mode: Mode) -> Result<(), Error> {
-        let rules = &self.inner.doors;
+        let rules = &self.inner.hba_rules;
         let mut writer = rules.writer.lock();
         self.follow_registry(&mut writer);
         writer.is_write_due |= rules
@@ -142,7 +142,7 @@ impl Instance {
     }
 
     fn follow_registry(&self, writer: &mut Writer) {
-        let (rules, mode) = (&self.inner.doors, self.mode());
+        let (rules, mode) = (&self.inner.hba_rules, self.mode());
         let signal = self.inner.settings.data_dir.join("standby.signal");
         if mode == Mode::Standby || (mode == Mode::Closed && signal.exists()) {
             rules.set_following(writer, true);
@@ -163,7 +163,7 @@ impl Instance {
     /// A full disk under the agent must stop neither a fence nor a promotion, so a failure to save is only logged.
     fn flush_hba(&self, writer: &mut Writer) -> Result<(), Error> {
         if writer.is_save_due {
-            let saved = self.inner.doors.save();
+            let saved = self.inner.hba_rules.save();
             if let (Err(error), false) = (&saved, writer.has_save_failed) {
                 warn!(%error, "the HBA rules could not be saved; the agent keeps trying");
             }
@@ -186,10 +186,10 @@ impl Instance {
     }
 
     fn hba_text(&self) -> String {
-        let (rules, settings) = (&self.inner.doors, &self.inner.settings);
+        let (rules, settings) = (&self.inner.hba_rules, &self.inner.settings);
         let tenants = match self.mode() {
             Mode::Closed => Allowlists::new(),
-            _ => self.all_doors(),
+            _ => self.all_hba_rules(),
         };
         let blocked = rules.access.lock().blocked.clone();
         hba::render(
@@ -204,7 +204,7 @@ impl Instance {
 
     /// Writes `pg_hba.conf` for the current mode, without a reload.
     pub(crate) fn write_hba_file(&self) -> Result<(), Error> {
-        let _writer = self.inner.doors.writer.lock();
+        let _writer = self.inner.hba_rules.writer.lock();
         Ok(self
             .inner
             .owner
@@ -212,8 +212,8 @@ impl Instance {
     }
 
     /// What a tenant's doors are, if it has any.
-    pub fn doors_of(&self, tenant: &TenantId) -> Option<Vec<Cidr>> {
-        self.inner.doors.wanted.lock().get(tenant).cloned()
+    pub fn hba_rules_of(&self, tenant: &TenantId) -> Option<Vec<Cidr>> {
+        self.inner.hba_rules.wanted.lock().get(tenant).cloned()
     }
 
     /// From where a tenant's services may come that lists these: its own, or the default; and this machine's probe.
@@ -233,15 +233,15 @@ impl Instance {
     }
 
     /// All tenants' doors as they shall be.
-    pub fn all_doors(&self) -> BTreeMap<TenantId, Vec<Cidr>> {
-        self.inner.doors.wanted.lock().clone()
+    pub fn all_hba_rules(&self) -> BTreeMap<TenantId, Vec<Cidr>> {
+        self.inner.hba_rules.wanted.lock().clone()
     }
 
     /// Which of the generated files do not lie there as they were written.
     pub async fn foreign_files(&self) -> Vec<&'static str> {
         // No door is being changed while they are compared.
-        let _turn = self.inner.doors.turn.lock().await;
-        let _writer = self.inner.doors.writer.lock();
+        let _guard = self.inner.hba_rules.update_lock.lock().await;
+        let _writer = self.inner.hba_rules.writer.lock();
         let settings = &self.inner.settings;
         let wanted = [
             ("pg_hba.conf", Some(self.hba_text())),
@@ -257,16 +257,16 @@ impl Instance {
     }
 
     /// Opens or closes a tenant's doors: written, checked, reloaded, in force; or everything as it was.
-    pub async fn set_doors(&self, tenant: &TenantId, cidrs: Option<Vec<Cidr>>) -> Result<(), Error> {
-        let _turn = self.inner.doors.turn.lock().await;
-        let before = self.inner.doors.wanted.lock().clone();
+    pub async fn set_hba_rules(&self, tenant: &TenantId, cidrs: Option<Vec<Cidr>>) -> Result<(), Error> {
+        let _guard = self.inner.hba_rules.update_lock.lock().await;
+        let before = self.inner.hba_rules.wanted.lock().clone();
         let mut wanted = before.clone();
         match cidrs {
             Some(cidrs) => wanted.insert(tenant.clone(), cidrs),
             None => wanted.remove(tenant),
         };
         let open = wanted.contains_key(tenant);
-        self.inner.doors.keep(wanted)?;
+        self.inner.hba_rules.keep(wanted)?;
         let changed = match self.write_hba().await {
             Ok(()) => self.wait_until_in_force(tenant, open).await,
             Err(error) => Err(error),
@@ -276,7 +276,7 @@ impl Instance {
                 // Shut stays shut: the next try proves it.
                 return Err(error.of("the tenant's HBA rules were removed, but that could not be verified"));
             }
-            self.inner.doors.keep(before)?;
+            self.inner.hba_rules.keep(before)?;
             // Where PostgreSQL reads nothing just now, the file that lies there is the former one already.
             return Err(error.of(match self.write_hba().await {
                 Ok(()) => "the previous HBA rules were restored",
@@ -288,25 +288,25 @@ impl Instance {
 
     /// Puts all generated files back as they should be, and has PostgreSQL read them.
     pub async fn rewrite(&self) -> Result<(), Error> {
-        let _turn = self.inner.doors.turn.lock().await;
+        let _guard = self.inner.hba_rules.update_lock.lock().await;
         self.configure()?;
         if self.check_and_reload().await.is_ok() {
             return Ok(());
         }
         // What lay there may have locked this agent out: a signal needs no session.
         self.signal_reload()?;
-        let look = async {
+        let poll = async {
             while self.check_and_reload().await.is_err() {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let waited = tokio::time::timeout(IN_FORCE_MAX, look).await;
+        let waited = tokio::time::timeout(IN_FORCE_MAX, poll).await;
         waited.map_err(|_| Error::retry("HBA", "the files were restored, but PostgreSQL does not answer"))
     }
 
     /// Makes the file what is wanted, after a start.
-    pub(crate) async fn renew_doors(&self) -> Result<(), Error> {
-        let _turn = self.inner.doors.turn.lock().await;
+    pub(crate) async fn renew_hba_rules(&self) -> Result<(), Error> {
+        let _guard = self.inner.hba_rules.update_lock.lock().await;
         self.write_hba().await
     }
 
@@ -314,12 +314,12 @@ impl Instance {
     async fn write_hba(&self) -> Result<(), Error> {
         let path = self.hba_path();
         let (access, before) = {
-            let _writer = self.inner.doors.writer.lock();
+            let _writer = self.inner.hba_rules.writer.lock();
             ((self.mode(), self.blocked()), std::fs::read(&path)?)
         };
         self.write_hba_file()?;
         let checked = self.check_and_reload().await;
-        let _writer = self.inner.doors.writer.lock();
+        let _writer = self.inner.hba_rules.writer.lock();
         // The former file must not bring back an earlier mode, or admit a tenant that was blocked since.
         if checked.is_err() && access == (self.mode(), self.blocked()) {
             self.inner.owner.file(&path, &before)?;
@@ -347,17 +347,17 @@ impl Instance {
     /// A reload is a signal: a session that begins after it was taken says so, and only then the new rules are those
     /// that a knock meets.
     async fn wait_until_loaded(&self, written: i64) -> Result<(), Error> {
-        let look = async {
+        let poll = async {
             loop {
                 let mut session = self.control("postgres").await?;
                 let loaded: i64 = sqlx::query_scalar(LOADED).fetch_one(&mut session).await?;
                 if loaded > written {
                     return Ok(());
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        match tokio::time::timeout(IN_FORCE_MAX, look).await {
+        match tokio::time::timeout(IN_FORCE_MAX, poll).await {
             Ok(result) => result,
             Err(_) => Err(Error::retry("HBA", "PostgreSQL did not reload the new HBA rules")),
         }
@@ -366,7 +366,7 @@ impl Instance {
     /// A reload is a signal: the rules are in force when a knock at the door says so.
     async fn wait_until_in_force(&self, tenant: &TenantId, open: bool) -> Result<(), Error> {
         let knock = HbaProbe::at(&self.inner.settings, tenant);
-        let look = async {
+        let poll = async {
             loop {
                 match knock.go().await? {
                     HbaProbeResult::AsksForPassword if open => return Ok(()),
@@ -375,11 +375,11 @@ impl Instance {
                     {
                         return Ok(());
                     }
-                    _ => tokio::time::sleep(LOOK_EVERY).await,
+                    _ => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         };
-        match tokio::time::timeout(IN_FORCE_MAX, look).await {
+        match tokio::time::timeout(IN_FORCE_MAX, poll).await {
             Ok(result) => result,
             Err(_) => Err(Error::retry("HBA", "the new HBA rules are not in effect")),
         }

@@ -44,12 +44,12 @@ pub struct Liveness {
 
 impl Liveness {
     /// Takes in one more look, and says whether the instance counts as up.
-    pub fn feel(&mut self, look: CheckResult) -> bool {
-        self.silent = match look {
+    pub fn feel(&mut self, result: CheckResult) -> bool {
+        self.silent = match result {
             CheckResult::Silent => self.silent.saturating_add(1),
             CheckResult::Answered | CheckResult::Refused => 0,
         };
-        self.is_up = match look {
+        self.is_up = match result {
             CheckResult::Answered => true,
             CheckResult::Refused => false,
             CheckResult::Silent => self.is_up && self.silent < SILENT_MAX,
@@ -63,9 +63,9 @@ mod tests {
     use super::CheckResult::{Answered, Refused, Silent};
     use super::*;
 
-    fn felt(looks: &[CheckResult]) -> Vec<bool> {
+    fn felt(results: &[CheckResult]) -> Vec<bool> {
         let mut pulse = Liveness::default();
-        looks.iter().map(|look| pulse.feel(*look)).collect()
+        results.iter().map(|result| pulse.feel(*result)).collect()
     }
 
     #[test]
@@ -87,10 +87,10 @@ mod tests {
 
     #[test]
     fn who_is_busy_is_not_gone() {
-        let look = |code| CheckResult::failed(&Error::retry(code, "as a test has it"));
-        assert_eq!(look("53300"), Silent, "too many connections");
-        assert_eq!(look("57014"), Silent, "the statement took too long");
-        assert_eq!(look("57P03"), Refused, "it starts or stops");
-        assert_eq!(look("CONNECTION"), Refused, "nobody listens");
+        let result = |code| CheckResult::failed(&Error::retry(code, "as a test has it"));
+        assert_eq!(result("53300"), Silent, "too many connections");
+        assert_eq!(result("57014"), Silent, "the statement took too long");
+        assert_eq!(result("57P03"), Refused, "it starts or stops");
+        assert_eq!(result("CONNECTION"), Refused, "nobody listens");
     }
 }

@@ -17,8 +17,8 @@ use crate::postgres::{Error, Instance};
 
 const START_MAX: Duration = Duration::from_secs(60);
 const STOP_MAX: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(30);
-const LOOK_EVERY_MAX: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(15);
 
@@ -128,7 +128,7 @@ impl Instance {
 
     /// Starts the instance unless it runs, and waits until it answers. One that an earlier life left is adopted.
     pub async fn ensure_running(&self) -> Result<(), Error> {
-        let _turn = self.inner.turn.lock().await;
+        let _guard = self.inner.lifecycle_lock.lock().await;
         if self.inner.stopping.load(Ordering::SeqCst) {
             return Ok(());
         }
@@ -253,7 +253,7 @@ impl Instance {
                 }
                 _ => {}
             }
-            tokio::time::sleep((began.elapsed() / 10).clamp(LOOK_EVERY, LOOK_EVERY_MAX)).await;
+            tokio::time::sleep((began.elapsed() / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
         }
         Ok(())
     }
@@ -321,7 +321,7 @@ impl Instance {
             Phase::Running(pid) => warn!(pid, status, "PostgreSQL exited unexpectedly; restarting it"),
             Phase::Starting(pid) => {
                 // The logging collector writes the postmaster's last lines a moment after it has exited.
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 let reason = self.start_failure(pid);
                 self.take_back_settings().await;
                 let mut restarts = self.inner.restarts.lock();
@@ -353,7 +353,7 @@ impl Instance {
     /// Stops the instance: sessions are ended, a checkpoint is made.
     pub async fn stop(&self) -> Result<(), Error> {
         self.inner.stopping.store(true, Ordering::SeqCst);
-        let _turn = self.inner.turn.lock().await;
+        let _guard = self.inner.lifecycle_lock.lock().await;
         self.shut_down().await
     }
 
@@ -373,12 +373,12 @@ impl Instance {
             return Ok(());
         };
         self.begin_shutdown()?;
-        let look = async {
+        let poll = async {
             while self.postmaster() == Some(pid) {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(STOP_MAX, look)
+        tokio::time::timeout(STOP_MAX, poll)
             .await
             .map_err(|_| Error::retry("STOP", "PostgreSQL did not stop in time"))?;
         info!("PostgreSQL has stopped");
@@ -388,11 +388,11 @@ impl Instance {
     /// Has PostgreSQL take new certificate files.
     pub async fn reload_tls(&self) -> Result<(), Error> {
         // Nobody puts the former files back meanwhile.
-        let _turn = self.inner.doors.turn.lock().await;
+        let _guard = self.inner.hba_rules.update_lock.lock().await;
         if !self.has_data() {
             return Ok(());
         }
-        self.place_tls()?;
+        self.install_tls()?;
         sqlx::query("SELECT pg_reload_conf()").execute(self).await?;
         Ok(())
     }

@@ -60,24 +60,24 @@ impl<S> AdminPool<S> {
 impl Instance {
     /// A control session that may have served others before. Whoever was served well lets it rest again; dropped, it is
     /// closed, and what it was at work on ends with it.
-    pub(crate) async fn ready(&self, database: &str) -> sqlx::Result<PgConnection> {
-        let rested = match database {
-            SHARED => self.inner.rested.take(),
+    pub(crate) async fn acquire(&self, database: &str) -> sqlx::Result<PgConnection> {
+        let admin_pool = match database {
+            SHARED => self.inner.admin_pool.take(),
             _ => None,
         };
-        if let Some(mut session) = rested {
+        if let Some(mut session) = admin_pool {
             let answer = tokio::time::timeout(ANSWER_MAX, session.ping()).await;
             if matches!(answer, Ok(Ok(()))) {
                 return Ok(session);
             }
             // PostgreSQL was started anew since: so it was for the others.
-            self.inner.rested.close_all();
+            self.inner.admin_pool.close_all();
         }
         self.open(database).await
     }
 
     /// Lets a session rest whose last statement ended well, outside of any transaction.
-    pub(crate) async fn rest(&self, database: &str, mut session: PgConnection) {
+    pub(crate) async fn release(&self, database: &str, mut session: PgConnection) {
         if database != SHARED {
             return;
         }
@@ -85,7 +85,7 @@ impl Instance {
         // everybody to see who may look at sessions.
         let reset = tokio::time::timeout(ANSWER_MAX, session.execute("RESET ALL")).await;
         if matches!(reset, Ok(Ok(_))) {
-            self.inner.rested.add(session, Instant::now());
+            self.inner.admin_pool.add(session, Instant::now());
         }
     }
 }
@@ -103,14 +103,14 @@ impl<'c> Executor<'c> for &Instance {
         E: 'q + Execute<'q, Postgres>,
     {
         let host = self.clone();
-        let asked = async move {
-            let mut session = host.ready(SHARED).await?;
+        let request = async move {
+            let mut session = host.acquire(SHARED).await?;
             // To its end, and only then to whoever asked: one that stops reading would leave the rest to the next.
-            let told: Vec<Either<PgQueryResult, PgRow>> = session.fetch_many(query).try_collect().await?;
-            host.rest(SHARED, session).await;
-            Ok::<_, sqlx::Error>(stream::iter(told.into_iter().map(Ok)))
+            let results: Vec<Either<PgQueryResult, PgRow>> = session.fetch_many(query).try_collect().await?;
+            host.release(SHARED, session).await;
+            Ok::<_, sqlx::Error>(stream::iter(results.into_iter().map(Ok)))
         };
-        asked.try_flatten_stream().boxed()
+        request.try_flatten_stream().boxed()
     }
 
     fn fetch_optional<'e, 'q: 'e, E>(self, query: E) -> BoxFuture<'e, Result<Option<PgRow>, sqlx::Error>>
@@ -119,10 +119,10 @@ impl<'c> Executor<'c> for &Instance {
     {
         let host = self.clone();
         Box::pin(async move {
-            let mut session = host.ready(SHARED).await?;
-            let told = session.fetch_optional(query).await?;
-            host.rest(SHARED, session).await;
-            Ok(told)
+            let mut session = host.acquire(SHARED).await?;
+            let row = session.fetch_optional(query).await?;
+            host.release(SHARED, session).await;
+            Ok(row)
         })
     }
 
@@ -136,9 +136,9 @@ impl<'c> Executor<'c> for &Instance {
     {
         let host = self.clone();
         Box::pin(async move {
-            let mut session = host.ready(SHARED).await?;
+            let mut session = host.acquire(SHARED).await?;
             let prepared = session.prepare_with(sql, parameters).await?;
-            host.rest(SHARED, session).await;
+            host.release(SHARED, session).await;
             Ok(prepared)
         })
     }
@@ -158,14 +158,14 @@ mod tests {
 
     #[test]
     fn few_rest_and_none_for_long() {
-        let (rested, began) = (AdminPool::nobody(), Instant::now());
+        let (admin_pool, began) = (AdminPool::nobody(), Instant::now());
         for session in 0..6 {
-            rested.add(session, began + Duration::from_secs(session));
+            admin_pool.add(session, began + Duration::from_secs(session));
         }
-        assert_eq!(rested.take(), Some(3), "the last that found a place");
-        rested.close_old(began + REST_FOR);
-        assert_eq!(rested.take(), Some(2));
-        rested.close_old(began + REST_FOR * 2);
-        assert_eq!(rested.take(), None);
+        assert_eq!(admin_pool.take(), Some(3), "the last that found a place");
+        admin_pool.close_old(began + REST_FOR);
+        assert_eq!(admin_pool.take(), Some(2));
+        admin_pool.close_old(began + REST_FOR * 2);
+        assert_eq!(admin_pool.take(), None);
     }
 }

@@ -24,7 +24,7 @@ use super::process_title::ProcessTitle;
 use super::terminate;
 use crate::postgres::{Error, Inner, Instance};
 
-const LOOK_EVERY: Duration = Duration::from_millis(400);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// While somebody is remembered: it may come back as fast as it can log in.
 const GLANCE_EVERY: Duration = Duration::from_millis(20);
 /// Also while nobody waits, so that the session has read all that it needs of the catalogs before they are locked.
@@ -87,7 +87,7 @@ impl Instance {
 
     /// How many sessions this life has ended for it.
     pub fn lockers_ended(&self) -> u32 {
-        self.inner.warden.ended.load(Ordering::Relaxed)
+        self.inner.lock_watchdog.ended.load(Ordering::Relaxed)
     }
 
     /// None while PostgreSQL is down.
@@ -102,13 +102,13 @@ impl Instance {
     }
 
     async fn ask_for_lockers(&self) -> Result<Vec<i32>, Error> {
-        let kept = self.inner.warden.session.lock().take();
+        let kept = self.inner.lock_watchdog.session.lock().take();
         let mut session = match kept {
             Some(session) => session,
             None => self.control("postgres").await?,
         };
         let named = sqlx::query_scalar(LOCKERS).fetch_all(&mut session).await?;
-        *self.inner.warden.session.lock() = Some(session);
+        *self.inner.lock_watchdog.session.lock() = Some(session);
         Ok(named)
     }
 
@@ -140,17 +140,20 @@ impl Instance {
 
     fn end_locker(&self, pid: i32) {
         let ended = terminate::end(pid).is_ok();
-        self.inner.warden.ended.fetch_add(ended.into(), Ordering::Relaxed);
+        self.inner
+            .lock_watchdog
+            .ended
+            .fetch_add(ended.into(), Ordering::Relaxed);
     }
 }
 
 async fn watch(host: Weak<Inner>) {
     let (mut before, mut found) = (ProcessTitles::new(), KnownLockers::default());
-    let (mut looked, mut asked) = (Instant::now(), None::<Instant>);
+    let (mut last_poll, mut last_query) = (Instant::now(), None::<Instant>);
     loop {
         found.0.retain(|_, last| last.elapsed() < REMEMBERED_FOR);
         tokio::time::sleep(if found.0.is_empty() {
-            LOOK_EVERY
+            POLL_INTERVAL
         } else {
             GLANCE_EVERY
         })
@@ -164,16 +167,16 @@ async fn watch(host: Weak<Inner>) {
                 found.note(title);
             }
         }
-        if looked.elapsed() < LOOK_EVERY {
+        if last_poll.elapsed() < POLL_INTERVAL {
             continue;
         }
-        let is_due =
-            host.inner.warden.session.lock().is_none() || asked.is_none_or(|at| at.elapsed() >= ASK_EVERY);
+        let is_due = host.inner.lock_watchdog.session.lock().is_none()
+            || last_query.is_none_or(|at| at.elapsed() >= ASK_EVERY);
         if !now.is_empty() && (is_due || now.values().any(|title| title.is_waiting)) {
             host.end_lockers(&before, &mut found).await;
-            asked = Some(Instant::now());
+            last_query = Some(Instant::now());
         }
-        (before, looked) = (now, Instant::now());
+        (before, last_poll) = (now, Instant::now());
     }
 }
 
@@ -260,9 +263,9 @@ mod tests {
 
     #[test]
     fn those_who_wait_at_the_door_may_have_taken_the_agents_seat() {
-        let at_the_door = |how| [tenants("CREATE RULE waiting"), tenants(how)];
-        assert_eq!(ended(&at_the_door("authentication waiting")), [0]);
-        let all = titles(&at_the_door("startup waiting"));
+        let connecting = |how| [tenants("CREATE RULE waiting"), tenants(how)];
+        assert_eq!(ended(&connecting("authentication waiting")), [0]);
+        let all = titles(&connecting("startup waiting"));
         assert_eq!(likeliest(&all, &all, true), [0]);
         assert_eq!(
             likeliest(&all, &all, false),

@@ -17,9 +17,9 @@ use sqlx::{ConnectOptions, PgConnection};
 use super::identifiers::{self, Ident, RoleSuffix};
 use super::{Error, Instance, sqlstate_of};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two looks at who is in the way: what is in it by chance is out of it by then.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// PostgreSQL needs a moment to give a closed session's seat to the next.
 const SEAT_FREE_AFTER: Duration = Duration::from_millis(100);
 const NOT_ADMITTED: &str = "28000";
@@ -74,9 +74,9 @@ impl Instance {
             .and_then(sqlstate_of)
             .is_some_and(|code| code == STARTS_OR_STOPS)
         {
-            self.inner.warden.close_session();
+            self.inner.lock_watchdog.close_session();
         }
-        if opened.is_ok() || !self.inner.rested.close_all() {
+        if opened.is_ok() || !self.inner.admin_pool.close_all() {
             return opened;
         }
         // Each that rested had a seat, and a server that is told to stop waits for it.
@@ -154,46 +154,53 @@ impl Instance {
     }
 
     /// The same, whoever is in the way.
-    pub async fn insist(&self, database: &str, statements: &[Statement]) -> Result<(), Error> {
+    pub async fn execute_ending_blockers(
+        &self,
+        database: &str,
+        statements: &[Statement],
+    ) -> Result<(), Error> {
         self.clear_the_way(database, transaction(statements)).await
     }
 
     /// Runs one statement that no transaction may hold: CREATE DATABASE.
-    pub async fn alone(&self, statement: Statement) -> Result<(), Error> {
+    pub async fn execute_outside_transaction(&self, statement: Statement) -> Result<(), Error> {
         self.run("postgres", statement).await
     }
 
     /// The same, whoever is in the way: DROP DATABASE.
-    pub async fn insist_alone(&self, statement: Statement) -> Result<(), Error> {
+    pub async fn execute_outside_transaction_ending_blockers(
+        &self,
+        statement: Statement,
+    ) -> Result<(), Error> {
         self.clear_the_way("postgres", statement).await
     }
 
     async fn run(&self, database: &str, script: String) -> Result<(), Error> {
-        let mut session = self.ready(database).await?;
+        let mut session = self.acquire(database).await?;
         say(&mut session, script).await?;
-        self.rest(database, session).await;
+        self.release(database, session).await;
         Ok(())
     }
 
     /// Any tenant's session may lock another one's database and roles, by naming them, for as long as it likes: whoever does
     /// is ended.
     async fn clear_the_way(&self, database: &str, script: String) -> Result<(), Error> {
-        let mut session = self.ready(database).await?;
+        let mut session = self.acquire(database).await?;
         let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
             .fetch_one(&mut session)
             .await?;
         {
-            let mut saying = pin!(say(&mut session, script));
+            let mut execution = pin!(say(&mut session, script));
             loop {
                 tokio::select! {
-                    said = &mut saying => break said?,
-                    () = tokio::time::sleep(LOOK_EVERY) => {
+                    result = &mut execution => break result?,
+                    () = tokio::time::sleep(POLL_INTERVAL) => {
                         sqlx::query(CLEAR).bind(pid).execute(self).await?;
                     }
                 }
             }
         }
-        self.rest(database, session).await;
+        self.release(database, session).await;
         Ok(())
     }
 }
@@ -217,7 +224,7 @@ async fn say(session: &mut PgConnection, script: String) -> Result<(), Error> {
 
 pub(crate) async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     let options = options.clone().disable_statement_logging();
-    match tokio::time::timeout(PATIENCE, options.connect()).await {
+    match tokio::time::timeout(TIMEOUT, options.connect()).await {
         Ok(session) => session,
         Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
     }

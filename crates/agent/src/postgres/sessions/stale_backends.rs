@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::postgres::{Error, Instance};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Control and migration sessions other than this one; ending one again does no harm.
@@ -19,7 +19,7 @@ impl Instance {
     /// Ends them and waits until they are gone, so that no step finds its goal changing under its hand.
     pub(crate) async fn end_former_sessions(&self) -> Result<(), Error> {
         let mut session = self.control("postgres").await?;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let left: i64 = sqlx::query_scalar(END).fetch_one(&mut session).await?;
             if left == 0 {

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use postgres_protocol::message::frontend::startup_message;
 use reeve_agent::checks::isolation::{
-    CheckTarget, IsolationChecker, IsolationPlan, IsolationSchedule, RoundResult, TenantSource, look,
-    look_at, plans,
+    CheckTarget, IsolationChecker, IsolationPlan, IsolationSchedule, RoundResult, TenantSource, check,
+    check_tenant, plans,
 };
 use reeve_agent::credentials::{Login, Slot};
 use reeve_agent::executor::StepExecutor;
@@ -62,8 +62,8 @@ impl TwoTenants {
 
     /// Everything that a round of the audit finds.
     async fn audit(&self) -> Vec<ObservedFinding> {
-        let auditor = IsolationChecker::new(self.host().clone(), plan(), Arc::new(IdleTenants(self.known())));
-        auditor
+        let checker = IsolationChecker::new(self.host().clone(), plan(), Arc::new(IdleTenants(self.known())));
+        checker
             .round(&mut IsolationSchedule::default())
             .await
             .unwrap()
@@ -73,10 +73,10 @@ impl TwoTenants {
     /// As somebody with a superuser's session would.
     async fn say(&self, database: &str, sql: &str) {
         let mut session = self.host().control(database).await.unwrap();
-        let said = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned()))
+        let result = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned()))
             .execute(&mut session)
             .await;
-        said.unwrap_or_else(|error| panic!("{sql}: {error}"));
+        result.unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
 
     /// The same; what is said in several commands is said one by one, and a reload is waited for.
@@ -125,15 +125,19 @@ impl TwoTenants {
         // Who looks for one tenant alone finds the same of what bars it.
         for case in [&self.a, &self.b] {
             let one = &case.tenant.id;
-            let alone = look_at(self.host(), &allowed(), one).await.unwrap();
-            let alone: BTreeSet<ObservedFinding> = alone.into_iter().collect();
+            let single = check_tenant(self.host(), &allowed(), one).await.unwrap();
+            let single: BTreeSet<ObservedFinding> = single.into_iter().collect();
             let of_all = found.iter().filter(|found| found.bars(one)).cloned();
-            assert_eq!(alone, of_all.collect(), "after {}", seed.does);
+            assert_eq!(single, of_all.collect(), "after {}", seed.does);
         }
         if !before.is_empty() {
             // The doors are open: rights alone stand between the two, and but for the one that this gives away they do.
-            let door = self.a.tenant.id.as_str();
-            let entered = self.bench.enter(&self.b, &self.b.login, door).await.map(drop);
+            let tenant_name = self.a.tenant.id.as_str();
+            let entered = self
+                .bench
+                .enter(&self.b, &self.b.login, tenant_name)
+                .await
+                .map(drop);
             let expected = match seed.gives_away() {
                 true => Ok(()),
                 false => Err(FORBIDDEN.to_owned()),
@@ -182,7 +186,7 @@ impl TwoTenants {
     }
 
     /// An agent's hands, beside a registry that gives the first one's login to whoever asks.
-    fn performer(&self, folder: &Path) -> Arc<StepExecutor> {
+    fn executor(&self, folder: &Path) -> Arc<StepExecutor> {
         let login = Login {
             slot: Slot::A,
             password: self.a.login.password.clone(),
@@ -244,7 +248,7 @@ async fn a_clean_instance_has_no_finding_and_each_violation_has_its_own() {
 #[tokio::test(flavor = "multi_thread")]
 async fn with_every_door_open_each_violation_is_found_all_the_same_and_rights_alone_hold() {
     let pair = TwoTenants::new().await;
-    pair.bench.open_every_door().await;
+    pair.bench.allow_all_tenants().await;
     let open = pair.audit().await;
     assert!(
         !open.is_empty() && open.iter().all(|found| found.rule == Rule::Hba),
@@ -272,7 +276,9 @@ async fn a_finding_keeps_its_tenant_out_and_no_other() {
     assert!(matches!(pair.b.forward("audit").await.unwrap(), Outcome::Done(_)));
     // What is everybody's wall keeps everybody out.
     pair.say("postgres", "CREATE ROLE intruder SUPERUSER").await;
-    let found = look_at(pair.host(), &allowed(), &pair.b.tenant.id).await.unwrap();
+    let found = check_tenant(pair.host(), &allowed(), &pair.b.tenant.id)
+        .await
+        .unwrap();
     assert_eq!(found.len(), 1, "{found:#?}");
     assert!(pair.b.forward("audit").await.is_err());
 }
@@ -344,8 +350,8 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
     let pair = TwoTenants::new().await;
     let (a, b) = (&pair.a, &pair.b);
     // b's list lets nobody in any more; its login comes in all the same, to where nobody has anything to do.
-    pair.host().set_doors(&b.tenant.id, None).await.unwrap();
-    pair.bench.open_every_door().await;
+    pair.host().set_hba_rules(&b.tenant.id, None).await.unwrap();
+    pair.bench.allow_all_tenants().await;
     for sql in [
         "GRANT CONNECT ON DATABASE ctl_canary TO {b}_a",
         "ALTER ROLE {b}_a REPLICATION",
@@ -377,11 +383,11 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
     let _whose_role_goes = pair.bench.enter(a, &a.login, a.tenant.id.as_str()).await.unwrap();
     pair.say("postgres", &pair.named("DROP ROLE {a}_a")).await;
     // Who is asked for a password and says nothing is not inside.
-    let mut at_the_door = TcpStream::connect(("127.0.0.1", pair.bench.settings.port)).unwrap();
+    let mut connecting = TcpStream::connect(("127.0.0.1", pair.bench.settings.port)).unwrap();
     let (role, mut hello) = (pair.named("{b}_b"), BytesMut::new());
     startup_message([("user", role.as_str())], &mut hello).unwrap();
-    at_the_door.write_all(&hello).unwrap();
-    at_the_door.read_exact(&mut [0]).unwrap();
+    connecting.write_all(&hello).unwrap();
+    connecting.read_exact(&mut [0]).unwrap();
 
     let expected = [
         "a dropped role: is connected to database {a}",
@@ -412,10 +418,14 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
 async fn no_look_waits_for_a_step_that_is_at_work() {
     let pair = TwoTenants::new().await;
     let folder = tempfile::tempdir().unwrap();
-    let performer = pair.performer(folder.path());
+    let executor = pair.executor(folder.path());
     for tenant in pair.known() {
-        let performer = performer.clone();
-        tokio::spawn(async move { performer.in_turn(&tenant, std::future::pending::<()>()).await });
+        let executor = executor.clone();
+        tokio::spawn(async move {
+            executor
+                .with_tenant_lock(&tenant, std::future::pending::<()>())
+                .await
+        });
     }
     // Both are probed and mended in each round, and whoever does that waits.
     let plan = IsolationPlan {
@@ -425,8 +435,8 @@ async fn no_look_waits_for_a_step_that_is_at_work() {
         ..plan()
     };
     let tenants = Arc::new(IdleTenants(pair.known()));
-    let auditor = IsolationChecker::new(pair.host().clone(), plan, tenants.clone());
-    tokio::spawn(isolation_loop::run(auditor.clone(), performer, tenants));
+    let checker = IsolationChecker::new(pair.host().clone(), plan, tenants.clone());
+    tokio::spawn(isolation_loop::run(checker.clone(), executor, tenants));
     for (rule, sql) in [
         (Rule::Grant, "GRANT CONNECT ON DATABASE {a} TO {b}_a"),
         (Rule::Membership, "GRANT {a} TO {b}_b"),
@@ -434,11 +444,11 @@ async fn no_look_waits_for_a_step_that_is_at_work() {
         pair.say("postgres", &pair.named(sql)).await;
         // A probe alone would wait for longer.
         let until = Instant::now() + Duration::from_secs(20);
-        let is_told = || {
-            let last = auditor.last();
+        let is_reported = || {
+            let last = checker.last();
             last.is_some_and(|(round, _)| round.found.iter().any(|found| found.rule == rule))
         };
-        while !is_told() {
+        while !is_reported() {
             assert!(Instant::now() < until, "{rule} is not told");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -489,7 +499,7 @@ async fn what_a_tenant_may_do_to_itself_is_found_and_mended() {
 async fn what_nobody_knows_is_named_with_whose_it_could_be() {
     let pair = TwoTenants::new().await;
     let only_a = BTreeSet::from([pair.a.tenant.id.clone()]);
-    let found = look(pair.host(), &allowed(), CheckTarget::All(&only_a))
+    let found = check(pair.host(), &allowed(), CheckTarget::All(&only_a))
         .await
         .unwrap();
     let b = &pair.b.tenant.id;
@@ -509,7 +519,7 @@ async fn what_nobody_knows_is_named_with_whose_it_could_be() {
     // Nobody knows them, everybody may connect, and the database is not ours.
     let mut of_the_house = allowed();
     assert_eq!(
-        look(pair.host(), &of_the_house, CheckTarget::All(&pair.known()))
+        check(pair.host(), &of_the_house, CheckTarget::All(&pair.known()))
             .await
             .unwrap()
             .len(),
@@ -517,7 +527,7 @@ async fn what_nobody_knows_is_named_with_whose_it_could_be() {
     );
     of_the_house.roles.push("monitoring".into());
     of_the_house.databases.push("house".into());
-    let left = look(pair.host(), &of_the_house, CheckTarget::All(&pair.known()))
+    let left = check(pair.host(), &of_the_house, CheckTarget::All(&pair.known()))
         .await
         .unwrap();
     let subjects: BTreeSet<&str> = left.iter().map(|f| f.subject.as_str()).collect();
@@ -534,12 +544,12 @@ async fn what_nobody_knows_is_named_with_whose_it_could_be() {
     of_the_house.roles.push(STANDBY.into());
     pair.say("postgres", "CREATE ROLE ctl_standby REPLICATION").await;
     let known = pair.known();
-    let all = look(pair.host(), &of_the_house, CheckTarget::All(&known))
+    let all = check(pair.host(), &of_the_house, CheckTarget::All(&known))
         .await
         .unwrap();
     assert_eq!(all.len(), 2, "{all:#?}");
     pair.say("postgres", "ALTER ROLE ctl_standby CREATEDB").await;
-    let all = look(pair.host(), &of_the_house, CheckTarget::All(&known))
+    let all = check(pair.host(), &of_the_house, CheckTarget::All(&known))
         .await
         .unwrap();
     let mighty = all.iter().find(|found| found.rule == Rule::Attribute);
@@ -552,7 +562,7 @@ async fn what_nobody_knows_is_named_with_whose_it_could_be() {
 }
 
 /// Lines that let in whom they must not: for whom, from where, how, and what is wrong with each.
-const ODD_DOORS: [(&str, &str, &str, &str); 8] = [
+const ODD_HBA_RULES: [(&str, &str, &str, &str); 8] = [
     (
         "hostssl {a} trusted",
         "10.1.0.0/16",
@@ -616,7 +626,7 @@ async fn odd_doors_are_told_line_by_line_and_put_back_even_when_they_lock_the_ag
         .map(|file| format!("{file} differs from what the agent wrote"))
         .into();
     expected.insert("pg_hba.conf has lines that cannot be read".to_owned());
-    for (whom, from, how, why) in ODD_DOORS {
+    for (whom, from, how, why) in ODD_HBA_RULES {
         lines += &pair.named(&format!("{whom} {from} {how}\n"));
         let address = from.split('/').next().unwrap();
         expected.insert(pair.named(&format!("{whom} {address} {how}: {why}")));
@@ -628,8 +638,8 @@ async fn odd_doors_are_told_line_by_line_and_put_back_even_when_they_lock_the_ag
     }
     let found = pair.audit().await;
     assert!(found.iter().all(|found| found.rule == Rule::Hba), "{found:#?}");
-    let told: BTreeSet<String> = found.into_iter().map(|found| found.subject).collect();
-    assert_eq!(told, expected);
+    let subjects: BTreeSet<String> = found.into_iter().map(|found| found.subject).collect();
+    assert_eq!(subjects, expected);
 
     std::fs::write(&hba, "local all all reject\nhost all all all reject\n").unwrap();
     pair.say("postgres", "SELECT pg_reload_conf()").await;
@@ -730,8 +740,8 @@ async fn names_that_others_chose_break_nothing() {
     )
     .await;
     let found = pair.audit().await;
-    let told = found.iter().filter(|f| f.subject.contains("DROP ROLE"));
-    assert_eq!(told.count(), 2, "{found:#?}");
+    let reported = found.iter().filter(|f| f.subject.contains("DROP ROLE"));
+    assert_eq!(reported.count(), 2, "{found:#?}");
     repair::tenant(pair.host(), &allowed(), &pair.a.tenant.id, &MENDABLE.into(), None)
         .await
         .unwrap();
@@ -745,10 +755,10 @@ async fn names_that_others_chose_break_nothing() {
     );
     pair.say(pair.a.tenant.id.as_str(), &inside).await;
     let found = pair.audit().await;
-    let told = found
+    let reported = found
         .iter()
         .filter(|f| f.rule == Rule::Object && f.subject.contains("DROP ROLE"));
-    assert_eq!(told.count(), 2, "{found:#?}");
+    assert_eq!(reported.count(), 2, "{found:#?}");
     pair.a.undo_all().await;
 }
 
@@ -786,11 +796,11 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
         pair.say("postgres", &pair.named(given)).await;
         let leak = pair.a.forward("probe").await.unwrap_err();
         // Attributes of the login are seen before anything is tried.
-        let told = leak.to_string();
+        let message = leak.to_string();
         assert!(leak.is_permanent() && leak.code() == "LEAK", "{given}: {leak}");
         assert!(
-            told.contains(&pair.named(way)) || told.contains("too many privileges"),
-            "{given}: {told}"
+            message.contains(&pair.named(way)) || message.contains("too many privileges"),
+            "{given}: {message}"
         );
         pair.say("postgres", &pair.named(taken)).await;
         let left = pair.audit().await;
@@ -845,7 +855,7 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
 async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
     let a = &pair.a.tenant.id;
     let folder = tempfile::tempdir().unwrap();
-    let performer = pair.performer(folder.path());
+    let executor = pair.executor(folder.path());
     let tenants = Arc::new(IdleTenants(pair.known()));
     let go_round = |probes| {
         let plan = IsolationPlan {
@@ -853,9 +863,9 @@ async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
             probes,
             ..plan()
         };
-        let auditor = IsolationChecker::new(pair.host().clone(), plan, tenants.clone());
-        let rounds = isolation_loop::run(auditor.clone(), performer.clone(), tenants.clone());
-        (auditor, tokio::spawn(rounds))
+        let checker = IsolationChecker::new(pair.host().clone(), plan, tenants.clone());
+        let rounds = isolation_loop::run(checker.clone(), executor.clone(), tenants.clone());
+        (checker, tokio::spawn(rounds))
     };
     let tells = |round: &RoundResult, rule: Rule, subject: &str| {
         let subject = pair.named(subject);
@@ -864,27 +874,27 @@ async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
     };
 
     // Nobody has a turn: what is known is what a scan has proved.
-    let (auditor, rounds) = go_round(0);
+    let (checker, rounds) = go_round(0);
     let scan = order(&pair.a, (1, "probe"), 1, Duration::from_secs(30));
-    let scanned = performer.perform(&scan).await.unwrap();
+    let scanned = executor.perform(&scan).await.unwrap();
     assert_eq!(scanned.outcome(), Reported::Done, "{scanned:?}");
-    until_told(&auditor, "a scan", |round| round.scope.probed.contains(a)).await;
+    until_reported(&checker, "a scan", |round| round.scope.probed.contains(a)).await;
     rounds.abort();
 
     // A door stands open; and the other one's login does not work, for the password is the first one's.
-    pair.bench.open_every_door().await;
-    let (auditor, rounds) = go_round(2);
+    pair.bench.allow_all_tenants().await;
+    let (checker, rounds) = go_round(2);
     let leak = "tenant {a}: database postgres: the HBA rules allow the connection";
-    until_told(&auditor, "a leak", |round| tells(round, Rule::Leak, leak)).await;
+    until_reported(&checker, "a leak", |round| tells(round, Rule::Leak, leak)).await;
     let unproved = "tenant {b}: its isolation could not be verified";
-    until_told(&auditor, "no proof", |round| {
+    until_reported(&checker, "no proof", |round| {
         tells(round, Rule::Unproved, unproved)
     })
     .await;
     repair::instance(pair.host(), &allowed(), &[Rule::Hba].into())
         .await
         .unwrap();
-    until_told(&auditor, "a closed door", |round| {
+    until_reported(&checker, "a closed door", |round| {
         round.scope.probed.contains(a) && !tells(round, Rule::Leak, leak)
     })
     .await;
@@ -892,11 +902,11 @@ async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
 }
 
 /// Hears each round, as the registry does, until one says it.
-async fn until_told(auditor: &IsolationChecker, what: &str, says_it: impl Fn(&RoundResult) -> bool) {
+async fn until_reported(checker: &IsolationChecker, what: &str, says_it: impl Fn(&RoundResult) -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
     loop {
-        while let Some(round) = auditor.untold() {
-            auditor.acknowledged(round.number, true);
+        while let Some(round) = checker.next_pending() {
+            checker.acknowledged(round.number, true);
             if says_it(&round) {
                 return;
             }

@@ -11,7 +11,7 @@ use sqlx::{AssertSqlSafe, PgConnection};
 use crate::fixture::{self, TestInstance, TestTenant};
 
 /// Nothing here takes longer, unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// What a session hears that was ended.
 const ENDED: &str = "57P01";
 
@@ -41,11 +41,11 @@ async fn log_in(case: &TestTenant, login: &Login) -> Option<PgConnection> {
 }
 
 /// The SQLSTATE of what is refused. A line may be cut before its session has said that it was ended.
-async fn say(session: &mut PgConnection, said: &str) -> Result<(), String> {
-    let said = sqlx::raw_sql(AssertSqlSafe(said.to_owned()))
+async fn say(session: &mut PgConnection, sql: &str) -> Result<(), String> {
+    let sql = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
         .execute(session)
         .await;
-    said.map(drop)
+    sql.map(drop)
         .map_err(|error| reeve_agent::postgres::sqlstate_of(&error).unwrap_or_else(|| ENDED.to_owned()))
 }
 
@@ -66,10 +66,10 @@ async fn reader(case: &TestTenant) -> PgConnection {
 }
 
 /// What a session hears that says this, and would wait for ever.
-async fn heard(case: &TestTenant, said: &str) -> String {
+async fn outcome_of(case: &TestTenant, sql: &str) -> String {
     let mut locker = log_in(case, &case.login).await.unwrap();
-    let heard = tokio::time::timeout(PATIENCE, say(&mut locker, said)).await;
-    heard
+    let result = tokio::time::timeout(TIMEOUT, say(&mut locker, sql)).await;
+    result
         .expect("it waits still, and everybody behind it")
         .unwrap_err()
 }
@@ -84,7 +84,7 @@ async fn who_locks_a_catalog_is_ended_and_who_waits_for_a_row_is_not() {
     let hostile = tenant(&bench, &hidden).await;
     let _reader = reader(&hostile).await;
     // Nothing in its process's name tells of this one.
-    assert_eq!(heard(&hostile, "SELECT public.hidden()").await, ENDED);
+    assert_eq!(outcome_of(&hostile, "SELECT public.hidden()").await, ENDED);
 
     let neighbour = tenant(&bench, "CREATE TABLE beds (id int); INSERT INTO beds VALUES (1)").await;
     let mut first = log_in(&neighbour, &neighbour.login).await.unwrap();
@@ -102,9 +102,9 @@ async fn who_locks_a_catalog_is_ended_and_who_waits_for_a_row_is_not() {
         )
         .await
         .unwrap();
-        assert_eq!(heard(&hostile, trigger).await, ENDED);
+        assert_eq!(outcome_of(&hostile, trigger).await, ENDED);
         for catalog in ["pg_authid", "pg_database", "pg_class"] {
-            assert_eq!(heard(&hostile, &rule_on(catalog)).await, ENDED, "{catalog}");
+            assert_eq!(outcome_of(&hostile, &rule_on(catalog)).await, ENDED, "{catalog}");
         }
         say(&mut first, "COMMIT").await.unwrap();
     };
@@ -126,23 +126,23 @@ async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
     // The error repeats the text, which is more than sockets hold.
     let condition = format!(" WHERE '{}'::int = 1 DO NOTHING", "x".repeat(30 << 20));
     let rule = rule_on("pg_authid").replace(" DO NOTHING", &condition);
-    let mut said = Box::pin(say(&mut locker, &rule));
+    let mut statement = Box::pin(say(&mut locker, &rule));
     let has_it = "SELECT count(*) FROM pg_stat_get_activity($1) WHERE query LIKE 'CREATE RULE%'";
     let is_there = || bench.host.processes().unwrap().contains(&pid);
     // It is sent, and as soon as PostgreSQL has all of it nobody looks for its answer.
     let held = async {
         loop {
-            let at_work: i64 = sqlx::query_scalar(has_it)
+            let active: i64 = sqlx::query_scalar(has_it)
                 .bind(pid)
                 .fetch_one(&mut control)
                 .await
                 .unwrap();
-            if at_work > 0 || !is_there() {
+            if active > 0 || !is_there() {
                 break;
             }
-            if let std::task::Poll::Ready(heard) = futures::poll!(&mut said) {
+            if let std::task::Poll::Ready(result) = futures::poll!(&mut statement) {
                 // It may be found before it has begun to write.
-                assert_ne!(heard.unwrap_err(), "22P02", "its error was read");
+                assert_ne!(result.unwrap_err(), "22P02", "its error was read");
                 break;
             }
         }
@@ -150,7 +150,7 @@ async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, held)
+    tokio::time::timeout(TIMEOUT, held)
         .await
         .expect("it keeps its lock");
     bench.host.control("postgres").await.unwrap();
@@ -190,7 +190,7 @@ async fn a_thief_that_locks_everybody_out_again_and_again_is_put_out() {
         }
     };
     tokio::select! {
-        changed = tokio::time::timeout(PATIENCE, changed) => changed.expect("it was held up for ever"),
+        changed = tokio::time::timeout(TIMEOUT, changed) => changed.expect("it was held up for ever"),
         _ = futures::future::join_all(["pg_authid", "pg_authid", "pg_class"].map(thief)) => unreachable!(),
     }
     assert!(log_in(&case, &stolen).await.is_none());
@@ -228,8 +228,8 @@ async fn an_agent_that_starts_beside_a_locked_instance_comes_in() {
         Instance::start(bench.settings.clone()).await.unwrap()
     };
     let both = async { tokio::join!(say(&mut locker, &rule), starts) };
-    let (heard, host) = tokio::time::timeout(PATIENCE, both).await.unwrap();
-    assert_eq!(heard.unwrap_err(), ENDED);
+    let (result, host) = tokio::time::timeout(TIMEOUT, both).await.unwrap();
+    assert_eq!(result.unwrap_err(), ENDED);
     assert!(host.lockers_ended() > 0);
 }
 
@@ -290,7 +290,7 @@ async fn what_a_neighbour_passes_on_or_gives_again_and_again_keeps_no_role_alive
         gone.undo_all().await;
     };
     tokio::select! {
-        left = tokio::time::timeout(PATIENCE, leaves) => left.unwrap(),
+        left = tokio::time::timeout(TIMEOUT, leaves) => left.unwrap(),
         () = gives() => unreachable!(),
     }
     // The neighbour has what it had, and no more.

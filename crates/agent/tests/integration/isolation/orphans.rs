@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_agent::checks::isolation::{CheckTarget, look};
+use reeve_agent::checks::isolation::{CheckTarget, check};
 use reeve_agent::credentials::{CredentialSelector, CredentialSource, Login};
 use reeve_agent::executor::StepExecutor;
 use reeve_agent::executor::fence::Fence;
@@ -84,7 +84,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
         case.forward(step).await.unwrap();
     }
     let folder = tempfile::tempdir().unwrap();
-    let performer = StepExecutor::new(
+    let executor = StepExecutor::new(
         bench.host.clone(),
         Journal::open(folder.path()).unwrap(),
         Fence::open(folder.path()).unwrap(),
@@ -114,7 +114,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
         "objects in database kept",
         "database kept, objects in database kept",
     ] {
-        let refused = performer.reap(&id).await.unwrap_err();
+        let refused = executor.reap(&id).await.unwrap_err();
         assert_eq!(refused.code(), "OWNS");
         assert_eq!(
             refused.to_string(),
@@ -123,7 +123,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
         assert_eq!(count(&bench, "kept", OWNED, &owner).await, kept, "its tables");
         assert_eq!(count(&bench, "postgres", ROLES, name).await, 5);
         assert_eq!(count(&bench, "postgres", DATABASES, name).await, 1);
-        assert!(bench.host.doors_of(&id).is_some(), "it was not begun at all");
+        assert!(bench.host.hba_rules_of(&id).is_some(), "it was not begun at all");
         say(
             &bench,
             "postgres",
@@ -140,7 +140,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
     )
     .await;
     say(&bench, "kept", format!("REASSIGN OWNED BY {owner} TO ctl_owner")).await;
-    performer.reap(&id).await.unwrap();
+    executor.reap(&id).await.unwrap();
     assert_eq!(count(&bench, "postgres", ROLES, name).await, 0);
     assert_eq!(count(&bench, "postgres", DATABASES, name).await, 0);
     assert_eq!(
@@ -151,9 +151,9 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
 
     // With an old disk of the agent's its door comes back alone, and a login that is no role.
     let host = &bench.host;
-    let told = async || {
+    let reported = async || {
         let nobody = BTreeSet::new();
-        let found = look(host, &allowed(), CheckTarget::All(&nobody)).await.unwrap();
+        let found = check(host, &allowed(), CheckTarget::All(&nobody)).await.unwrap();
         let its = found
             .into_iter()
             .filter(|found| found.tenant.as_ref() == Some(&id));
@@ -161,18 +161,18 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
     };
     let strange = format!("nobody's HBA rules or login of {id}, in the agent's own files");
     host.want_login(&id, RoleSuffix::B, "its verifier").unwrap();
-    assert_eq!(told().await, [strange.as_str()]);
-    host.set_doors(&id, Some(vec![])).await.unwrap();
-    assert_eq!(told().await, [strange.as_str()]);
-    performer.reap(&id).await.unwrap();
-    assert_eq!(told().await, [] as [&str; 0]);
-    assert!(host.doors_of(&id).is_none() && host.logins().is_empty());
+    assert_eq!(reported().await, [strange.as_str()]);
+    host.set_hba_rules(&id, Some(vec![])).await.unwrap();
+    assert_eq!(reported().await, [strange.as_str()]);
+    executor.reap(&id).await.unwrap();
+    assert_eq!(reported().await, [] as [&str; 0]);
+    assert!(host.hba_rules_of(&id).is_none() && host.logins().is_empty());
 
     // Without its roles it may have moved, so the registry decides whether it belongs here, until it is proved to be gone.
     for (step, is_gone) in [((2, "drop_roles"), None), ((3, "prove_absence"), Some(&true))] {
-        let asked = order(&case, step, 1, Duration::from_secs(30));
-        let told = performer.perform(&asked).await.unwrap();
-        assert!(told.error.is_empty(), "{told:?}");
-        assert_eq!(performer.ordered().get(&id), is_gone, "{}", step.1);
+        let request = order(&case, step, 1, Duration::from_secs(30));
+        let reported = executor.perform(&request).await.unwrap();
+        assert!(reported.error.is_empty(), "{reported:?}");
+        assert_eq!(executor.ordered().get(&id), is_gone, "{}", step.1);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use reeve_agent::checks::isolation::look_at;
+use reeve_agent::checks::isolation::check_tenant;
 use reeve_agent::postgres::{CANARY, random_password};
 use reeve_domain::isolation::Rule;
 use sqlx::{AssertSqlSafe, Connection};
@@ -26,7 +26,7 @@ async fn rights_alone_keep_each_tenant_at_home() {
             case.forward(step).await.unwrap();
         }
     }
-    bench.open_every_door().await;
+    bench.allow_all_tenants().await;
 
     let elsewhere = [other.tenant.id.as_str(), "postgres", "template1", CANARY];
     for database in elsewhere {
@@ -63,9 +63,9 @@ async fn rights_alone_keep_each_tenant_at_home() {
             "postgres",
         ),
     ];
-    for (database, does, door) in given {
+    for (database, does, hba_rule) in given {
         say(&bench, database, does.clone()).await;
-        let entered = bench.enter(&one, &one.login, door).await;
+        let entered = bench.enter(&one, &one.login, hba_rule).await;
         assert!(entered.is_ok(), "{does}: {:?}", entered.err());
         say(
             &bench,
@@ -73,7 +73,7 @@ async fn rights_alone_keep_each_tenant_at_home() {
             does.replace("GRANT", "REVOKE").replace(" TO ", " FROM "),
         )
         .await;
-        let refused = bench.enter(&one, &one.login, door).await.map(drop);
+        let refused = bench.enter(&one, &one.login, hba_rule).await.map(drop);
         assert_eq!(refused, Err(FORBIDDEN.to_owned()), "{does} was taken back");
     }
 }
@@ -101,21 +101,21 @@ async fn no_login_of_a_tenants_copies_the_instance_and_one_that_could_is_found()
         case.forward(step).await.unwrap();
     }
     let closed = copy(&bench, &case, "true");
-    let said = String::from_utf8_lossy(&closed.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&closed.stderr).into_owned();
     assert!(
-        !closed.status.success() && said.contains("pg_hba.conf rejects"),
-        "{said}"
+        !closed.status.success() && stderr.contains("pg_hba.conf rejects"),
+        "{stderr}"
     );
-    bench.open_every_door().await;
+    bench.allow_all_tenants().await;
     let refused = || {
         for way in ["true", "database"] {
             let tried = copy(&bench, &case, way);
-            let said = String::from_utf8_lossy(&tried.stderr)
+            let stderr = String::from_utf8_lossy(&tried.stderr)
                 .to_lowercase()
                 .replace("wal sender", "walsender");
             assert!(
-                !tried.status.success() && said.contains("to start walsender"),
-                "{way}: {said}"
+                !tried.status.success() && stderr.contains("to start walsender"),
+                "{way}: {stderr}"
             );
         }
     };
@@ -124,7 +124,9 @@ async fn no_login_of_a_tenants_copies_the_instance_and_one_that_could_is_found()
     say(&bench, "postgres", alter("REPLICATION")).await;
     let taken = copy(&bench, &case, "database").stdout.len();
     assert!(taken > 10 << 20, "{taken} bytes: then nothing was tried above");
-    let found = look_at(&bench.host, &allowed(), &case.tenant.id).await.unwrap();
+    let found = check_tenant(&bench.host, &allowed(), &case.tenant.id)
+        .await
+        .unwrap();
     let is_found = found
         .iter()
         .any(|one| one.rule == Rule::Attribute && one.subject.ends_with("_a: REPLICATION"));

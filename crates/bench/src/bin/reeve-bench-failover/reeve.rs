@@ -36,7 +36,7 @@ impl Reeve {
         }
 
         let service = fleet.service_client("bench", &[]).await?;
-        let tenant = tenants::heard(&service, DOMAIN).await?;
+        let tenant = tenants::wait_resolved(&service, DOMAIN).await?;
         let primary = fleet.primary(GROUP).await?;
         primary.postgres().ask(tenant.database(), CREATE_TABLE).await?;
         let request = GetCredentialRequest {

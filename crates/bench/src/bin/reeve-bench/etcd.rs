@@ -20,20 +20,22 @@ use crate::registry::Registry;
 
 /// The name that its certificates carry; nobody but us reads it.
 const TRUST: &str = "etcd";
-const READY_PATIENCE: Duration = Duration::from_secs(30);
-const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What it calls itself: `3.4.23`.
 pub fn version(program: &Path) -> Result<String> {
-    let said = command(program).arg("--version").output();
-    let said = said.with_context(|| {
+    let output = command(program).arg("--version").output();
+    let output = output.with_context(|| {
         format!(
             "cannot run {}; name the etcd binary with --etcd",
             program.display()
         )
     })?;
-    let said = String::from_utf8_lossy(&said.stdout).into_owned();
-    let version = said.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+    let output = String::from_utf8_lossy(&output.stdout).into_owned();
+    let version = output
+        .lines()
+        .find_map(|line| line.strip_prefix("etcd Version: "));
     Ok(version
         .with_context(|| format!("{} did not print an etcd version", program.display()))?
         .to_owned())
@@ -53,7 +55,7 @@ pub struct Etcd {
 struct Member {
     program: PathBuf,
     args: Vec<String>,
-    door: String,
+    address: String,
     log: PathBuf,
     child: Mutex<Option<Child>>,
 }
@@ -80,7 +82,7 @@ impl Etcd {
                 &url(&peers[i]),
                 &cluster.join(","),
             ),
-            door: format!("127.0.0.1:{}", clients[i]),
+            address: format!("127.0.0.1:{}", clients[i]),
             log: dir.path().join(format!("m{i}.log")),
             child: Mutex::new(None),
         });
@@ -106,11 +108,11 @@ impl Etcd {
     /// So many clients, each with a connection of its own, dealt out over the nodes; the leader comes last.
     pub async fn clients(&self, count: usize) -> Result<Vec<Client>> {
         let leader = self.leader().await?;
-        let mut doors: Vec<_> = self.members.iter().map(|member| &member.door).collect();
-        doors.sort_by_key(|door| **door == self.members[leader].door);
+        let mut addresses: Vec<_> = self.members.iter().map(|member| &member.address).collect();
+        addresses.sort_by_key(|address| **address == self.members[leader].address);
         let mut clients = Vec::new();
-        for door in doors.into_iter().cycle().take(count) {
-            clients.push(self.dial(door).await?);
+        for address in addresses.into_iter().cycle().take(count) {
+            clients.push(self.dial(address).await?);
         }
         Ok(clients)
     }
@@ -131,19 +133,19 @@ impl Etcd {
     pub async fn each(&self) -> Result<Vec<Client>> {
         let mut clients = Vec::new();
         for member in &self.members {
-            clients.push(self.dial(&member.door).await?);
+            clients.push(self.dial(&member.address).await?);
         }
         Ok(clients)
     }
 
-    async fn dial(&self, door: &str) -> Result<Client> {
-        let channel = channel(door, self.connector.clone(), &Tuning::default())?;
+    async fn dial(&self, address: &str) -> Result<Client> {
+        let channel = channel(address, self.connector.clone(), &Tuning::default())?;
         Ok(Client::from_channel(etcd_client::Channel::Tonic(channel), None).await?)
     }
 
     /// Which member leads.
     async fn leader(&self) -> Result<usize> {
-        until("an etcd leader", READY_PATIENCE, async || {
+        until("an etcd leader", READY_TIMEOUT, async || {
             for (i, member) in self.members.iter().enumerate() {
                 if self
                     .opinion(member)
@@ -160,11 +162,11 @@ impl Etcd {
 
     /// Until every node answers and knows a leader.
     pub async fn wait_whole(&self) -> Result<()> {
-        until("every etcd node", READY_PATIENCE, async || {
+        until("every etcd node", READY_TIMEOUT, async || {
             for member in &self.members {
                 member.ensure_running()?;
                 let (_, leader) = self.opinion(member).await?;
-                ensure!(leader != 0, "{} has no leader", member.door);
+                ensure!(leader != 0, "{} has no leader", member.address);
             }
             Ok(Some(()))
         })
@@ -173,8 +175,8 @@ impl Etcd {
 
     /// A member's own id, and whom it follows.
     async fn opinion(&self, member: &Member) -> Result<(u64, u64)> {
-        let mut client = self.dial(&member.door).await?;
-        let status = tokio::time::timeout(STATUS_PATIENCE, client.status()).await??;
+        let mut client = self.dial(&member.address).await?;
+        let status = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await??;
         let own = status.header().map_or(0, |header| header.member_id());
         Ok((own, status.leader()))
     }

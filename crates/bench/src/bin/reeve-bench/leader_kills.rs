@@ -28,10 +28,10 @@ use crate::registry::Registry;
 use crate::say;
 
 const EVERY: Duration = Duration::from_millis(10);
-const CALL_PATIENCE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Calls go well for so long before, and again after.
 const CALM: Duration = Duration::from_secs(1);
-const BACK_PATIENCE: Duration = Duration::from_secs(60);
+const BACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// One principal's changes are remembered and bounded: each of them bears so many kills.
 const KILLS_PER_WRITER: usize = 10;
 
@@ -78,7 +78,7 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
         ("leader_kill_gap_p99_s", row(0.99)?),
         (
             "leader_kill_read_gap_max_s",
-            Row::alone(longest_read, Unit::Seconds, settings.clone()),
+            Row::unpaired(longest_read, Unit::Seconds, settings.clone()),
         ),
     ])
 }
@@ -116,7 +116,11 @@ async fn of_registry(registry: &Registry, writer: &str) -> Result<(Duration, Dur
             .cloned()
             .map(|channel| change(channel, changes.clone())),
     );
-    let reads = Probe::begin(channels.into_iter().map(|channel| look(channel, claims.clone())));
+    let reads = Probe::begin(
+        channels
+            .into_iter()
+            .map(|channel| read_probe(channel, claims.clone())),
+    );
     tokio::time::sleep(CALM).await;
     let leader = registry.leader().await?;
     leader.kill9()?;
@@ -130,20 +134,20 @@ async fn of_registry(registry: &Registry, writer: &str) -> Result<(Duration, Dur
 fn change(channel: Channel, changes: Arc<[UpdateTenantRequest]>) -> impl Fn(usize) -> ProbeFuture {
     let client = TenantServiceClient::new(channel);
     move |number| {
-        let (mut client, asked) = (client.clone(), write::nth(&changes, number as u64));
-        Box::pin(async move { client.update_tenant(asked).await.is_ok() })
+        let (mut client, request) = (client.clone(), write::nth(&changes, number as u64));
+        Box::pin(async move { client.update_tenant(request).await.is_ok() })
     }
 }
 
-fn look(channel: Channel, claims: Arc<[Claim]>) -> impl Fn(usize) -> ProbeFuture {
+fn read_probe(channel: Channel, claims: Arc<[Claim]>) -> impl Fn(usize) -> ProbeFuture {
     let client = ResolverServiceClient::new(channel);
     move |number| {
         let mut client = client.clone();
-        let asked = ResolveRequest {
+        let request = ResolveRequest {
             claim: claims.get(number % claims.len()).cloned(),
             ..Default::default()
         };
-        Box::pin(async move { client.resolve(asked).await.is_ok() })
+        Box::pin(async move { client.resolve(request).await.is_ok() })
     }
 }
 
@@ -177,7 +181,7 @@ impl Probe {
     /// Waits until answers have come for a while without a pause worth the name.
     async fn back(&self) -> Result<()> {
         let from = self.begun.elapsed();
-        until("calls to be answered again", BACK_PATIENCE, async || {
+        until("calls to be answered again", BACK_TIMEOUT, async || {
             let now = self.begun.elapsed();
             let since = now.saturating_sub(CALM).max(from);
             let mut late: Vec<_> = self
@@ -213,10 +217,7 @@ where
     for number in 0.. {
         clock.tick().await;
         while open.try_join_next().is_some() {}
-        let (answer, answered) = (
-            tokio::time::timeout(CALL_PATIENCE, call(number)),
-            answered.clone(),
-        );
+        let (answer, answered) = (tokio::time::timeout(CALL_TIMEOUT, call(number)), answered.clone());
         open.spawn(async move {
             if answer.await == Ok(true) {
                 answered.lock().push(begun.elapsed());

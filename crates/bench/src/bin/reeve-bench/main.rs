@@ -102,7 +102,7 @@ enum Part {
 }
 
 impl Part {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Part::Rounds => "rounds",
             Part::Watch => "watch",
@@ -187,7 +187,7 @@ async fn run(args: &Args) -> Result<()> {
 fn aside(out: &Path, part: Part) -> PathBuf {
     let dir = out.parent().unwrap_or(Path::new("."));
     let file = out.file_name().unwrap_or("summary.json".as_ref());
-    dir.join(format!("part-{}", part.word())).join(file)
+    dir.join(format!("part-{}", part.as_str())).join(file)
 }
 
 async fn beside_etcd(args: &Args, plan: &Plan, program: PathBuf) -> Result<Vec<(&'static str, Row)>> {

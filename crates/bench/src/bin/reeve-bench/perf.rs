@@ -48,14 +48,14 @@ impl Perf {
         script
             .args(["script", "--no-inline", "-F", FIELDS, "-i"])
             .arg(&data);
-        let said = good(script, "perf script").await?;
+        let output = good(script, "perf script").await?;
         // It is large, and everything that counts is in the text.
         std::fs::remove_file(&data).with_context(|| format!("removing {}", data.display()))?;
-        let told = String::from_utf8_lossy(&said.stderr);
-        for lost in told.lines().filter(|line| line.contains("lost")) {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        for lost in stderr.lines().filter(|line| line.contains("lost")) {
             say(&format!("profile of {name}: {}", lost.trim()));
         }
-        Ok(said.stdout)
+        Ok(output.stdout)
     }
 
     async fn record(&self, what: &[&str], name: &str) -> Result<()> {
@@ -82,14 +82,14 @@ impl Perf {
 }
 
 async fn good(mut command: Command, what: &str) -> Result<Output> {
-    let said = command.kill_on_drop(true).output().await;
-    let said = said.with_context(|| format!("cannot run {what}"))?;
-    let told = String::from_utf8_lossy(&said.stderr);
+    let output = command.kill_on_drop(true).output().await;
+    let output = output.with_context(|| format!("cannot run {what}"))?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(
-        said.status.success(),
+        output.status.success(),
         "{what} exited with {}: {}",
-        said.status,
-        told.trim()
+        output.status,
+        stderr.trim()
     );
-    Ok(said)
+    Ok(output)
 }

@@ -23,16 +23,16 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
     say(&format!("trained: {} onboardings", plan.tenants));
     let channels = registry.target().await?.channels(CONNECTIONS)?;
     // The yardstick, too: what is not trained is built to be small, and would flatter all that stands beside it.
-    told("empty calls", &empty::measure(&channels, &plan.reading()).await)?;
+    report_phase("empty calls", &empty::measure(&channels, &plan.reading()).await)?;
     for level in [Level::Bounded, Level::Linearizable] {
         let resolved = resolve::measure(&channels, registry.claims.clone(), level, &plan.reading()).await;
-        told(&format!("{} resolves", level.word()), &resolved)?;
+        report_phase(&format!("{} resolves", level.as_str()), &resolved)?;
     }
     for in_flight in WRITING {
         let writer = registry.target_as(&format!("writer-{in_flight}")).await?;
         let (channels, load) = (writer.channels(CONNECTIONS)?, plan.writing(in_flight));
         let written = write::measure(&channels, registry.changes.clone(), &load).await;
-        told(&format!("writes, {in_flight} in flight"), &written)?;
+        report_phase(&format!("writes, {in_flight} in flight"), &written)?;
     }
     let lister = registry.target().await?;
     for _ in 0..LISTINGS {
@@ -42,14 +42,14 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
     let watcher = registry.target_as("watcher").await?;
     let channels = watcher.channels(watcher_connections(WATCHERS[0]))?;
     let watched = watch::measure(&channels, registry.tenants.clone(), &plan.watching(WATCHERS[0])).await?;
-    told("changes delivered to watchers", &watched.heard)?;
+    report_phase("changes delivered to watchers", &watched.from_ack)?;
     registry.restart_each().await?;
     say("trained: a restart of each node");
     // A process writes its counts when it ends in order.
     registry.shutdown().await
 }
 
-fn told(what: &str, tally: &Tally) -> Result<()> {
+fn report_phase(what: &str, tally: &Tally) -> Result<()> {
     ensure!(tally.count() > 0, "no {what}: {:?}", tally.errors());
     say(&format!("trained: {} {what}", tally.count()));
     Ok(())

@@ -78,13 +78,13 @@ impl Plan {
     }
 
     /// The same cut into turns of a second, and how many they are.
-    pub fn reading_in_turns(&self) -> (Load, u64) {
-        let turn = Load {
+    pub fn reading_interleaved(&self) -> (Load, u64) {
+        let slice = Load {
             warm_up: self.warm_up / 10,
             measured: Duration::from_secs(1),
             ..self.reading()
         };
-        (turn, self.seconds)
+        (slice, self.seconds)
     }
 
     /// By the clock, at a part of what was reached without one.

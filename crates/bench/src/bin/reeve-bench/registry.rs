@@ -23,8 +23,8 @@ pub const REGION: &str = "vn";
 const HANDS: usize = 4;
 const CREATING: usize = 32;
 const QUEUE_PAUSE: Duration = Duration::from_millis(100);
-const ONBOARD_PATIENCE: Duration = Duration::from_secs(600);
-const WHOLE_PATIENCE: Duration = Duration::from_secs(300);
+const ONBOARD_TIMEOUT: Duration = Duration::from_secs(600);
+const WHOLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub struct Registry {
     fleet: Fleet,
@@ -56,22 +56,22 @@ impl Registry {
     }
 
     /// Where calls go: the leader last, so that a single connection leads to a follower.
-    pub async fn doors(&self) -> Result<Vec<String>> {
+    pub async fn endpoints(&self) -> Result<Vec<String>> {
         let leader = self.fleet.leader().await?.address().to_owned();
-        let mut doors = self.fleet.addresses();
-        doors.sort_by_key(|door| *door == leader);
-        Ok(doors)
+        let mut endpoints = self.fleet.addresses();
+        endpoints.sort_by_key(|endpoint| *endpoint == leader);
+        Ok(endpoints)
     }
 
     /// The cluster as its admin calls it.
     pub async fn target(&self) -> Result<Target> {
-        Ok(Target::new(self.doors().await?, self.fleet.admin().clone())?)
+        Ok(Target::new(self.endpoints().await?, self.fleet.admin().clone())?)
     }
 
     /// The cluster as somebody new calls it: what one has changed is remembered, and bounded.
     pub async fn target_as(&self, name: &str) -> Result<Target> {
         let credentials: Credentials = self.fleet.enroll(Role::Operator, name, &[]).await?;
-        Ok(Target::new(self.doors().await?, credentials)?)
+        Ok(Target::new(self.endpoints().await?, credentials)?)
     }
 
     /// Its processes.
@@ -95,11 +95,11 @@ impl Registry {
 
     /// What one resolve brings, in bytes, to a caller that has the CA.
     pub async fn resolved(&self) -> Result<Vec<u8>> {
-        let asked = ResolveRequest {
+        let request = ResolveRequest {
             claim: self.claims.first().cloned(),
             ..Default::default()
         };
-        let mut answer = self.fleet.api().resolver().resolve(asked).await?.into_inner();
+        let mut answer = self.fleet.api().resolver().resolve(request).await?.into_inner();
         let resolution = answer.resolution.as_mut().context("no resolution")?;
         resolution.server_ca_pem.clear();
         Ok(answer.encode_to_vec())
@@ -156,7 +156,7 @@ pub async fn restart_each(fleet: &Fleet) -> Result<()> {
 
 /// With more patience than a fleet has of itself.
 pub async fn wait_whole(fleet: &Fleet) -> Result<()> {
-    until("every node to become a voter", WHOLE_PATIENCE, async || {
+    until("every node to become a voter", WHOLE_TIMEOUT, async || {
         fleet.wait_whole().await.map(Some)
     })
     .await
@@ -199,8 +199,8 @@ async fn onboard(fleet: &Fleet, count: usize) -> Result<()> {
         let order = tenants::order(&slug, &format!("{slug}.example"), REGION, "ehr");
         async move {
             loop {
-                let asked = fleet.api().tenants().create_tenant(order.clone()).await;
-                match asked {
+                let response = fleet.api().tenants().create_tenant(order.clone()).await;
+                match response {
                     Ok(_) => return Ok(()),
                     // As many wait for their turn as may.
                     Err(refused) if reason(&refused) == Some(v1::ErrorReason::QueueFull) => {
@@ -216,7 +216,7 @@ async fn onboard(fleet: &Fleet, count: usize) -> Result<()> {
         .try_collect::<()>()
         .await?;
     let target = Target::new(fleet.addresses(), fleet.admin().clone())?;
-    until("every tenant to be active", ONBOARD_PATIENCE, async || {
+    until("every tenant to be active", ONBOARD_TIMEOUT, async || {
         let active = target.tenants().await?.len();
         ensure!(active == count, "{active} of {count} are active");
         Ok(Some(()))

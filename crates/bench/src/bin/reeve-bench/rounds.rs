@@ -57,14 +57,14 @@ impl RoundSamples {
     }
 
     /// Enters all turns of a round as one measurement.
-    fn sum_up(&mut self, series: &str, turns: &RoundSamples) {
+    fn sum_up(&mut self, series: &str, interleaved: &RoundSamples) {
         let mean = |samples: &Samples| {
             let all = samples.of(series);
             all.iter().sum::<f64>() / all.len() as f64
         };
-        self.per_second.push(series, mean(&turns.per_second));
-        self.cpu_us.push(series, mean(&turns.cpu_us));
-        self.failed.push(series, turns.failures(series) as f64);
+        self.per_second.push(series, mean(&interleaved.per_second));
+        self.cpu_us.push(series, mean(&interleaved.cpu_us));
+        self.failed.push(series, interleaved.failures(series) as f64);
     }
 
     /// What the last round reached.
@@ -126,7 +126,7 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
 /// Ours stands between the two that it is compared with. The empty call and a resolve differ by less than a shared machine
 /// does from one five seconds to the next, so those two take turns.
 async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
-    let (load, (turn, count), pids) = (plan.reading(), plan.reading_in_turns(), registry.pids());
+    let (load, (slice, count), pids) = (plan.reading(), plan.reading_interleaved(), registry.pids());
     let levels = [
         (resolve::Level::Bounded, BOUNDED, SERIALIZABLE_GET),
         (resolve::Level::Linearizable, LINEARIZABLE, LINEARIZABLE_GET),
@@ -139,15 +139,15 @@ async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &
         let channels = registry.target().await?.channels(CONNECTIONS)?;
         let resolves = |load| resolve::measure(&channels, registry.claims.clone(), level, load);
         book.enter(ours, &pids, resolves(&load)).await?;
-        let (mut turns, (resolving, nothing)) = (RoundSamples::default(), in_turns(ours));
+        let (mut interleaved, (resolving, nothing)) = (RoundSamples::default(), interleaved_series(ours));
         for _ in 0..count {
-            turns.enter(&resolving, &pids, resolves(&turn)).await?;
-            turns
-                .enter(&nothing, &pids, empty::measure(&channels, &turn))
+            interleaved.enter(&resolving, &pids, resolves(&slice)).await?;
+            interleaved
+                .enter(&nothing, &pids, empty::measure(&channels, &slice))
                 .await?;
         }
-        book.sum_up(&resolving, &turns);
-        book.sum_up(&nothing, &turns);
+        book.sum_up(&resolving, &interleaved);
+        book.sum_up(&nothing, &interleaved);
     }
     Ok(())
 }
@@ -195,7 +195,7 @@ async fn write_by_the_clock(
 }
 
 /// The resolves and the empty calls that took turns.
-fn in_turns(ours: &str) -> (String, String) {
+fn interleaved_series(ours: &str) -> (String, String) {
     (
         format!("{ours}, interleaved"),
         format!("{EMPTY}, interleaved with {ours}"),
@@ -217,7 +217,7 @@ async fn rows(
         ..plan.settings_of_rounds(in_flight)
     };
     let beside_empty = |ours| {
-        let (resolving, nothing) = in_turns(ours);
+        let (resolving, nothing) = interleaved_series(ours);
         book.row(&resolving, &nothing, reading.clone())
     };
     let mut rows = vec![
@@ -289,9 +289,9 @@ fn open_rows(book: &RoundSamples, plan: &Plan) -> Result<Vec<(&'static str, Row)
         .into_iter()
         .zip([(OPEN_RESOLVE, OPEN_GET), (OPEN_WRITE, OPEN_PUT)])
     {
-        let asked = book.per_second.pair(ours, peer)?;
+        let throughput = book.per_second.pair(ours, peer)?;
         let settings = Settings {
-            rates: Some([asked.ours as u32, asked.peer as u32]),
+            rates: Some([throughput.ours as u32, throughput.peer as u32]),
             ..plan.settings_of_rounds(OPEN_LOOP_IN_FLIGHT)
         };
         let settings = failed(settings, book.failures(ours), book.failures(peer));

@@ -37,7 +37,7 @@ const ONBOARDING: usize = 256;
 pub const PER_PRINCIPAL: usize = 90_000;
 const PAGE: u32 = 1_000;
 /// Tenants that come in first, and always by the API. Resolves over all are set beside resolves over these.
-const FEW: usize = 1_000;
+const SMALL_SET: usize = 1_000;
 /// Writes a second while snapshots are built and while none is: far below what the nodes bear.
 const WRITES_PER_SECOND: u32 = 300;
 const WRITING: usize = 256;
@@ -50,7 +50,7 @@ const USUAL: u64 = 20_000;
 const CHANGES: u64 = 15_000;
 /// The most that a node may be told.
 const SCRUB_MB_PER_S: u64 = 10_000;
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Rows of how tenants came in, and what that left behind. Copies have none of them.
 const OF_ONBOARDED: [&str; 6] = [
@@ -69,22 +69,22 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     let empty = resident(&fleet)?;
     let hands = fake_agent::region(&fleet, REGION, count.div_ceil(GROUP_MAX) + 1).await?;
 
-    let few = FEW.min(count);
+    let small_set = SMALL_SET.min(count);
     let mut onboarded = OnboardingTimes::default();
-    load(&fleet, 0, few, &mut onboarded).await?;
+    load(&fleet, 0, small_set, &mut onboarded).await?;
     let began = Instant::now();
     if plan.is_copied {
         drop(hands);
-        copy(&mut fleet, few, count).await?;
+        copy(&mut fleet, small_set, count).await?;
     } else {
-        load(&fleet, few, count, &mut onboarded).await?;
+        load(&fleet, small_set, count, &mut onboarded).await?;
     }
     say(&format!(
         "{count} tenants in {:.0} s",
         began.elapsed().as_secs_f64()
     ));
     let loaded = resident(&fleet)?;
-    let [resolves_of_few, resolves_of_all] = resolves(&fleet, plan, [few, count]).await?;
+    let [resolves_of_small_set, resolves_of_all] = resolves(&fleet, plan, [small_set, count]).await?;
     let listed = list(&fleet, count).await?;
     let first_start = start_all(&fleet, count).await?;
     let stall = stall(&fleet, plan, &listed.first).await?;
@@ -99,7 +99,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
         note: Some(format!(
             "{}; {} KiB per node when empty; 99.9 % of writes within {:.1} ms without snapshots and {:.1} ms with; first page {:.1} ms, last {:.1} ms; {resolves_of_all:.0} resolves per second",
             match plan.is_copied {
-                true => format!("{few} loaded through the API and the others copied, without agents"),
+                true => format!("{small_set} loaded through the API and the others copied, without agents"),
                 false => "loaded through the API".to_owned(),
             },
             empty as u64 / 1_024,
@@ -110,7 +110,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
         )),
         ..plan.settings()
     };
-    let row = |value: f64, unit| Row::alone(value, unit, settings.clone());
+    let row = |value: f64, unit| Row::unpaired(value, unit, settings.clone());
     let failed = |tally: &Tally| tally.errors().values().sum::<u64>();
     let stalled = Settings {
         failed: [failed(&stall.with), failed(&stall.without)],
@@ -123,7 +123,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     };
     let queued = |part| {
         let ms = onboarded.waited.quantile_ms(part);
-        Row::alone(ms, Unit::Milliseconds, operated.clone())
+        Row::unpaired(ms, Unit::Milliseconds, operated.clone())
     };
     let longest = Comparison::of(&[stall.with.max_ms()], &[stall.without.max_ms()])?;
     let beside = |ours: f64, peer: f64, unit| {
@@ -136,7 +136,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     let mut rows = vec![
         (
             "operations_per_s",
-            Row::alone(onboarded.per_second(), Unit::PerSecond, operated.clone()),
+            Row::unpaired(onboarded.per_second(), Unit::PerSecond, operated.clone()),
         ),
         ("operations_queued_p50_ms", queued(0.5)),
         ("operations_queued_p99_ms", queued(0.99)),
@@ -171,7 +171,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
         ),
         (
             "tenants_100k_resolve_vs_1k",
-            beside(resolves_of_all, resolves_of_few, Unit::PerSecond)?,
+            beside(resolves_of_all, resolves_of_small_set, Unit::PerSecond)?,
         ),
     ];
     rows.retain(|(key, _)| !(plan.is_copied && OF_ONBOARDED.contains(key)));
@@ -251,14 +251,14 @@ async fn load(fleet: &Fleet, from: usize, to: usize, onboarded: &mut OnboardingT
 async fn onboard(api: &Api, number: usize) -> Result<Duration> {
     let order = tenants::order(&slug(number), &domain(number), REGION, "ehr");
     let mut operation = tenants::create(api, order).await?;
-    until("an onboarding to end", PATIENCE, async || {
-        let asked = WaitOperationRequest {
+    until("an onboarding to end", TIMEOUT, async || {
+        let request = WaitOperationRequest {
             operation: operation.id.clone(),
             timeout: None,
         };
         operation = api
             .operations()
-            .wait_operation(asked)
+            .wait_operation(request)
             .await?
             .into_inner()
             .operation
@@ -282,14 +282,14 @@ async fn resolves(fleet: &Fleet, plan: &Plan, counts: [usize; 2]) -> Result<[f64
     };
     let mut claims: [Vec<v1::Claim>; 2] = counts.map(|count| (0..count).map(claim).collect());
     let channels = Target::new(fleet.addresses(), fleet.admin().clone())?.channels(CONNECTIONS)?;
-    let ((turn, turns), mut means) = (plan.reading_in_turns(), [0.0; 2]);
-    for _ in 0..turns {
+    let ((slice, slices), mut means) = (plan.reading_interleaved(), [0.0; 2]);
+    for _ in 0..slices {
         for (claims, mean) in claims.iter_mut().zip(&mut means) {
-            let tally = resolve::measure(&channels, claims[..].into(), resolve::Level::Bounded, &turn).await;
+            let tally = resolve::measure(&channels, claims[..].into(), resolve::Level::Bounded, &slice).await;
             ensure!(tally.count() > 0, "no resolve succeeded: {:?}", tally.errors());
-            *mean += tally.per_second() / turns as f64;
-            let asked = tally.count() as usize % claims.len();
-            claims.rotate_left(asked);
+            *mean += tally.per_second() / slices as f64;
+            let claim_index = tally.count() as usize % claims.len();
+            claims.rotate_left(claim_index);
         }
     }
     Ok(means)
@@ -306,13 +306,13 @@ async fn list(fleet: &Fleet, count: usize) -> Result<ListingTimes> {
     let began = Instant::now();
     let (mut pages, mut seen, mut first, mut page_token) = (Vec::new(), 0, Vec::new(), String::new());
     loop {
-        let asked = ListTenantsRequest {
+        let request = ListTenantsRequest {
             page_size: PAGE,
             page_token,
             ..Default::default()
         };
         let page_began = Instant::now();
-        let page = fleet.api().tenants().list_tenants(asked).await?.into_inner();
+        let page = fleet.api().tenants().list_tenants(request).await?.into_inner();
         pages.push(page_began.elapsed());
         seen += page.tenants.len();
         if first.is_empty() {
@@ -413,7 +413,7 @@ async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     change(fleet, "meanwhile", tenants, vec![leader.address().to_owned()]).await?;
     // The log goes with a snapshot that was begun late enough, and one of many tenants takes longer than the changes do.
     let mut since = (snapshots_of(leader, "write").await?, Instant::now());
-    until("the leader's last snapshot", PATIENCE, async || {
+    until("the leader's last snapshot", TIMEOUT, async || {
         let made = snapshots_of(leader, "write").await?;
         if made != since.0 {
             since = (made, Instant::now());
@@ -436,13 +436,13 @@ async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
 }
 
 /// Changes until the log is long.
-async fn change(fleet: &Fleet, who: &str, tenants: &[Tenant], doors: Vec<String>) -> Result<()> {
+async fn change(fleet: &Fleet, who: &str, tenants: &[Tenant], endpoints: Vec<String>) -> Result<()> {
     let writer = fleet.enroll(Role::Operator, who, &[]).await?;
-    let channels = Target::new(doors, writer)?.channels(CONNECTIONS)?;
+    let channels = Target::new(endpoints, writer)?.channels(CONNECTIONS)?;
     let load = Load {
         in_flight: WRITING,
         warm_up: Duration::ZERO,
-        measured: PATIENCE,
+        measured: TIMEOUT,
         rate: None,
         calls_max: Some(CHANGES),
     };
@@ -476,8 +476,8 @@ async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
         level: Some(Level::Linearizable(Default::default())),
     };
     for node in fleet.nodes() {
-        until("a restarted node to answer", PATIENCE, async || {
-            let asked = ResolveRequest {
+        until("a restarted node to answer", TIMEOUT, async || {
+            let request = ResolveRequest {
                 claim: Some(v1::Claim {
                     kind: claim::Kind::Domain.into(),
                     key: domain(count - 1),
@@ -485,7 +485,7 @@ async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
                 read: Some(level),
                 ..Default::default()
             };
-            node.api().resolver().resolve(asked).await?;
+            node.api().resolver().resolve(request).await?;
             http::get(node.http(), "/readyz").await?;
             Ok(Some(()))
         })
@@ -506,7 +506,7 @@ async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> 
     set(fleet, "scrub", "mb_per_s", Some(SCRUB_MB_PER_S))?;
     restart_all(fleet, snapshot_entries).await?;
     for node in fleet.nodes() {
-        until("a node to read its files again", PATIENCE, async || {
+        until("a node to read its files again", TIMEOUT, async || {
             let page = http::get(node.http(), "/metrics").await?;
             let last = process_stats::gauge(&page, "reeve_data_scrub_last_timestamp_seconds");
             Ok((last > 0.0).then_some(()))
@@ -535,16 +535,16 @@ fn set(fleet: &Fleet, table: &str, key: &str, value: Option<u64>) -> Result<()> 
 }
 
 async fn revision(node: &Node, level: Level) -> Result<u64> {
-    let asked = GetClusterRequest {
+    let request = GetClusterRequest {
         read: Some(ReadLevel { level: Some(level) }),
         ..Default::default()
     };
-    let cluster = node.api().cluster().get_cluster(asked).await?.into_inner();
+    let cluster = node.api().cluster().get_cluster(request).await?.into_inner();
     Ok(cluster.freshness.unwrap_or_default().revision)
 }
 
 async fn wait_for(node: &Node, wanted: u64) -> Result<()> {
-    until("a node to catch up", PATIENCE, async || {
+    until("a node to catch up", TIMEOUT, async || {
         let has = revision(node, Level::Stale(Default::default())).await?;
         Ok((has >= wanted).then_some(()))
     })

@@ -69,7 +69,7 @@ fn copy(model: &Tenant, number: usize, group: &Name, root: &RootKey) -> Result<T
     };
     tenant.claims = model.claims.iter().map(claim).collect::<Result<_, _>>()?;
     tenant.placement.group = group.clone();
-    let password = |slot| root.seal(&credential::place(&id, slot, model.credential.version), &PASSWORD);
+    let password = |slot| root.seal(&credential::aad(&id, slot, model.credential.version), &PASSWORD);
     (tenant.credential.a, tenant.credential.b) = (password(Slot::A)?, password(Slot::B)?);
     tenant.audit_key = root.seal(&format!("audit_key/{id}"), &digest::of(&number))?;
     tenant.id = id;

@@ -59,26 +59,26 @@ async fn so_many(watchers: usize, plan: &Plan, registry: &Registry, etcd: &Etcd)
         let pairing = samples.pair("ours", "etcd")?;
         anyhow::Ok(Row::paired(pairing, Unit::Milliseconds, settings.clone()))
     };
-    Ok([row(&book.heard)?, row(&book.from_call)?])
+    Ok([row(&book.from_ack)?, row(&book.from_call)?])
 }
 
 /// The p99 of each round.
 #[derive(Default)]
 struct WatchSamples {
-    heard: Samples,
+    from_ack: Samples,
     from_call: Samples,
     failed: Samples,
 }
 
 impl WatchSamples {
     fn enter(&mut self, who: &str, watched: &WatchLatencies) -> Result<()> {
-        let errors = watched.heard.errors();
+        let errors = watched.from_ack.errors();
         ensure!(
-            watched.heard.count() > 0,
+            watched.from_ack.count() > 0,
             "{who}: no watcher received a change: {errors:?}"
         );
         let p99 = |tally: &Tally| no_finer_than(RESOLUTION_MS, tally.quantile_ms(0.99));
-        self.heard.push(who, p99(&watched.heard));
+        self.from_ack.push(who, p99(&watched.from_ack));
         self.from_call.push(who, p99(&watched.from_call));
         self.failed.push(who, errors.values().sum::<u64>() as f64);
         Ok(())
@@ -126,8 +126,8 @@ async fn open(clients: &[Client], count: usize) -> Result<Vec<(Watcher, WatchStr
 /// The watcher is held while the stream is: dropping it would cancel the watch.
 async fn listen(_watcher: Watcher, mut stream: WatchStream, tell: mpsc::UnboundedSender<WatcherEvent>) {
     loop {
-        let heard = match stream.message().await {
-            Ok(Some(heard)) => heard,
+        let received = match stream.message().await {
+            Ok(Some(received)) => received,
             Ok(None) => break,
             Err(error) => {
                 // Nobody listens when the run is over.
@@ -136,7 +136,7 @@ async fn listen(_watcher: Watcher, mut stream: WatchStream, tell: mpsc::Unbounde
             }
         };
         let at = Instant::now();
-        for kv in heard.events().iter().filter_map(|event| event.kv()) {
+        for kv in received.events().iter().filter_map(|event| event.kv()) {
             let revision = kv.mod_revision() as u64;
             if tell.send(WatcherEvent::Change { revision, at }).is_err() {
                 return;

@@ -6,23 +6,23 @@ use super::offline::JsonOutput;
 use crate::output::{Page, col, cut, pairs, table, wrap};
 
 /// What came back, what is newer, what waits for a person and why, and what was not believed.
-pub(super) fn page_of(heard: &JsonOutput) -> Page {
-    let count = |key: &str| rows(heard, key).len().to_string();
+pub(super) fn page_of(merged: &JsonOutput) -> Page {
+    let count = |key: &str| rows(merged, key).len().to_string();
     let mut page = pairs([
-        ("files", heard.text("files")),
-        ("accepted", heard.text("records")),
+        ("files", merged.text("files")),
+        ("accepted", merged.text("records")),
         ("refused", count("refused")),
         ("decisions", count("verdicts")),
-        ("tenants without records", heard.text("unsaid")),
+        ("tenants without records", merged.text("unsaid")),
     ])
     .under("agents' records");
-    let verdicts = rows(heard, "verdicts").into_iter().map(|row| {
-        let sources = words(row, "sources").join(", ");
-        let why = words(row, "why").join("\n");
+    let verdicts = rows(merged, "verdicts").into_iter().map(|row| {
+        let sources = strings_at(row, "sources").join(", ");
+        let why = strings_at(row, "why").join("\n");
         vec![
-            word(row, "name"),
-            word(row, "subject"),
-            word(row, "fate"),
+            string_at(row, "name"),
+            string_at(row, "subject"),
+            string_at(row, "fate"),
             sources,
             why,
         ]
@@ -38,12 +38,12 @@ pub(super) fn page_of(heard: &JsonOutput) -> Page {
         ];
         page = page.and(table(head, verdicts));
     }
-    let refused = rows(heard, "refused").into_iter().map(|row| {
+    let refused = rows(merged, "refused").into_iter().map(|row| {
         vec![
-            word(row, "file"),
-            word(row, "subject"),
-            word(row, "revision"),
-            word(row, "why"),
+            string_at(row, "file"),
+            string_at(row, "subject"),
+            string_at(row, "revision"),
+            string_at(row, "why"),
         ]
     });
     let refused: Vec<_> = refused.collect();
@@ -54,12 +54,12 @@ pub(super) fn page_of(heard: &JsonOutput) -> Page {
     page
 }
 
-fn rows<'a>(heard: &'a JsonOutput, key: &str) -> Vec<&'a Map<String, Value>> {
-    let all = heard.0.get(key).and_then(Value::as_array);
+fn rows<'a>(merged: &'a JsonOutput, key: &str) -> Vec<&'a Map<String, Value>> {
+    let all = merged.0.get(key).and_then(Value::as_array);
     all.into_iter().flatten().filter_map(Value::as_object).collect()
 }
 
-fn word(row: &Map<String, Value>, key: &str) -> String {
+fn string_at(row: &Map<String, Value>, key: &str) -> String {
     match row.get(key) {
         Some(Value::String(text)) => text.clone(),
         Some(other) => other.to_string(),
@@ -67,7 +67,7 @@ fn word(row: &Map<String, Value>, key: &str) -> String {
     }
 }
 
-fn words(row: &Map<String, Value>, key: &str) -> Vec<String> {
+fn strings_at(row: &Map<String, Value>, key: &str) -> Vec<String> {
     let all = row.get(key).and_then(Value::as_array);
     all.into_iter()
         .flatten()

@@ -21,8 +21,8 @@ pub(super) fn ask<A: AsRef<OsStr>>(args: &[A], what: impl Into<String>) -> Resul
     let ran = Command::new(&program).arg("snapshot").args(args).output();
     let ran = ran.map_err(|error| Failure::error(&what, format!("{}: {error}", program.display())))?;
     if !ran.status.success() {
-        let said = String::from_utf8_lossy(&ran.stderr);
-        return Err(Failure::error(what, said.trim().trim_start_matches("Error: ")));
+        let stderr = String::from_utf8_lossy(&ran.stderr);
+        return Err(Failure::error(what, stderr.trim().trim_start_matches("Error: ")));
     }
     let object = serde_json::from_slice::<Map<String, Value>>(&ran.stdout);
     let garbled = |error| {
@@ -88,8 +88,8 @@ impl Show for JsonOutput {
     }
 }
 
-fn one_of(told: &JsonOutput, name: &str, id: &str) -> String {
-    let (name, id) = (told.text(name), told.text(id));
+fn one_of(output: &JsonOutput, name: &str, id: &str) -> String {
+    let (name, id) = (output.text(name), output.text(id));
     match (name.is_empty(), id.is_empty()) {
         (true, _) => id,
         (false, true) => name,

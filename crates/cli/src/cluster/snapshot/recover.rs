@@ -32,38 +32,38 @@ pub struct Recover {
     #[arg(long, value_name = "CLUSTER/ID")]
     confirm: Option<String>,
     #[command(flatten)]
-    place: NewClusterArgs,
+    new_cluster: NewClusterArgs,
 }
 
 pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
-    let mut file = std::path::absolute(&args.place.dir)
+    let mut file = std::path::absolute(&args.new_cluster.dir)
         .map_err(anyhow::Error::from)?
         .into_os_string();
     file.push(".snapshot");
     let file = PathBuf::from(file);
-    must_be_new(&args.place.dir)?;
+    must_be_new(&args.new_cluster.dir)?;
     must_be_new(&file)?;
-    let asked: [OsString; 7] = [
+    let arguments: [OsString; 7] = [
         "extract".into(),
         "--data-dir".into(),
         args.data_dir.clone().into(),
         "--root-key".into(),
-        args.place.root_key.clone().into(),
+        args.new_cluster.root_key.clone().into(),
         "--file".into(),
         file.clone().into(),
     ];
     let what = format!("nothing was recovered from {}", args.data_dir.display());
-    let told = offline::ask(&asked, what)?;
-    if let Some(missing) = told.below("missing")
-        && let Err(refused) = agree(&args, &told, &missing, session)
+    let output = offline::ask(&arguments, what)?;
+    if let Some(missing) = output.below("missing")
+        && let Err(refused) = agree(&args, &output, &missing, session)
     {
         // It would stand in the way of whoever agrees after all.
         let _ = fs::remove_file(&file);
         return Err(refused);
     }
-    let (revision, file_shown) = (told.text("revision"), file.display());
+    let (revision, file_shown) = (output.text("revision"), file.display());
     session.say(&format!("revision {revision} is saved in {file_shown}; keep it"));
-    let held = told.number("rolled_back_from");
+    let held = output.number("rolled_back_from");
     if held > 0 {
         session.complain(&format!(
             "{} was rolled back: its node once held the log up to entry {held}, and what is not in the folder is lost; \
@@ -71,24 +71,29 @@ pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
             args.data_dir.display()
         ));
     }
-    restore::from(&SourceArgs::file(&file), args.place, session)
+    restore::from(&SourceArgs::file(&file), args.new_cluster, session)
 }
 
 /// Tells what the folder lacks although it once had it for good. Whoever goes on without it says so.
-fn agree(args: &Recover, told: &JsonOutput, missing: &JsonOutput, session: &Session) -> Result<(), Failure> {
+fn agree(
+    args: &Recover,
+    output: &JsonOutput,
+    missing: &JsonOutput,
+    session: &Session,
+) -> Result<(), Failure> {
     let data_dir = args.data_dir.display();
-    let (what, warning) = lost(told.number("revision"), missing);
+    let (what, warning) = lost(output.number("revision"), missing);
     session.complain(&format!("{data_dir} {what}; {OTHERS}"));
-    let word = format!("{}/{}", told.text("cluster"), told.text("node"));
+    let expected = format!("{}/{}", output.text("cluster"), output.text("node"));
     let stake = Confirmation {
-        word: &word,
+        expected: &expected,
         stays: format!("nothing was recovered from {data_dir}"),
         warning,
     };
     let given = confirmed(args.confirm.clone(), &stake, DryRunArgs::default())?;
-    if given != word {
+    if given != expected {
         let failure = Failure::usage(stake.stays, format!("--confirm is {given}"));
-        return Err(failure.fix(format!("add --confirm {word}")));
+        return Err(failure.fix(format!("add --confirm {expected}")));
     }
     Ok(())
 }

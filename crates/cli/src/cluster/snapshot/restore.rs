@@ -27,7 +27,7 @@ pub struct Restore {
     #[command(flatten)]
     from: SourceArgs,
     #[command(flatten)]
-    place: NewClusterArgs,
+    new_cluster: NewClusterArgs,
 }
 
 /// Where the new cluster begins.
@@ -99,26 +99,30 @@ impl Show for RestoreResult {
             ("admin", self.admin_cert.display().to_string()),
         ]);
         match result.below("heard") {
-            Some(heard) => made.and(merged_records::page_of(&heard)),
+            Some(merged) => made.and(merged_records::page_of(&merged)),
             None => made,
         }
     }
 }
 
 pub fn run(args: Restore, session: &Session) -> Result<(), Failure> {
-    from(&args.from, args.place, session)
+    from(&args.from, args.new_cluster, session)
 }
 
 /// The new cluster appears under its name when it is whole.
-pub(super) fn from(source: &SourceArgs, place: NewClusterArgs, session: &Session) -> Result<(), Failure> {
-    let dir = std::path::absolute(&place.dir).map_err(anyhow::Error::from)?;
+pub(super) fn from(
+    source: &SourceArgs,
+    new_cluster: NewClusterArgs,
+    session: &Session,
+) -> Result<(), Failure> {
+    let dir = std::path::absolute(&new_cluster.dir).map_err(anyhow::Error::from)?;
     must_be_new(&dir)?;
     let mut part = dir.clone().into_os_string();
     part.push(".part");
     let part = PathBuf::from(part);
     must_be_new(&part)?;
     let what = format!("{} was not restored", source.shown());
-    let result = make(source, &place, &part, &what);
+    let result = make(source, &new_cluster, &part, &what);
     if result.is_err() {
         // What stopped it is worth more than what may stop the cleaning up.
         let _ = fs::remove_dir_all(&part);
@@ -126,11 +130,12 @@ pub(super) fn from(source: &SourceArgs, place: NewClusterArgs, session: &Session
     let result = result?;
     reeve_storage::files::rename(&part, &dir).map_err(|error| Failure::error(&what, error.to_string()))?;
 
-    let config = config(&result, &place, &dir).write(&dir.join(node_of(&result)).join("registry.toml"))?;
+    let config =
+        config(&result, &new_cluster, &dir).write(&dir.join(node_of(&result)).join("registry.toml"))?;
     let [cert, key, ca] = ["admin.crt", "admin.key", "root.crt"].map(|name| dir.join("admin").join(name));
-    if !place.no_context {
+    if !new_cluster.no_context {
         let name = result.text("cluster");
-        context_file::write(&name, &[place.api], &ca, &cert, &key)?;
+        context_file::write(&name, &[new_cluster.api], &ca, &cert, &key)?;
         session.say(&format!("{name} is the current context"));
     }
     session.say(&format!(
@@ -156,32 +161,37 @@ pub(super) fn must_be_new(path: &Path) -> Result<(), Failure> {
     Err(failure.fix("name another path, or move it away"))
 }
 
-fn make(source: &SourceArgs, place: &NewClusterArgs, part: &Path, what: &str) -> Result<JsonOutput, Failure> {
-    let mut asked: Vec<OsString> = vec!["restore".into()];
-    asked.extend(source.asked());
-    asked.extend([
+fn make(
+    source: &SourceArgs,
+    new_cluster: &NewClusterArgs,
+    part: &Path,
+    what: &str,
+) -> Result<JsonOutput, Failure> {
+    let mut arguments: Vec<OsString> = vec!["restore".into()];
+    arguments.extend(source.to_args());
+    arguments.extend([
         "--root-key".into(),
-        place.root_key.clone().into(),
+        new_cluster.root_key.clone().into(),
         "--out".into(),
         part.into(),
         "--api".into(),
-        place.api.clone().into(),
+        new_cluster.api.clone().into(),
         "--peer".into(),
-        place.peer.clone().into(),
+        new_cluster.peer.clone().into(),
         "--admin".into(),
-        place.admin.clone().into(),
+        new_cluster.admin.clone().into(),
     ]);
-    if let Some(folder) = &place.records {
-        asked.extend(["--records".into(), folder.clone().into()]);
+    if let Some(folder) = &new_cluster.records {
+        arguments.extend(["--records".into(), folder.clone().into()]);
     }
-    offline::ask(&asked, what)
+    offline::ask(&arguments, what)
 }
 
 fn node_of(result: &JsonOutput) -> String {
     format!("n{}", result.number("node_id"))
 }
 
-fn config(result: &JsonOutput, place: &NewClusterArgs, dir: &Path) -> NodeConfig {
+fn config(result: &JsonOutput, new_cluster: &NewClusterArgs, dir: &Path) -> NodeConfig {
     let node_dir = dir.join(node_of(result));
     NodeConfig {
         cluster: result.text("cluster"),
@@ -189,13 +199,13 @@ fn config(result: &JsonOutput, place: &NewClusterArgs, dir: &Path) -> NodeConfig
         data_dir: node_dir.join("data"),
         dir: node_dir,
         listen: ListenAddresses {
-            api: listen(place.bind.as_deref(), &place.api),
-            peer: listen(place.bind.as_deref(), &place.peer),
-            http: place.http.clone(),
+            api: listen(new_cluster.bind.as_deref(), &new_cluster.api),
+            peer: listen(new_cluster.bind.as_deref(), &new_cluster.peer),
+            http: new_cluster.http.clone(),
         },
         advertise: AdvertisedAddresses {
-            api: place.api.clone(),
-            peer: place.peer.clone(),
+            api: new_cluster.api.clone(),
+            peer: new_cluster.peer.clone(),
         },
         provider_key: dir.join("root.key"),
         peers: Vec::new(),

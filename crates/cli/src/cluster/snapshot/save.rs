@@ -88,8 +88,13 @@ async fn receive(part: &Path, file: &Path, session: &Session) -> Result<SaveResu
     let wrote =
         |error: io::Error| Failure::error(format!("{} was not written", file.display()), error.to_string());
     let cut = |why: &str| Failure::new(Exit::Unavailable, "the snapshot is incomplete", why);
-    let asked = session.ask(v1::SaveSnapshotRequest {});
-    let mut stream = session.api()?.cluster().save_snapshot(asked).await?.into_inner();
+    let request = session.ask(v1::SaveSnapshotRequest {});
+    let mut stream = session
+        .api()?
+        .cluster()
+        .save_snapshot(request)
+        .await?
+        .into_inner();
     let first = stream.message().await?.and_then(|first| first.about);
     let about = first.ok_or_else(|| cut("the node sent no snapshot header"))?;
 

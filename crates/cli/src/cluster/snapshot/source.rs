@@ -31,11 +31,11 @@ impl SourceArgs {
     }
 
     /// As `reeve-registry snapshot` is asked for it.
-    pub(super) fn asked(&self) -> Vec<OsString> {
-        let mut asked: Vec<OsString> = vec!["--file".into(), self.source.clone().into()];
+    pub(super) fn to_args(&self) -> Vec<OsString> {
+        let mut arguments: Vec<OsString> = vec!["--file".into(), self.source.clone().into()];
         if let Some(settings) = &self.settings {
-            asked.extend(["--settings".into(), settings.clone().into()]);
+            arguments.extend(["--settings".into(), settings.clone().into()]);
         }
-        asked
+        arguments
     }
 }

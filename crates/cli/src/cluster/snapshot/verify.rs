@@ -25,13 +25,13 @@ pub struct Verify {
 
 pub fn run(args: Verify, session: &Session) -> Result<(), Failure> {
     let shown = args.from.shown();
-    let mut asked: Vec<OsString> = vec!["verify".into()];
-    asked.extend(args.from.asked());
+    let mut arguments: Vec<OsString> = vec!["verify".into()];
+    arguments.extend(args.from.to_args());
     if let Some(key) = &args.root_key {
-        asked.extend(["--root-key".into(), key.clone().into()]);
+        arguments.extend(["--root-key".into(), key.clone().into()]);
     }
-    let told = offline::ask(&asked, format!("{shown} is damaged or unreadable"))?;
-    let shown = match told.text("name") {
+    let output = offline::ask(&arguments, format!("{shown} is damaged or unreadable"))?;
+    let shown = match output.text("name") {
         name if name.is_empty() => shown,
         name => format!("{name} of {shown}"),
     };
@@ -41,5 +41,5 @@ pub fn run(args: Verify, session: &Session) -> Result<(), Failure> {
             "{shown} has valid checksums; add --root-key to verify its contents"
         )),
     }
-    session.print(&told)
+    session.print(&output)
 }

@@ -123,28 +123,28 @@ impl Node {
 
 impl NodeStatus {
     fn of(picture: &ClusterView, id: u64) -> Option<NodeStatus> {
-        let said = picture.said(id)?;
-        let vitals = said.vitals.clone().unwrap_or_default();
-        let freshness = Freshness::of(said.freshness);
+        let response = picture.response(id)?;
+        let stats = response.vitals.clone().unwrap_or_default();
+        let freshness = Freshness::of(response.freshness);
         let micros =
             |span: prost_types::Duration| span.seconds as u64 * 1_000_000 + span.nanos as u64 / 1_000;
         Some(NodeStatus {
-            applied_index: said.applied_index,
+            applied_index: response.applied_index,
             revision: freshness.revision,
             staleness_ms: freshness.staleness_ms,
-            disk: match (vitals.disk_full, vitals.disk_slow) {
+            disk: match (stats.disk_full, stats.disk_slow) {
                 (true, _) => "full",
                 (false, true) => "slow",
                 (false, false) => "ok",
             },
-            disk_free_bytes: vitals.disk_free_bytes,
-            disk_total_bytes: vitals.disk_total_bytes,
-            fsync_p99_us: vitals.fsync_p99.map(micros),
-            log_bytes: vitals.log_bytes,
-            snapshots_bytes: vitals.snapshots_bytes,
-            archive_bytes: vitals.archive_bytes,
-            archive_whole: vitals.archive_whole,
-            program_version: vitals.program_version,
+            disk_free_bytes: stats.disk_free_bytes,
+            disk_total_bytes: stats.disk_total_bytes,
+            fsync_p99_us: stats.fsync_p99.map(micros),
+            log_bytes: stats.log_bytes,
+            snapshots_bytes: stats.snapshots_bytes,
+            archive_bytes: stats.archive_bytes,
+            archive_whole: stats.archive_whole,
+            program_version: stats.program_version,
         })
     }
 
@@ -173,7 +173,7 @@ impl NodeStatus {
 impl Show for Cluster {
     fn page(&self) -> Page {
         let tables = self.group().and(self.disks());
-        self.about().and(tables).and(told(&self.alarms))
+        self.about().and(tables).and(alarms_page(&self.alarms))
     }
 }
 
@@ -191,7 +191,7 @@ impl Cluster {
             ("cluster", self.cluster.clone()),
             ("id", self.cluster_id.clone()),
             ("leader", leader),
-            ("quorum", self.quorum.words()),
+            ("quorum", self.quorum.description()),
             ("applied", at),
             ("tenants", self.tenants.to_string()),
             ("reported by", format!("node {}", self.freshness.node_id)),
@@ -262,7 +262,7 @@ impl Cluster {
 }
 
 impl Quorum {
-    fn words(&self) -> String {
+    fn description(&self) -> String {
         let Quorum {
             voters,
             healthy,
@@ -276,7 +276,7 @@ impl Quorum {
     }
 }
 
-fn told(alarms: &[Alarm]) -> Page {
+fn alarms_page(alarms: &[Alarm]) -> Page {
     if alarms.is_empty() {
         return "no alarms".into();
     }

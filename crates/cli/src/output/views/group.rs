@@ -84,7 +84,7 @@ impl std::fmt::Display for Endpoint {
 }
 
 impl Group {
-    fn door(&self) -> &'static str {
+    fn fence_state(&self) -> &'static str {
         match self.fenced {
             true => "fenced",
             false => "open",
@@ -96,7 +96,7 @@ impl Group {
             ("group", self.name.clone()),
             ("region", self.region.clone()),
             ("class", self.class.clone()),
-            ("access", self.door().to_owned()),
+            ("access", self.fence_state().to_owned()),
             ("epoch", self.epoch.to_string()),
             ("databases", format!("{} of {}", self.databases, self.capacity)),
         ]
@@ -109,12 +109,12 @@ impl Group {
             } else {
                 "standby"
             };
-            let place = member.endpoints.first().map(ToString::to_string);
+            let endpoint = member.endpoints.first().map(ToString::to_string);
             vec![
                 member.name.clone(),
                 role.to_owned(),
                 member.state.clone(),
-                place.unwrap_or_default(),
+                endpoint.unwrap_or_default(),
                 member.postgres_version.clone(),
                 member
                     .last_seen_ms
@@ -175,7 +175,7 @@ impl Show for Groups {
                 group.name.clone(),
                 group.region.clone(),
                 group.class.clone(),
-                group.door().to_owned(),
+                group.fence_state().to_owned(),
                 group.primary.clone(),
                 format!("{ready}/{}", group.members.len()),
                 format!("{}/{}", group.databases, group.capacity),

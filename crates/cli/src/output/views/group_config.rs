@@ -50,7 +50,7 @@ pub enum State {
 }
 
 impl State {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             State::Applied => "applied",
             State::PendingRestart => "pending restart",
@@ -176,7 +176,7 @@ impl Show for GroupConfig {
                 setting.wanted.clone().unwrap_or_else(|| "(default)".to_owned()),
                 member.name.clone(),
                 setting.running.clone(),
-                setting.state.word().to_owned(),
+                setting.state.as_str().to_owned(),
             ]
         };
         let columns = ["SETTING", "WANTED", "MEMBER", "RUNNING", "STATE"].map(col);

@@ -42,7 +42,7 @@ impl From<v1::GetHealthResponse> for Health {
             name: wire.name,
             told: wire.told,
         };
-        let vitals = |wire: v1::DatabaseVitals| DatabaseStats {
+        let to_stats = |wire: v1::DatabaseVitals| DatabaseStats {
             tried_took_ms: wire.tried_took.map(ago_ms),
             connections: wire.connections,
             slow_statements: wire.slow_statements,
@@ -57,7 +57,7 @@ impl From<v1::GetHealthResponse> for Health {
         Health {
             grade: plain(wire.grade().as_str_name(), "GRADE_"),
             measured_ms: wire.measured.map(ago_ms),
-            vitals: wire.vitals.map(vitals),
+            vitals: wire.vitals.map(to_stats),
             conditions: wire.conditions.into_iter().map(condition).collect(),
         }
     }

@@ -116,7 +116,7 @@ impl Operation {
             ),
             ("backup", self.backup_id.clone()),
             ("data as of", self.data_time.clone()),
-            ("priority", told_priority(&self.priority)),
+            ("priority", priority_text(&self.priority)),
             ("by", self.actor.clone()),
             ("created", self.create_time.clone()),
             ("ended", self.end_time.clone()),
@@ -177,7 +177,7 @@ impl Show for Operation {
 }
 
 /// What is as ever goes without saying.
-fn told_priority(priority: &str) -> String {
+fn priority_text(priority: &str) -> String {
     match priority {
         "normal" | "unspecified" => String::new(),
         other => other.to_owned(),

@@ -63,7 +63,7 @@ impl From<v1::Claim> for Claim {
 
 impl From<v1::Tenant> for Tenant {
     fn from(tenant: v1::Tenant) -> Tenant {
-        let place = tenant.placement.clone().unwrap_or_default();
+        let placement = tenant.placement.clone().unwrap_or_default();
         let schema = tenant.schema.clone().unwrap_or_default();
         let regions = tenant.region_policy.clone().unwrap_or_default();
         Tenant {
@@ -73,8 +73,8 @@ impl From<v1::Tenant> for Tenant {
             home_region: regions.home,
             allowed_regions: regions.allowed,
             claims: tenant.claims.into_iter().map(Claim::from).collect(),
-            group: place.group,
-            database: place.database,
+            group: placement.group,
+            database: placement.database,
             locale: tenant.locale,
             schema_channel: schema.channel,
             schema_applied: schema.applied_version,

@@ -53,16 +53,16 @@ impl Column {
         if heading.starts_with('#') {
             return Ok(Column::Ignored);
         }
-        let (word, key) = heading.split_once('.').unwrap_or((heading, ""));
+        let (prefix, key) = heading.split_once('.').unwrap_or((heading, ""));
         // In `SETTING.BEDS` the capitals are the heading's style; in `setting.maxBeds` they are part of the name.
-        let key = match word.contains(char::is_uppercase) {
+        let key = match prefix.contains(char::is_uppercase) {
             true => key.to_lowercase(),
             false => key.to_owned(),
         };
-        let word = letters(word);
+        let prefix = letters(prefix);
         let known = NAMES
             .iter()
-            .find(|(names, _)| names.iter().any(|name| letters(name) == word));
+            .find(|(names, _)| names.iter().any(|name| letters(name) == prefix));
         match (known.map(|(_, column)| column), key.trim()) {
             (Some(column), "") => Ok(column.clone()),
             (Some(Column::Labels), key) => Ok(Column::Label(key.to_owned())),
@@ -129,6 +129,6 @@ impl std::fmt::Display for Position {
 }
 
 pub(super) struct Row {
-    pub place: Position,
+    pub position: Position,
     pub cells: Vec<(Column, Cell)>,
 }

@@ -56,35 +56,38 @@ pub(super) fn all(file: &File, problems: &mut Problems) -> Result<Vec<(Position,
     let mut entries = Vec::new();
     let mut first_use: BTreeMap<Claim, Position> = BTreeMap::new();
     let mut setting_types = BTreeMap::new();
-    for Row { place, cells } in rows {
+    for Row { position, cells } in rows {
         let known_problems = problems.count();
         if !cells.iter().any(|(column, _)| *column == Column::Slug) {
-            problems.add(place, "the slug is missing");
+            problems.add(position, "the slug is missing");
         }
         let mut entry = Entry::default();
         for (column, cell) in cells {
             if let Err(why) = entry.set(&column, cell) {
-                problems.add(place, format!("{}: {why}", column.name()));
+                problems.add(position, format!("{}: {why}", column.name()));
             }
         }
         let slug = Slug::parse(&entry.slug).ok().map(Claim::Slug);
         for claim in slug.iter().chain(&entry.claims) {
             match first_use.get(claim) {
-                Some(first) => problems.add(place, format!("{claim} is also in {first}")),
-                None => drop(first_use.insert(claim.clone(), place)),
+                Some(first) => problems.add(position, format!("{claim} is also in {first}")),
+                None => drop(first_use.insert(claim.clone(), position)),
             }
         }
         for (name, value) in &entry.settings {
             let (first, expected) = *setting_types
                 .entry(name.clone())
-                .or_insert((place, type_name(value)));
+                .or_insert((position, type_name(value)));
             if type_name(value) != expected {
                 let why = format!("is {}, but {expected} in {first}; {QUOTE}", type_name(value));
-                problems.add(place, format!("setting.{name}: {} {why}", setting::json(value)));
+                problems.add(
+                    position,
+                    format!("setting.{name}: {} {why}", setting::json(value)),
+                );
             }
         }
         if problems.count() == known_problems {
-            entries.push((place, entry));
+            entries.push((position, entry));
         }
     }
     Ok(entries)

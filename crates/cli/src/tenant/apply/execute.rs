@@ -49,14 +49,14 @@ pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure
                 Ok(()) => Outcome::Done,
                 Err(failure) if !is_about_row(&failure) => return Err(failure),
                 Err(failure) => {
-                    let message = format!("{}: {}", step.place, row_message(&failure));
+                    let message = format!("{}: {}", step.position, row_message(&failure));
                     first_failure.get_or_insert((failure.exit, message.clone()));
                     Outcome::Failed(message)
                 }
             };
-            let word = report.record(at, outcome);
+            let label = report.record(at, outcome);
             bar.inc(1);
-            bar.set_message(format!("{} {word}", step.entry.slug));
+            bar.set_message(format!("{} {label}", step.entry.slug));
             if !session.is_watched() {
                 session.say(&format!(
                     "[{}/{}] {}",
@@ -154,12 +154,12 @@ async fn finish(session: &Session, id: &str) -> Result<(), Failure> {
             }
         }
     };
-    tokio::time::timeout(session.patience(), ended)
+    tokio::time::timeout(session.wait_timeout(), ended)
         .await
         .unwrap_or_else(|_| {
             let why = format!(
                 "it did not finish within {:?} and is still running",
-                session.patience()
+                session.wait_timeout()
             );
             Err(Failure::new(
                 Exit::TimedOut,

@@ -23,7 +23,7 @@ pub(super) const AT_ONCE: usize = 8;
 
 /// What is to be done for one row.
 pub(super) struct Step {
-    pub place: Position,
+    pub position: Position,
     pub entry: Entry,
     pub action: Action,
     /// The changes in words.
@@ -52,18 +52,21 @@ pub(super) async fn make(
     let (tenants, _) = tenant::list(session, "", State::Unspecified).await?;
     let by_slug: BTreeMap<&str, &v1::Tenant> = tenants.iter().map(|one| (one.slug.as_str(), one)).collect();
     let moving = moving_claims(&entries, &tenants, problems);
-    let checks = entries.into_iter().map(async |(place, entry)| {
+    let checks = entries.into_iter().map(async |(position, entry)| {
         let existing = by_slug.get(entry.slug.as_str()).copied();
-        (place, step(session, args, place, entry, existing, &moving).await)
+        (
+            position,
+            step(session, args, position, entry, existing, &moving).await,
+        )
     });
     let mut checks = stream::iter(checks).buffered(AT_ONCE);
     let mut steps = Vec::new();
-    while let Some((place, checked)) = checks.next().await {
+    while let Some((position, checked)) = checks.next().await {
         match checked {
             Ok(step) => steps.push(step),
-            Err(failure) if is_about_row(&failure) => problems.add(place, row_message(&failure)),
+            Err(failure) if is_about_row(&failure) => problems.add(position, row_message(&failure)),
             Err(failure) => {
-                return Err(failure.doing(format!("{place} could not be checked; nothing was changed")));
+                return Err(failure.doing(format!("{position} could not be checked; nothing was changed")));
             }
         }
     }
@@ -82,7 +85,7 @@ fn moving_claims(
         .flat_map(|one| claims_of(one).into_iter().map(|claim| (claim, &one.slug)));
     let holders: BTreeMap<Claim, &String> = held.collect();
     let mut moving = BTreeSet::new();
-    for (place, entry) in entries {
+    for (position, entry) in entries {
         for claim in &entry.claims {
             let Some(holder) = holders.get(claim).filter(|holder| ***holder != entry.slug) else {
                 continue;
@@ -90,7 +93,7 @@ fn moving_claims(
             let gives_up = |(_, other): &(Position, Entry)| other.slug == **holder && other.drops(claim);
             if !entries.iter().any(gives_up) {
                 problems.add(
-                    *place,
+                    *position,
                     format!("{claim} belongs to tenant {holder}; remove it there first"),
                 );
             }
@@ -103,7 +106,7 @@ fn moving_claims(
 async fn step(
     session: &Session,
     args: &Apply,
-    place: Position,
+    position: Position,
     entry: Entry,
     existing: Option<&v1::Tenant>,
     moving: &BTreeSet<Claim>,
@@ -140,7 +143,7 @@ async fn step(
         }
     };
     Ok(Step {
-        place,
+        position,
         entry,
         action,
         details,
@@ -215,7 +218,7 @@ fn creation_details(request: &v1::CreateTenantRequest, entry: &Entry) -> Vec<Str
             request.schema.as_ref().map(|schema| schema.channel.clone()),
         ),
         ("schema_version", entry.schema_version.clone()),
-        ("class", entry.class.map(class_word)),
+        ("class", entry.class.map(class_name)),
         ("allowlist", entry.allowlist.as_ref().map(joined)),
         ("connections", entry.connections.map(|number| number.to_string())),
         ("locale", entry.locale.clone()),
@@ -260,7 +263,7 @@ async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tena
             version.map(|n| n.to_string()),
             schema.target_version.to_string(),
         ),
-        ("class", entry.class.map(class_word), class_word(tenant.class())),
+        ("class", entry.class.map(class_name), class_name(tenant.class())),
         (
             "allowlist",
             entry.allowlist.as_ref().map(joined),
@@ -311,11 +314,11 @@ async fn check_capacity(session: &Session, steps: &[Step], problems: &mut Proble
         let count = wanted.entry((region, is_dedicated)).or_default();
         *count += 1;
         if *count > free {
-            let class = class_word(request.class());
+            let class = class_name(request.class());
             let why = format!(
                 "region {region} has capacity for only {free} more {class} tenants; add an agent there"
             );
-            problems.add(step.place, why);
+            problems.add(step.position, why);
         }
     }
     Ok(())
@@ -348,7 +351,7 @@ pub(super) fn row_message(failure: &Failure) -> String {
     }
 }
 
-fn class_word(class: Class) -> String {
+fn class_name(class: Class) -> String {
     plain(class.as_str_name(), "CLASS_")
 }
 

@@ -5,14 +5,14 @@ use crate::failure::Failure;
 
 /// Messages that are printed, and rows that are named for each.
 const MESSAGES_MAX: usize = 50;
-const PLACES_MAX: usize = 5;
+const POSITIONS_MAX: usize = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Problems(Vec<(Position, String)>);
 
 impl Problems {
-    pub fn add(&mut self, place: Position, message: impl Into<String>) {
-        self.0.push((place, message.into()));
+    pub fn add(&mut self, position: Position, message: impl Into<String>) {
+        self.0.push((position, message.into()));
     }
 
     pub fn count(&self) -> usize {
@@ -21,22 +21,23 @@ impl Problems {
 
     /// One line per message, in the order of the file. Rows with the same mistake share a line.
     fn lines(mut self) -> Vec<String> {
-        self.0.sort_by_key(|(place, _)| *place);
+        self.0.sort_by_key(|(position, _)| *position);
         let mut messages: Vec<(String, Vec<String>)> = Vec::new();
         let mut more = 0;
-        for (place, message) in self.0 {
+        for (position, message) in self.0 {
             match messages.iter().position(|(known, _)| *known == message) {
-                Some(at) => messages[at].1.push(place.to_string()),
-                None if messages.len() < MESSAGES_MAX => messages.push((message, vec![place.to_string()])),
+                Some(at) => messages[at].1.push(position.to_string()),
+                None if messages.len() < MESSAGES_MAX => messages.push((message, vec![position.to_string()])),
                 None => more += 1,
             }
         }
-        let line = |(message, places): (String, Vec<String>)| match places.split_at_checked(PLACES_MAX) {
-            Some((named, others @ [_, ..])) => {
-                format!("{} and {} more: {message}", named.join(", "), others.len())
-            }
-            _ => format!("{}: {message}", places.join(", ")),
-        };
+        let line =
+            |(message, positions): (String, Vec<String>)| match positions.split_at_checked(POSITIONS_MAX) {
+                Some((named, others @ [_, ..])) => {
+                    format!("{} and {} more: {message}", named.join(", "), others.len())
+                }
+                _ => format!("{}: {message}", positions.join(", ")),
+            };
         let more = (more > 0).then(|| format!("and {more} more"));
         messages.into_iter().map(line).chain(more).collect()
     }

@@ -99,9 +99,9 @@ impl Report {
             );
         }
         let mut summary = format!("{created} created, {updated} updated, {unchanged} unchanged");
-        for (count, word) in [(self.failed, "failed"), (self.pending, "pending")] {
+        for (count, label) in [(self.failed, "failed"), (self.pending, "pending")] {
             if count > 0 {
-                summary.push_str(&format!(", {count} {word}"));
+                summary.push_str(&format!(", {count} {label}"));
             }
         }
         summary
@@ -118,12 +118,12 @@ impl Show for Report {
             return Page::from(self.summary());
         }
         let row = |line: &Line| {
-            let word = if self.dry_run { line.action } else { line.result };
+            let label = if self.dry_run { line.action } else { line.result };
             let details = match line.error.as_str() {
                 "" => line.changes.join(", "),
                 error => error.to_owned(),
             };
-            vec![line.slug.clone(), word.to_owned(), details]
+            vec![line.slug.clone(), label.to_owned(), details]
         };
         let rows = self.tenants.iter().filter(|line| line.result != "unchanged");
         let heading = if self.dry_run { "ACTION" } else { "RESULT" };

@@ -125,7 +125,7 @@ fn columns(header: &Record, problems: &mut Problems) -> Vec<Option<Column>> {
 }
 
 fn row(record: &Record, columns: &[Option<Column>], problems: &mut Problems) -> Row {
-    let place = Position::Row(record.number);
+    let position = Position::Row(record.number);
     let mut cells = Vec::new();
     for (at, text) in record.cells.iter().enumerate() {
         match (columns.get(at).cloned().flatten(), Cell::text(text)) {
@@ -133,9 +133,9 @@ fn row(record: &Record, columns: &[Option<Column>], problems: &mut Problems) -> 
             (Some(column), Some(cell)) => cells.push((column, cell)),
             (None, Some(_)) => {
                 let why = "has no heading; add one, or put quotes around a cell that holds the delimiter";
-                problems.add(place, format!("column {} {why}", at + 1));
+                problems.add(position, format!("column {} {why}", at + 1));
             }
         }
     }
-    Row { place, cells }
+    Row { position, cells }
 }

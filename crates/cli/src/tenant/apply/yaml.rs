@@ -24,12 +24,12 @@ pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, Stri
     };
     let Document(tenants) = serde_saphyr::from_str_with_options(text, options).map_err(|e| e.to_string())?;
     let row = |tenant: Spanned<Tenant>| {
-        let place = Position::Line(tenant.referenced.line());
+        let position = Position::Line(tenant.referenced.line());
         for problem in tenant.value.problems {
-            problems.add(place, problem);
+            problems.add(position, problem);
         }
         let cells = tenant.value.cells;
-        Row { place, cells }
+        Row { position, cells }
     };
     Ok(tenants.into_iter().map(row).collect())
 }

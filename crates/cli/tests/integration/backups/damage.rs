@@ -91,7 +91,7 @@ pub async fn spares_extract_of_intact_backups(app: &Hospitals<'_>) -> Result<()>
     ensure!(fs::metadata(&out)?.permissions().mode() & 0o077 == 0);
     ensure!(app.digest_of_dump(&out).await? == digest);
     fs::write(&out, "notes")?;
-    let (code, _) = app.admin.said(&command)?;
+    let (code, _) = app.admin.code_and_output(&command)?;
     ensure!(
         code != Some(0) && fs::read(&out)? == b"notes",
         "a file was overwritten"

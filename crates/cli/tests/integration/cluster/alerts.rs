@@ -11,7 +11,7 @@ use crate::fixtures::admin::{Admin, onboard};
 use crate::fixtures::webhook;
 
 /// A tenant may be away for a minute, and what is over must be so for half of one.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 fn find<'a>(seen: &'a Value, kind: &str) -> Option<&'a Value> {
     let alerts = seen["alerts"].as_array()?;
@@ -20,7 +20,7 @@ fn find<'a>(seen: &'a Value, kind: &str) -> Option<&'a Value> {
 
 /// Waits until the list says so of a kind.
 async fn alert(admin: &Admin<'_>, what: &str, kind: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
-    until(what, PATIENCE, async || {
+    until(what, TIMEOUT, async || {
         // While nobody leads, nobody answers.
         let seen = admin.json("alert ls --all", 0).ok();
         Ok(seen.and_then(|seen| find(&seen, kind).filter(|one| holds(one)).cloned()))
@@ -30,7 +30,7 @@ async fn alert(admin: &Admin<'_>, what: &str, kind: &str, holds: impl Fn(&Value)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<()> {
-    let (url, heard) = webhook::listen().await?;
+    let (url, received) = webhook::listen().await?;
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let fleet = Fleet::builder()
         .regions(["vn"])
@@ -48,11 +48,11 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
     let made = onboard(&fleet, "cho-ray").await?;
     ensure!(made.state() == State::Done, "{made:?}");
     // BackupStoreMissing may have been raised before the store was added.
-    until("no alert is open", PATIENCE, async || {
+    until("no alert is open", TIMEOUT, async || {
         Ok((admin.json("alert ls", 0)?["alerts"] == Value::Array(Vec::new())).then_some(()))
     })
     .await?;
-    let (_, table) = admin.said("alert ls")?;
+    let (_, table) = admin.code_and_output("alert ls")?;
     ensure!(table.contains("no alerts"), "{table}");
 
     let postgres = fleet.agent("vn-1")?.postgres().clone();
@@ -64,14 +64,14 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
     let raised = admin.json("alert test --note night", 0)?;
     ensure!(raised["alerts"][0]["kind"] == "Test", "{raised}");
     alert(&admin, "the test to arrive", "Test", |one| one["told"] == true).await?;
-    let (code, output) = admin.said("alert test")?;
+    let (code, output) = admin.code_and_output("alert test")?;
     ensure!(
         code == Some(4) && output.contains("resolves within a minute"),
         "{code:?} {output}"
     );
 
     // A webhook that is away hears of it when it is back, from whoever leads then.
-    heard.refuse(true);
+    received.refuse(true);
     let leader = fleet.leader().await?;
     leader.kill9()?;
     postgres.ask("postgres", "CREATE ROLE intruder SUPERUSER").await?;
@@ -87,24 +87,24 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
         "{broken}"
     );
     ensure!(broken["told"] == false, "it cannot have been told: {broken}");
-    until("the webhook to be asked", PATIENCE, async || {
-        Ok(heard.has_refused().then_some(()))
+    until("the webhook to be asked", TIMEOUT, async || {
+        Ok(received.has_refused().then_some(()))
     })
     .await?;
-    heard.refuse(false);
+    received.refuse(false);
     alert(&admin, "the webhook to know", "IsolationFindingCritical", |one| {
         one["told"] == true
     })
     .await?;
     ensure!(
-        heard.of("IsolationFindingCritical") == ["firing"],
+        received.of("IsolationFindingCritical") == ["firing"],
         "{:?}",
-        heard.all()
+        received.all()
     );
     ensure!(
-        heard.of("Test").first().map(String::as_str) == Some("firing"),
+        received.of("Test").first().map(String::as_str) == Some("firing"),
         "{:?}",
-        heard.all()
+        received.all()
     );
     leader.start()?;
 
@@ -115,15 +115,15 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
         by.contains("/person/") && acked["alerts"][0]["note"] == "on-my-way",
         "{acked}"
     );
-    let (_, table) = admin.said("alert ls")?;
+    let (_, table) = admin.code_and_output("alert ls")?;
     ensure!(table.contains(": on-my-way"), "{table}");
-    let (code, told) = admin.said("alert ack a_0000000000000000")?;
+    let (code, printed) = admin.code_and_output("alert ack a_0000000000000000")?;
     ensure!(
-        code == Some(3) && told.contains("alert ls --all"),
-        "{code:?} {told}"
+        code == Some(3) && printed.contains("alert ls --all"),
+        "{code:?} {printed}"
     );
-    let (code, told) = admin.said("alert ack nothing")?;
-    ensure!(code == Some(2) && told.contains("alert"), "{code:?} {told}");
+    let (code, printed) = admin.code_and_output("alert ack nothing")?;
+    ensure!(code == Some(2) && printed.contains("alert"), "{code:?} {printed}");
 
     postgres.ask("postgres", "DROP ROLE intruder").await?;
     let over = alert(&admin, "the wall to stand", "IsolationFindingCritical", |one| {
@@ -151,9 +151,9 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
         })
         .await?;
         ensure!(
-            heard.of(kind) == ["firing", "resolved"],
+            received.of(kind) == ["firing", "resolved"],
             "{kind}: {:?}",
-            heard.all()
+            received.all()
         );
     }
     let records = admin.json("audit tail --limit 300", 0)?;

@@ -14,9 +14,9 @@ use reeve_local::{free_ports, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::fixtures::guide_steps::{self, DESK, Step};
+use crate::fixtures::guide_steps::{self, Step, WORKSTATION};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const HOSTS: [&str; 4] = ["n1", "n2", "n3", "n4"];
 
 /// What is left out, and why.
@@ -88,7 +88,7 @@ async fn the_page_is_carried_out_from_the_first_node_to_the_loss_of_all() -> Res
     operator.lose_everything()?;
     operator.carry_out(recover, &[]).await?;
     operator
-        .carry_out(&[Step::at_desk("reeve cluster check")], &[])
+        .carry_out(&[Step::on_workstation("reeve cluster check")], &[])
         .await?;
     operator.came_back(&before).await?;
 
@@ -192,10 +192,10 @@ impl Operator {
         if let Some(config) = in_foreground(words) {
             return self.start(machine, Some(config));
         }
-        let (_, told) = self.run(machine, words)?;
+        let (_, stderr) = self.run(machine, words)?;
         // A restore says how its node is started, and the page says to do so.
         let begins = "start it with: ";
-        let printed = told.lines().find_map(|line| line.strip_prefix(begins));
+        let printed = stderr.lines().find_map(|line| line.strip_prefix(begins));
         match printed.filter(|_| !words.starts_with("reeve cluster init")) {
             Some(command) => {
                 let config = in_foreground(command).context("another command was printed")?;
@@ -220,9 +220,9 @@ impl Operator {
             .stdin(Stdio::null())
             .output()?;
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        let (out, told) = (text(&ran.stdout), text(&ran.stderr));
-        ensure!(ran.status.success(), "{}\n{out}\n{told}", ran.status);
-        Ok((out, told))
+        let (out, stderr) = (text(&ran.stdout), text(&ran.stderr));
+        ensure!(ran.status.success(), "{}\n{out}\n{stderr}", ran.status);
+        Ok((out, stderr))
     }
 
     /// The same words with this machine's addresses.
@@ -270,15 +270,15 @@ impl Operator {
         let service = self.services.get_mut(machine).context("nothing runs there")?;
         let mut child = service.child.take().context("it is stopped already")?;
         kill_process(Pid::from_child(&child), Signal::TERM)?;
-        let ended = until("the node to leave", PATIENCE, async || Ok(child.try_wait()?)).await?;
+        let ended = until("the node to leave", TIMEOUT, async || Ok(child.try_wait()?)).await?;
         ensure!(ended.code() == Some(0), "it ended with {ended}");
         Ok(())
     }
 
     /// A reader looks until it is so: everybody votes, and nothing is wrong.
     async fn check(&self) -> Result<()> {
-        until("the cluster to be well", PATIENCE, async || {
-            self.run(DESK, "reeve cluster check")?;
+        until("the cluster to be well", TIMEOUT, async || {
+            self.run(WORKSTATION, "reeve cluster check")?;
             let status = self.status().await?;
             let nodes = status["nodes"].as_array().context("no nodes")?;
             let votes = |node: &Value| node["role"] == "leader" || node["role"] == "follower";
@@ -289,13 +289,13 @@ impl Operator {
     }
 
     async fn status(&self) -> Result<Value> {
-        let (out, _) = self.run(DESK, "reeve cluster status -o json")?;
+        let (out, _) = self.run(WORKSTATION, "reeve cluster status -o json")?;
         Ok(serde_json::from_str(&out)?)
     }
 
     async fn voters(&self) -> Result<BTreeSet<u64>> {
         self.check().await?;
-        let (names, _) = self.run(DESK, "reeve cluster members -o name")?;
+        let (names, _) = self.run(WORKSTATION, "reeve cluster members -o name")?;
         Ok(names.lines().map(str::parse).collect::<Result<_, _>>()?)
     }
 

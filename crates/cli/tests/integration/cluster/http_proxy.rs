@@ -58,7 +58,7 @@ async fn backups_and_alerts_go_through_the_proxy() -> Result<()> {
         let log = fs::read_to_string(&log)?;
         let is_tunnelled = |server: &Server| log.contains(&server.endpoint().replace("https://", "CONNECT "));
         let is_kept = store.objects("reeve")?.iter().any(|name| name.ends_with(".kept"));
-        let is_sent = webhook.asked().contains(&"POST hook".to_owned());
+        let is_sent = webhook.requests().contains(&"POST hook".to_owned());
         Ok((is_kept && is_sent && is_tunnelled(&store) && is_tunnelled(&webhook)).then_some(()))
     })
     .await?;

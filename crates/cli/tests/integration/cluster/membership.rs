@@ -10,7 +10,7 @@ use reeve_local::{Fleet, free_ports, until};
 use reeve_proto::error::{Reason, info};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The program, as the fleet's admin.
 struct Admin<'a> {
@@ -90,13 +90,16 @@ async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Res
     ensure!(admin.json("check", 0)?["passed"] == true);
 
     let leader = before["leader_id"].as_u64().context("nobody leads")?;
-    let heir = leader % 3 + 1;
-    let handed = admin.json(&format!("transfer-leader --to {heir}"), 0)?;
-    ensure!(handed["from"] == leader && handed["to"] == heir, "{handed}");
-    ensure!(admin.json("status", 0)?["leader_id"] == heir);
+    let transfer_target = leader % 3 + 1;
+    let handed = admin.json(&format!("transfer-leader --to {transfer_target}"), 0)?;
+    ensure!(
+        handed["from"] == leader && handed["to"] == transfer_target,
+        "{handed}"
+    );
+    ensure!(admin.json("status", 0)?["leader_id"] == transfer_target);
 
     // Whoever is neither: it dies, and from then on the old leader is needed.
-    let dead = 6 - leader - heir;
+    let dead = 6 - leader - transfer_target;
     let process = fleet.nodes().iter().find(|node| node.id() == dead);
     process.context("no such node")?.kill9()?;
     let ill = admin.json("check", 10)?;
@@ -206,35 +209,46 @@ async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).direct().start().await?;
     let before = fleet.leader().await?.id();
-    let [heir, dead] = [before % 3 + 1, (before + 1) % 3 + 1];
+    let [transfer_target, dead] = [before % 3 + 1, (before + 1) % 3 + 1];
 
     // Each is asked through a node that does not lead.
-    let asked = |node: u64, to: u64| {
+    let request_transfer = |node: u64, to: u64| {
         let node = at(&fleet, node);
-        let asked = v1::TransferLeaderRequest {
+        let request_transfer = v1::TransferLeaderRequest {
             to_node_id: to,
             ..Default::default()
         };
-        async move { anyhow::Ok(node?.api().cluster().transfer_leader(asked).await.map(drop)) }
+        async move {
+            anyhow::Ok(
+                node?
+                    .api()
+                    .cluster()
+                    .transfer_leader(request_transfer)
+                    .await
+                    .map(drop),
+            )
+        }
     };
-    let refused = asked(heir, 77).await?.expect_err("there is no such node");
+    let refused = request_transfer(transfer_target, 77)
+        .await?
+        .expect_err("there is no such node");
     ensure!(info(&refused).reason == Reason::NodeNotFound, "{refused}");
-    asked(dead, heir).await??;
-    until("the heir to lead", PATIENCE, async || {
+    request_transfer(dead, transfer_target).await??;
+    until("the heir to lead", TIMEOUT, async || {
         let seen = cluster_at(at(&fleet, dead)?).await?;
-        Ok((seen.leader_id == heir).then_some(()))
+        Ok((seen.leader_id == transfer_target).then_some(()))
     })
     .await?;
-    asked(before, heir).await??;
+    request_transfer(before, transfer_target).await??;
     ensure!(
-        cluster_at(at(&fleet, before)?).await?.leader_id == heir,
+        cluster_at(at(&fleet, before)?).await?.leader_id == transfer_target,
         "who leads already was asked to lead, and another one does"
     );
 
     // The check is the leader's, who alone knows whom it has heard.
     at(&fleet, dead)?.kill9()?;
     let remove = |request_id: &str, node: u64, through: u64| {
-        let asked = v1::RemoveNodeRequest {
+        let request_transfer = v1::RemoveNodeRequest {
             request_id: request_id.to_owned(),
             node_id: node,
             confirm: format!("{}/{node}", fleet.cluster()),
@@ -242,10 +256,19 @@ async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides
             ..Default::default()
         };
         let node = at(&fleet, through);
-        async move { anyhow::Ok(node?.api().cluster().remove_node(asked).await.map(drop)) }
+        async move {
+            anyhow::Ok(
+                node?
+                    .api()
+                    .cluster()
+                    .remove_node(request_transfer)
+                    .await
+                    .map(drop),
+            )
+        }
     };
-    until("the dead node to count as such", PATIENCE, async || {
-        let seen = cluster_at(at(&fleet, heir)?).await?;
+    until("the dead node to count as such", TIMEOUT, async || {
+        let seen = cluster_at(at(&fleet, transfer_target)?).await?;
         let silent = seen.nodes.into_iter().find(|node| node.id == dead);
         let silent = silent
             .and_then(|node| node.last_heard)
@@ -253,8 +276,8 @@ async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides
         Ok((silent.seconds > 10).then_some(()))
     })
     .await?;
-    let told = [before, heir].map(|through| remove("needed", before, through));
-    for refused in futures::future::join_all(told).await {
+    let removals = [before, transfer_target].map(|through| remove("needed", before, through));
+    for refused in futures::future::join_all(removals).await {
         let refused = refused?.expect_err("nothing could be written any more");
         ensure!(info(&refused).reason == Reason::QuorumAtRisk, "{refused}");
         ensure!(refused.message().contains("only 1 of them"), "{refused}");
@@ -268,7 +291,7 @@ async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides
             .any(|node| node.id == dead && !node.api_address.is_empty()),
         "{seen:?}"
     );
-    remove("gone", dead, heir)
+    remove("gone", dead, transfer_target)
         .await?
         .context("it was said twice, and happened once")?;
     Ok(())
@@ -279,8 +302,8 @@ fn at(fleet: &Fleet, id: u64) -> Result<&reeve_local::Node> {
 }
 
 async fn cluster_at(node: &reeve_local::Node) -> Result<v1::GetClusterResponse> {
-    let asked = v1::GetClusterRequest::default();
-    Ok(node.api().cluster().get_cluster(asked).await?.into_inner())
+    let request = v1::GetClusterRequest::default();
+    Ok(node.api().cluster().get_cluster(request).await?.into_inner())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::fixtures::admin::{Admin, onboard};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Who is it, and is the way encrypted?
 const WHO: &str = "SELECT current_user || CASE WHEN ssl THEN ' by TLS' ELSE '' END \
     FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
@@ -69,10 +69,10 @@ impl ExportFixture<'_> {
             bouncer_port: free_ports(1)?[0],
         };
         let token = house.path("token").display().to_string();
-        let (code, said) = admin.said(&format!(
+        let (code, output) = admin.code_and_output(&format!(
             "cluster join-token --role service --name house --out {token}"
         ))?;
-        ensure!(code == Some(0), "{said}");
+        ensure!(code == Some(0), "{output}");
         let dir = house.path("identity").display().to_string();
         let mut enroll = house.reeve("cluster enroll");
         enroll.args(["--token-file", &token, "--name", "house", "--dir", &dir]);
@@ -98,11 +98,11 @@ impl ExportFixture<'_> {
     }
 
     fn psql(&self, to: &str) -> Result<String> {
-        self.asked(Program::Psql, to)
+        self.query_with(Program::Psql, to)
     }
 
     /// What a program is answered to one question; an error when it cannot come in.
-    fn asked(&self, by: Program, to: &str) -> Result<String> {
+    fn query_with(&self, by: Program, to: &str) -> Result<String> {
         let mut command = match by {
             Program::Psql => Command::new("psql"),
             Program::Psycopg => Command::new(&self.python),
@@ -295,10 +295,10 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
     // Who may not read a password writes none, and is told who may.
     let none = tempfile::tempdir()?;
     let file = none.path().join("pg_service.conf");
-    let (code, said) = admin.said(&format!("service-file {}", file.display()))?;
+    let (code, output) = admin.code_and_output(&format!("service-file {}", file.display()))?;
     ensure!(
-        code == Some(5) && said.contains("--role service"),
-        "{code:?} {said}"
+        code == Some(5) && output.contains("--role service"),
+        "{code:?} {output}"
     );
     ensure!(!file.exists());
 
@@ -353,7 +353,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         "reeve.ini",
         Some(reload),
     )?;
-    until("the files", PATIENCE, async || {
+    until("the files", TIMEOUT, async || {
         Ok((house.path("pg_service.conf").exists() && house.path("handed").exists()).then_some(()))
     })
     .await?;
@@ -367,7 +367,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         text(&again)
     );
     let _bouncer = house.pgbouncer()?;
-    until("pgbouncer", PATIENCE, async || {
+    until("pgbouncer", TIMEOUT, async || {
         Ok(house.psql(&house.through_pgbouncer("cho-ray")).ok())
     })
     .await?;
@@ -377,7 +377,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
             .flat_map(|way| [(Program::Psql, way), (Program::Psycopg, way)])
     };
     for (by, way) in all() {
-        ensure!(house.asked(by, way)? == first, "{by:?}, {way}");
+        ensure!(house.query_with(by, way)? == first, "{by:?}, {way}");
     }
     ensure!(house.psql("service=bach-mai")?.contains(" by TLS"));
     house.opens_only(&[("lab", "cho-ray"), ("all", "bach-mai")])?;
@@ -393,7 +393,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
                 threads.spawn(move || -> Result<Vec<String>> {
                     let mut came = Vec::new();
                     while !is_over.load(Ordering::Relaxed) {
-                        came.push(house.asked(by, way)?);
+                        came.push(house.query_with(by, way)?);
                     }
                     Ok(came)
                 })
@@ -425,7 +425,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         ensure!(came.contains(who), "nobody came as {who}: {came:?}");
     }
     for (by, way) in all() {
-        ensure!(house.asked(by, way)? == second, "{by:?}, {way}");
+        ensure!(house.query_with(by, way)? == second, "{by:?}, {way}");
     }
     // Nobody was waited for in vain: each file said that nothing older is in use.
     let held = holders(&admin, "cho-ray")?;
@@ -438,16 +438,16 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         "{held:?}"
     );
 
-    let (code, said) = admin.said("tenant delete bach-mai --confirm bach-mai")?;
-    ensure!(code == Some(0), "{said}");
-    until("the service to go", PATIENCE, async || {
+    let (code, output) = admin.code_and_output("tenant delete bach-mai --confirm bach-mai")?;
+    ensure!(code == Some(0), "{output}");
+    until("the service to go", TIMEOUT, async || {
         Ok(house
             .psql("service=bach-mai")
             .err()
             .filter(|error| error.to_string().contains("not found")))
     })
     .await?;
-    until("pgbouncer's database to go", PATIENCE, async || {
+    until("pgbouncer's database to go", TIMEOUT, async || {
         let refused = house.psql(&house.through_pgbouncer("bach-mai")).err();
         // Its rules go with it, and pgbouncer checks those first.
         let is_listed = fs::read_to_string(house.path("reeve.ini"))?.contains("bach-mai");

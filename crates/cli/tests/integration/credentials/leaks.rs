@@ -44,7 +44,7 @@ fn programs(founded_on: &Path, kept: &Path) -> Result<Binaries> {
 
 /// What every process of the fleet was started with; and none may leave its memory behind.
 fn processes(dir: &Path) -> Result<Vec<CapturedOutput>> {
-    let mut said = Vec::new();
+    let mut captured = Vec::new();
     let mut ours = 0;
     for entry in fs::read_dir("/proc")? {
         let path = entry?.path();
@@ -64,14 +64,14 @@ fn processes(dir: &Path) -> Result<Vec<CapturedOutput>> {
             "{line} may write its memory to a file: {core}"
         );
         for part in ["cmdline", "environ"] {
-            said.push(CapturedOutput {
+            captured.push(CapturedOutput {
                 whence: format!("{part} of {line}"),
                 bytes: fs::read(path.join(part))?,
             });
         }
     }
     ensure!(ours >= 5, "{ours} processes were looked at");
-    Ok(said)
+    Ok(captured)
 }
 
 async fn page(address: &str) -> Result<CapturedOutput> {
@@ -85,14 +85,19 @@ async fn page(address: &str) -> Result<CapturedOutput> {
 
 /// The password in force, as a service is given it.
 async fn password(service: &Service, domain: &str, secrets: &mut Secrets) -> Result<()> {
-    let tenant = tenants::heard(service, domain).await?;
+    let tenant = tenants::wait_resolved(service, domain).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
     sqlx::query("SELECT 1").execute(&pool).await?;
-    let asked = GetCredentialRequest {
+    let request = GetCredentialRequest {
         tenant_id: tenant.tenant.to_string(),
         ..Default::default()
     };
-    let given = service.api().resolver().get_credential(asked).await?.into_inner();
+    let given = service
+        .api()
+        .resolver()
+        .get_credential(request)
+        .await?
+        .into_inner();
     let name = format!("password {domain} v{}", given.version);
     secrets.add(name, given.password.as_bytes(), &[])?;
 
@@ -165,18 +170,18 @@ fn log_as_a_service(file: &Path) -> Result<()> {
 }
 
 /// Of what was said, that from places whose names have this in them: all of it as text.
-fn text_of(said: &[CapturedOutput], whence: &str) -> String {
-    let from_there = said.iter().filter(|one| one.whence.contains(whence));
+fn text_of(captured: &[CapturedOutput], whence: &str) -> String {
+    let from_there = captured.iter().filter(|one| one.whence.contains(whence));
     from_there
         .map(|one| String::from_utf8_lossy(&one.bytes))
         .collect()
 }
 
 /// Where an agent shows its metrics.
-fn door(agent: &Agent) -> Result<String> {
+fn http_address(agent: &Agent) -> Result<String> {
     let settings: toml::Table = toml::from_str(&fs::read_to_string(agent.config())?)?;
-    let door = settings["http"]["listen"].as_str();
-    Ok(door.context("it has no door")?.to_owned())
+    let address = settings["http"]["listen"].as_str();
+    Ok(address.context("it has no door")?.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -201,11 +206,11 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
         .agent_settings(loud("[isolation]\nevery_s = 1\nprobe_every_s = 1")?)
         .start()
         .await?;
-    let (admin, mut said) = (Admin::of(&fleet)?, Vec::new());
+    let (admin, mut captured) = (Admin::of(&fleet)?, Vec::new());
     let mut run = |words: &str| -> Result<()> {
         let mut command = admin.command(words);
         let ran = command.env("REEVE_LOG", LOUD).stdin(Stdio::null()).output()?;
-        said.push(CapturedOutput {
+        captured.push(CapturedOutput {
             whence: format!("reeve {words}"),
             bytes: [ran.stdout, ran.stderr].concat(),
         });
@@ -273,26 +278,26 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
 
     keys(&dir, &mut secrets)?;
     tokens(&dir, &mut secrets)?;
-    said.extend(processes(&dir)?);
+    captured.extend(processes(&dir)?);
     for node in fleet.nodes() {
-        said.push(page(node.http()).await?);
+        captured.push(page(node.http()).await?);
     }
     for agent in fleet.agents() {
-        said.push(page(&door(agent)?).await?);
+        captured.push(page(&http_address(agent)?).await?);
     }
-    said.extend(unpacked(&bundle)?);
-    said.extend(written(home.path())?);
-    let bytes: usize = said.iter().map(|one| one.bytes.len()).sum();
+    captured.extend(unpacked(&bundle)?);
+    captured.extend(written(home.path())?);
+    let bytes: usize = captured.iter().map(|one| one.bytes.len()).sum();
     println!(
         "{} secrets, {} things said, {} MB",
         secrets.all.len(),
-        said.len(),
+        captured.len(),
         bytes >> 20
     );
-    secrets.judge(&said)?;
-    let log = text_of(&said, "/service.log");
+    secrets.verify(&captured)?;
+    let log = text_of(&captured, "/service.log");
     ensure!(log.contains("pool{tenant="), "the service logged no pool");
-    let log = text_of(&said, "/pg/log/");
+    let log = text_of(&captured, "/pg/log/");
     ensure!(
         log.contains("password authentication failed"),
         "PostgreSQL logged no wrong password"

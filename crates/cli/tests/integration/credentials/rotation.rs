@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::fixtures::admin::{Admin, onboard};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CONFLICT: i32 = 4;
 
 fn age(admin: &Admin<'_>, words: &str) -> Result<Value> {
@@ -18,7 +18,7 @@ fn age(admin: &Admin<'_>, words: &str) -> Result<Value> {
 }
 
 async fn write(service: &Service, domain: &str) -> Result<()> {
-    let tenant = tenants::heard(service, domain).await?;
+    let tenant = tenants::wait_resolved(service, domain).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
     let written = sqlx::query(
         "INSERT INTO patient (mrn, family_name, given_name, birth_date, sex) \
@@ -61,7 +61,7 @@ async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()
     );
 
     // A leaked one ends at once, also for a client that is in the middle of something.
-    let tenant = tenants::heard(&service, "cho-ray.example").await?;
+    let tenant = tenants::wait_resolved(&service, "cho-ray.example").await?;
     let pool = service.pool(&tenant, Access::Write).await?;
     let mut inside = pool.begin().await?;
     sqlx::query("SELECT 1").execute(&mut *inside).await?;
@@ -81,26 +81,26 @@ async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()
         "the session goes on"
     );
     drop(inside);
-    until("the service to follow", PATIENCE, async || {
+    until("the service to follow", TIMEOUT, async || {
         Ok(write(&service, "cho-ray.example").await.ok())
     })
     .await?;
     let held = age(&admin, "cho-ray")?;
     ensure!(held["version"] == 3 && held["behind_count"] == 0, "{held}");
 
-    let (code, told) = admin.said("secret rotate nowhere")?;
-    ensure!(code == Some(3) && told.contains("nowhere"), "{code:?} {told}");
-    let (code, told) = admin.said("secret rotate cho-ray --grace 8760h")?;
-    ensure!(code == Some(2) && told.contains("grace"), "{code:?} {told}");
-    let (code, table) = admin.said("secret age --clients")?;
+    let (code, output) = admin.code_and_output("secret rotate nowhere")?;
+    ensure!(code == Some(3) && output.contains("nowhere"), "{code:?} {output}");
+    let (code, output) = admin.code_and_output("secret rotate cho-ray --grace 8760h")?;
+    ensure!(code == Some(2) && output.contains("grace"), "{code:?} {output}");
+    let (code, table) = admin.code_and_output("secret age --clients")?;
     ensure!(
         code == Some(0) && table.contains("v3") && table.contains("/svc/ehr"),
         "{table}"
     );
-    let (code, out) = admin.said("secret rotate cho-ray --no-wait")?;
+    let (code, out) = admin.code_and_output("secret rotate cho-ray --no-wait")?;
     ensure!(code == Some(0), "{out}");
-    let (code, told) = admin.said("secret rotate cho-ray --no-wait")?;
-    ensure!(code == Some(CONFLICT) || code == Some(0), "{code:?} {told}");
+    let (code, output) = admin.code_and_output("secret rotate cho-ray --no-wait")?;
+    ensure!(code == Some(CONFLICT) || code == Some(0), "{code:?} {output}");
     service.close().await;
     fleet.shutdown().await
 }
@@ -125,7 +125,7 @@ async fn the_schedule_changes_what_is_old_and_services_follow() -> Result<()> {
         write(&service, domain).await?;
     }
     for slug in ["cho-ray", "hue"] {
-        until(&format!("{slug} to be changed twice"), PATIENCE, async || {
+        until(&format!("{slug} to be changed twice"), TIMEOUT, async || {
             let domain = format!("{slug}.example");
             write(&service, &domain).await?;
             let version = age(&admin, slug)?["version"].as_u64();

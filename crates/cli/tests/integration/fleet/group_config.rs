@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a command, and checks its exit code and a part of its output.
 fn expect(admin: &Admin<'_>, command: &str, code: i32, text: &str) -> Result<()> {
-    let (got, output) = admin.said(command)?;
+    let (got, output) = admin.code_and_output(command)?;
     ensure!(
         got == Some(code) && output.contains(text),
         "{command} exited with {got:?}:\n{output}"

@@ -14,14 +14,14 @@ use sqlx::{ConnectOptions, PgConnection};
 use crate::fixtures::admin::{Admin, onboard};
 use crate::seeds::{SEEDS, Seed};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Whatever breaks is found in this time.
 const FOUND_WITHIN: Duration = Duration::from_secs(60);
 const FOUND: i32 = 10;
 
 /// Until the report says so; how it exits is judged by the caller's last look.
 async fn report(admin: &Admin<'_>, what: &str, code: i32, holds: impl Fn(&Value) -> bool) -> Result<Value> {
-    until(what, PATIENCE, async || {
+    until(what, TIMEOUT, async || {
         let seen = admin.json("isolation report --closed", code);
         Ok(seen.ok().filter(&holds))
     })
@@ -90,7 +90,7 @@ async fn break_every_wall(
         .username(&named("{b}_a"))
         .database(a)
         .ssl_mode(PgSslMode::Disable);
-    let intruder = until("the door to be open", PATIENCE, async || {
+    let intruder = until("the door to be open", TIMEOUT, async || {
         Ok(Some(options.connect().await?))
     })
     .await?;
@@ -130,10 +130,10 @@ async fn whatever_breaks_is_found_within_a_minute() -> Result<()> {
     ensure!(broken.keys().copied().eq(audits), "{broken:?}");
     until("every broken wall to be told", FOUND_WITHIN, async || {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let told = open(&admin.json("isolation report", FOUND)?);
+        let open_findings = open(&admin.json("isolation report", FOUND)?);
         for (rule, what) in &broken {
             let tells = |line: &String| line.starts_with(&format!("{rule} ")) && line.contains(what);
-            ensure!(told.iter().any(tells), "{rule} is not told: {what}");
+            ensure!(open_findings.iter().any(tells), "{rule} is not told: {what}");
         }
         Ok(Some(()))
     })
@@ -177,12 +177,12 @@ async fn a_wall_that_breaks_is_told_shown_and_closed_and_keeps_tenants_out_meanw
             && open(&seen).contains(&"F5 unknown role intruder".to_owned()),
         "{seen}"
     );
-    let told = ci(&admin, "isolation test --all", FOUND)?;
+    let output = ci(&admin, "isolation test --all", FOUND)?;
     ensure!(
-        told.contains(r#"<testsuite name="findings" tests="3" failures="3" errors="0">"#)
-            && told.contains("role intruder: SUPERUSER")
-            && told.contains(r#"<testsuite name="tenants" tests="1" failures="1" errors="0">"#),
-        "{told}"
+        output.contains(r#"<testsuite name="findings" tests="3" failures="3" errors="0">"#)
+            && output.contains("role intruder: SUPERUSER")
+            && output.contains(r#"<testsuite name="tenants" tests="1" failures="1" errors="0">"#),
+        "{output}"
     );
     let scanned = admin.json("isolation scan --all", FOUND)?;
     let scan = &scanned["scans"][0];
@@ -222,18 +222,18 @@ async fn a_wall_that_breaks_is_told_shown_and_closed_and_keeps_tenants_out_meanw
     );
     let scanned = admin.json("isolation scan nowhere bach-mai", FOUND)?;
     ensure!(scanned["scans"][0]["stands"] == true, "{scanned}");
-    let told = ci(&admin, "isolation test --all", 0)?;
+    let output = ci(&admin, "isolation test --all", 0)?;
     ensure!(
-        told.contains(r#"<testsuite name="instances" tests="1" failures="0" errors="0">"#)
-            && told.contains(r#"<testsuite name="tenants" tests="2" failures="0" errors="0">"#)
-            && told.contains("refused (42501)"),
-        "{told}"
+        output.contains(r#"<testsuite name="instances" tests="1" failures="0" errors="0">"#)
+            && output.contains(r#"<testsuite name="tenants" tests="2" failures="0" errors="0">"#)
+            && output.contains("refused (42501)"),
+        "{output}"
     );
     // Who is not there was not looked at, and that is no pass.
-    let told = ci(&admin, "isolation test nowhere bach-mai", FOUND)?;
+    let output = ci(&admin, "isolation test nowhere bach-mai", FOUND)?;
     ensure!(
-        told.contains(r#"<testsuite name="tenants" tests="2" failures="0" errors="1">"#),
-        "{told}"
+        output.contains(r#"<testsuite name="tenants" tests="2" failures="0" errors="1">"#),
+        "{output}"
     );
     let page = admin.json("isolation report --tenant bach-mai --closed", 0)?;
     ensure!(page["findings"].as_array().is_some_and(Vec::is_empty), "{page}");

@@ -14,18 +14,18 @@ use reeve_local::{FaultProxy, Fleet, ProxyMode, free_ports, until};
 
 use crate::fixtures::admin::{Admin, onboard};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const GROUP: &str = "vn-1";
 
 /// A gateway of the VPN: another address of this machine, which no other certificate names.
 async fn gateway(fleet: &Fleet, host: &str) -> Result<FaultProxy> {
     let at: SocketAddr = format!("{host}:{}", free_ports(1)?[0]).parse()?;
-    let door = fleet.agent(GROUP)?.postgres().port();
-    FaultProxy::open_at(&format!("vpn->pg {GROUP}"), at, door).await
+    let postgres_port = fleet.agent(GROUP)?.postgres().port();
+    FaultProxy::open_at(&format!("vpn->pg {GROUP}"), at, postgres_port).await
 }
 
 /// Writes the VPN's address into the agent's settings, and starts the agent anew.
-async fn told_of(fleet: &Fleet, gateway: &FaultProxy) -> Result<()> {
+async fn announce_gateway(fleet: &Fleet, gateway: &FaultProxy) -> Result<()> {
     let agent = fleet.agent(GROUP)?;
     let at: SocketAddr = gateway.address().parse()?;
     let mut settings: toml::Table = fs::read_to_string(agent.config())?.parse()?;
@@ -48,7 +48,7 @@ fn service(fleet: &Fleet, credentials: &Credentials, network: &str) -> Result<re
 }
 
 /// One query in the tenant's database, over TLS that names the server; answers where it went.
-async fn asked(service: &reeve_client::Fleet) -> Result<String> {
+async fn connected_address(service: &reeve_client::Fleet) -> Result<String> {
     let tenant = service.resolve(&Selector::slug("cho-ray")?).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
     let who = "SELECT current_database()::text FROM pg_stat_ssl WHERE pid = pg_backend_pid() AND ssl";
@@ -89,7 +89,7 @@ async fn each_network_is_sent_to_an_address_of_its_own_and_verifies_it_there() -
         service(&fleet, &credentials, "")?,
         service(&fleet, &credentials, "vpn")?,
     );
-    let direct = asked(&near).await?;
+    let direct = connected_address(&near).await?;
 
     // A network that nobody knows is told which there are.
     let builder = reeve_client::Fleet::builder().nodes(fleet.addresses());
@@ -109,43 +109,43 @@ async fn each_network_is_sent_to_an_address_of_its_own_and_verifies_it_there() -
     );
 
     let first = gateway(&fleet, "127.0.0.2").await?;
-    told_of(&fleet, &first).await?;
-    until("the first gateway", PATIENCE, async || {
-        Ok(Some(asked(&far).await?))
+    announce_gateway(&fleet, &first).await?;
+    until("the first gateway", TIMEOUT, async || {
+        Ok(Some(connected_address(&far).await?))
     })
     .await?;
-    ensure!(asked(&far).await? == first.address() && first.connections() > 0);
+    ensure!(connected_address(&far).await? == first.address() && first.connections() > 0);
     // The gateway alone is closed: who came through it does so no longer, and the others never did.
     first.set(ProxyMode::Cut);
     ensure!(
-        asked(&far).await.is_err(),
+        connected_address(&far).await.is_err(),
         "the VPN's session was not in its gateway"
     );
     let newcomer = service(&fleet, &credentials, "")?;
     for one in [&near, &newcomer] {
-        let at = asked(one).await?;
+        let at = connected_address(one).await?;
         ensure!(at == direct, "sent to {at}, not to {direct}");
     }
 
     // Another list at the next start: those who watch go the new way.
     let second = gateway(&fleet, "127.0.0.3").await?;
-    told_of(&fleet, &second).await?;
-    until("the second gateway", PATIENCE, async || {
-        let at = asked(&far).await?;
+    announce_gateway(&fleet, &second).await?;
+    until("the second gateway", TIMEOUT, async || {
+        let at = connected_address(&far).await?;
         Ok((at == second.address()).then_some(()))
     })
     .await?;
-    ensure!(second.connections() > 0 && asked(&near).await? == direct);
+    ensure!(second.connections() > 0 && connected_address(&near).await? == direct);
 
     // Programs without a client choose their network too.
     let admin = Admin::of(&fleet)?;
     let home = tempfile::tempdir()?;
     let path = |name: &str| home.path().join(name).display().to_string();
-    let (code, said) = admin.said(&format!(
+    let (code, output) = admin.code_and_output(&format!(
         "cluster join-token --role service --name house --out {}",
         path("token")
     ))?;
-    ensure!(code == Some(0), "{said}");
+    ensure!(code == Some(0), "{output}");
     let enrolled = reeve(
         &fleet,
         home.path(),

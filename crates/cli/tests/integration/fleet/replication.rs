@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a command, and checks its exit code and parts of its output.
 fn expect(admin: &Admin<'_>, command: &str, code: i32, texts: &[&str]) -> Result<()> {
-    let (got, output) = admin.said(&format!("{command} --timeout 120s"))?;
+    let (got, output) = admin.code_and_output(&format!("{command} --timeout 120s"))?;
     ensure!(
         got == Some(code) && texts.iter().all(|text| output.contains(text)),
         "{command} exited with {got:?}; expected {code} and {texts:?}:\n{output}"

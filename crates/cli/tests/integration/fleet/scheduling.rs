@@ -35,17 +35,17 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
         limits["per_server"] == 1 && limits["per_region"] == 64,
         "{limits}"
     );
-    let (code, told) = admin.said("op limits --per-server 99")?;
-    ensure!(code == Some(2) && told.contains("1 to 64"), "{code:?} {told}");
+    let (code, output) = admin.code_and_output("op limits --per-server 99")?;
+    ensure!(code == Some(2) && output.contains("1 to 64"), "{code:?} {output}");
 
     // While nobody carries anything out.
     fleet.agent("vn-1")?.pause();
     let first = admin.json("tenant allowlist cho-ray 127.0.0.0/8 --no-wait", 0)?;
     ensure!(first["state"] == "running", "{first}");
-    let (code, told) = admin.said("secret rotate cho-ray --no-wait")?;
+    let (code, output) = admin.code_and_output("secret rotate cho-ray --no-wait")?;
     ensure!(
-        code == Some(CONFLICT) && told.contains("--queue"),
-        "{code:?} {told}"
+        code == Some(CONFLICT) && output.contains("--queue"),
+        "{code:?} {output}"
     );
     let behind = admin.json("secret rotate cho-ray --queue --no-wait", 0)?;
     ensure!(behind["state"] == "queued", "{behind}");
@@ -57,10 +57,10 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
             && other["waits_for"] == "the queue: server vn-1 is at its limit of running operations",
         "{other}"
     );
-    let told = admin.json("op ls --state queued", 0)?;
+    let output = admin.json("op ls --state queued", 0)?;
     ensure!(
-        told["operations"].as_array().is_some_and(|all| all.len() == 2),
-        "{told}"
+        output["operations"].as_array().is_some_and(|all| all.len() == 2),
+        "{output}"
     );
 
     // Nothing of a new tenant is begun, so nothing of it is left.
@@ -71,7 +71,7 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
         ended["state"] == "undone" && ended["reason"] == "CANCELLED",
         "{ended}"
     );
-    let (code, _) = admin.said("tenant get hue")?;
+    let (code, _) = admin.code_and_output("tenant get hue")?;
     ensure!(code == Some(3), "it is there");
 
     fleet.agent("vn-1")?.resume();

@@ -26,7 +26,7 @@ impl Files<'_> {
     }
 
     fn refusal(&self, text: &str, extension: &str) -> Result<String> {
-        let (code, output) = self.admin.said(&self.command(text, extension)?)?;
+        let (code, output) = self.admin.code_and_output(&self.command(text, extension)?)?;
         ensure!(code == Some(2), "{code:?}: {output}");
         Ok(output)
     }

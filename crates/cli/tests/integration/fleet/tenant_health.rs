@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::fixtures::admin::{Admin, onboard};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A condition on the tenant's page: its grade, and why.
 fn condition(status: &Value, name: &str) -> Option<(String, String)> {
@@ -24,7 +24,7 @@ fn condition(status: &Value, name: &str) -> Option<(String, String)> {
 }
 
 async fn page(admin: &Admin<'_>, what: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
-    until(what, PATIENCE, async || {
+    until(what, TIMEOUT, async || {
         Ok(Some(admin.json("tenant status cho-ray", 0)?).filter(&holds))
     })
     .await
@@ -34,14 +34,14 @@ async fn page(admin: &Admin<'_>, what: &str, holds: impl Fn(&Value) -> bool) -> 
 async fn resolve(fleet: &Fleet, require_ready: bool) -> Result<Vec<Result<v1::Resolution, tonic::Status>>> {
     let mut answers = Vec::new();
     for node in fleet.nodes() {
-        let asked = v1::ResolveRequest {
+        let request = v1::ResolveRequest {
             claim: Some(reeve_proto::convert::claim(
                 Selector::parse("cho-ray.example")?.claim(),
             )),
             require_ready,
             ..Default::default()
         };
-        let answer = node.api().resolver().resolve(asked).await;
+        let answer = node.api().resolver().resolve(request).await;
         answers.push(answer.map(|answer| answer.into_inner().resolution.unwrap_or_default()));
     }
     Ok(answers)
@@ -72,11 +72,17 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     })
     .await?;
     ensure!(well["health"]["grade"] == "unknown", "{well}");
-    let (_, told) = condition(&well, "ready").context("no word on readiness")?;
-    ensure!(told.starts_with("logged in as the tenant over TLS in "), "{told}");
-    let (_, told) = condition(&well, "upkeep").context("no word on upkeep")?;
-    ensure!(told.contains("MiB") && told.contains("xid age"), "{told}");
-    let (code, table) = admin.said("tenant status cho-ray")?;
+    let (_, message) = condition(&well, "ready").context("no word on readiness")?;
+    ensure!(
+        message.starts_with("logged in as the tenant over TLS in "),
+        "{message}"
+    );
+    let (_, message) = condition(&well, "upkeep").context("no word on upkeep")?;
+    ensure!(
+        message.contains("MiB") && message.contains("xid age"),
+        "{message}"
+    );
+    let (code, table) = admin.code_and_output("tenant status cho-ray")?;
     ensure!(
         code == Some(0) && table.contains("health: not verified: backup"),
         "{table}"
@@ -85,7 +91,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     let service = fleet.service_client("ehr", &[]).await?;
     service.ready().await?;
     ensure!(
-        tenants::heard(&service, "cho-ray.example")
+        tenants::wait_resolved(&service, "cho-ray.example")
             .await?
             .not_ready
             .is_none()
@@ -100,20 +106,20 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
         condition(status, "ready").is_some_and(|(grade, _)| grade == "bad")
     })
     .await?;
-    let (grade, told) = condition(&bad, "ready").context("no word on readiness")?;
+    let (grade, message) = condition(&bad, "ready").context("no word on readiness")?;
     ensure!(
-        grade == "bad" && told.contains("login refused") && told.contains("28000"),
-        "{told}"
+        grade == "bad" && message.contains("login refused") && message.contains("28000"),
+        "{message}"
     );
-    let (_, table) = admin.said("tenant status cho-ray")?;
+    let (_, table) = admin.code_and_output("tenant status cho-ray")?;
     ensure!(
         table.contains("health: FAILING: ready") && table.contains("✗  ready"),
         "{table}"
     );
     // A watcher hears of it; who resolves is told, and sent there all the same unless it asked not to be.
-    until("the service to hear of it", PATIENCE, async || {
-        let heard = tenants::heard(&service, "cho-ray.example").await?;
-        Ok(heard.not_ready.clone())
+    until("the service to hear of it", TIMEOUT, async || {
+        let resolution = tenants::wait_resolved(&service, "cho-ray.example").await?;
+        Ok(resolution.not_ready.clone())
     })
     .await?;
     for answer in resolve(&fleet, false).await? {
@@ -125,7 +131,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     }
     for node in fleet.nodes() {
         for require_ready in [false, true] {
-            let asked = v1::BatchResolveRequest {
+            let request = v1::BatchResolveRequest {
                 claims: ["cho-ray.example", "nowhere.example"]
                     .map(Selector::domain)
                     .into_iter()
@@ -137,11 +143,11 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
             let items = node
                 .api()
                 .resolver()
-                .batch_resolve(asked)
+                .batch_resolve(request)
                 .await?
                 .into_inner()
                 .items;
-            let told: Vec<_> = items
+            let message: Vec<_> = items
                 .iter()
                 .map(|item| (item.resolution.is_some(), item.reason()))
                 .collect();
@@ -149,7 +155,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
                 true => (false, Reason::TenantNotReady),
                 false => (true, Reason::Unspecified),
             };
-            ensure!(told == [hers, (false, Reason::TenantNotFound)], "{told:?}");
+            ensure!(message == [hers, (false, Reason::TenantNotFound)], "{message:?}");
         }
     }
     for answer in resolve(&fleet, true).await? {
@@ -184,7 +190,8 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     )?;
     agent.start()?;
     page(&admin, "the later epoch to be noticed", |status| {
-        condition(status, "ready").is_some_and(|(grade, told)| grade == "bad" && told.contains("epoch 99"))
+        condition(status, "ready")
+            .is_some_and(|(grade, message)| grade == "bad" && message.contains("epoch 99"))
     })
     .await?;
     // Only transitions are written down: never the same twice in a row.

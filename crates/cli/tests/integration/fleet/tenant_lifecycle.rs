@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// `reeve dev`, and a context of the test's own.
 struct Dev {
     child: Child,
-    said: BufReader<ChildStdout>,
+    output: BufReader<ChildStdout>,
     folder: tempfile::TempDir,
 }
 
@@ -32,13 +32,17 @@ impl Dev {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = BufReader::new(child.stdout.take().unwrap());
-        let ready = said
+        let mut output = BufReader::new(child.stdout.take().unwrap());
+        let ready = output
             .by_ref()
             .lines()
             .any(|line| line.unwrap().contains("Press Ctrl-C to stop"));
         assert!(ready, "the fleet did not come up");
-        Dev { child, said, folder }
+        Dev {
+            child,
+            output,
+            folder,
+        }
     }
 
     fn run(&self, args: &[&str]) -> (i32, String, String) {
@@ -103,11 +107,11 @@ impl Dev {
     /// Ends it as Ctrl-C does; what it says then.
     fn end(&mut self) {
         kill_process(Pid::from_raw(self.child.id() as i32).unwrap(), Signal::INT).unwrap();
-        let mut said = String::new();
-        self.said.read_to_string(&mut said).unwrap();
+        let mut output = String::new();
+        self.output.read_to_string(&mut output).unwrap();
         assert!(
-            self.child.wait().unwrap().success() && said.ends_with("its data is deleted\n"),
-            "{said}"
+            self.child.wait().unwrap().success() && output.ends_with("its data is deleted\n"),
+            "{output}"
         );
     }
 }

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a command, checks its exit code and that it printed each of the parts, and returns all that it printed.
 fn expect(admin: &Admin, words: &str, code: i32, parts: &[&str]) -> Result<String> {
-    let (ended, output) = admin.said(words)?;
+    let (ended, output) = admin.code_and_output(words)?;
     ensure!(ended == Some(code), "{words} ended with {ended:?}\n{output}");
     for part in parts {
         ensure!(output.contains(part), "{words} did not print {part:?}\n{output}");

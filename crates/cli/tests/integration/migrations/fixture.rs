@@ -72,7 +72,7 @@ impl<'a> Channel<'a> {
 
     /// Runs a command, and checks its exit code and parts of its output. Lines that were wrapped are joined.
     pub fn expect(&self, command: &str, code: i32, texts: &[&str]) -> Result<String> {
-        let (got, output) = self.admin.said(&format!("{command} --timeout 120s"))?;
+        let (got, output) = self.admin.code_and_output(&format!("{command} --timeout 120s"))?;
         println!("$ reeve {command}\n{output}");
         let joined = output.split_whitespace().collect::<Vec<_>>().join(" ");
         ensure!(
@@ -106,7 +106,7 @@ impl<'a> Channel<'a> {
 
     /// A pool of the tenant's own login.
     pub async fn pool(&self, slug: &str) -> Result<PgPool> {
-        tenants::heard(&self.service, &domain(slug)).await?;
+        tenants::wait_resolved(&self.service, &domain(slug)).await?;
         pool(&self.service, slug).await
     }
 

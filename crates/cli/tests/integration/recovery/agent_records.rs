@@ -12,7 +12,7 @@ use reeve_local::{Fleet, examples_dir, tenants, until};
 use reeve_pki::signed_record::{RecordExport, read};
 use serde_json::Value;
 
-use crate::fixtures::recovery::{self, PATIENCE, RecoveryFixture, reeve, reeve_owned};
+use crate::fixtures::recovery::{self, RecoveryFixture, TIMEOUT, reeve, reeve_owned};
 
 const KEPT: [&str; 2] = ["before", "behind"];
 
@@ -26,20 +26,20 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
         .await?;
     let ashes = RecoveryFixture::of(&fleet)?;
     onboard(&fleet, "before").await?;
-    let leaving = onboard(&fleet, "leaving").await?;
+    let departing = onboard(&fleet, "leaving").await?;
     let file = ashes.dir().join("hospital.snapshot");
     reeve(&ashes, "cluster snapshot save", &[&file])?;
     onboard(&fleet, "behind").await?;
-    offboard(&fleet, &leaving).await?;
+    offboard(&fleet, &departing).await?;
     // Whoever joins now is not in the snapshot; a service that was there before is asked at the end.
     let seen = recovery::newest_revision(&fleet).await?;
     let folder = ashes.dir().join("told");
     std::fs::create_dir(&folder)?;
     // What was handed out last says that a tenant is gone.
-    let told = until("the agent to keep all of it", PATIENCE, async || {
+    let exported = until("the agent to keep all of it", TIMEOUT, async || {
         let export = export(&fleet, &folder)?;
         let mut all = export.records.iter().filter_map(|signed| read(signed).ok());
-        let is_gone = all.any(|told| matches!(told.said, StatementBody::Gone(_)));
+        let is_gone = all.any(|exported| matches!(exported.said, StatementBody::Gone(_)));
         Ok(is_gone.then_some(export))
     })
     .await?;
@@ -47,34 +47,39 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
     ashes.lose_everything(&fleet)?;
     let again = export(&fleet, &folder)?;
     ensure!(
-        again == told,
+        again == exported,
         "with no registry the agent gives out something else"
     );
 
-    let asked = |dir: &str, records: &Path| -> Vec<PathBuf> {
+    let args_for = |dir: &str, records: &Path| -> Vec<PathBuf> {
         let records = ["--records".into(), records.to_owned()];
         [
             vec![file.clone()],
-            ashes.place(&fleet, dir).owned(),
+            ashes.target(&fleet, dir).owned(),
             records.into(),
         ]
         .concat()
     };
-    let forged = forge(&ashes, &told)?;
-    let odd = reeve_owned(&ashes, &[], "cluster snapshot restore", &asked("forged", &forged))?;
+    let forged = forge(&ashes, &exported)?;
+    let odd = reeve_owned(
+        &ashes,
+        &[],
+        "cluster snapshot restore",
+        &args_for("forged", &forged),
+    )?;
     let refused = odd["heard"]["refused"].as_array().context("no list")?;
-    ensure!(refused.len() == told.records.len(), "{odd}");
+    ensure!(refused.len() == exported.records.len(), "{odd}");
     ensure!(odd["heard"]["records"] == 0, "{odd}");
     let mutant = [("REEVE_MUTANT", "restore_takes_unsigned")];
     let odd = reeve_owned(
         &ashes,
         &mutant,
         "cluster snapshot restore",
-        &asked("odd", &forged),
+        &args_for("odd", &forged),
     )?;
     ensure!(odd["heard"]["records"] != 0, "the mutant went unnoticed: {odd}");
 
-    let made = reeve_owned(&ashes, &[], "cluster snapshot restore", &asked("new", &folder))?;
+    let made = reeve_owned(&ashes, &[], "cluster snapshot restore", &args_for("new", &folder))?;
     ensure!(made["revision"].as_u64() > Some(seen), "{made}");
     ensure!(fate(&made, "behind") == Some("came back"), "{made}");
     ensure!(fate(&made, "leaving") == Some("fenced"), "{made}");
@@ -84,13 +89,13 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
     );
     let _first = ashes.start_restored(&made)?;
 
-    let service = until("the restored node to let a service in", PATIENCE, async || {
+    let service = until("the restored node to let a service in", TIMEOUT, async || {
         Ok(fleet.service_client("after", &[]).await.ok())
     })
     .await?;
     for slug in KEPT {
         recovery::resolved_at(&fleet, &domain(slug)).await?;
-        let resolution = tenants::heard(&service, &domain(slug)).await?;
+        let resolution = tenants::wait_resolved(&service, &domain(slug)).await?;
         let pool = service.pool(&resolution, Access::Write).await?;
         let database: String = sqlx::query_scalar("SELECT current_database()::text")
             .fetch_one(&pool)
@@ -100,11 +105,11 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
     service.close().await;
 
     // A person sees why it is fenced, and decides.
-    let told = reeve(&ashes, "tenant status", &[Path::new("leaving")])?;
-    let why = told["tenant"]["fenced_because"][0].as_str();
+    let exported = reeve(&ashes, "tenant status", &[Path::new("leaving")])?;
+    let why = exported["tenant"]["fenced_because"][0].as_str();
     ensure!(
         why.is_some_and(|why| why.contains("recorded its deletion")),
-        "{told}"
+        "{exported}"
     );
     let gone = [Path::new("leaving"), Path::new("--confirm"), Path::new("leaving")];
     recovery::text(&ashes, "tenant delete", &gone)?;
@@ -130,7 +135,7 @@ async fn what_happened_behind_the_last_folder_comes_back_from_the_agents_records
     let survivor = survivor.context("a follower")?;
     until(
         "the follower to have what was there before",
-        PATIENCE,
+        TIMEOUT,
         async || {
             let newest = recovery::newest_revision(&fleet).await?;
             Ok((recovery::revision_of(survivor).await? >= newest).then_some(()))
@@ -142,31 +147,31 @@ async fn what_happened_behind_the_last_folder_comes_back_from_the_agents_records
     let seen = recovery::revision_of(fleet.leader().await?).await?;
     let folder = ashes.dir().join("told");
     std::fs::create_dir(&folder)?;
-    until("the agent to keep all of it", PATIENCE, async || {
+    until("the agent to keep all of it", TIMEOUT, async || {
         let export = export(&fleet, &folder)?;
         let mut all = export.records.iter().filter_map(|signed| read(signed).ok());
-        let is_active = |said: &StatementBody| match said {
+        let is_active = |body: &StatementBody| match body {
             StatementBody::Hosts(hosted) => hosted.id.as_str() == behind && hosted.status == Status::Active,
             StatementBody::Group(_) | StatementBody::Gone(_) => false,
         };
-        Ok(all.any(|told| is_active(&told.said)).then_some(()))
+        Ok(all.any(|exported| is_active(&exported.said)).then_some(()))
     })
     .await?;
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
     ashes.lose_all_but(&fleet, survivor.id())?;
 
     let data = survivor.data_dir().to_owned();
-    let asked = |dir: &str| -> Vec<PathBuf> {
+    let args_for = |dir: &str| -> Vec<PathBuf> {
         let flag: Vec<PathBuf> = vec!["--data-dir".into(), data.clone()];
-        [flag, ashes.place_away_from(&fleet, dir, survivor.id()).owned()].concat()
+        [flag, ashes.target_away_from(&fleet, dir, survivor.id()).owned()].concat()
     };
-    let alone = reeve_owned(&ashes, &[], "cluster recover", &asked("alone"))?;
+    let without_records = reeve_owned(&ashes, &[], "cluster recover", &args_for("alone"))?;
     ensure!(
-        alone["tenants"] == 1,
-        "the folder knows of the second one: {alone}"
+        without_records["tenants"] == 1,
+        "the folder knows of the second one: {without_records}"
     );
-    let told = [asked("new"), vec!["--records".into(), folder]].concat();
-    let made = reeve_owned(&ashes, &[], "cluster recover", &told)?;
+    let exported = [args_for("new"), vec!["--records".into(), folder]].concat();
+    let made = reeve_owned(&ashes, &[], "cluster recover", &exported)?;
     ensure!(
         made["revision"].as_u64() > Some(seen),
         "{made}, and {seen} was seen"
@@ -194,21 +199,21 @@ fn domain(slug: &str) -> String {
 async fn onboard(fleet: &Fleet, slug: &str) -> Result<String> {
     let order = tenants::order(slug, &domain(slug), "vn", "ehr");
     let operation = tenants::create(fleet.api(), order).await?;
-    let ended = tenants::ended(fleet.api(), &operation.id, PATIENCE).await?;
+    let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
     ensure!(ended.state() == v1::operation::State::Done, "{ended:?}");
     Ok(operation.tenant_id)
 }
 
 async fn offboard(fleet: &Fleet, tenant: &str) -> Result<()> {
-    let asked = v1::DeleteTenantRequest {
+    let request = v1::DeleteTenantRequest {
         tenant: tenant.to_owned(),
         confirm: "leaving".to_owned(),
         request_id: reeve_client::request_id(),
         ..Default::default()
     };
-    let answer = fleet.api().tenants().delete_tenant(asked).await?.into_inner();
+    let answer = fleet.api().tenants().delete_tenant(request).await?.into_inner();
     let operation = answer.operation.context("no operation")?;
-    let ended = tenants::ended(fleet.api(), &operation.id, PATIENCE).await?;
+    let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
     ensure!(ended.state() == v1::operation::State::Done, "{ended:?}");
     Ok(())
 }
@@ -228,8 +233,8 @@ fn export(fleet: &Fleet, folder: &Path) -> Result<RecordExport> {
 }
 
 /// The same statements, and nobody signed them.
-fn forge(ashes: &RecoveryFixture, told: &RecordExport) -> Result<PathBuf> {
-    let mut forged = told.clone();
+fn forge(ashes: &RecoveryFixture, exported: &RecordExport) -> Result<PathBuf> {
+    let mut forged = exported.clone();
     for record in &mut forged.records {
         record.signature.reverse();
     }

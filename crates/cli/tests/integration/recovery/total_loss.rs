@@ -8,7 +8,7 @@ use reeve_client::v1::watch_response::Event;
 use reeve_local::{Fleet, fake_agent, tenants, until};
 use reeve_support::s3::{Options, Server};
 
-use crate::fixtures::recovery::{self, Load, PATIENCE, RecoveryFixture, must_fail, reeve};
+use crate::fixtures::recovery::{self, Load, RecoveryFixture, TIMEOUT, must_fail, reeve};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<()> {
@@ -50,19 +50,19 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
         outside["inside"].is_null() && outside["blocks"] == whole["blocks"],
         "{outside}"
     );
-    let place = |dir: &str| ashes.place(&fleet, dir);
+    let target_for = |dir: &str| ashes.target(&fleet, dir);
     let other = ashes.dir().join("other.key");
     recovery::write_key(&other)?;
-    let told = must_fail(
+    let output = must_fail(
         &ashes,
         "cluster snapshot verify",
         &[file.as_path(), Path::new("--root-key"), &other],
     )?;
-    ensure!(told.contains("was encrypted with root key"), "{told}");
+    ensure!(output.contains("was encrypted with root key"), "{output}");
 
-    let asked = [vec![file.clone()], place("new").owned()].concat();
-    let made = reeve(&ashes, "cluster snapshot restore", &asked)?;
-    let again = must_fail(&ashes, "cluster snapshot restore", &asked)?;
+    let arguments = [vec![file.clone()], target_for("new").owned()].concat();
+    let made = reeve(&ashes, "cluster snapshot restore", &arguments)?;
+    let again = must_fail(&ashes, "cluster snapshot restore", &arguments)?;
     ensure!(again.contains("already exists"), "{again}");
     ensure!(
         made["revision"].as_u64() > Some(seen),
@@ -70,7 +70,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     );
     ensure!(made["cluster_id"] != made["from_cluster_id"], "{made}");
     let mutant = [("REEVE_MUTANT", "restore_without_leap")];
-    let odd = [vec![file.clone()], place("odd").owned()].concat();
+    let odd = [vec![file.clone()], target_for("odd").owned()].concat();
     let odd = recovery::reeve_owned(&ashes, &mutant, "cluster snapshot restore", &odd)?;
     ensure!(
         odd["revision"].as_u64() <= Some(seen),
@@ -79,10 +79,10 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
 
     let first = ashes.start_restored(&made)?;
     // A watcher goes on from where it stood, which is behind the copy: what it knows may never have been.
-    let told = recovery::resumed(&fleet, watched).await?;
+    let output = recovery::resumed(&fleet, watched).await?;
     ensure!(
-        matches!(&told, Event::Compacted(from) if from.oldest_revision > seen),
-        "it is not told to list anew: {told:?}"
+        matches!(&output, Event::Compacted(from) if from.oldest_revision > seen),
+        "it is not told to list anew: {output:?}"
     );
     let (listed, revision) = recovery::listed(&fleet).await?;
     ensure!(revision > seen, "time went back: {revision}");
@@ -95,7 +95,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
         fleet.api(),
         tenants::order("born-after", "born-after.example", "vn", "ehr"),
     );
-    let operation = tenants::ended(fleet.api(), &operation.await?.id, PATIENCE).await?;
+    let operation = tenants::ended(fleet.api(), &operation.await?.id, TIMEOUT).await?;
     ensure!(
         operation.state() == reeve_client::v1::operation::State::Done,
         "{operation:?}"
@@ -115,15 +115,15 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     let export = ashes.dir().join("audit.jsonl");
     reeve(&ashes, "audit export", &[&export])?;
     reeve(&ashes, "audit verify", &[&export])?;
-    let told = recovery::text(&ashes, "audit tail", &[Path::new("--shard"), "fleet".as_ref()])?;
+    let output = recovery::text(&ashes, "audit tail", &[Path::new("--shard"), "fleet".as_ref()])?;
     ensure!(
-        told.contains("cluster.restore") && told.contains("snapshot.save"),
-        "{told}"
+        output.contains("cluster.restore") && output.contains("snapshot.save"),
+        "{output}"
     );
 
     // Others join as usual, and count as caught up although a million revisions never were.
     let second = ashes.join(&fleet, 2).await?;
-    until("two voters", PATIENCE, async || {
+    until("two voters", TIMEOUT, async || {
         let cluster = recovery::cluster(&fleet).await?;
         let voters = cluster
             .nodes
@@ -166,7 +166,7 @@ async fn everything_acknowledged_is_in_the_folder_of_the_last_survivor() -> Resu
     let before = recovery::sum_of_folder(&data)?;
     let from = |dir: &str| -> Result<Vec<_>> {
         let flag: Vec<std::path::PathBuf> = vec!["--data-dir".into(), data.clone()];
-        Ok([flag, ashes.place_away_from(&fleet, dir, survivor.id()).owned()].concat())
+        Ok([flag, ashes.target_away_from(&fleet, dir, survivor.id()).owned()].concat())
     };
     let made = recovery::reeve_owned(&ashes, &[], "cluster recover", &from("new")?)?;
     ensure!(made["revision"].as_u64() > Some(seen), "{made}");
@@ -211,24 +211,26 @@ async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees()
     let seen = recovery::revision_of(survivor).await?;
     survivor.stop().await?;
     let data = survivor.data_dir().to_owned();
-    let asked = |dir: &str| -> Vec<PathBuf> {
+    let args_for = |dir: &str| -> Vec<PathBuf> {
         let flag: Vec<PathBuf> = vec!["--data-dir".into(), data.clone()];
-        [flag, ashes.place(&fleet, dir).owned()].concat()
+        [flag, ashes.target(&fleet, dir).owned()].concat()
     };
-    let word = format!("{}/{}", fleet.cluster(), survivor.id());
-    let confirm = |dir: &str, word: &str| [asked(dir), vec!["--confirm".into(), word.into()]].concat();
+    let confirmation = format!("{}/{}", fleet.cluster(), survivor.id());
+    let confirm = |dir: &str, confirmation: &str| {
+        [args_for(dir), vec!["--confirm".into(), confirmation.into()]].concat()
+    };
 
     // What says how far the log went cannot be read, and the log is whole.
     let mark = data.join("durable.json");
     let whole = std::fs::read(&mark)?;
     std::fs::write(&mark, b"{")?;
-    let told = must_fail(&ashes, "cluster recover", &asked("unmarked"))?;
+    let output = must_fail(&ashes, "cluster recover", &args_for("unmarked"))?;
     ensure!(
-        told.contains("may have lost the end of its log: its durable.json")
-            && told.contains(&format!("--confirm {word}")),
-        "{told}"
+        output.contains("may have lost the end of its log: its durable.json")
+            && output.contains(&format!("--confirm {confirmation}")),
+        "{output}"
     );
-    let made = reeve(&ashes, "cluster recover", &confirm("unmarked", &word))?;
+    let made = reeve(&ashes, "cluster recover", &confirm("unmarked", &confirmation))?;
     ensure!(
         made["from_revision"].as_u64() >= Some(seen),
         "{seen} was seen: {made}"
@@ -236,13 +238,14 @@ async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees()
     std::fs::write(&mark, whole)?;
 
     recovery::cut_log(&data, 4_000)?;
-    let told = must_fail(&ashes, "cluster recover", &asked("new"))?;
+    let output = must_fail(&ashes, "cluster recover", &args_for("new"))?;
     ensure!(
-        told.contains("has lost the end of its log") && told.contains(&format!("--confirm {word}")),
-        "{told}"
+        output.contains("has lost the end of its log")
+            && output.contains(&format!("--confirm {confirmation}")),
+        "{output}"
     );
     must_fail(&ashes, "cluster recover", &confirm("new", "yes"))?;
-    let made = reeve(&ashes, "cluster recover", &confirm("new", &word))?;
+    let made = reeve(&ashes, "cluster recover", &confirm("new", &confirmation))?;
     let left = made["from_revision"].as_u64().context("no revision")?;
     ensure!((1..seen).contains(&left), "{seen} was seen: {made}");
     Ok(())
@@ -250,10 +253,10 @@ async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_keeps_copies_by_itself_and_the_next_one_goes_on() -> Result<()> {
-    let shelf = tempfile::tempdir()?;
+    let backup_dir = tempfile::tempdir()?;
     let settings = format!(
         "[backup]\nevery_ms = 1000\nkeep = 2\nurl = \"file://{}\"",
-        shelf.path().display()
+        backup_dir.path().display()
     );
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder()
@@ -263,20 +266,20 @@ async fn the_leader_keeps_copies_by_itself_and_the_next_one_goes_on() -> Result<
         .start()
         .await?;
     let ashes = RecoveryFixture::of(&fleet)?;
-    let newest = || recovery::kept(shelf.path()).pop();
-    until("two copies, and no third", PATIENCE, async || {
-        Ok((recovery::kept(shelf.path()).len() == 2).then_some(()))
+    let newest = || recovery::kept(backup_dir.path()).pop();
+    until("two copies, and no third", TIMEOUT, async || {
+        Ok((recovery::kept(backup_dir.path()).len() == 2).then_some(()))
     })
     .await?;
     fleet.leader().await?.kill9()?;
     let before = newest();
-    until("a copy by another leader", PATIENCE, async || {
-        let files = recovery::kept(shelf.path());
+    until("a copy by another leader", TIMEOUT, async || {
+        let files = recovery::kept(backup_dir.path());
         Ok((files.last() > before.as_ref() && files.len() <= 3).then_some(()))
     })
     .await?;
-    let told = recovery::text(&ashes, "audit tail", &[Path::new("--shard"), "fleet".as_ref()])?;
-    ensure!(told.contains("snapshot.keep"), "{told}");
+    let output = recovery::text(&ashes, "audit tail", &[Path::new("--shard"), "fleet".as_ref()])?;
+    ensure!(output.contains("snapshot.keep"), "{output}");
     // Nobody takes away what is being read.
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
     let file = newest().context("no copy")?;
@@ -314,7 +317,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<
         Ok(objects.filter(|name| name.ends_with(".kept")).count())
     };
     let enough = marks()? + 2;
-    until("two more backups", PATIENCE, async || {
+    until("two more backups", TIMEOUT, async || {
         Ok((marks()? >= enough).then_some(()))
     })
     .await?;
@@ -336,8 +339,8 @@ async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<
         "{whole}"
     );
     let from = [url, flag, &settings].map(Path::to_owned).to_vec();
-    let asked = [from, ashes.place(&fleet, "new").owned()].concat();
-    let made = reeve(&ashes, "cluster snapshot restore", &asked)?;
+    let arguments = [from, ashes.target(&fleet, "new").owned()].concat();
+    let made = reeve(&ashes, "cluster snapshot restore", &arguments)?;
     ensure!(made["from_revision"] == whole["inside"]["revision"], "{made}");
     let _first = ashes.start_restored(&made)?;
     recovery::present(&fleet, &before).await

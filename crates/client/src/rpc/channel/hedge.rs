@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 const RECENT: usize = 64;
 /// Before so many there is no standard.
 const RECENT_MIN: usize = 8;
-const PATIENCE_MIN: Duration = Duration::from_millis(20);
-const PATIENCE_MAX: Duration = Duration::from_millis(500);
+const TIMEOUT_MIN: Duration = Duration::from_millis(20);
+const TIMEOUT_MAX: Duration = Duration::from_millis(500);
 /// Each call earns this much of a second one: one in twenty.
 const EARNED: f64 = 0.05;
 /// Saved up at most, and to begin with.
@@ -44,10 +44,10 @@ impl Hedge {
         let mut recent = self.recent;
         let recent = &mut recent[..self.answers.min(RECENT)];
         if recent.len() < RECENT_MIN {
-            return PATIENCE_MAX;
+            return TIMEOUT_MAX;
         }
         recent.sort_unstable();
-        recent[recent.len() * 95 / 100].clamp(PATIENCE_MIN, PATIENCE_MAX)
+        recent[recent.len() * 95 / 100].clamp(TIMEOUT_MIN, TIMEOUT_MAX)
     }
 
     /// That time has passed: whether a second node may be asked.
@@ -80,12 +80,12 @@ mod tests {
     fn no_more_than_one_call_in_twenty_is_asked_twice_however_slow_all_are() {
         let (mut hedge, now) = (Hedge::default(), Instant::now());
         for (calls, most) in [(1_000, 51), (10_000, 500)] {
-            let asked = (0..calls).filter(|_| {
+            let hedged = (0..calls).filter(|_| {
                 hedge.begins();
                 hedge.may_ask(now)
             });
-            let asked = asked.count();
-            assert!((most - 2..=most).contains(&asked), "{asked} of {calls}");
+            let hedged = hedged.count();
+            assert!((most - 2..=most).contains(&hedged), "{hedged} of {calls}");
         }
     }
 
@@ -104,15 +104,15 @@ mod tests {
         let ms = Duration::from_millis;
         let mut hedge = Hedge::default();
         (1..RECENT_MIN).for_each(|_| hedge.answered(ms(1)));
-        assert_eq!(hedge.begins(), PATIENCE_MAX, "there is no standard yet");
+        assert_eq!(hedge.begins(), TIMEOUT_MAX, "there is no standard yet");
         hedge.answered(ms(1));
-        assert_eq!(hedge.begins(), PATIENCE_MIN, "a hurry helps nobody");
+        assert_eq!(hedge.begins(), TIMEOUT_MIN, "a hurry helps nobody");
         (0..RECENT as u64).for_each(|n| hedge.answered(ms(n)));
         assert_eq!(hedge.begins(), ms(60));
         (0..RECENT).for_each(|_| hedge.answered(ms(100)));
         assert_eq!(hedge.begins(), ms(100), "what is long past is forgotten");
         (0..RECENT).for_each(|_| hedge.answered(ms(9_000)));
-        assert_eq!(hedge.begins(), PATIENCE_MAX);
+        assert_eq!(hedge.begins(), TIMEOUT_MAX);
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub(crate) struct Method {
     pub(crate) shape: StreamKind,
     repeat: RetryPolicy,
     /// How long one node may take before the next is asked; none for calls that wait on purpose.
-    pub(crate) patience: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
     /// Whether a second node may be asked while the first one thinks.
     pub(crate) is_hedged: bool,
 }
@@ -38,8 +38,8 @@ enum RetryPolicy {
     Never,
 }
 
-const READ_PATIENCE: Duration = Duration::from_secs(2);
-const WRITE_PATIENCE: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// For calls that carry megabytes of schema files.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const FRAME_HEAD_BYTES: usize = 5;
@@ -56,7 +56,7 @@ impl Method {
     const UNKNOWN: Method = Method {
         shape: StreamKind::ClientStream,
         repeat: RetryPolicy::Never,
-        patience: None,
+        timeout: None,
         is_hedged: false,
     };
 
@@ -104,7 +104,7 @@ fn table(set: &FileDescriptorSet) -> HashMap<String, Method> {
 
 fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
     let name = method.name();
-    let begins = |words: &[&str]| words.iter().any(|word| name.starts_with(word));
+    let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
     // Joining is idempotent on the CSR; renewing twice costs one more certificate; an acknowledgement only grows.
     let harmless = begins(&[
         "Acknowledge",
@@ -130,16 +130,16 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
         (false, false) => StreamKind::Unary,
     };
     let is_read = begins(&["Get", "List", "Resolve", "Batch", "Who"]);
-    let patience = match name.starts_with("Wait") {
+    let timeout = match name.starts_with("Wait") {
         true => None,
         false if begins(&["GetSchema", "PushSchema", "UploadSchema"]) => Some(TRANSFER_TIMEOUT),
-        false if is_read => Some(READ_PATIENCE),
-        false => Some(WRITE_PATIENCE),
+        false if is_read => Some(READ_TIMEOUT),
+        false => Some(WRITE_TIMEOUT),
     };
     Method {
         shape,
         repeat,
-        patience,
+        timeout,
         is_hedged: name == "Resolve",
     }
 }
@@ -207,7 +207,7 @@ mod tests {
             StreamKind::ClientStream
         );
         assert_eq!(
-            Method::of("/reeve.v1.OperationService/WaitOperation").patience,
+            Method::of("/reeve.v1.OperationService/WaitOperation").timeout,
             None
         );
         assert_eq!(Method::of("/elsewhere.Service/Call"), Method::UNKNOWN);

@@ -241,9 +241,9 @@ impl Nodes {
         question: &BufferedRequest<'_>,
     ) -> Result<Response<Body>, FailedAttempt> {
         let begun = Instant::now();
-        let alone = self.hedge.lock().begins();
+        let hedge_delay = self.hedge.lock().begins();
         let mut first = pin!(self.try_node(one, question));
-        let answer = match tokio::time::timeout(alone, first.as_mut()).await {
+        let answer = match tokio::time::timeout(hedge_delay, first.as_mut()).await {
             Ok(answer) => answer,
             Err(_) if !self.hedge.lock().may_ask(Instant::now()) => first.await,
             Err(_) => {
@@ -277,13 +277,13 @@ impl Nodes {
     ) -> Result<Response<Body>, FailedAttempt> {
         let (head, body, method) = (question.head, question.body, question.method);
         let (shape, left) = (method.shape, question.deadline.left(Instant::now()));
-        let patience = method.patience.unwrap_or(left).min(left);
+        let attempt_timeout = method.timeout.unwrap_or(left).min(left);
         let mut request = Request::new(Body::new(Full::new(body.clone())));
         *request.uri_mut() = head.uri.clone();
         *request.method_mut() = head.method.clone();
         *request.headers_mut() = head.headers.clone();
         if shape == StreamKind::Unary {
-            deadline::announce(request.headers_mut(), patience);
+            deadline::announce(request.headers_mut(), attempt_timeout);
         }
         let answered = async {
             let response = self.ask(node, request).await?;
@@ -292,22 +292,22 @@ impl Nodes {
                 _ => turned_away(response.headers()).map_or(Ok(response), Err),
             }
         };
-        let result = tokio::time::timeout(patience, answered)
+        let result = tokio::time::timeout(attempt_timeout, answered)
             .await
             .unwrap_or_else(|_| Err(frozen()));
-        self.judge(node, result)
+        self.check_response(node, result)
     }
 
     /// For streams of the caller's own messages: one healthy node, one try.
     async fn carry_once(&self, request: Request<Body>, method: &Method) -> Result<Response<Body>, Status> {
-        let deadline = match method.patience {
+        let deadline = match method.timeout {
             Some(_) => Deadline::NEVER,
             None => Deadline::of(request.headers(), Instant::now()),
         };
-        let patience = method.patience.unwrap_or(deadline.left(Instant::now()));
+        let attempt_timeout = method.timeout.unwrap_or(deadline.left(Instant::now()));
         let node = self.order().first().copied().unwrap_or_default();
-        let result = tokio::time::timeout(patience, self.ask(node, request)).await;
-        self.judge(node, result.unwrap_or_else(|_| Err(frozen())))
+        let result = tokio::time::timeout(attempt_timeout, self.ask(node, request)).await;
+        self.check_response(node, result.unwrap_or_else(|_| Err(frozen())))
             .map_err(|failed| failed.status)
     }
 
@@ -317,7 +317,7 @@ impl Nodes {
         ready.call(request).await.map_err(|e| failed_transport(&e))
     }
 
-    fn judge(
+    fn check_response(
         &self,
         node: usize,
         result: Result<Response<Body>, FailedAttempt>,
@@ -342,9 +342,9 @@ impl Nodes {
 
     /// Who asks for a pause is not asked for more than it must.
     fn listen(&self, status: &Status) {
-        let asked = info(status).retry_after;
+        let retry_after = info(status).retry_after;
         let full = (status.code() == Code::ResourceExhausted).then_some(PEACE);
-        if let Some(pause) = asked.or(full) {
+        if let Some(pause) = retry_after.or(full) {
             self.hedge.lock().pushed_back(Instant::now(), pause);
         }
     }
@@ -404,10 +404,10 @@ fn failed_transport(error: &tonic::transport::Error) -> FailedAttempt {
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {
         unsent |= cause.is::<ConnectError>();
-        let cause_said = cause.to_string();
+        let cause_text = cause.to_string();
         // One error often says no more than the one that it hides.
-        if !story.ends_with(&cause_said) {
-            story = format!("{story}: {cause_said}");
+        if !story.ends_with(&cause_text) {
+            story = format!("{story}: {cause_text}");
         }
         source = cause.source();
     }

@@ -38,10 +38,10 @@ impl BenchService for Clinic {
         self.0.fetch_add(1, Ordering::SeqCst);
         let db = grpc::tenant(request.extensions()).await?;
         let mut response = Response::new(EmptyResponse {});
-        let said = response.metadata_mut();
-        said.insert("tenant", db.tenant().tenant.as_str().parse().unwrap());
+        let metadata = response.metadata_mut();
+        metadata.insert("tenant", db.tenant().tenant.as_str().parse().unwrap());
         if let Some(verified) = request.extensions().get::<Verified>() {
-            said.insert(
+            metadata.insert(
                 "doctor",
                 verified.claims["sub"].as_str().unwrap().parse().unwrap(),
             );
@@ -104,7 +104,10 @@ impl TestServer {
             value.unwrap_or_default()
         };
         match BenchServiceClient::new(node.connect_lazy()).empty(request).await {
-            Ok(said) => Ok((text(said.metadata(), "tenant"), text(said.metadata(), "doctor"))),
+            Ok(response) => Ok((
+                text(response.metadata(), "tenant"),
+                text(response.metadata(), "doctor"),
+            )),
             Err(refused) => Err((refused.code(), text(refused.metadata(), "reeve-reason"))),
         }
     }
@@ -191,8 +194,8 @@ async fn what_an_outer_door_has_found_counts_only_once_the_inner_one_agrees() {
 async fn whoever_never_sends_a_message_holds_up_nobody() {
     let house = TwoTenants::open().await;
     let by_header = Select::header(HeaderName::from_static("x-tenant"));
-    let mut door = TenantInterceptor::new(house.fleet.clone(), by_header);
-    let unfinished = door.call(named("cho-ray", "")).unwrap();
+    let mut interceptor = TenantInterceptor::new(house.fleet.clone(), by_header);
+    let unfinished = interceptor.call(named("cho-ray", "")).unwrap();
     let cho_ray = Selector::header("x-tenant", "cho-ray").unwrap();
     house.fleet.resolve(&cho_ray).await.unwrap();
     drop(unfinished);

@@ -321,11 +321,11 @@ impl Service<Request<tonic::body::Body>> for TenantEcho {
     fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
         let tenant = request.extensions().get::<TenantDb>().unwrap().tenant();
         let name = tenant.tenant.to_string();
-        let said = v1::WhoAmIResponse {
+        let response = v1::WhoAmIResponse {
             actions: vec![name],
             ..Default::default()
         };
-        Box::pin(async move { Ok(grpc_answer(one(frame(&said)))) })
+        Box::pin(async move { Ok(grpc_answer(one(frame(&response)))) })
     }
 }
 

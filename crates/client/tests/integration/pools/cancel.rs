@@ -20,7 +20,7 @@ use sqlx::{Acquire, Executor, PgConnection, PgPool, Row, postgres::PgListener};
 use crate::support::polls::{awaits, cancelled_after, verifier};
 
 const HOSPITALS: [&str; 3] = ["cho-ray", "bach-mai", "viet-duc"];
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Nothing has so many awaits; what never ends would never be done.
 const POLLS_MAX: usize = 10_000;
 const LOCK: i64 = 4711;
@@ -32,7 +32,7 @@ fn domain(hospital: &str) -> String {
 async fn onboard(fleet: &reeve_local::Fleet, hospital: &str) -> Result<()> {
     let order = tenants::order(hospital, &domain(hospital), "vn", "ehr");
     let operation = tenants::create(fleet.api(), order).await?;
-    let ended = tenants::ended(fleet.api(), &operation.id, PATIENCE).await?;
+    let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
     ensure!(ended.state() == operation::State::Done, "{hospital}: {ended:?}");
     Ok(())
 }
@@ -54,7 +54,7 @@ async fn pool(service: &Fleet, hospital: &str) -> Result<PgPool> {
 }
 
 /// What a session says of itself; one that is as new says the same each time.
-const LOOK: &str = "SELECT current_database()::text || ' ' || current_user || ' ' || session_user, \
+const SESSION_STATE_SQL: &str = "SELECT current_database()::text || ' ' || current_user || ' ' || session_user, \
     (SELECT string_agg(name || '=' || setting, ',' ORDER BY name) FROM pg_settings WHERE source IN ('session', 'client')), \
     (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()), \
     (SELECT count(*) FROM pg_listening_channels()), \
@@ -75,8 +75,8 @@ struct SessionState {
     is_alone: bool,
 }
 
-async fn look(session: &mut PgConnection) -> Result<SessionState> {
-    let row = session.fetch_one(LOOK).await?;
+async fn session_state(session: &mut PgConnection) -> Result<SessionState> {
+    let row = session.fetch_one(SESSION_STATE_SQL).await?;
     Ok(SessionState {
         who: row.try_get(0)?,
         settings: row.try_get::<Option<String>, _>(1)?.unwrap_or_default(),
@@ -87,14 +87,14 @@ async fn look(session: &mut PgConnection) -> Result<SessionState> {
 }
 
 /// The next session of each tenant; that there is one says that none was lost.
-async fn looks(service: &Fleet) -> Result<Vec<SessionState>> {
+async fn session_states(service: &Fleet) -> Result<Vec<SessionState>> {
     let mut all = Vec::new();
     for hospital in HOSPITALS {
         let pool = pool(service, hospital)
             .await
             .with_context(|| hospital.to_owned())?;
         let mut session = pool.acquire().await.context("no session is left")?;
-        all.push(look(&mut session).await?);
+        all.push(session_state(&mut session).await?);
     }
     Ok(all)
 }
@@ -178,7 +178,7 @@ async fn hospitals() -> Result<reeve_local::Fleet> {
     let limits = Limits::default();
     let service = service(&fleet, limits, true).await?;
     for hospital in HOSPITALS {
-        tenants::heard(&service, &domain(hospital)).await?;
+        tenants::wait_resolved(&service, &domain(hospital)).await?;
         let pool = pool(&service, hospital).await?;
         sqlx::query(
             "INSERT INTO patient (mrn, family_name, given_name, birth_date, sex) \
@@ -209,11 +209,16 @@ async fn hospitals() -> Result<reeve_local::Fleet> {
 /// The same login with the same password, and fewer rounds to prove it.
 async fn short_proof(service: &Fleet, hospital: &str) -> Result<String> {
     let tenant = service.resolve(&Selector::domain(&domain(hospital))?).await?;
-    let asked = GetCredentialRequest {
+    let request = GetCredentialRequest {
         tenant_id: tenant.tenant.to_string(),
         ..Default::default()
     };
-    let held = service.api().resolver().get_credential(asked).await?.into_inner();
+    let held = service
+        .api()
+        .resolver()
+        .get_credential(request)
+        .await?
+        .into_inner();
     Ok(format!(
         "ALTER ROLE {} PASSWORD '{}'",
         held.role,
@@ -239,10 +244,10 @@ async fn nothing_is_left_in_a_session(fleet: &reeve_local::Fleet) -> Result<()> 
     };
     let service = service(fleet, limits, true).await?;
     service.ready().await?;
-    let as_new = looks(&service).await?;
-    for (hospital, look) in HOSPITALS.iter().zip(&as_new) {
-        ensure!(look.patients == *hospital && look.is_alone, "{look:?}");
-        ensure!(look.left_behind == [0; 5], "{look:?}");
+    let as_new = session_states(&service).await?;
+    for (hospital, state) in HOSPITALS.iter().zip(&as_new) {
+        ensure!(state.patients == *hospital && state.is_alone, "{state:?}");
+        ensure!(state.left_behind == [0; 5], "{state:?}");
     }
     for (what, scenario) in SCENARIOS {
         let mut ended = false;
@@ -255,7 +260,7 @@ async fn nothing_is_left_in_a_session(fleet: &reeve_local::Fleet) -> Result<()> 
                     Some(outcome) => outcome.map(|()| true).with_context(|| what.to_owned())?,
                     None => false,
                 };
-                let now = looks(&service)
+                let now = session_states(&service)
                     .await
                     .with_context(|| format!("{what}, {polls} polls"))?;
                 for (now, as_new) in now.iter().zip(&as_new) {
@@ -287,7 +292,7 @@ async fn nothing_of_the_budget_is_lost(fleet: &reeve_local::Fleet) -> Result<()>
     let coming_in = async |hospital: &str| {
         let pool = pool(&service, hospital).await?;
         let mut session = pool.acquire().await?;
-        look(&mut session).await
+        session_state(&mut session).await
     };
     // What is ready at once is no await that time: each way in has a few more of them, or fewer.
     let (mut least, mut most) = (usize::MAX, 0);

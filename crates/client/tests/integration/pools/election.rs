@@ -59,11 +59,11 @@ async fn pools_leave_a_frozen_or_dead_primary_and_never_write_to_a_standby() -> 
     let mut old = Server::start(&Cluster::new(), 20).await?;
     old.populate(1, 1).await?;
     let mut new = old.standby().await?;
-    let limits = |patience| Limits {
+    let limits = |time_limit| Limits {
         // The new pool needs the old one's share.
         connections_max: 4,
         connections_per_pool_max: 4,
-        patience,
+        patience: time_limit,
         ..Limits::default()
     };
 

@@ -14,7 +14,7 @@ use crate::support::{
     postgres::{PASSWORD, Server, role, slug},
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECTIONS_MAX: u32 = 40;
 
 async fn pool(fleet: &Fleet, access: Access) -> Result<PgPool> {
@@ -24,13 +24,13 @@ async fn pool(fleet: &Fleet, access: Access) -> Result<PgPool> {
 
 /// The only tenant, as a node would describe it that names a standby.
 fn with_standby(primary: &Server, standby: &Server) -> v1::Resolution {
-    let alone = primary.tenant(0, 1);
+    let primary_only = primary.tenant(0, 1);
     v1::Resolution {
         read: vec![v1::Endpoint {
             port: standby.port.into(),
-            ..alone.write.clone().unwrap()
+            ..primary_only.write.clone().unwrap()
         }],
-        ..alone
+        ..primary_only
     }
 }
 
@@ -43,7 +43,7 @@ async fn port(fleet: &Fleet, access: Access) -> Result<u16> {
 
 /// Waits until reads lead there. Meanwhile one may fail, and no write does.
 async fn reads_lead_to(fleet: &Fleet, wanted: u16, primary: u16, what: &str) -> Result<()> {
-    until(what, PATIENCE, async || {
+    until(what, TIMEOUT, async || {
         assert_eq!(port(fleet, Access::Write).await.unwrap(), primary);
         let read = port(fleet, Access::Read).await;
         Ok(read.is_ok_and(|port| port == wanted).then_some(()))
@@ -121,7 +121,7 @@ async fn has_ended(polls: usize, tenant: v1::Resolution, [standby, primary]: [u1
     let led = [&reads, &writes].map(|pool| pool.connect_options().get_port());
     ensure!(led == [standby, primary], "the next ones are led to {led:?}");
     drop(both);
-    let closed = timeout(PATIENCE, fleet.close()).await;
+    let closed = timeout(TIMEOUT, fleet.close()).await;
     closed.context("something is held still")?;
     let Some(led) = outcome else {
         return Ok(false);
@@ -151,7 +151,7 @@ async fn who_is_cancelled_on_the_way_to_a_standby_leaves_nothing_behind() -> Res
     }
     eprintln!("a read at a standby: cancelled after each of {polls} polls");
     ensure!(polls > 5, "it was never cancelled on its way");
-    until("every session to end", PATIENCE, async || {
+    until("every session to end", TIMEOUT, async || {
         let open = primary.open_sessions()? + standby.open_sessions()?;
         Ok((open == 0).then_some(()))
     })

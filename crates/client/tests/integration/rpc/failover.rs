@@ -72,10 +72,10 @@ async fn an_answer_that_breaks_off_is_fetched_elsewhere() {
 }
 
 /// A node that notes every message it gets and then pleads to be not available.
-async fn unwilling(cluster: &Cluster, number: u64, heard: &Arc<Mutex<Vec<Vec<u8>>>>) -> Node {
-    let heard = heard.clone();
+async fn unwilling(cluster: &Cluster, number: u64, received: &Arc<Mutex<Vec<Vec<u8>>>>) -> Node {
+    let received = received.clone();
     let handler: Handler = Arc::new(move |_, message| {
-        heard.lock().unwrap().push(message.to_vec());
+        received.lock().unwrap().push(message.to_vec());
         Box::pin(async { Err(Status::unavailable("no leader")) })
     });
     cluster.node(number, handler).await
@@ -84,9 +84,9 @@ async fn unwilling(cluster: &Cluster, number: u64, heard: &Arc<Mutex<Vec<Vec<u8>
 #[tokio::test]
 async fn a_change_is_sent_again_only_under_its_request_id() {
     let cluster = Cluster::new();
-    let heard = Arc::default();
-    let one = unwilling(&cluster, 1, &heard).await;
-    let two = unwilling(&cluster, 2, &heard).await;
+    let received = Arc::default();
+    let one = unwilling(&cluster, 1, &received).await;
+    let two = unwilling(&cluster, 2, &received).await;
     let api = api(&cluster, &[one.addr(), two.addr()]);
 
     let anonymous = v1::CreateTenantRequest {
@@ -95,9 +95,9 @@ async fn a_change_is_sent_again_only_under_its_request_id() {
     };
     let error = api.tenants().create_tenant(anonymous.clone()).await.unwrap_err();
     assert_eq!(error.code(), tonic::Code::Unavailable);
-    assert_eq!(heard.lock().unwrap().len(), 1, "it may have been done");
+    assert_eq!(received.lock().unwrap().len(), 1, "it may have been done");
 
-    heard.lock().unwrap().clear();
+    received.lock().unwrap().clear();
     let named = v1::CreateTenantRequest {
         request_id: "r-1".into(),
         ..anonymous
@@ -105,9 +105,9 @@ async fn a_change_is_sent_again_only_under_its_request_id() {
     let mut request = Request::new(named.clone());
     request.set_timeout(Duration::from_millis(500));
     assert!(api.tenants().create_tenant(request).await.is_err());
-    let heard = heard.lock().unwrap();
-    assert!(heard.len() > 1 && one.calls() > 0 && two.calls() > 0);
-    assert!(heard.iter().all(|message| *message == named.encode_to_vec()));
+    let received = received.lock().unwrap();
+    assert!(received.len() > 1 && one.calls() > 0 && two.calls() > 0);
+    assert!(received.iter().all(|message| *message == named.encode_to_vec()));
 }
 
 #[tokio::test]

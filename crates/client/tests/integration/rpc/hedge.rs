@@ -52,7 +52,7 @@ fn cho_ray() -> Selector {
 }
 
 /// Nothing is remembered of it, so that there is nothing to fall back on.
-fn never_asked() -> Selector {
+fn uncached_selector() -> Selector {
     Selector::slug("never-asked").unwrap()
 }
 
@@ -61,7 +61,7 @@ struct HangingNode {
     node: Node,
     hangs: Arc<AtomicBool>,
     go_on: Arc<Notify>,
-    asked: mpsc::UnboundedReceiver<()>,
+    requests: mpsc::UnboundedReceiver<()>,
     /// Calls that were given up.
     ended: Arc<AtomicUsize>,
 }
@@ -77,7 +77,7 @@ impl Drop for DropCounter {
 impl HangingNode {
     async fn new(cluster: &Cluster, number: u64, says: v1::ResolveResponse) -> HangingNode {
         let (hangs, ended) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
-        let (ask, asked) = mpsc::unbounded_channel();
+        let (ask, requests) = mpsc::unbounded_channel();
         let go_on = Arc::<Notify>::default();
         let (is_hanging, ending, may_go_on) = (hangs.clone(), ended.clone(), go_on.clone());
         let handler: Handler = Arc::new(move |_, _| {
@@ -97,7 +97,7 @@ impl HangingNode {
             node: cluster.node(number, handler).await,
             hangs,
             go_on,
-            asked,
+            requests,
             ended,
         }
     }
@@ -141,9 +141,9 @@ async fn while_a_node_hangs_another_answers_and_the_first_is_let_go() {
     let says = answer("t_00000000000a", 5);
     let (fleet, mut first, second) = first_hangs(&cluster, [says.clone(), says]).await;
     assert_eq!(hedges(&fleet), ["0", "0"], "nobody was slow");
-    let found = fleet.resolve(&never_asked()).await.unwrap();
+    let found = fleet.resolve(&uncached_selector()).await.unwrap();
     assert_eq!(found.slug(), "cho-ray");
-    first.asked.recv().await.unwrap();
+    first.requests.recv().await.unwrap();
     assert_eq!(second.node.calls(), 1);
     assert_eq!(hedges(&fleet), ["1", "1"]);
     ended(&first).await;
@@ -155,10 +155,10 @@ async fn while_both_are_asked_the_first_may_still_be_the_first_to_answer() {
     let says = answer("t_00000000000a", 5);
     let (fleet, mut first, mut second) = first_hangs(&cluster, [says.clone(), says]).await;
     second.hang(true);
-    let selector = never_asked();
+    let selector = uncached_selector();
     let (found, ()) = tokio::join!(fleet.resolve(&selector), async {
-        first.asked.recv().await.unwrap();
-        second.asked.recv().await.unwrap();
+        first.requests.recv().await.unwrap();
+        second.requests.recv().await.unwrap();
         // It was not given up for being slow.
         first.go_on.notify_one();
     });
@@ -229,7 +229,7 @@ async fn a_change_is_never_asked_of_two() {
 async fn a_second_that_asks_for_peace_is_no_answer() {
     let cluster = Cluster::new();
     let mut first = HangingNode::new(&cluster, 1, answer("t_00000000000a", 5)).await;
-    let (ask, mut asked) = mpsc::unbounded_channel();
+    let (ask, mut requests) = mpsc::unbounded_channel();
     let handler: Handler = Arc::new(move |_, message| {
         let key = v1::ResolveRequest::decode(message).unwrap().claim.unwrap().key;
         // While one is drawn, it only says that it was.
@@ -250,10 +250,10 @@ async fn a_second_that_asks_for_peace_is_no_answer() {
         }
     };
     first.hang(true);
-    let selector = never_asked();
+    let selector = uncached_selector();
     let (found, ()) = tokio::join!(fleet.resolve(&selector), async {
-        first.asked.recv().await.unwrap();
-        asked.recv().await.unwrap();
+        first.requests.recv().await.unwrap();
+        requests.recv().await.unwrap();
         first.go_on.notify_one();
     });
     assert_eq!(found.unwrap().slug(), "cho-ray");

@@ -21,7 +21,7 @@ use super::Cluster;
 
 /// Of every role; logging in costs the same with any other.
 pub const PASSWORD: &str = "a-password-as-long-as-the-registry-makes-it";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const OWNER: &str = "postgres";
 
 pub struct Server {
@@ -119,7 +119,7 @@ impl Server {
     }
 
     async fn answers(&self) -> Result<()> {
-        reeve_local::until("PostgreSQL to answer", PATIENCE, async || {
+        reeve_local::until("PostgreSQL to answer", TIMEOUT, async || {
             Ok(Some(self.superuser().await?))
         })
         .await
@@ -157,13 +157,13 @@ impl Server {
             let shut = format!("REVOKE ALL ON DATABASE {name} FROM PUBLIC");
             owner.execute(sqlx::AssertSqlSafe(shut)).await?;
         }
-        let doors = format!(
+        let hba_rules = format!(
             "DO $$ BEGIN FOR n IN 0..{} LOOP \
              EXECUTE format('GRANT CONNECT ON DATABASE %I TO %I', 'd_' || n % {databases}, 'tenant_' || n); \
              END LOOP; END $$",
             tenants - 1
         );
-        owner.execute(sqlx::AssertSqlSafe(doors)).await?;
+        owner.execute(sqlx::AssertSqlSafe(hba_rules)).await?;
         Ok(())
     }
 

@@ -33,14 +33,14 @@ fn all() -> Vec<PublicItem> {
 
 /// What those types can do, of all that is shown: who changes it changes this crate.
 fn lent(all: &[PublicItem]) -> Vec<PublicItem> {
-    let of = |(lender, place): (&str, &str)| {
+    let of = |(lender, path): (&str, &str)| {
         let from = format!("pub use {lender}::");
         let lines = all.iter().filter(|one| one.text.starts_with(&from));
         let names: BTreeSet<String> = lines
             .flat_map(|one| words(&one.text))
             .map(str::to_owned)
             .collect();
-        let mut sources = sources(&folder().join(place));
+        let mut sources = sources(&folder().join(path));
         sources.values_mut().for_each(|text| *text = spelled_out(text));
         let mut found = named(&names, &sources);
         found.retain(|one| names.contains(&one.of));
@@ -127,10 +127,10 @@ fn code_that_uses_the_old_type_names_still_works() {
         select::{Head, Kind, Select, Wish},
     };
 
-    let Error::Retry(said) = Error::from(tonic::Status::unavailable("no leader")) else {
+    let Error::Retry(rpc_error) = Error::from(tonic::Status::unavailable("no leader")) else {
         panic!("UNAVAILABLE is not retried");
     };
-    assert_eq!(Said::message(&said), "no leader");
+    assert_eq!(Said::message(&rpc_error), "no leader");
 
     let head = Head {
         uri: &http::Uri::from_static("https://cho-ray.example/"),

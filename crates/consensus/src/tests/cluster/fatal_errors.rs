@@ -29,7 +29,7 @@ use reeve_storage::envelope::EnvelopeKey;
 /// Small enough that a few records need another file of the log.
 const CHUNK_BYTES: usize = 700;
 /// Set for a test that has a process of its own.
-const ALONE: &str = "REEVE_TEST_ALONE";
+const SUBPROCESS_ENV: &str = "REEVE_TEST_ALONE";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_ends_when_a_part_of_it_panicked() {
@@ -77,19 +77,19 @@ async fn a_snapshot_waits_for_room_and_ends_the_node_when_its_disk_failed() {
     ];
     for (refusal, is_error, is_end) in cases {
         let (folder, ended) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())));
-        let heard = ended.clone();
-        let fatal = Fatal::new(move |why| heard.lock().push(why.to_owned()));
+        let captured = ended.clone();
+        let fatal = Fatal::new(move |why| captured.lock().push(why.to_owned()));
         let store =
             SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
         snapshot_at(&store, 10);
-        let told = format!("{refusal:?}");
+        let message = format!("{refusal:?}");
         let sink = Arc::new(FailingSink(Mutex::new(Some(refusal))));
         let best = store.best(None);
         let mut machine = StateMachine::begin(best, store.clone(), SharedState::new(), sink, fatal).unwrap();
         let built = machine.get_snapshot_builder().await.build_snapshot().await;
-        assert_eq!(built.is_err(), is_error, "{told}");
-        assert_eq!(!ended.lock().is_empty(), is_end, "{told}");
-        assert_eq!(store.is_owed(), !is_error, "{told}");
+        assert_eq!(built.is_err(), is_error, "{message}");
+        assert_eq!(!ended.lock().is_empty(), is_end, "{message}");
+        assert_eq!(store.is_owed(), !is_error, "{message}");
         if let Ok(nothing) = built {
             assert_eq!(nothing.meta.last_log_id, None, "openraft passes over it");
             machine
@@ -129,8 +129,8 @@ async fn a_node_that_cannot_write_snapshots_goes_on_and_makes_up_for_it() {
 async fn a_log_that_finds_no_place_for_another_file_says_so_itself() {
     for what in ["a vote", "a cut", "a commit", "a purge"] {
         let (folder, ended) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(String::new())));
-        let heard = ended.clone();
-        let fatal = Fatal::new(move |why| *heard.lock() = why.to_owned());
+        let captured = ended.clone();
+        let fatal = Fatal::new(move |why| *captured.lock() = why.to_owned());
         let sealer = EnvelopeKey::new(&[1; 32]);
         let mut log = LogStore::open_in_chunks(folder.path(), sealer, fatal, CHUNK_BYTES).unwrap();
         append_all(&mut log, (1..60).map(entry).collect()).await;
@@ -155,8 +155,8 @@ async fn a_log_that_finds_no_place_for_another_file_says_so_itself() {
 #[tokio::test]
 async fn a_log_whose_writer_has_ended_ends_the_node() {
     let folder = tempfile::tempdir().unwrap();
-    let (told, heard) = channel();
-    let fatal = Fatal::new(move |why| drop(told.send(why.to_owned())));
+    let (sender, receiver) = channel();
+    let fatal = Fatal::new(move |why| drop(sender.send(why.to_owned())));
     let sealer = EnvelopeKey::new(&[1; 32]);
     let mut log = LogStore::open_in_chunks(folder.path(), sealer, fatal, CHUNK_BYTES).unwrap();
     append_all(&mut log, (1..60).map(entry).collect()).await;
@@ -177,7 +177,7 @@ async fn a_log_whose_writer_has_ended_ends_the_node() {
     let _behind = begin_to_append(&mut log, vec![entry(61)]).await;
     drop(go);
     first.await;
-    let why = heard.recv_timeout(Duration::from_secs(20));
+    let why = receiver.recv_timeout(Duration::from_secs(20));
     let why = why.expect("the node lives on, and flushes nothing any more");
     assert!(
         why.contains("the log writer has stopped") && why.contains("No such file"),
@@ -190,10 +190,10 @@ async fn a_log_whose_writer_has_ended_ends_the_node() {
 /// File handles are counted for a whole process: the test begins one in which nobody else needs any.
 #[test]
 fn a_snapshot_that_found_no_file_handle_is_taken_in_later() {
-    if std::env::var_os(ALONE).is_none() {
+    if std::env::var_os(SUBPROCESS_ENV).is_none() {
         let run = Command::new(std::env::current_exe().unwrap())
             .arg("a_snapshot_that_found_no_file_handle_is_taken_in_later")
-            .env(ALONE, "1")
+            .env(SUBPROCESS_ENV, "1")
             .output()
             .unwrap();
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stdout));
@@ -241,9 +241,9 @@ fn put_back(from: &Path, to: &Path) {
         }
     }
     for file in crate::tests::storage::log_store::walk(from) {
-        let place = to.join(file.strip_prefix(from).unwrap());
-        std::fs::create_dir_all(place.parent().unwrap()).unwrap();
-        std::fs::copy(&file, place).unwrap();
+        let target = to.join(file.strip_prefix(from).unwrap());
+        std::fs::create_dir_all(target.parent().unwrap()).unwrap();
+        std::fs::copy(&file, target).unwrap();
     }
 }
 

@@ -229,8 +229,8 @@ impl Cluster {
         let address = cluster.addresses[&1].to_string();
         cluster.nodes[&1].consensus.initialize(&address).await.unwrap();
         let found = founding(&address);
-        let said = cluster.say(1, entry(Actor::Founder, None, found)).await;
-        assert_eq!(said.outcome, Ok(Answer::Done));
+        let response = cluster.say(1, entry(Actor::Founder, None, found)).await;
+        assert_eq!(response.outcome, Ok(Answer::Done));
         cluster
     }
 

@@ -24,35 +24,46 @@ async fn a_node_that_started_again_and_heard_nobody_flags_whatever_it_says() {
         cluster.stop(id).await;
     }
     cluster.start(3).await;
-    let alone = &cluster.nodes[&3].consensus;
-    let has = alone.published().state.revision;
+    let isolated = &cluster.nodes[&3].consensus;
+    let has = isolated.published().state.revision;
     for level in [
         ReadConsistency::Stale,
         ReadConsistency::Bounded(HOUR),
         ReadConsistency::AtLeast(has),
     ] {
-        let view = alone.read(level, soon()).await.unwrap();
+        let view = isolated.read(level, soon()).await.unwrap();
         assert_eq!((view.staleness, view.stale), (None, true), "{level:?}");
     }
     let shortly = tokio::time::Instant::now() + Duration::from_millis(300);
-    let refused = alone
+    let refused = isolated
         .read(ReadConsistency::Linearizable, shortly)
         .await
         .unwrap_err();
     assert_eq!(refused, Unavailable::NoLeader);
-    let refused = alone
+    let refused = isolated
         .read(ReadConsistency::AtLeast(has.next()), shortly)
         .await
         .unwrap_err();
-    assert_eq!(refused, Unavailable::NotCaughtUp { asked: has.next() });
+    assert_eq!(
+        refused,
+        Unavailable::NotCaughtUp {
+            requested: has.next()
+        }
+    );
 
     // With one more it is a majority: it recovers, knows its age, and has what was acknowledged.
     cluster.start(1).await;
     cluster.wait_until(3, |own| own.staleness().is_some()).await;
-    let alone = &cluster.nodes[&3].consensus;
-    let view = alone.read(ReadConsistency::Bounded(HOUR), soon()).await.unwrap();
+    let isolated = &cluster.nodes[&3].consensus;
+    let view = isolated
+        .read(ReadConsistency::Bounded(HOUR), soon())
+        .await
+        .unwrap();
     assert!(!view.stale);
-    let view = alone.read(ReadConsistency::Linearizable, soon()).await.unwrap();
+    let view = isolated
+        .read(ReadConsistency::Linearizable, soon())
+        .await
+        .unwrap();
     assert!(view.state().regions.contains_key(&name("vn")));
 }
 
@@ -122,7 +133,7 @@ async fn a_follower_that_was_once_further_than_its_folder_is_no_witness() {
 
     // It has all that is committed, and the leader's vote: only what the leader remembers speaks against it.
     let once = follower.published().applied_index + 1_000;
-    leader.others().heard(other, once, once);
+    leader.others().record_held(other, once, once);
     let shortly = tokio::time::Instant::now() + Duration::from_secs(1);
     let refused = follower
         .read(ReadConsistency::Linearizable, shortly)

@@ -47,10 +47,10 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
         }
     };
     cluster.wait_until(1, is_of(2)).await;
-    let strike = Command::RemoveNode {
+    let removal = Command::RemoveNode {
         node: NodeId(REMOVED),
     };
-    let struck = cluster.say(1, entry(Actor::Pilot, None, strike)).await;
+    let struck = cluster.say(1, entry(Actor::Pilot, None, removal)).await;
     struck.outcome.unwrap();
     cluster.wait_until(1, is_of(1)).await;
     cluster.kill(REMOVED).await;
@@ -83,9 +83,9 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
         leader_commit: Some(log_id(TERM, LEADER, last.index + committed)),
     };
     let steps = vec![step(1, joint), step(2, uniform)];
-    let told = envelope(LEADER, &tell(steps.clone(), 1));
+    let message = envelope(LEADER, &tell(steps.clone(), 1));
     leader
-        .append(wire::AppendRequest { envelope: told })
+        .append(wire::AppendRequest { envelope: message })
         .await
         .unwrap();
     let is_gone = |node: &crate::Consensus| node.status().nodes.iter().all(|one| one.id != REMOVED);
@@ -109,9 +109,9 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
         "it speaks for nobody any more"
     );
 
-    let told = envelope(LEADER, &tell(steps, 2));
+    let message = envelope(LEADER, &tell(steps, 2));
     leader
-        .append(wire::AppendRequest { envelope: told })
+        .append(wire::AppendRequest { envelope: message })
         .await
         .unwrap();
     cluster.wait_until(1, committed(2)).await;
@@ -120,21 +120,21 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
     assert!(is_gone(&node));
 
     // The leader lets itself go, and leads until it has handed over.
-    let alone = BTreeMap::from([(1, BasicNode::new("n1"))]);
-    let alone = step(3, Membership::new(vec![[1].into()], alone).unwrap());
-    let mut farewell = tell(vec![alone], 3);
+    let sole_member = BTreeMap::from([(1, BasicNode::new("n1"))]);
+    let sole_member = step(3, Membership::new(vec![[1].into()], sole_member).unwrap());
+    let mut farewell = tell(vec![sole_member], 3);
     farewell.prev_log_id = Some(log_id(TERM, LEADER, last.index + 2));
-    let told = envelope(LEADER, &farewell);
+    let message = envelope(LEADER, &farewell);
     leader
-        .append(wire::AppendRequest { envelope: told })
+        .append(wire::AppendRequest { envelope: message })
         .await
         .unwrap();
     cluster.wait_until(1, committed(3)).await;
     assert!(!node.is_member(LEADER));
     let vote = Vote::new_committed(TERM, LEADER);
-    let heir: TransferLeaderRequest<C> = TransferLeaderRequest::new(vote, 1, farewell.leader_commit);
+    let transfer: TransferLeaderRequest<C> = TransferLeaderRequest::new(vote, 1, farewell.leader_commit);
     let hand_over = |from| wire::TransferLeaderRequest {
-        envelope: envelope(from, &heir),
+        envelope: envelope(from, &transfer),
     };
     let denied = removed.transfer_leader(hand_over(REMOVED)).await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied, "it leads nobody");

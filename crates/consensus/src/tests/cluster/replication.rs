@@ -12,8 +12,8 @@ use crate::{Dialer, DiskHealth, ReadConsistency, Unavailable, may_leave};
 async fn any_node_takes_a_write_and_reads_it_back() {
     let cluster = Cluster::of_three(1000).await;
     for (via, region) in [(1, "vn"), (2, "eu"), (3, "us")] {
-        let said = cluster.region(via, region, None).await;
-        assert_eq!(said.outcome, Ok(Answer::Region(name(region))));
+        let response = cluster.region(via, region, None).await;
+        assert_eq!(response.outcome, Ok(Answer::Region(name(region))));
         let own = &cluster.nodes[&via].consensus;
         assert!(
             own.published().state.regions.contains_key(&name(region)),
@@ -52,15 +52,15 @@ async fn the_leader_decides_policy_again() {
     };
     let mut proposal = entry(Actor::Pilot, None, Command::CreateRegion(region));
     proposal.caller = b"nobody".to_vec();
-    let said = cluster.say(follower, proposal).await;
-    assert_eq!(said.outcome, Err(Refusal::Unauthenticated("nobody".into())));
+    let response = cluster.say(follower, proposal).await;
+    assert_eq!(response.outcome, Err(Refusal::Unauthenticated("nobody".into())));
     assert!(cluster.nodes[&1].consensus.published().state.regions.is_empty());
-    let heard = cluster.nodes[&follower]
+    let received = cluster.nodes[&follower]
         .consensus
         .ask(b"you".as_slice().into())
         .await
         .unwrap();
-    assert_eq!(heard.as_ref(), b"heard you");
+    assert_eq!(received.as_ref(), b"heard you");
     let pieces = cluster.nodes[&follower]
         .consensus
         .fetch_archive(3, b"r".as_slice().into())
@@ -193,7 +193,7 @@ async fn a_graceful_stop_finds_the_heir_that_was_not_fit_a_moment_ago() {
     // That stands until they tell again how their disks are.
     for id in node.voters() {
         let (full, slow) = (true, false);
-        node.disk().heard(id, DiskHealth { full, slow });
+        node.disk().record_health(id, DiskHealth { full, slow });
     }
     node.leave().await;
     assert!(!node.is_leader());
@@ -204,11 +204,11 @@ async fn of_nodes_that_are_asked_to_leave_at_once_the_last_one_stays() {
     let cluster = Cluster::of_three(1000).await;
     let node = &cluster.nodes[&cluster.leader().await].consensus;
     let leave = |id: u64| async move {
-        let turn = node.turn_to_leave(soon()).await.ok()?;
+        let permit = node.removal_permit(soon()).await.ok()?;
         may_leave(&node.voters_now(), id, true).ok()?;
         let node_id = reeve_domain::NodeId(id);
         let order = entry(Actor::Pilot, None, Command::RemoveNode { node: node_id });
-        let left = node.propose_in_turn(&turn, order, soon()).await.ok()?;
+        let left = node.propose_with_permit(&permit, order, soon()).await.ok()?;
         left.outcome.ok()
     };
     let left = tokio::join!(leave(2), leave(1), leave(3));
@@ -224,16 +224,16 @@ async fn the_next_one_leaves_when_the_group_has_let_the_one_before_go() {
     let leader = cluster.leader().await;
     let node = &cluster.nodes[&leader].consensus;
     let gone = [1, 2].into_iter().find(|id| *id != leader).unwrap();
-    let turn = node.turn_to_leave(soon()).await.unwrap();
+    let permit = node.removal_permit(soon()).await.unwrap();
     let order = Command::RemoveNode {
         node: reeve_domain::NodeId(gone),
     };
-    let struck = node.propose_in_turn(&turn, entry(Actor::Pilot, None, order), soon());
+    let struck = node.propose_with_permit(&permit, entry(Actor::Pilot, None, order), soon());
     struck.await.unwrap().outcome.unwrap();
-    drop(turn);
-    let _turn = node.turn_to_leave(soon()).await.unwrap();
+    drop(permit);
+    let _permit = node.removal_permit(soon()).await.unwrap();
     let voters = node.voters_now();
-    assert!(voters.leaving.is_empty(), "{voters:?}");
+    assert!(voters.being_removed.is_empty(), "{voters:?}");
     assert!(!node.voters().contains(&gone));
 }
 
@@ -242,16 +242,18 @@ async fn a_turn_to_leave_ends_with_its_leader() {
     let cluster = Cluster::of_three(1000).await;
     let first = cluster.leader().await;
     let node = &cluster.nodes[&first].consensus;
-    let turn = node.turn_to_leave(soon()).await.unwrap();
-    node.transfer_leader(node.heir().unwrap()).await.unwrap();
+    let permit = node.removal_permit(soon()).await.unwrap();
+    node.transfer_leader(node.transfer_target().unwrap())
+        .await
+        .unwrap();
     cluster.wait_until(first, |node| !node.is_leader()).await;
     let order = Command::RemoveNode {
         node: reeve_domain::NodeId(first),
     };
-    let refused = node.propose_in_turn(&turn, entry(Actor::Pilot, None, order), soon());
+    let refused = node.propose_with_permit(&permit, entry(Actor::Pilot, None, order), soon());
     assert_eq!(refused.await, Err(Unavailable::NoLeader));
     assert_eq!(
-        node.turn_to_leave(tokio::time::Instant::now() + Duration::from_millis(500))
+        node.removal_permit(tokio::time::Instant::now() + Duration::from_millis(500))
             .await
             .err(),
         Some(Unavailable::NoLeader),
@@ -269,7 +271,7 @@ async fn what_is_told_of_programs_is_heard_of_the_leader_alone() {
     };
     let node = cluster.nodes[&hearer].consensus.clone();
     let term = node.term();
-    let word = |from: u64, term: u64, clock_ms: u64| wire::LeadRequest {
+    let heartbeat = |from: u64, term: u64, clock_ms: u64| wire::LeadRequest {
         envelope: Some(wire::Envelope {
             cluster: "test".into(),
             from,
@@ -288,15 +290,15 @@ async fn what_is_told_of_programs_is_heard_of_the_leader_alone() {
         super::PlaintextDialer.channel(hearer, &cluster.address(hearer).to_string()),
     );
     let clock = client
-        .lead(word(other, 0, 0))
+        .lead(heartbeat(other, 0, 0))
         .await
         .unwrap()
         .into_inner()
         .clock_ms;
     // The leader's own words come in between: only what is refused is heard of none of them.
-    let mut heard = async |word: wire::LeadRequest| {
+    let mut is_accepted = async |heartbeat: wire::LeadRequest| {
         for _ in 0..20 {
-            client.lead(word.clone()).await.unwrap();
+            client.lead(heartbeat.clone()).await.unwrap();
             if node
                 .versions()
                 .get(&other)
@@ -307,12 +309,27 @@ async fn what_is_told_of_programs_is_heard_of_the_leader_alone() {
         }
         false
     };
-    assert!(!heard(word(other, term, clock)).await, "it does not lead");
-    assert!(!heard(word(leader, term - 1, clock)).await, "of a term before");
-    assert!(!heard(word(leader, term, 0)).await, "nobody knows when");
-    assert!(!heard(word(leader, term, u64::MAX)).await, "of another life");
+    assert!(
+        !is_accepted(heartbeat(other, term, clock)).await,
+        "it does not lead"
+    );
+    assert!(
+        !is_accepted(heartbeat(leader, term - 1, clock)).await,
+        "of a term before"
+    );
+    assert!(
+        !is_accepted(heartbeat(leader, term, 0)).await,
+        "nobody knows when"
+    );
+    assert!(
+        !is_accepted(heartbeat(leader, term, u64::MAX)).await,
+        "of another life"
+    );
     let now = node.freshness().clock_ms();
-    assert!(heard(word(leader, term, now)).await, "it is heard of the leader");
+    assert!(
+        is_accepted(heartbeat(leader, term, now)).await,
+        "it is heard of the leader"
+    );
 }
 
 /// Words that can end a node for good, from one that does not lead, and with a number that nobody can have said.
@@ -325,7 +342,7 @@ async fn one_wrong_word_ends_no_node() {
         _ => (1, 5 - leader),
     };
     let node = &cluster.nodes[&hearer].consensus;
-    let word = |from: u64, index: u64, odd_index: u64| wire::LeadRequest {
+    let heartbeat = |from: u64, index: u64, odd_index: u64| wire::LeadRequest {
         envelope: Some(wire::Envelope {
             cluster: "test".into(),
             from,
@@ -342,16 +359,16 @@ async fn one_wrong_word_ends_no_node() {
     let mut client = wire::peer_service_client::PeerServiceClient::new(
         super::PlaintextDialer.channel(hearer, &cluster.address(hearer).to_string()),
     );
-    client.lead(word(other, 900, 7)).await.unwrap();
+    client.lead(heartbeat(other, 900, 7)).await.unwrap();
     assert!(node.others().held_by(other) < 900, "it does not lead");
     assert_eq!(node.differed(), None, "nor is it believed that nodes differed");
-    client.lead(word(leader, u64::MAX, 0)).await.unwrap();
+    client.lead(heartbeat(leader, u64::MAX, 0)).await.unwrap();
     assert!(
         node.others().held_by(other) < 900,
         "nobody holds more than is committed"
     );
     assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
-    client.lead(word(leader, 900, 0)).await.unwrap();
+    client.lead(heartbeat(leader, 900, 0)).await.unwrap();
     assert_eq!(node.others().held_by(other), 900, "it is heard of the leader");
     let ago = node.differed().unwrap();
     assert!(ago >= Duration::from_secs(90), "{ago:?}");
@@ -379,10 +396,12 @@ async fn nobody_hands_over_to_the_dead() {
     let dead = others.pop().unwrap();
     cluster.kill(dead).await;
     cluster
-        .wait_until(leader, |node| node.heir() == Some(others[0]))
+        .wait_until(leader, |node| node.transfer_target() == Some(others[0]))
         .await;
     cluster.kill(others[0]).await;
-    cluster.wait_until(leader, |node| node.heir().is_none()).await;
+    cluster
+        .wait_until(leader, |node| node.transfer_target().is_none())
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -414,9 +433,9 @@ async fn what_is_too_large_is_refused_and_much_at_once_is_not() {
     let all = names
         .iter()
         .map(|text| cluster.say(follower, region(text, 900 << 10)));
-    for said in futures::future::join_all(all).await {
+    for response in futures::future::join_all(all).await {
         // What the domain makes of it is its own business; it was decided, on every node.
-        assert!(!matches!(said.outcome, Err(Refusal::Unauthenticated(_))));
+        assert!(!matches!(response.outcome, Err(Refusal::Unauthenticated(_))));
     }
     let revision = cluster.nodes[&follower].consensus.published().state.revision;
     for id in 1..=3 {
@@ -437,7 +456,7 @@ async fn a_frozen_leader_holds_nobody_up() {
     node.read(ReadConsistency::Linearizable, soon()).await.unwrap();
 
     let thaws = cluster.freeze(frozen, Duration::from_secs(8));
-    let (written, read, asked) = tokio::join!(
+    let (written, read, queried) = tokio::join!(
         cluster.region(other, "eu", Some("r-1")),
         node.read(ReadConsistency::Linearizable, soon()),
         node.ask(b"you".as_slice().into()),
@@ -445,7 +464,7 @@ async fn a_frozen_leader_holds_nobody_up() {
     assert!(thaws.try_recv().is_err(), "they waited until it thawed");
     assert!(written.outcome.is_ok(), "{written:?}");
     assert!(read.unwrap().state().regions.contains_key(&name("vn")));
-    assert_eq!(asked, Err(Unavailable::NoLeader));
+    assert_eq!(queried, Err(Unavailable::NoLeader));
 
     // What it comes back to is what the others decided.
     cluster
@@ -464,7 +483,7 @@ async fn a_dead_node_is_not_dialled_without_a_pause() {
     let leader = cluster.leader().await;
     let dead = if leader == 3 { 2 } else { 3 };
     cluster.kill(dead).await;
-    let door = tokio::net::TcpListener::bind(cluster.address(dead))
+    let listener = tokio::net::TcpListener::bind(cluster.address(dead))
         .await
         .unwrap();
     let begun = std::time::Instant::now();
@@ -475,11 +494,11 @@ async fn a_dead_node_is_not_dialled_without_a_pause() {
         tokio::pin!(written);
         loop {
             tokio::select! {
-                said = &mut written => {
-                    assert!(said.outcome.is_ok());
+                response = &mut written => {
+                    assert!(response.outcome.is_ok());
                     break;
                 }
-                dial = door.accept() => {
+                dial = listener.accept() => {
                     drop(dial);
                     dials += 1;
                 }

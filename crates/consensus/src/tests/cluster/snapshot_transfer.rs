@@ -38,7 +38,7 @@ const HOLE_BYTES: u64 = 1 << 40;
 struct FaultProxy {
     address: SocketAddr,
     /// What went to the node.
-    carried: Arc<AtomicU64>,
+    forwarded: Arc<AtomicU64>,
     /// How much may go.
     limit: watch::Sender<u64>,
     cut: watch::Sender<u64>,
@@ -46,21 +46,21 @@ struct FaultProxy {
 
 impl FaultProxy {
     async fn to(node: SocketAddr) -> FaultProxy {
-        let door = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let way = FaultProxy {
-            address: door.local_addr().unwrap(),
-            carried: Arc::default(),
+            address: listener.local_addr().unwrap(),
+            forwarded: Arc::default(),
             limit: watch::Sender::new(u64::MAX),
             cut: watch::Sender::new(0),
         };
-        let (carried, limit, cut) = (way.carried.clone(), way.limit.clone(), way.cut.clone());
+        let (forwarded, limit, cut) = (way.forwarded.clone(), way.limit.clone(), way.cut.clone());
         tokio::spawn(async move {
-            while let Ok((here, _)) = door.accept().await {
+            while let Ok((here, _)) = listener.accept().await {
                 let there = TcpStream::connect(node).await.unwrap();
-                let (carried, limit, mut cut) = (carried.clone(), limit.subscribe(), cut.subscribe());
+                let (forwarded, limit, mut cut) = (forwarded.clone(), limit.subscribe(), cut.subscribe());
                 tokio::spawn(async move {
                     tokio::select! {
-                        () = carry(here, there, carried, limit) => {}
+                        () = carry(here, there, forwarded, limit) => {}
                         _ = cut.changed() => {}
                     }
                 });
@@ -74,17 +74,22 @@ impl FaultProxy {
     }
 }
 
-async fn carry(here: TcpStream, there: TcpStream, carried: Arc<AtomicU64>, mut limit: watch::Receiver<u64>) {
+async fn carry(
+    here: TcpStream,
+    there: TcpStream,
+    forwarded: Arc<AtomicU64>,
+    mut limit: watch::Receiver<u64>,
+) {
     let ((mut from_here, mut to_here), (mut from_there, mut to_there)) =
         (here.into_split(), there.into_split());
     let forth = async {
         let mut piece = vec![0; 2_048];
         while let Ok(read @ 1..) = from_here.read(&mut piece).await {
-            let so_far = carried.load(Ordering::SeqCst);
+            let so_far = forwarded.load(Ordering::SeqCst);
             if limit.wait_for(|limit| *limit > so_far).await.is_err() {
                 return;
             }
-            carried.fetch_add(read as u64, Ordering::SeqCst);
+            forwarded.fetch_add(read as u64, Ordering::SeqCst);
             if to_there.write_all(&piece[..read]).await.is_err() {
                 return;
             }
@@ -270,9 +275,9 @@ async fn a_transfer_that_was_cut_goes_on_where_it_stopped() {
     assert!(kept > all / 4, "{kept} of {all} were kept");
 
     way.limit.send_replace(u64::MAX);
-    let before = way.carried.load(Ordering::SeqCst);
+    let before = way.forwarded.load(Ordering::SeqCst);
     world.send(way.address, &meta, &file).await.unwrap();
-    let again = way.carried.load(Ordering::SeqCst) - before;
+    let again = way.forwarded.load(Ordering::SeqCst) - before;
     // What frames and headers take is far less than what was kept.
     assert!(
         again < all - kept + all / 10,
@@ -324,10 +329,10 @@ async fn a_changed_block_is_refused_and_nothing_of_it_is_kept() {
     bytes[STATE_BYTES / 2] ^= 4;
     std::fs::write(&file.path, bytes).unwrap();
     let nobody = {
-        let door = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        door.local_addr().unwrap()
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        listener.local_addr().unwrap()
     };
-    let found = || world.store.damages().places().len();
+    let found = || world.store.damages().locations().len();
     world.send(nobody, &meta, &file).await.unwrap_err();
     assert_eq!(found(), 0, "all of it was read for nobody");
     world

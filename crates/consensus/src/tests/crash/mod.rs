@@ -30,7 +30,7 @@ async fn the_script_keeps_what_it_promises() {
     let folder = given.as_deref().map_or(own.path(), Path::new);
     script::run(folder).await;
     let last = script::promises().len() - 1;
-    script::judge(folder, last).await.unwrap();
+    script::verify(folder, last).await.unwrap();
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn power_cuts(events: &[Event], points: usize) -> (Vec<String>, usize) {
         let disk = Disk::after(&events[..moment]);
         let image = tempfile::tempdir().unwrap();
         torn += usize::from(disk.write_image(image.path(), &mut chance));
-        if let Err(why) = script::judge(image.path(), disk.acked()).await {
+        if let Err(why) = script::verify(image.path(), disk.acked()).await {
             failures.push(format!(
                 "seed {seed}, event {moment}, step {}: {why}",
                 disk.acked()

@@ -173,7 +173,7 @@ fn promised(steps: usize) -> (DurableExpectation, DurableExpectation) {
 }
 
 /// Opens what is left and compares it with what was promised once so many steps were acknowledged.
-pub(super) async fn judge(folder: &Path, acked: usize) -> Result<(), String> {
+pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
     let (before, after) = promised(acked);
     let (mut log, snapshots) = open(folder).map_err(|error| error.to_string())?;
     let newest = snapshots.newest().map_err(|error| error.to_string())?;

@@ -57,19 +57,19 @@ pub(super) fn read(file: &Path) -> Vec<Syscall> {
     let mut halves: HashMap<&str, (usize, String)> = HashMap::new();
     let mut calls = Vec::new();
     for (number, line) in text.lines().enumerate() {
-        let (thread, said) = line.split_once(' ').unwrap();
-        let said = said.trim_start();
-        if let Some(first) = said.strip_suffix(" <unfinished ...>") {
+        let (thread, traced) = line.split_once(' ').unwrap();
+        let traced = traced.trim_start();
+        if let Some(first) = traced.strip_suffix(" <unfinished ...>") {
             halves.insert(thread, (number, first.to_owned()));
             continue;
         }
-        let (began, whole) = match said.strip_prefix("<... ") {
+        let (began, whole) = match traced.strip_prefix("<... ") {
             Some(rest) => {
                 let (began, first) = halves.remove(thread).unwrap();
                 let (_, second) = rest.split_once(" resumed>").unwrap();
                 (began, first + second)
             }
-            None => (number, said.to_owned()),
+            None => (number, traced.to_owned()),
         };
         calls.extend(call(&whole, began, number));
     }

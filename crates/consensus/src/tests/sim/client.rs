@@ -18,16 +18,16 @@ const TRIES_MAX: u64 = 8;
 
 /// One client, until the world is over.
 pub async fn play(world: SimCluster, number: u64) {
-    let mut asked = 0;
+    let mut sequence = 0;
     while !world.is_over() {
         sleep(Duration::from_millis(drawn(5..150))).await;
         match drawn(0..100) {
             0..50 => {
-                asked += 1;
-                write(&world, number, asked).await;
+                sequence += 1;
+                write(&world, number, sequence).await;
             }
             50..75 => read(&world, number).await,
-            75..95 => look(&world).await,
+            75..95 => read_locally(&world).await,
             _ => at_least(&world).await,
         }
     }
@@ -40,24 +40,24 @@ pub fn region(text: &str) -> Command {
     })
 }
 
-async fn write(world: &SimCluster, number: u64, asked: u64) {
+async fn write(world: &SimCluster, number: u64, sequence: u64) {
     let unique = !chance(15);
     let text = match unique {
-        true => format!("u{number}-{asked}"),
+        true => format!("u{number}-{sequence}"),
         false => format!("c{}", drawn(0..CONTENDED)),
     };
-    let request = format!("client-{number}-{asked}");
+    let request = format!("client-{number}-{sequence}");
     let floor = world.oracle().floor();
     let tries = drawn(1..TRIES_MAX);
     for _ in 0..tries {
-        let said = say(world, region(&text), &request).await;
-        if let Some((node, committed)) = said {
-            let told = match &committed.outcome {
+        let response = say(world, region(&text), &request).await;
+        if let Some((node, committed)) = response {
+            let summary = match &committed.outcome {
                 Ok(_) => "done".to_owned(),
                 Err(refusal) => refusal.to_string(),
             };
             tell(format!(
-                "client {number}: {request} creates {text} at node {node}: {told}, {:?}",
+                "client {number}: {request} creates {text} at node {node}: {summary}, {:?}",
                 committed.revision
             ));
             world.oracle().answered(&request, &committed, floor, unique);
@@ -79,18 +79,18 @@ pub async fn say(world: &SimCluster, command: Command, request: &str) -> Option<
     let proposal = entry(Actor::Pilot, Some(request), command);
     let limit = Duration::from_millis(drawn(300..4_000));
     let oracle = world.oracle().clone();
-    let said: Option<Result<Committed, Unavailable>> = world
+    let response: Option<Result<Committed, Unavailable>> = world
         .at(node, |consensus| async move {
-            let said = consensus.propose(proposal, now() + limit).await;
-            if let Ok(committed) = &said
+            let response = consensus.propose(proposal, now() + limit).await;
+            if let Ok(committed) = &response
                 && consensus.published().state.revision < committed.revision
             {
                 oracle.fail(format!("node {node} answered before it had the change itself"));
             }
-            said
+            response
         })
         .await;
-    said?.ok().map(|committed| (node, committed))
+    response?.ok().map(|committed| (node, committed))
 }
 
 async fn read(world: &SimCluster, number: u64) {
@@ -112,7 +112,7 @@ async fn read(world: &SimCluster, number: u64) {
 }
 
 /// Looks at once, and holds a node to what it says of its age.
-async fn look(world: &SimCluster) {
+async fn read_locally(world: &SimCluster) {
     let Some(node) = pick(&world.running()) else {
         return;
     };
@@ -120,13 +120,13 @@ async fn look(world: &SimCluster) {
         true => ReadConsistency::Stale,
         false => ReadConsistency::Bounded(Duration::from_millis(drawn(50..2_000))),
     };
-    let looked = world
+    let observed = world
         .at(node, |consensus| async move {
-            let asked_ns = now_ns();
-            (asked_ns, consensus.read(level, now()).await)
+            let started_ns = now_ns();
+            (started_ns, consensus.read(level, now()).await)
         })
         .await;
-    let Some((asked_ns, Ok(view))) = looked else {
+    let Some((started_ns, Ok(view))) = observed else {
         return;
     };
     if let ReadConsistency::Bounded(max) = level
@@ -137,7 +137,7 @@ async fn look(world: &SimCluster) {
             .fail(format!("node {node} flags a view wrongly: {:?}", view.staleness));
     }
     match view.staleness {
-        Some(age) => world.oracle().aged(node, view.state(), age, asked_ns),
+        Some(age) => world.oracle().aged(node, view.state(), age, started_ns),
         None => world.oracle().holds(node, view.state()),
     }
 }

@@ -65,13 +65,13 @@ struct Inner {
 #[derive(Default)]
 struct Node {
     disk: Disk,
-    shelf: SimArchive,
+    sim_archive: SimArchive,
     life: u64,
     consensus: Option<Consensus>,
     /// Removed from the roll: it is not started again.
     is_gone: bool,
     is_starting: bool,
-    is_leaving: bool,
+    is_being_removed: bool,
     /// It is not started again for now.
     is_away: bool,
 }
@@ -138,8 +138,8 @@ impl SimCluster {
         Some(self.0.nodes.lock().get(&id)?.disk.clone())
     }
 
-    pub fn shelf(&self, id: u64) -> Option<SimArchive> {
-        Some(self.0.nodes.lock().get(&id)?.shelf.clone())
+    pub fn sim_archive(&self, id: u64) -> Option<SimArchive> {
+        Some(self.0.nodes.lock().get(&id)?.sim_archive.clone())
     }
 
     /// Who most nodes think leads.
@@ -173,7 +173,7 @@ impl SimCluster {
 
     /// Starts a node on what its disk holds.
     pub async fn start(&self, id: u64) {
-        let (owner, disk, shelf) = {
+        let (owner, disk, sim_archive) = {
             let mut nodes = self.0.nodes.lock();
             let node = nodes.entry(id).or_default();
             if node.consensus.is_some() || node.is_starting || node.is_gone || node.is_away {
@@ -181,14 +181,14 @@ impl SimCluster {
             }
             node.life += 1;
             node.is_starting = true;
-            (owner(id, node.life), node.disk.clone(), node.shelf.clone())
+            (owner(id, node.life), node.disk.clone(), node.sim_archive.clone())
         };
         tell(format!("node {id} starts"));
         let (sender, receiver) = oneshot::channel();
         let world = self.clone();
         spawn_as(owner, async move {
             // Whoever started it may be gone.
-            let _ = sender.send(world.open(owner, disk, shelf).await);
+            let _ = sender.send(world.open(owner, disk, sim_archive).await);
         });
         let consensus = match receiver.await {
             // It died on the way.
@@ -213,7 +213,12 @@ impl SimCluster {
         node.consensus = Some(consensus);
     }
 
-    async fn open(&self, owner: TaskOwner, disk: Disk, shelf: SimArchive) -> std::io::Result<Consensus> {
+    async fn open(
+        &self,
+        owner: TaskOwner,
+        disk: Disk,
+        sim_archive: SimArchive,
+    ) -> std::io::Result<Consensus> {
         let data_dir = self.0.folder.join(format!("n{}", owner.node));
         std::fs::create_dir_all(&data_dir)?;
         Consensus::make_folder(&data_dir, CLUSTER, owner.node)?;
@@ -233,11 +238,11 @@ impl SimCluster {
                 slow_flush: Duration::from_secs(24 * 3600),
             },
         };
-        let keeper = crate::disk::DiskMonitor::open(data_dir.clone(), settings.disk)?;
+        let monitor = crate::disk::DiskMonitor::open(data_dir.clone(), settings.disk)?;
         let ear = Arc::new(OracleSink {
             node: owner.node,
             oracle: self.0.oracle.clone(),
-            shelf: shelf.clone(),
+            sim_archive: sim_archive.clone(),
         });
         let (node, oracle) = (owner.node, self.0.oracle.clone());
         let fatal = Fatal::new(move |why| oracle.fail(format!("node {node} cannot go on: {why}")));
@@ -257,9 +262,17 @@ impl SimCluster {
             save_mark: Arc::new(|| Ok(())),
             flushing_for: Arc::new(|| None),
             flushed: Arc::new(move || flushed.durable_end()),
-            disk: keeper,
+            disk: monitor,
         };
-        Consensus::begin(settings, opened, dialer, ear, Arc::new(SimHandlers(shelf)), fatal).await
+        Consensus::begin(
+            settings,
+            opened,
+            dialer,
+            ear,
+            Arc::new(SimHandlers(sim_archive)),
+            fatal,
+        )
+        .await
     }
 
     /// Takes a node away as a crash does: in the middle of everything, and its disk forgets what was not flushed.
@@ -305,7 +318,7 @@ impl SimCluster {
     /// From here on one node is taken off the roll, and no other. False when somebody is leaving already.
     pub fn lock_roll(&self) -> bool {
         let nodes = self.0.nodes.lock();
-        let is_free = nodes.values().all(|node| node.is_gone || !node.is_leaving);
+        let is_free = nodes.values().all(|node| node.is_gone || !node.is_being_removed);
         is_free && !self.0.locked.swap(true, Ordering::Relaxed)
     }
 
@@ -322,11 +335,11 @@ impl SimCluster {
         let mut nodes = self.0.nodes.lock();
         let left = nodes
             .values()
-            .filter(|node| !node.is_gone && !node.is_leaving)
+            .filter(|node| !node.is_gone && !node.is_being_removed)
             .count();
         match nodes.get_mut(&id) {
-            Some(node) if !node.is_gone && !node.is_leaving && left > least => {
-                node.is_leaving = true;
+            Some(node) if !node.is_gone && !node.is_being_removed && left > least => {
+                node.is_being_removed = true;
                 true
             }
             _ => false,
@@ -336,11 +349,11 @@ impl SimCluster {
     /// Whether there is room for another node; its place is taken from then on.
     pub fn may_join(&self, most: usize) -> bool {
         let coming = self.0.coming.fetch_add(1, Ordering::Relaxed) as usize;
-        let has_room = self.nodes().len() + coming < most;
-        if !has_room {
+        let has_capacity = self.nodes().len() + coming < most;
+        if !has_capacity {
             self.joined();
         }
-        has_room
+        has_capacity
     }
 
     pub fn is_anybody_coming(&self) -> bool {
@@ -354,15 +367,15 @@ impl SimCluster {
 
     /// Waits until something holds; false when it does not in time, or something went wrong before.
     pub async fn until(&self, long: Duration, holds: impl FnMut() -> bool) -> bool {
-        self.look(long, Duration::from_millis(25), holds).await
+        self.poll_until(long, Duration::from_millis(25), holds).await
     }
 
     /// The same for what holds for moments only.
     pub async fn until_often(&self, long: Duration, holds: impl FnMut() -> bool) -> bool {
-        self.look(long, Duration::from_millis(1), holds).await
+        self.poll_until(long, Duration::from_millis(1), holds).await
     }
 
-    async fn look(&self, long: Duration, every: Duration, mut holds: impl FnMut() -> bool) -> bool {
+    async fn poll_until(&self, long: Duration, every: Duration, mut holds: impl FnMut() -> bool) -> bool {
         let end = now() + long;
         while now() < end && self.0.oracle.wrong().is_none() {
             if holds() {
@@ -389,9 +402,9 @@ async fn watch(consensus: Consensus, oracle: Oracle, life: u64) {
     let mut metrics = consensus.raft().metrics();
     let (mut index, mut revision, mut clock) = (0, Revision(0), reeve_domain::Stamp(0));
     loop {
-        let heard = leadership.borrow_and_update().clone();
-        if let Some(leader) = heard.leader.filter(|leader| *leader == consensus.node_id()) {
-            oracle.leads(heard.term, leader, life);
+        let current = leadership.borrow_and_update().clone();
+        if let Some(leader) = current.leader.filter(|leader| *leader == consensus.node_id()) {
+            oracle.leads(current.term, leader, life);
         }
         let published = consensus.published();
         let state = &published.state;
@@ -420,19 +433,19 @@ async fn watch(consensus: Consensus, oracle: Oracle, life: u64) {
 struct OracleSink {
     node: u64,
     oracle: Oracle,
-    shelf: SimArchive,
+    sim_archive: SimArchive,
 }
 
 impl AppliedSink for OracleSink {
     fn applied(&self, batch: &[Arc<Applied>]) {
         for applied in batch {
-            self.shelf.applied(applied.revision);
+            self.sim_archive.applied(applied.revision);
             self.oracle.applied(self.node, applied);
         }
     }
 
     fn installed(&self, state: &State) {
-        self.shelf.installed(state.revision);
+        self.sim_archive.installed(state.revision);
         self.oracle.holds(self.node, state);
         tell(format!(
             "node {} takes a snapshot of {:?}",

@@ -293,8 +293,11 @@ async fn play(world: SimCluster, kind: Fault) {
         RemoveLeader => membership::remove(&world, leader).await,
         LoseArchives => {
             tell("every archive has a hole that nobody can fill");
-            let shelves = world.nodes().into_iter().filter_map(|node| world.shelf(node));
-            shelves.for_each(|shelf| shelf.lose());
+            let archives = world
+                .nodes()
+                .into_iter()
+                .filter_map(|node| world.sim_archive(node));
+            archives.for_each(|sim_archive| sim_archive.lose());
         }
     }
 }
@@ -324,7 +327,7 @@ async fn crash_in_removal(world: &SimCluster) {
     if !world.lock_roll() {
         return;
     }
-    if membership::strike(world, gone).await {
+    if membership::remove_node(world, gone).await {
         let slow = others.iter().filter(|node| **node != gone);
         slow.clone().for_each(|node| world.net().slow(leader, *node, 400));
         sleep(Duration::from_millis(drawn(0..400))).await;

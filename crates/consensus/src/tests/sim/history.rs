@@ -40,7 +40,7 @@ impl History {
             let ms = *at as f64 / 1e6;
             let line = match event {
                 Event::Message { from, to, call, fate } => format!("{from} > {to} {call}: {fate}"),
-                Event::Told(told) => told.clone(),
+                Event::Told(message) => message.clone(),
             };
             // Writing into a text does not fail.
             let _ = writeln!(text, "{ms:>12.3} {line}");
@@ -50,8 +50,8 @@ impl History {
 }
 
 /// Writes a line into the history of the simulation that runs here.
-pub fn tell(told: impl Into<String>) {
-    note(Event::Told(told.into()));
+pub fn tell(message: impl Into<String>) {
+    note(Event::Told(message.into()));
 }
 
 pub fn note(event: Event) {

@@ -107,7 +107,7 @@ pub async fn remove(world: &SimCluster, node: Option<u64>) {
     let Some(node) = node.filter(|_| !world.is_roll_locked()) else {
         return;
     };
-    if strike(world, node).await {
+    if remove_node(world, node).await {
         sleep(Duration::from_millis(drawn(0..6_000))).await;
         world
             .until(Duration::from_secs(100), || is_spare(world, node))
@@ -134,7 +134,7 @@ fn is_spare(world: &SimCluster, node: u64) -> bool {
 }
 
 /// Takes a node off the roll. False when it must stay, or nobody knows.
-pub async fn strike(world: &SimCluster, node: u64) -> bool {
+pub async fn remove_node(world: &SimCluster, node: u64) -> bool {
     if !world.may_remove(node, NODES_MIN) {
         return false;
     }

@@ -27,7 +27,7 @@ struct Observations {
     leaders: BTreeMap<(u64, u64), u64>,
     applied: BTreeMap<u64, Arc<Applied>>,
     /// The newest revision that anybody was told of, when it was.
-    told: Vec<(u64, u64)>,
+    acked_revisions: Vec<(u64, u64)>,
     /// What was acknowledged: regions by name, with their revision.
     acked: BTreeMap<Name, u64>,
     answers: BTreeMap<String, Committed>,
@@ -45,12 +45,19 @@ impl Oracle {
 
     /// The newest revision that anybody was told of so far.
     pub fn floor(&self) -> u64 {
-        self.0.lock().told.last().map_or(0, |(_, revision)| *revision)
+        self.0
+            .lock()
+            .acked_revisions
+            .last()
+            .map_or(0, |(_, revision)| *revision)
     }
 
     fn raise(&self, revision: u64) {
         let floor = self.floor();
-        self.0.lock().told.push((now_ns(), revision.max(floor)));
+        self.0
+            .lock()
+            .acked_revisions
+            .push((now_ns(), revision.max(floor)));
     }
 
     /// A node leads in one of its lives. (Two nodes may, one after the other, lead in one term: a vote's order is
@@ -143,12 +150,12 @@ impl Oracle {
     }
 
     /// A view that says how old it is at the most.
-    pub fn aged(&self, node: u64, state: &State, age: Duration, asked_ns: u64) {
-        let before = asked_ns.saturating_sub(age.as_nanos() as u64);
+    pub fn aged(&self, node: u64, state: &State, age: Duration, started_ns: u64) {
+        let before = started_ns.saturating_sub(age.as_nanos() as u64);
         let owed = {
             let book = self.0.lock();
-            let behind = book.told.partition_point(|(at, _)| *at < before);
-            behind.checked_sub(1).map_or(0, |at| book.told[at].1)
+            let behind = book.acked_revisions.partition_point(|(at, _)| *at < before);
+            behind.checked_sub(1).map_or(0, |at| book.acked_revisions[at].1)
         };
         let revision = state.revision.0;
         if revision < owed {

@@ -133,13 +133,13 @@ async fn whole(world: &SimCluster, kinds: &[Fault]) {
     serves(world).await;
     sleep(Duration::from_millis(drawn(0..2_000))).await;
     world.end();
-    judge(world).await;
+    verify(world).await;
     if chance(25) {
         tell("the power fails everywhere");
         let nodes = world.nodes();
         nodes.iter().for_each(|node| world.crash(*node));
         heal(world).await;
-        judge(world).await;
+        verify(world).await;
     }
 }
 
@@ -166,32 +166,32 @@ async fn serves(world: &SimCluster) {
     }
     let mut is_read = false;
     // One that still catches up keeps nobody from the others: whoever asks goes on to the next.
-    let mut asked = pick(&world.running());
-    while let Some(node) = asked.filter(|_| written.is_some() && !is_read && now() < end) {
-        let patience = end.min(now() + ANSWERING);
+    let mut target = pick(&world.running());
+    while let Some(node) = target.filter(|_| written.is_some() && !is_read && now() < end) {
+        let deadline = end.min(now() + ANSWERING);
         let read = world.at(node, move |consensus| async move {
             consensus
-                .read(ReadConsistency::Linearizable, patience)
+                .read(ReadConsistency::Linearizable, deadline)
                 .await
                 .is_ok()
         });
         is_read = read.await == Some(true);
         let running = world.running();
-        asked = running.iter().find(|id| **id > node).or(running.first()).copied();
+        target = running.iter().find(|id| **id > node).or(running.first()).copied();
     }
     tell(format!("served again after {:?}", now() - began));
     if !is_read && world.oracle().wrong().is_none() {
         let what = if written.is_some() { "read" } else { "written" };
         let why = format!(
             "nothing is {what} {SERVING:?} after all is healed:{}",
-            standing(world)
+            status_report(world)
         );
         world.oracle().fail(why);
     }
 }
 
 /// Everything works again, and nothing is missing.
-async fn judge(world: &SimCluster) {
+async fn verify(world: &SimCluster) {
     // Somebody may have asked to join in the storm, and come only now.
     let settled = world
         .until(HEALING, || {
@@ -200,7 +200,10 @@ async fn judge(world: &SimCluster) {
         .await;
     let nodes = world.nodes();
     if !settled {
-        let why = format!("the group of {nodes:?} does not come to rest:{}", standing(world));
+        let why = format!(
+            "the group of {nodes:?} does not come to rest:{}",
+            status_report(world)
+        );
         if world.oracle().wrong().is_none() {
             world.oracle().fail(why);
         }
@@ -220,7 +223,7 @@ async fn judge(world: &SimCluster) {
                 let why = other.map(|read| read.err());
                 world.oracle().fail(format!(
                     "node {node} cannot be read ({why:?}): {}",
-                    standing(world)
+                    status_report(world)
                 ));
                 return;
             }
@@ -254,7 +257,7 @@ async fn judge(world: &SimCluster) {
 }
 
 /// How each node sees the group.
-fn standing(world: &SimCluster) -> String {
+fn status_report(world: &SimCluster) -> String {
     let groups: Vec<_> = world
         .running()
         .into_iter()

@@ -74,11 +74,11 @@ async fn each_byte_of_each_file_of_the_log_is_missed_by_name() {
                 // A file that holds nothing yet but what the one before it says, too.
                 Ok(read) => assert!(read == whole, "{} byte {at}: it was believed", name.display()),
                 Err(error) => {
-                    let told = error.to_string();
-                    let named = told.contains(&name.display().to_string()) && told.contains("at byte");
+                    let message = error.to_string();
+                    let named = message.contains(&name.display().to_string()) && message.contains("at byte");
                     assert!(
-                        named && told.contains("rejoin"),
-                        "{} byte {at}: {told}",
+                        named && message.contains("rejoin"),
+                        "{} byte {at}: {message}",
                         name.display()
                     );
                 }
@@ -92,7 +92,7 @@ async fn a_scrub_finds_the_flip_that_a_restart_would_find() {
     let folder = tempfile::tempdir().unwrap();
     written(folder.path()).await;
     let scrub = |folder: &Path| {
-        let (mut bytes, mut places) = (0, Vec::new());
+        let (mut bytes, mut locations) = (0, Vec::new());
         tail_check::check(
             &folder.join("wal"),
             &sealer(),
@@ -100,10 +100,10 @@ async fn a_scrub_finds_the_flip_that_a_restart_would_find() {
                 bytes += read;
                 Ok(())
             },
-            |place| places.push(place),
+            |location| locations.push(location),
         )
         .unwrap();
-        (bytes, places)
+        (bytes, locations)
     };
     let size = |path: &PathBuf| fs::metadata(path).unwrap().len();
     let files = wal_files(folder.path());
@@ -114,9 +114,9 @@ async fn a_scrub_finds_the_flip_that_a_restart_would_find() {
         for at in [0, 5, all / 2, all - 1] {
             let odd = copy(folder.path());
             flip(&odd.path().join(name), at, 3);
-            let places = scrub(odd.path()).1;
-            assert_eq!(places.len(), 1, "{} byte {at}", name.display());
-            assert!(places[0].contains(&name.display().to_string()) && places[0].contains("at byte"));
+            let locations = scrub(odd.path()).1;
+            assert_eq!(locations.len(), 1, "{} byte {at}", name.display());
+            assert!(locations[0].contains(&name.display().to_string()) && locations[0].contains("at byte"));
         }
     }
 }
@@ -126,12 +126,12 @@ async fn a_scrub_finds_the_flip_that_a_restart_would_find() {
 async fn a_scrub_opens_every_entry() {
     let folder = tempfile::tempdir().unwrap();
     written(folder.path()).await;
-    let (wal, mut places) = (folder.path().join("wal"), Vec::new());
+    let (wal, mut locations) = (folder.path().join("wal"), Vec::new());
     let another = EnvelopeKey::new(&[9; 32]);
-    tail_check::check(&wal, &another, |_| Ok(()), |place| places.push(place)).unwrap();
+    tail_check::check(&wal, &another, |_| Ok(()), |location| locations.push(location)).unwrap();
     assert!(
-        places[0].contains("holds an entry") && places[0].contains("cannot be decrypted"),
-        "{places:?}"
+        locations[0].contains("holds an entry") && locations[0].contains("cannot be decrypted"),
+        "{locations:?}"
     );
     let ended = tail_check::check(&wal, &sealer(), |_| Err(std::io::Error::other("enough")), |_| {});
     assert_eq!(ended.unwrap_err().to_string(), "enough");
@@ -145,15 +145,15 @@ async fn a_file_that_is_thrown_away_while_a_scrub_reads_it_is_no_damage() {
     let (wal, oldest) = (folder.path().join("wal"), wal_files(folder.path()).remove(0));
     let file = fs::OpenOptions::new().write(true).open(&oldest).unwrap();
     file.set_len(file.metadata().unwrap().len() - 1).unwrap();
-    let mut places = Vec::new();
-    tail_check::check(&wal, &sealer(), |_| Ok(()), |place| places.push(place)).unwrap();
-    assert_eq!(places.len(), 1, "{places:?}");
+    let mut locations = Vec::new();
+    tail_check::check(&wal, &sealer(), |_| Ok(()), |location| locations.push(location)).unwrap();
+    assert_eq!(locations.len(), 1, "{locations:?}");
     let purge = |_| match fs::remove_file(&oldest) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     };
-    tail_check::check(&wal, &sealer(), purge, |place| places.push(place)).unwrap();
-    assert_eq!(places.len(), 1, "{places:?}");
+    tail_check::check(&wal, &sealer(), purge, |location| locations.push(location)).unwrap();
+    assert_eq!(locations.len(), 1, "{locations:?}");
 }
 
 /// What a crash tears off and a flip in the length of the last record look alike where no mark says which it was. It
@@ -193,8 +193,11 @@ fn each_bit(path: &Path, open: impl Fn() -> std::io::Result<bool>) {
         match open() {
             Ok(same) => assert!(same, "{name} byte {at} bit {bit}: it was believed"),
             Err(error) => {
-                let told = error.to_string();
-                assert!(told.contains(name.as_ref()), "{name} byte {at} bit {bit}: {told}");
+                let message = error.to_string();
+                assert!(
+                    message.contains(name.as_ref()),
+                    "{name} byte {at} bit {bit}: {message}"
+                );
             }
         }
         fs::write(path, &whole).unwrap();
@@ -226,7 +229,7 @@ fn each_bit_of_the_small_files_is_missed_by_name() {
 
     let others = RollbackGuard::default();
     others.begin(path, panicking(), 0);
-    others.heard(3, 4_567, 5_000);
+    others.record_held(3, 4_567, 5_000);
     others.save().unwrap();
     let held = rollback_guard::read(path).unwrap();
     each_bit(&path.join("others.json"), || {
@@ -277,10 +280,10 @@ fn each_byte_of_a_snapshot_is_missed_with_its_place_and_a_scrub_sets_it_aside() 
         );
         store.let_go(&newest).unwrap();
         assert!(!newest.exists() && aside.exists(), "byte {at}");
-        let told = store.damages().places().join("\n");
+        let message = store.damages().locations().join("\n");
         assert!(
-            told.contains("snapshot-00000000000000000020") && told.contains("byte"),
-            "{told}"
+            message.contains("snapshot-00000000000000000020") && message.contains("byte"),
+            "{message}"
         );
         assert!(store.damages().last(DataDirPart::Snapshots).is_some());
         assert!(

@@ -157,11 +157,11 @@ async fn a_data_folder_is_read_as_it_was_written() {
     let (found, whole) = snapshots.best(None).unwrap().unwrap();
     assert_eq!((found, &whole), (meta(), &state()));
 
-    let anew = tempfile::tempdir().unwrap();
-    write(anew.path()).await;
+    let fresh = tempfile::tempdir().unwrap();
+    write(fresh.path()).await;
     let mark = |folder: &Path| fs::read_to_string(folder.join("durable.json")).unwrap();
     assert_eq!(
-        mark(anew.path()),
+        mark(fresh.path()),
         mark(&folder()),
         "the mark is written in another way now"
     );
@@ -174,7 +174,7 @@ async fn a_data_folder_is_read_as_it_was_written() {
             .collect::<Vec<_>>()
             .concat()
     };
-    assert_eq!(blocks(anew.path()), blocks(here.path()));
+    assert_eq!(blocks(fresh.path()), blocks(here.path()));
 }
 
 #[test]

@@ -26,14 +26,14 @@ fn store(folder: &TempDir) -> SnapshotStore {
 
 /// A machine, and its last words.
 fn open(folder: &TempDir) -> (std::io::Result<StateMachine>, FatalMessage) {
-    let said = FatalMessage::default();
-    let heard = said.clone();
-    let fatal = Fatal::new(move |why| *heard.lock() = why.to_owned());
+    let message = FatalMessage::default();
+    let captured = message.clone();
+    let fatal = Fatal::new(move |why| *captured.lock() = why.to_owned());
     let store = store(folder);
     let best = store.best(None);
     (
         StateMachine::begin(best, store, SharedState::new(), Arc::new(NoopSink), fatal),
-        said,
+        message,
     )
 }
 
@@ -77,9 +77,9 @@ fn later<T: Serialize>(format: u16, command: T) -> Vec<u8> {
     rmp_serde::to_vec_named(&entry).unwrap()
 }
 
-async fn last_words(payload: Vec<u8>) -> String {
+async fn fatal_message(payload: Vec<u8>) -> String {
     let folder = tempfile::tempdir().unwrap();
-    let (machine, said) = open(&folder);
+    let (machine, message) = open(&folder);
     let mut machine = machine.unwrap();
     let entry = Entry {
         log_id: log_id(1, 1, 41),
@@ -92,7 +92,7 @@ async fn last_words(payload: Vec<u8>) -> String {
         None,
         "it was passed over"
     );
-    said.lock().clone()
+    message.lock().clone()
 }
 
 #[tokio::test]
@@ -114,14 +114,14 @@ async fn an_entry_that_this_program_does_not_know_is_named_and_never_passed_over
         (b"no entry".to_vec(), "holds something other than an entry"),
     ];
     for (payload, what) in cases {
-        let said = last_words(payload).await;
+        let message = fatal_message(payload).await;
         assert!(
-            said.contains("log entry 41 ") && said.contains(what),
-            "{what:?} is missing in: {said}"
+            message.contains("log entry 41 ") && message.contains(what),
+            "{what:?} is missing in: {message}"
         );
         assert!(
-            said.contains(env!("CARGO_PKG_VERSION")) && said.contains("install the program"),
-            "{said}"
+            message.contains(env!("CARGO_PKG_VERSION")) && message.contains("install the program"),
+            "{message}"
         );
     }
 }
@@ -132,7 +132,7 @@ async fn a_raise_beyond_what_this_program_knows_ends_it() {
     let folder = tempfile::tempdir().unwrap();
     let state = founded(Versions::KNOWN.min);
     store(&folder).write(&at(40), &state, || Ok(())).unwrap();
-    let (machine, said) = open(&folder);
+    let (machine, message) = open(&folder);
     let mut machine = machine.unwrap();
     let known = state.nodes.keys().map(|id| (*id, Versions { min: 1, max: to }));
     let raise = Command::RaiseVersion(RaiseVersion {
@@ -151,10 +151,10 @@ async fn a_raise_beyond_what_this_program_knows_ends_it() {
             .await
             .is_err()
     );
-    let said = said.lock();
+    let message = message.lock();
     assert!(
-        said.contains(&format!("log entry 41: this cluster is at version {to}")),
-        "{said}"
+        message.contains(&format!("log entry 41: this cluster is at version {to}")),
+        "{message}"
     );
 }
 
@@ -205,18 +205,18 @@ async fn a_snapshot_of_a_later_release_is_no_damage_and_is_not_taken_in() {
             writer.finish().unwrap()
         };
         store(&folder).take_in(&make(&folder), &at(7)).unwrap();
-        let (machine, said) = open(&folder);
+        let (machine, message) = open(&folder);
         assert!(machine.is_err());
-        assert!(said.lock().contains(what), "{}", said.lock());
+        assert!(message.lock().contains(what), "{}", message.lock());
         let kept = store(&folder).newest().unwrap();
         assert!(kept.is_some(), "it was set aside");
 
         // The leader's, as it comes.
         let folder = tempfile::tempdir().unwrap();
-        let (machine, said) = open(&folder);
+        let (machine, message) = open(&folder);
         let mut machine = machine.unwrap();
         assert!(machine.install_snapshot(&at(7), make(&folder)).await.is_err());
-        assert!(said.lock().contains(what), "{}", said.lock());
+        assert!(message.lock().contains(what), "{}", message.lock());
         assert!(store(&folder).newest().unwrap().is_none(), "it was taken in");
     }
 }

@@ -222,9 +222,9 @@ async fn a_command_of_a_later_format_stops_the_node() {
     let folder = tempfile::tempdir().unwrap();
     let snapshots =
         SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
-    let told = Arc::new(parking_lot::Mutex::new(String::new()));
-    let heard = told.clone();
-    let fatal = Fatal::new(move |why| *heard.lock() = why.to_owned());
+    let message = Arc::new(parking_lot::Mutex::new(String::new()));
+    let captured = message.clone();
+    let fatal = Fatal::new(move |why| *captured.lock() = why.to_owned());
     let mut machine = StateMachine::begin(
         snapshots.best(None),
         snapshots,
@@ -257,10 +257,11 @@ async fn a_command_of_a_later_format_stops_the_node() {
         assert_eq!(applied.is_err(), stops, "format {format}");
     }
     assert!(
-        told.lock()
+        message
+            .lock()
             .contains("layout 2 of an entry, with command CreateRegion"),
         "{}",
-        told.lock()
+        message.lock()
     );
 }
 

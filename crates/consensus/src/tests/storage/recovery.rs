@@ -110,13 +110,13 @@ async fn everything_in_the_log_counts() {
     let taken = SurvivingNode::take(folder.path()).unwrap();
     assert_eq!((taken.cluster.as_str(), taken.node_id), ("test", 3));
     assert!(SurvivingNode::take(folder.path()).is_err(), "two read one folder");
-    let mut heard = 0;
+    let mut received = 0;
     let (state, missing) = read_survivor(folder.path(), "test", sealer, |applied| {
-        heard += u64::from(applied.record.is_some());
+        received += u64::from(applied.record.is_some());
         Ok(())
     })
     .unwrap();
-    assert_eq!((state.regions.len(), heard), (2_500, state.revision.0));
+    assert_eq!((state.regions.len(), received), (2_500, state.revision.0));
     assert_eq!(missing, None);
     let nobody = tempfile::tempdir().unwrap();
     let refused = SurvivingNode::take(nobody.path()).err().unwrap().to_string();
@@ -235,8 +235,8 @@ async fn a_damaged_log_that_was_cut_off_by_hand_is_read_up_to_there() {
     bytes[middle] ^= 4;
     std::fs::write(&files[1], &bytes).unwrap();
     let refused = read().unwrap_err().to_string();
-    let (_, told) = refused.split_once("at byte ").unwrap();
-    let digits: String = told.chars().take_while(char::is_ascii_digit).collect();
+    let (_, rest) = refused.split_once("at byte ").unwrap();
+    let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
     bytes.truncate(digits.parse().unwrap());
     std::fs::write(&files[1], &bytes).unwrap();
     files[2..]

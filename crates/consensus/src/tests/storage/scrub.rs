@@ -52,9 +52,9 @@ async fn a_damaged_snapshot_keeps_its_place_until_another_one_is_there() {
     let newest = snapshots(&cluster, 1).pop().unwrap();
     assert!(newest >= damaged && std::fs::read(&newest).unwrap() != bytes);
     let node = &cluster.nodes[&1].consensus;
-    assert_eq!(node.damages().places().len(), 1);
+    assert_eq!(node.damages().locations().len(), 1);
     node.check_snapshots(1 << 30).await.unwrap();
-    assert_eq!(node.damages().places().len(), 1, "all is well again");
+    assert_eq!(node.damages().locations().len(), 1, "all is well again");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -119,10 +119,10 @@ fn pieces_of_a_later_release_are_no_damage() {
     for (later, what) in cases {
         let error = load(&later).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
-        let said = error.to_string();
+        let message = error.to_string();
         assert!(
-            said.contains(what) && said.contains("a state of cluster version"),
-            "{said}"
+            message.contains(what) && message.contains("a state of cluster version"),
+            "{message}"
         );
     }
 }

@@ -113,7 +113,7 @@ async fn a_damaged_snapshot_is_no_reason_for_a_node_to_end() {
         assert_eq!(state.revision, Revision(20));
         assert_eq!(std::fs::read(&aside).unwrap(), bytes, "the evidence is kept");
     }
-    assert_eq!(store.damages().places().len(), 3, "each is told once");
+    assert_eq!(store.damages().locations().len(), 3, "each is told once");
 
     // Where nothing can be read nothing is sent, and the node lives.
     let elsewhere = folder.path().join("elsewhere");

@@ -89,7 +89,7 @@ fn start_migration(
     rollout.members.entry(id.clone()).or_insert(Member { wave, from });
     rollout.progressed = at;
     // A backup that is running is waited for, and people's operations go first.
-    let turn = SchedulingOptions {
+    let scheduling = SchedulingOptions {
         queue: false,
         priority: Priority::Background,
     };
@@ -101,7 +101,7 @@ fn start_migration(
         operation,
         id.clone(),
         migrate,
-        turn,
+        scheduling,
     ) {
         Ok(change) => {
             *state = started;
@@ -162,7 +162,7 @@ pub(in crate::migration) fn migration_ended(
     if operation.status == operation::Status::Done {
         rollout.failures.remove(tenant);
     } else if is_current {
-        let step = format!("{}: ", operation::Goal::ChangeSchema.word());
+        let step = format!("{}: ", operation::Goal::ChangeSchema.as_str());
         let detail = operation.detail.trim_start_matches(&step);
         rollout.record_failure(
             state,

@@ -7,7 +7,7 @@ use reeve_domain::backup::{self, Catalog, policy, schedule, store, verify};
 use reeve_domain::group::ReportMember;
 use reeve_domain::health::AgeLimits;
 use reeve_domain::operation::{Direction, Goal, Outcome, Report, Status, StepAssignee, StepResult};
-use reeve_domain::plan::alerts::{AlertInputs, look};
+use reeve_domain::plan::alerts::{AlertInputs, evaluate};
 use reeve_domain::tenant::Delete;
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::{Actor, BackupId, Command, Operation, OperationId, Refusal, Stamp, TenantId, alert};
@@ -39,7 +39,7 @@ pub fn announce(world: &mut TestCluster, agent: &str) {
     let members = &world.state.group_of_agent(&agent).unwrap().members;
     let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
     let goals = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
-    facts.steps = goals.map(|goal| goal.word().to_owned()).collect();
+    facts.steps = goals.map(|goal| goal.as_str().to_owned()).collect();
     world
         .say(Command::ReportMember(ReportMember { agent, facts }))
         .outcome
@@ -73,9 +73,9 @@ pub fn identity(number: u64) -> Identity {
 
 /// Asserts that a command was refused with a message that holds `words`.
 #[track_caller]
-pub fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refusal>, words: &str) {
+pub fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refusal>, expected: &str) {
     let message = result.unwrap_err().to_string();
-    assert!(message.contains(words), "{message}");
+    assert!(message.contains(expected), "{message}");
 }
 
 impl TestCluster {
@@ -252,7 +252,7 @@ impl TestCluster {
     }
 
     pub fn due(&self) -> Vec<schedule::Due> {
-        schedule::plan(&self.state, &self.heard(&AGENTS), Stamp(self.now))
+        schedule::plan(&self.state, &self.liveness_of(&AGENTS), Stamp(self.now))
     }
 
     /// One round of the controller. Returns the operations that it started.
@@ -277,11 +277,11 @@ impl TestCluster {
     /// The subjects for which this alert should be open.
     pub fn alerting(&self, kind: alert::Kind) -> Vec<String> {
         let inputs = AlertInputs {
-            sightings: &self.heard(&AGENTS),
-            vitals: &Default::default(),
+            liveness: &self.liveness_of(&AGENTS),
+            stats: &Default::default(),
             census: &TenantCounts::of(&self.state),
         };
-        let evaluation = look(
+        let evaluation = evaluate(
             &self.state,
             inputs,
             AgeLimits { credential_ms: 0 },

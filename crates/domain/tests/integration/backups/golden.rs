@@ -59,7 +59,7 @@ fn wal_report() -> Backup {
 /// Each backup command, and each older command with a field for backups, by the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let (tenant, operation) = (|| tenant(1), || OperationId::from_random(2));
-    let (confirm, turn) = (|| "cho-ray".to_owned(), Default::default());
+    let (confirm, scheduling) = (|| "cho-ray".to_owned(), Default::default());
     let backup = BackupId::of(&operation());
     let mut world = cluster();
     let orders = [
@@ -123,7 +123,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 operation: operation(),
                 point: Point::Time(1_000_001),
                 confirm: confirm(),
-                turn,
+                turn: scheduling,
             }),
         ),
         (
@@ -132,7 +132,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 tenant: tenant(),
                 operation: operation(),
                 confirm: confirm(),
-                turn,
+                turn: scheduling,
             }),
         ),
         (
@@ -181,7 +181,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 tenant: tenant(),
                 operation: operation(),
                 to: Some(name("vn-2")),
-                turn,
+                turn: scheduling,
             }),
         ),
         ("Backup.ReportWalArchive", wal_report()),
@@ -194,7 +194,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         operation: operation(),
         etag: String::new(),
         confirm: confirm(),
-        turn,
+        turn: scheduling,
         skip_backup: true,
     };
     let facts = Facts {

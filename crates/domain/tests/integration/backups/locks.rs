@@ -4,7 +4,7 @@ use reeve_domain::backup::restore::Point;
 use reeve_domain::operation::{
     Direction, Outcome, PREEMPTED, Progress, SHARED_PER_SERVER, Scan, Status, StepAssignee,
 };
-use reeve_domain::plan::operations::{OperationDecision, judge};
+use reeve_domain::plan::operations::{OperationDecision, decide_next};
 use reeve_domain::replication::Transition;
 use reeve_domain::{Command, OperationId, Stamp};
 
@@ -114,7 +114,7 @@ fn a_step_that_its_agent_lists_does_not_time_out() {
     let operation = world.start_backup(1).unwrap();
     world.now += DAY;
     let times_out = |attempt| {
-        let mut agents = world.heard(&["vn-1"]);
+        let mut agents = world.liveness_of(&["vn-1"]);
         agents.agents.get_mut(&name("vn-1")).unwrap().progress = vec![Progress {
             operation: operation.clone(),
             step: 0,
@@ -126,7 +126,7 @@ fn a_step_that_its_agent_lists_does_not_time_out() {
             note: String::new(),
             transfer_port: 0,
         }];
-        let decision = judge(&world.state, world.op(&operation), &agents, Stamp(world.now));
+        let decision = decide_next(&world.state, world.op(&operation), &agents, Stamp(world.now));
         matches!(decision, Some(OperationDecision::Timeout(_)))
     };
     assert_eq!([1, 2].map(times_out), [false, true]);

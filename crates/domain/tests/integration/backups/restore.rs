@@ -179,7 +179,7 @@ fn a_tenant_of_a_fenced_group_is_recovered_in_a_region_that_it_allows() {
     world.say(Command::FenceGroup { group: name("vn-1") });
     assert_refused(recover(&mut world, 1, "eu-1"), "does not allow");
     assert_refused(recover(&mut world, 2, "vn-2"), "no verified backup");
-    let place = |world: &TestCluster| {
+    let placement = |world: &TestCluster| {
         let tenant = &world.state.tenants[&tenant(1)];
         (tenant.placement.group.to_string(), tenant.status)
     };
@@ -187,11 +187,11 @@ fn a_tenant_of_a_fenced_group_is_recovered_in_a_region_that_it_allows() {
     let failed = recover(&mut world, 1, "vn-2").unwrap();
     assert!(world.op(&interrupted).has_ended());
     world.fail_at(&failed, Goal::LoadDatabase, "DISK_FULL");
-    assert_eq!(place(&world), ("vn-1".into(), tenant::Status::Active));
+    assert_eq!(placement(&world), ("vn-1".into(), tenant::Status::Active));
 
     let second = recover(&mut world, 1, "vn-2").unwrap();
     assert_eq!(world.finish(&second), Status::Done);
-    assert_eq!(place(&world), ("vn-2".into(), tenant::Status::Active));
+    assert_eq!(placement(&world), ("vn-2".into(), tenant::Status::Active));
     assert_refused(recover(&mut world, 1, "vn-2"), "it is on group vn-2");
 }
 

@@ -52,19 +52,19 @@ fn two_years_of_the_schedule_keep_days_weeks_months_and_years() {
         (0..4).for_each(|_| world.run_schedule());
         assert!(world.alerting(Alert::BackupOverdue).is_empty());
     }
-    let count = |number, word: &str| {
+    let count = |number, label: &str| {
         let reviewed = retention::review(&world.state, &tenant(number), Stamp(world.now));
         reviewed
             .iter()
-            .filter(|(_, reason)| reason.map_or("", |r| r.word()) == word)
+            .filter(|(_, reason)| reason.map_or("", |r| r.as_str()) == label)
             .count()
     };
     // The current month and 12 before it; of the last 7 days, the first of this week is a weekly one.
     assert_eq!(
-        ["yearly", "monthly", "weekly", "daily", ""].map(|word| count(2, word)),
+        ["yearly", "monthly", "weekly", "daily", ""].map(|label| count(2, label)),
         [0, 13, 5, 6, 0]
     );
-    assert_eq!(["yearly", "monthly"].map(|word| count(1, word)), [2, 12]);
+    assert_eq!(["yearly", "monthly"].map(|label| count(1, label)), [2, 12]);
     let drill = world.catalog(1).drill.as_ref().unwrap();
     assert!(drill.error.is_none() && world.now - drill.at.0 <= 30 * DAY);
 }
@@ -90,7 +90,7 @@ fn backups_are_spread_over_the_day_and_limited_on_a_group() {
     assert_eq!(world.start_due().len(), 2);
     assert_eq!(world.due(), []);
     assert_eq!(
-        schedule::plan(&cluster().state, &world.heard(&[]), Stamp(world.now)),
+        schedule::plan(&cluster().state, &world.liveness_of(&[]), Stamp(world.now)),
         []
     );
 }

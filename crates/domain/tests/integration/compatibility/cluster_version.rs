@@ -110,12 +110,12 @@ fn the_version_waits_for_every_node_and_rises_to_what_all_know() {
         plan(&state, &known(&[(1, 8, 9), (2, 10, 11), (3, 8, 9)])),
         wait(Reason::Apart { needed: 10, known: 9 })
     );
-    let told = known(&[(1, 8, 9), (2, 8, 11), (3, 8, 10)]);
+    let versions = known(&[(1, 8, 9), (2, 8, 11), (3, 8, 10)]);
     assert_eq!(
-        plan(&state, &told),
+        plan(&state, &versions),
         VersionDecision::Raise(RaiseVersion {
             to: 9,
-            known: told.clone()
+            known: versions.clone()
         })
     );
     let off_the_roll = known(&[(1, 8, 9), (2, 8, 9), (3, 8, 9), (9, 8, 8)]);

@@ -356,27 +356,45 @@ fn grown() -> Vec<(&'static str, Command)> {
         Command::Found(found) => Some(Command::Found(Founding { version: 2, ..found })),
         _ => None,
     });
-    let turn = SchedulingOptions {
+    let scheduling = SchedulingOptions {
         queue: true,
         priority: Priority::Urgent,
     };
     let turned = commands().into_iter().filter_map(|command| match command {
         Command::CreateTenant(order) => Some((
             "CreateTenant.turn",
-            Command::CreateTenant(Create { turn, ..order }),
+            Command::CreateTenant(Create {
+                turn: scheduling,
+                ..order
+            }),
         )),
         Command::DeleteTenant(order) => Some((
             "DeleteTenant.turn",
-            Command::DeleteTenant(Delete { turn, ..order }),
+            Command::DeleteTenant(Delete {
+                turn: scheduling,
+                ..order
+            }),
         )),
-        Command::ScanTenant(order) => Some(("ScanTenant.turn", Command::ScanTenant(Scan { turn, ..order }))),
+        Command::ScanTenant(order) => Some((
+            "ScanTenant.turn",
+            Command::ScanTenant(Scan {
+                turn: scheduling,
+                ..order
+            }),
+        )),
         Command::SetAllowlist(order) => Some((
             "SetAllowlist.turn",
-            Command::SetAllowlist(SetAllowlist { turn, ..order }),
+            Command::SetAllowlist(SetAllowlist {
+                turn: scheduling,
+                ..order
+            }),
         )),
         Command::RotateCredential(order) => Some((
             "RotateCredential.turn",
-            Command::RotateCredential(Rotate { turn, ..order }),
+            Command::RotateCredential(Rotate {
+                turn: scheduling,
+                ..order
+            }),
         )),
         _ => None,
     });
@@ -484,20 +502,20 @@ fn entry(command: Command) -> Entry {
 /// A new command has its file, and one that went away is still read.
 #[test]
 fn every_released_command_is_read_as_it_was_written() {
-    let mut words = BTreeSet::new();
+    let mut names = BTreeSet::new();
     for command in commands() {
-        let word = version::name(&command).to_owned();
-        assert_eq!(word, gold::word(&command));
-        gold::check(&format!("v1/{word}"), &entry(command));
-        words.insert(word);
+        let variant = version::name(&command).to_owned();
+        assert_eq!(variant, gold::variant_name(&command));
+        gold::check(&format!("v1/{variant}"), &entry(command));
+        names.insert(variant);
     }
     let known: BTreeSet<String> = gold::variants::<Command>()
         .into_iter()
         .map(str::to_owned)
         .collect();
-    assert_eq!(words, known, "a command without its golden file");
+    assert_eq!(names, known, "a command without its golden file");
     let files = std::fs::read_dir(gold::folder().join("v1")).unwrap().count();
-    assert_eq!(files, words.len(), "a golden file without its command");
+    assert_eq!(files, names.len(), "a golden file without its command");
     for (what, command) in grown() {
         gold::check(&format!("grown/{what}"), &entry(command));
     }
@@ -659,9 +677,9 @@ fn an_update_and_a_revocation_do_what_they_say() {
         Command::FenceGroup { group: name("vn-1") },
     );
     world.say(Command::RevokePrincipal { principal: bo.into() });
-    let said = world.run(late);
+    let applied = world.run(late);
     assert_eq!(
-        said.outcome.unwrap_err().to_string(),
+        applied.outcome.unwrap_err().to_string(),
         format!("the rights of {bo} have changed; sign in again")
     );
     let stranger = Actor::Principal("spiffe://hospital/person/eve".into());

@@ -32,7 +32,7 @@ fn check(state: &State) {
 fn every_state_of_a_whole_life_is_gathered_as_it_was() {
     let mut state = State::default();
     check(&state);
-    for entry in full_log::told() {
+    for entry in full_log::entries() {
         apply(&mut state, &entry);
         check(&state);
     }

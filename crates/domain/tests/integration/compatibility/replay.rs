@@ -29,7 +29,7 @@ fn a_kept_log_makes_the_state_that_it_has_always_made() {
     let folder = gold::folder().join("replay");
     let path = |version: u32| folder.join(format!("v{version}.txt"));
     if gold::updates() && !path(newest).exists() {
-        let log = full_log::told();
+        let log = full_log::entries();
         gold::kept(&format!("replay/v{newest}"), &log);
         std::fs::write(path(newest), replay(&log).join("\n") + "\n").unwrap();
     }
@@ -61,18 +61,18 @@ fn a_kept_log_makes_the_state_that_it_has_always_made() {
 #[test]
 fn the_newest_log_has_every_command_and_every_refusal_that_is_remembered() {
     let log = match gold::updates() {
-        true => full_log::told(),
+        true => full_log::entries(),
         false => log(Versions::KNOWN.max),
     };
-    let words = |all: Vec<&'static str>| all.into_iter().map(str::to_owned).collect::<BTreeSet<_>>();
-    let said: BTreeSet<String> = log.iter().map(|e| version::name(&e.command).to_owned()).collect();
-    assert_eq!(said, words(gold::variants::<Command>()));
+    let names = |all: Vec<&'static str>| all.into_iter().map(str::to_owned).collect::<BTreeSet<_>>();
+    let commands: BTreeSet<String> = log.iter().map(|e| version::name(&e.command).to_owned()).collect();
+    assert_eq!(commands, names(gold::variants::<Command>()));
     let mut state = State::default();
     let refused = log
         .iter()
         .filter_map(|entry| apply(&mut state, entry).outcome.err());
-    let refused: BTreeSet<String> = refused.map(|refusal| gold::word(&refusal)).collect();
-    let mut all = words(gold::variants::<Refusal>());
+    let refused: BTreeSet<String> = refused.map(|refusal| gold::variant_name(&refusal)).collect();
+    let mut all = names(gold::variants::<Refusal>());
     all.retain(|refusal| !UNKEPT.contains(&refusal.as_str()));
     assert_eq!(refused, all);
 }

@@ -30,11 +30,11 @@ const QUEUED: SchedulingOptions = SchedulingOptions {
 };
 
 /// The log. Everything is asked under an id, so that State remembers how it was answered.
-pub fn told() -> Vec<Entry> {
+pub fn entries() -> Vec<Entry> {
     let mut world = joins::founded();
     joins::joins(&mut world);
     tenants(&mut world);
-    turns(&mut world);
+    queued_operations(&mut world);
     credentials(&mut world);
     walls(&mut world);
     alerts(&mut world);
@@ -168,7 +168,7 @@ fn tenants(world: &mut TestCluster) {
 }
 
 /// Who has to wait, for whom, and who may not.
-fn turns(world: &mut TestCluster) {
+fn queued_operations(world: &mut TestCluster) {
     let limits = |world: &mut TestCluster, per_server, per_region, instead_of| {
         let limits = Limits {
             per_server,
@@ -198,11 +198,11 @@ fn turns(world: &mut TestCluster) {
     limits(world, 8, 1, None);
     world.say_as(Actor::Pilot, begin(11));
     limits(world, 8, 64, None);
-    let scan = |serial, turn| {
+    let scan = |serial, scheduling| {
         Command::ScanTenant(Scan {
             tenant: tenant(10),
             operation: operation(serial),
-            turn,
+            turn: scheduling,
         })
     };
     world.say(scan(20, SchedulingOptions::default()));
@@ -353,17 +353,17 @@ fn alerts(world: &mut TestCluster) {
     };
     let id = raised.id();
     let report = |raised, resolved| Command::ReportAlerts(ReportAlerts { raised, resolved });
-    let look_after = |alert: AlertId, note: &str| {
+    let acknowledge = |alert: AlertId, note: &str| {
         let (note, undo) = (note.into(), false);
         Command::AcknowledgeAlert(alert::Acknowledge { alert, note, undo })
     };
     world.say_as(Actor::Pilot, report(vec![raised], vec![]));
-    world.say(look_after(id.clone(), "on my way"));
-    world.say(look_after(id.clone(), "two\nlines"));
-    world.say(look_after(id.clone(), &"x".repeat(201)));
-    world.say(look_after(AlertId::from_random(9), ""));
+    world.say(acknowledge(id.clone(), "on my way"));
+    world.say(acknowledge(id.clone(), "two\nlines"));
+    world.say(acknowledge(id.clone(), &"x".repeat(201)));
+    world.say(acknowledge(AlertId::from_random(9), ""));
     world.say_as(Actor::Pilot, report(vec![], vec![id.clone()]));
-    world.say(look_after(id, "too late"));
+    world.say(acknowledge(id, "too late"));
     for _ in 0..2 {
         world.say(Command::TestAlert(TestAlert { note: "drill".into() }));
     }

@@ -52,16 +52,16 @@ pub fn bytes(name: &str) -> Vec<u8> {
 /// The same for one value of each variant, and none is without.
 pub fn check_all<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, values: &[T]) {
     for value in values {
-        check(&format!("{name}/{}", word(value)), value);
+        check(&format!("{name}/{}", variant_name(value)), value);
     }
-    let shown: BTreeSet<String> = values.iter().map(word).collect();
+    let shown: BTreeSet<String> = values.iter().map(variant_name).collect();
     let all: BTreeSet<String> = variants::<T>().into_iter().map(str::to_owned).collect();
     assert_eq!(shown, all, "{name}: a variant without its golden file");
     let files = std::fs::read_dir(folder().join(name)).unwrap().count();
     assert_eq!(files, shown.len(), "{name}: a golden file without its variant");
 }
 
-pub fn word<T: Debug>(value: &T) -> String {
+pub fn variant_name<T: Debug>(value: &T) -> String {
     let text = format!("{value:?}");
     text.split([' ', '(', '{']).next().unwrap().to_owned()
 }
@@ -77,8 +77,8 @@ fn unhex(text: &str) -> Vec<u8> {
 /// The names of all variants, as bytes have them. What only rehearsals know was never written.
 pub fn variants<T: DeserializeOwned>() -> Vec<&'static str> {
     let mut found = Vec::new();
-    let asked = T::deserialize(VariantCollector(&mut found));
-    assert!(asked.is_err() && !found.is_empty(), "not an enum");
+    let result = T::deserialize(VariantCollector(&mut found));
+    assert!(result.is_err() && !found.is_empty(), "not an enum");
     found.retain(|name| *name != "Rehearse");
     found
 }

@@ -49,7 +49,7 @@ fn daily_checks_run_two_per_group_on_agents_that_support_them() {
         .unwrap();
     assert!(overdue_drift_checks(&world.state, now).is_empty());
 
-    let next = |world: &TestCluster| drift_checks(&world.state, &world.heard(&AGENTS), now);
+    let next = |world: &TestCluster| drift_checks(&world.state, &world.liveness_of(&AGENTS), now);
     assert_eq!(next(&world), [1, 2].map(tenant));
     let first = start_check(&mut world, 1);
     start_check(&mut world, 2);

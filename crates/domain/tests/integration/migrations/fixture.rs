@@ -9,7 +9,7 @@ use reeve_domain::migration::rollout::{
     self, Action, Advance, Budget, Canary, Manage, Move, Rollout, Selection, Start,
 };
 use reeve_domain::operation::{Outcome, Report, StepResult};
-use reeve_domain::plan::alerts::{AlertInputs, look};
+use reeve_domain::plan::alerts::{AlertInputs, evaluate};
 use reeve_domain::plan::migrations::{Decision, plan};
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::{Actor, Applied, Command, OperationId, Stamp, TenantId, alert};
@@ -90,7 +90,7 @@ pub fn decide(world: &TestCluster, agents: &[&str]) -> Decision {
     plan(
         &world.state,
         latest(world),
-        &world.heard(agents),
+        &world.liveness_of(agents),
         Stamp(world.now),
     )
 }
@@ -175,11 +175,11 @@ pub fn versions(world: &TestCluster) -> Vec<u32> {
 
 pub fn is_alerting(world: &TestCluster, kind: alert::Kind) -> bool {
     let inputs = AlertInputs {
-        sightings: &world.heard(&AGENTS),
-        vitals: &Default::default(),
+        liveness: &world.liveness_of(&AGENTS),
+        stats: &Default::default(),
         census: &TenantCounts::of(&world.state),
     };
-    let evaluation = look(
+    let evaluation = evaluate(
         &world.state,
         inputs,
         AgeLimits { credential_ms: 0 },

@@ -9,7 +9,7 @@ use reeve_domain::operation::{
     Goal, Limits, Outcome, Priority, QUEUED_MAX, QUEUED_PER_TENANT_MAX, Rotate, Scan, SchedulingOptions,
     SetLimits, StartOperation, Status,
 };
-use reeve_domain::plan::operations::{OperationDecision, judge, orders_for};
+use reeve_domain::plan::operations::{OperationDecision, decide_next, orders_for};
 use reeve_domain::plan::{AgentLiveness, queue};
 use reeve_domain::policy::Role;
 use reeve_domain::restore::{Restore, restore};
@@ -44,12 +44,12 @@ fn finish(world: &mut TestCluster, serial: u64) {
     assert_eq!(status(world, serial), Status::Done);
 }
 
-fn scan(world: &mut TestCluster, serial: u64, tenant: u64, turn: SchedulingOptions) -> Applied {
+fn scan(world: &mut TestCluster, serial: u64, tenant: u64, scheduling: SchedulingOptions) -> Applied {
     world.now += 1;
     world.say(Command::ScanTenant(Scan {
         tenant: TenantId::from_random(tenant),
         operation: OperationId::from_random(serial),
-        turn,
+        turn: scheduling,
     }))
 }
 
@@ -62,7 +62,7 @@ fn urgent(priority: Priority) -> SchedulingOptions {
 
 fn waits_for(world: &TestCluster, serial: u64) -> String {
     let operation = &world.state.operations[&OperationId::from_random(serial)];
-    match judge(
+    match decide_next(
         &world.state,
         operation,
         &AgentLiveness::default(),
@@ -222,7 +222,7 @@ fn rotate(
     serial: u64,
     tenant: u64,
     leaked: bool,
-    turn: SchedulingOptions,
+    scheduling: SchedulingOptions,
 ) -> Applied {
     let tenant = TenantId::from_random(tenant);
     let credential = &world.state.tenants[&tenant].credential;
@@ -238,7 +238,7 @@ fn rotate(
         next,
         leaked,
         grace_ms: 600_000,
-        turn,
+        turn: scheduling,
         tenant,
     }))
 }
@@ -346,8 +346,11 @@ fn a_tenant_is_served_until_its_offboarding_begins_and_until_then_it_may_be_call
     served(&mut world, 1, "vn");
     served(&mut world, 2, "vn");
     world.limit(1, 64);
-    let life =
-        |world: &TestCluster, serial| world.state.tenants[&TenantId::from_random(serial)].status.word();
+    let life = |world: &TestCluster, serial| {
+        world.state.tenants[&TenantId::from_random(serial)]
+            .status
+            .as_str()
+    };
     scan(&mut world, 11, 1, SchedulingOptions::default());
     world.delete(12, "ward-2", "ward-2").outcome.unwrap();
     assert_eq!((status(&world, 12), life(&world, 2)), (Status::Queued, "active"));
@@ -389,10 +392,10 @@ fn a_tenant_is_served_until_its_offboarding_begins_and_until_then_it_may_be_call
         (status(&world, 14), life(&world, 2)),
         (Status::Running, "deleting")
     );
-    let heard = last.events.iter().any(
+    let has_event = last.events.iter().any(
         |event| matches!(event, Event::Resolves(r) if r.tenant == TenantId::from_random(2) && !r.serves()),
     );
-    assert!(heard, "{:?}", last.events);
+    assert!(has_event, "{:?}", last.events);
     let record = decode(&last.record.unwrap().canonical).unwrap();
     assert!(
         record
@@ -515,7 +518,7 @@ fn a_restore_ends_what_waited_and_would_take_a_tenant_out() {
         );
     }
     let kept = &world.state.tenants[&TenantId::from_random(2)];
-    assert_eq!((kept.status.word(), kept.operation.clone()), ("active", None));
+    assert_eq!((kept.status.as_str(), kept.operation.clone()), ("active", None));
     // What made its tenant, or only changes a password, still has its turn.
     assert_eq!(
         (status(&world, 12), status(&world, 4)),
@@ -552,7 +555,7 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
     );
 
     let plan = |world: &TestCluster, agents: &[&str]| {
-        queue::plan(&world.state, &world.heard(agents), Stamp(world.now))
+        queue::plan(&world.state, &world.liveness_of(agents), Stamp(world.now))
     };
     assert_eq!(plan(&world, &["vn-1", "vn-2"]), [], "they are at work");
     assert_eq!(plan(&world, &[]), [], "nobody would do it");
@@ -562,8 +565,8 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
     });
     assert_eq!(due, both);
     for begin in due {
-        let said = world.say_as(Actor::Pilot, Command::BeginOperation(begin.clone()));
-        said.outcome.unwrap();
+        let applied = world.say_as(Actor::Pilot, Command::BeginOperation(begin.clone()));
+        applied.outcome.unwrap();
         if begin.operation == world.operation(13) {
             assert_eq!(queued(&world), (Status::Running, Status::Queued), "nobody else");
         }
@@ -572,8 +575,8 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
     let again = StartOperation {
         operation: world.operation(13),
     };
-    let said = world.say_as(Actor::Pilot, Command::BeginOperation(again));
-    assert!(said.outcome.is_ok() && said.record.is_none(), "once");
+    let applied = world.say_as(Actor::Pilot, Command::BeginOperation(again));
+    assert!(applied.outcome.is_ok() && applied.record.is_none(), "once");
 }
 
 #[test]
@@ -594,8 +597,8 @@ fn the_pilot_begins_no_more_than_the_region_may_bear() {
     for (serial, tenant) in (21..).zip(on(&world, "vn-2")) {
         scan(&mut world, serial, tenant, SchedulingOptions::default());
     }
-    let sightings = world.heard(&["vn-2"]);
-    assert_eq!(queue::plan(&world.state, &sightings, Stamp(world.now)).len(), 1);
+    let liveness = world.liveness_of(&["vn-2"]);
+    assert_eq!(queue::plan(&world.state, &liveness, Stamp(world.now)).len(), 1);
     let early = StartOperation {
         operation: world.operation(99),
     };
@@ -618,8 +621,8 @@ fn a_server_is_never_given_more_than_it_may_by_anybody() {
     let begin = StartOperation {
         operation: world.operation(12),
     };
-    let said = world.say_as(Actor::Pilot, Command::BeginOperation(begin));
-    assert!(matches!(said.outcome, Err(Refusal::Fenced(_))));
+    let applied = world.say_as(Actor::Pilot, Command::BeginOperation(begin));
+    assert!(matches!(applied.outcome, Err(Refusal::Fenced(_))));
     assert_eq!(status(&world, 12), Status::Queued);
 }
 

@@ -7,7 +7,7 @@ use reeve_domain::credential::{
 };
 use reeve_domain::operation::{Goal, Outcome, Retry, Rotate, SchedulingOptions, Status, StepState};
 use reeve_domain::plan::AgentLiveness;
-use reeve_domain::plan::operations::{OperationDecision, Reason, judge, orders_for, plan};
+use reeve_domain::plan::operations::{OperationDecision, Reason, decide_next, orders_for, plan};
 use reeve_domain::plan::rotation::{Schedule, due};
 use reeve_domain::policy::Role;
 use reeve_domain::tenant::counts::TenantCounts;
@@ -85,22 +85,22 @@ fn acknowledge(world: &mut TestCluster, who: &str, instance: &str, version: u64)
     )
 }
 
-fn sightings(world: &TestCluster) -> AgentLiveness {
-    world.heard(&["vn-1"])
+fn liveness(world: &TestCluster) -> AgentLiveness {
+    world.liveness_of(&["vn-1"])
 }
 
 /// What the pilot would say, said.
-fn pilot(world: &mut TestCluster) -> usize {
-    let said = plan(&world.state, &sightings(world), Stamp(world.now));
-    for timeout in said.iter().cloned() {
+fn run_controller(world: &mut TestCluster) -> usize {
+    let commands = plan(&world.state, &liveness(world), Stamp(world.now));
+    for timeout in commands.iter().cloned() {
         let done = world.say_as(Actor::Pilot, Command::TimeoutStep(timeout));
         assert!(done.outcome.is_ok(), "{:?}", done.outcome);
     }
-    said.len()
+    commands.len()
 }
 
 /// What watchers hear of the login.
-fn heard(applied: &Applied) -> Option<(String, u64)> {
+fn published_credential(applied: &Applied) -> Option<(String, u64)> {
     applied.events.iter().find_map(|event| match event {
         Event::Resolves(resolution) => Some((resolution.role.clone(), resolution.credential_version)),
         _ => None,
@@ -114,7 +114,7 @@ fn at(world: &TestCluster, serial: u64) -> (Status, Option<Goal>) {
 
 fn waits_for(world: &TestCluster, serial: u64) -> Option<OperationDecision> {
     let operation = &world.state.operations[&OperationId::from_random(serial)];
-    judge(&world.state, operation, &sightings(world), Stamp(world.now))
+    decide_next(&world.state, operation, &liveness(world), Stamp(world.now))
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
     assert!(matches!(begun.outcome, Ok(Answer::Operation { .. })), "{begun:?}");
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::PrepareLogin)));
     assert_eq!(
-        heard(&begun),
+        published_credential(&begun),
         Some((format!("{}_a", tenant()), 1)),
         "heard too early"
     );
@@ -135,13 +135,16 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
     assert_eq!((before.version, before.active), (1, Slot::A));
 
     let published = world.report(&world.operation(2), Outcome::Done).unwrap();
-    assert_eq!(heard(&published), Some((format!("{}_b", tenant()), 2)));
+    assert_eq!(
+        published_credential(&published),
+        Some((format!("{}_b", tenant()), 2))
+    );
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::DrainClients)));
     assert_eq!(
         waits_for(&world, 2),
         Some(OperationDecision::Wait(Reason::Acknowledged { behind: 3 }))
     );
-    assert_eq!(pilot(&mut world), 0, "nobody has acknowledged");
+    assert_eq!(run_controller(&mut world), 0, "nobody has acknowledged");
 
     acknowledge(&mut world, EHR, "p1", 2);
     read(&mut world, EHR, "p2");
@@ -156,9 +159,13 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
         again.outcome.is_ok() && again.record.is_none(),
         "it is written down twice"
     );
-    assert_eq!(pilot(&mut world), 0, "the laboratory has not acknowledged");
+    assert_eq!(
+        run_controller(&mut world),
+        0,
+        "the laboratory has not acknowledged"
+    );
     acknowledge(&mut world, LAB, "p1", 2);
-    assert_eq!(pilot(&mut world), 1);
+    assert_eq!(run_controller(&mut world), 1);
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::RetireLogin)));
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(at(&world, 2), (Status::Done, None));
@@ -243,7 +250,7 @@ fn a_leak_waits_for_no_person_when_the_change_before_it_is_stuck() {
         rotate(&mut world, stuck, false);
         if is_published {
             world.report(&world.operation(stuck), Outcome::Done);
-            assert_eq!(pilot(&mut world), 1);
+            assert_eq!(run_controller(&mut world), 1);
             version += 1;
         } else {
             world.cancel(&world.operation(stuck));
@@ -258,8 +265,8 @@ fn a_leak_waits_for_no_person_when_the_change_before_it_is_stuck() {
 
         let leaked = rotate(&mut world, stuck + 2, true);
         assert!(leaked.outcome.is_ok(), "{:?}", leaked.outcome);
-        let told = Event::Operation(world.operation(stuck));
-        assert!(leaked.events.contains(&told), "{:?}", leaked.events);
+        let event = Event::Operation(world.operation(stuck));
+        assert!(leaked.events.contains(&event), "{:?}", leaked.events);
         assert_eq!(at(&world, stuck), (Status::Undone, None));
         assert_eq!(at(&world, stuck + 2), (Status::Running, Some(Goal::PrepareLogin)));
         world.report(&world.operation(stuck + 2), Outcome::Done);
@@ -280,9 +287,9 @@ fn who_does_not_follow_is_waited_for_as_long_as_the_grace_and_named() {
     rotate(&mut world, 2, false);
     world.report(&world.operation(2), Outcome::Done);
     world.now += GRACE_MS - 1;
-    assert_eq!(pilot(&mut world), 0);
+    assert_eq!(run_controller(&mut world), 0);
     world.now += 1;
-    assert_eq!(pilot(&mut world), 1);
+    assert_eq!(run_controller(&mut world), 1);
     assert_eq!(at(&world, 2).1, Some(Goal::RetireLogin));
     let operation = &world.state.operations[&world.operation(2)];
     let drain = operation
@@ -304,11 +311,11 @@ fn nobody_waits_for_who_has_no_rights_any_more() {
     read(&mut world, EHR, "p1");
     rotate(&mut world, 2, false);
     world.report(&world.operation(2), Outcome::Done);
-    assert_eq!(pilot(&mut world), 0);
+    assert_eq!(run_controller(&mut world), 0);
     world.say(Command::RevokePrincipal {
         principal: EHR.into(),
     });
-    assert_eq!(pilot(&mut world), 1);
+    assert_eq!(run_controller(&mut world), 1);
 }
 
 #[test]
@@ -336,7 +343,7 @@ fn what_is_published_is_not_taken_back_and_what_is_not_leaves_nothing() {
     let refused = world.cancel(&world.operation(4)).outcome.unwrap_err().to_string();
     assert!(refused.contains("published"), "{refused}");
     acknowledge(&mut world, EHR, "p1", 2);
-    pilot(&mut world);
+    run_controller(&mut world);
     // The former login cannot be retired: a person looks, and it goes on where it was.
     for _ in 0..5 {
         world.report(&world.operation(4), Outcome::Retry);
@@ -371,16 +378,20 @@ fn a_cluster_that_has_not_always_written_down_who_reads_waits_the_whole_grace_on
         Some(OperationDecision::Wait(Reason::Acknowledged { behind: 0 }))
     );
     assert_eq!(
-        pilot(&mut world),
+        run_controller(&mut world),
         0,
         "somebody may hold it of whom nothing is known"
     );
     world.now += GRACE_MS;
-    assert_eq!(pilot(&mut world), 1);
+    assert_eq!(run_controller(&mut world), 1);
     world.report(&world.operation(2), Outcome::Done);
     rotate(&mut world, 3, false);
     world.report(&world.operation(3), Outcome::Done);
-    assert_eq!(pilot(&mut world), 1, "of the second version everybody is known");
+    assert_eq!(
+        run_controller(&mut world),
+        1,
+        "of the second version everybody is known"
+    );
 }
 
 #[test]
@@ -394,7 +405,7 @@ fn two_changes_at_once_are_refused_and_so_is_what_was_drawn_for_another_version(
     let busy = rotate(&mut world, 3, false).outcome.unwrap_err();
     assert!(matches!(busy, Refusal::OperationInProgress { .. }), "{busy}");
     world.report(&world.operation(2), Outcome::Done);
-    pilot(&mut world);
+    run_controller(&mut world);
     world.report(&world.operation(2), Outcome::Done);
     let refused = world.say(Command::RotateCredential(stale)).outcome.unwrap_err();
     assert!(refused.to_string().contains("ask again"), "{refused}");
@@ -456,7 +467,7 @@ fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests()
         due(
             &world.state,
             &TenantCounts::of(&world.state),
-            &sightings(world),
+            &liveness(world),
             Stamp(world.now),
             schedule,
         )
@@ -470,7 +481,7 @@ fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests()
         due(
             &world.state,
             &TenantCounts::of(&world.state),
-            &sightings(&world),
+            &liveness(&world),
             Stamp(world.now),
             Schedule {
                 every_ms: 0,

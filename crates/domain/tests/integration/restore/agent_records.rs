@@ -27,31 +27,31 @@ impl AgentStore {
     /// The registry hands out what changed, as a session does.
     fn hear(&mut self, state: &State) {
         for group in state.groups.values() {
-            let mut said: Vec<(Revision, StatementBody)> = of_group(state, group).into_iter().collect();
+            let mut bodies: Vec<(Revision, StatementBody)> = of_group(state, group).into_iter().collect();
             let known = self.records.keys().filter_map(|(agent, subject)| match subject {
                 Subject::Tenant(id) if *agent == group.primary.as_str() => Some(id.clone()),
                 _ => None,
             });
             let placed = state.placed.get(&group.name).into_iter().flatten().cloned();
             let ids: BTreeSet<TenantId> = known.chain(placed).collect();
-            let told = |id: &&TenantId| match (self.seen.tenants.get(*id), state.tenants.get(*id)) {
+            let is_changed = |id: &&TenantId| match (self.seen.tenants.get(*id), state.tenants.get(*id)) {
                 (Some(seen), Some(now)) => !says_the_same(seen, now),
                 _ => true,
             };
-            said.extend(
+            bodies.extend(
                 ids.iter()
-                    .filter(told)
+                    .filter(is_changed)
                     .filter_map(|id| of_tenant(state, &group.name, id)),
             );
-            for said in said {
-                let told = state_to(state, &group.primary, state.clock, said);
-                let key = (group.primary.to_string(), told.said.subject());
+            for body in bodies {
+                let statement = state_to(state, &group.primary, state.clock, body);
+                let key = (group.primary.to_string(), statement.said.subject());
                 if self
                     .records
                     .get(&key)
-                    .is_none_or(|known| known.revision < told.revision && !is_gone(known))
+                    .is_none_or(|known| known.revision < statement.revision && !is_gone(known))
                 {
-                    self.records.insert(key, told);
+                    self.records.insert(key, statement);
                 }
             }
         }
@@ -67,11 +67,13 @@ fn is_gone(statement: &Statement) -> bool {
     matches!(statement.said, StatementBody::Gone(_))
 }
 
-fn order(heard: Vec<Statement>) -> Restore {
-    let ids = heard.iter().filter_map(|told| match told.said.subject() {
-        Subject::Tenant(id) => Some(id),
-        Subject::Group(_) => None,
-    });
+fn order(statements: Vec<Statement>) -> Restore {
+    let ids = statements
+        .iter()
+        .filter_map(|statement| match statement.said.subject() {
+            Subject::Tenant(id) => Some(id),
+            Subject::Group(_) => None,
+        });
     Restore {
         cluster_id: "c-2".into(),
         api_address: "127.0.0.1:8400".into(),
@@ -82,14 +84,14 @@ fn order(heard: Vec<Statement>) -> Restore {
         audit_keys: ids
             .map(|id| (id.clone(), sealed(&format!("audit_key/{id}"))))
             .collect(),
-        heard,
+        heard: statements,
         seed: [9; 16],
     }
 }
 
-pub(crate) fn merged(snapshot: &State, heard: Vec<Statement>) -> (State, RestoredState) {
+pub(crate) fn merged(snapshot: &State, statements: Vec<Statement>) -> (State, RestoredState) {
     let mut state = snapshot.clone();
-    let restored = restore(&mut state, snapshot.clock, order(heard)).unwrap();
+    let restored = restore(&mut state, snapshot.clock, order(statements)).unwrap();
     (state, restored)
 }
 
@@ -284,27 +286,27 @@ fn two_hosts_an_older_number_and_a_fork_are_fenced() {
     kept.hear(&world.state);
     let vn = kept.records[&("vn-1".to_owned(), Subject::Tenant(id(1)))].clone();
     let changed = |change: &dyn Fn(&mut Statement, &mut reeve_domain::agent_record::HostedTenant)| {
-        let mut told = vn.clone();
-        let StatementBody::Hosts(mut hosted) = told.said.clone() else {
+        let mut statement = vn.clone();
+        let StatementBody::Hosts(mut hosted) = statement.said.clone() else {
             panic!("it is hosted")
         };
-        change(&mut told, &mut hosted);
-        told.said = StatementBody::Hosts(hosted);
-        told
+        change(&mut statement, &mut hosted);
+        statement.said = StatementBody::Hosts(hosted);
+        statement
     };
-    let other = changed(&|told, hosted| {
-        told.agent = name("eu-1");
-        told.revision = Revision(told.revision.0 - 1);
+    let other = changed(&|statement, hosted| {
+        statement.agent = name("eu-1");
+        statement.revision = Revision(statement.revision.0 - 1);
         hosted.placement.group = name("eu-1");
     });
     let fork = changed(&|_, hosted| hosted.connections_max += 1);
     let unknown = changed(&|_, hosted| hosted.placement.group = name("nowhere"));
-    for heard in [
+    for statements in [
         vec![vn.clone(), other.clone()],
         vec![vn.clone(), fork],
         vec![unknown],
     ] {
-        let (state, restored) = merged(&snapshot, heard);
+        let (state, restored) = merged(&snapshot, statements);
         assert!(
             matches!(fate(&restored, 1), Some((RestoreOutcome::Fenced, _))),
             "{restored:?}"
@@ -312,16 +314,16 @@ fn two_hosts_an_older_number_and_a_fork_are_fenced() {
         assert!(!serves(&state, "cho-ray.example"));
     }
     // A move that both sides heard of is no conflict: the newer number holds.
-    let moved = changed(&|told, hosted| {
-        told.agent = name("eu-1");
-        told.revision = told.revision.next();
+    let moved = changed(&|statement, hosted| {
+        statement.agent = name("eu-1");
+        statement.revision = statement.revision.next();
         hosted.placement.group = name("eu-1");
         hosted.placement.number = hosted.placement.number.next();
     });
     let (_, restored) = merged(&snapshot, vec![vn.clone(), moved]);
     assert_eq!(fate(&restored, 1), Some((RestoreOutcome::CameBack, vec![])));
-    let older = changed(&|told, hosted| {
-        told.revision = told.revision.next();
+    let older = changed(&|statement, hosted| {
+        statement.revision = statement.revision.next();
         hosted.placement.number = PlacementNumber(0);
     });
     let (state, restored) = merged(&world.state, vec![older]);
@@ -442,13 +444,13 @@ proptest! {
                 snapshot = world.state.clone();
             }
         }
-        let heard = kept.all();
-        let (state, restored) = merged(&snapshot, heard.clone());
+        let statements = kept.all();
+        let (state, restored) = merged(&snapshot, statements.clone());
 
         // Each tenant is as new as every record of it, or fenced, or known to be gone.
-        for told in &heard {
-            let Subject::Tenant(id) = told.said.subject() else { continue };
-            match (state.tenants.get(&id), &told.said) {
+        for statement in &statements {
+            let Subject::Tenant(id) = statement.said.subject() else { continue };
+            match (state.tenants.get(&id), &statement.said) {
                 (Some(tenant), StatementBody::Hosts(hosted)) => prop_assert!(
                     tenant.dispute.is_some()
                         || (tenant.placement.number > hosted.placement.number
@@ -509,9 +511,9 @@ fn a_record_from_far_ahead_makes_the_leap_longer() {
     let world = TestCluster::with_regions(&["vn"]);
     let mut kept = AgentStore::default();
     kept.hear(&world.state);
-    let mut heard = kept.all();
-    heard[0].revision = Revision(NUMBER_MAX);
-    let (state, _) = merged(&world.state, heard);
+    let mut statements = kept.all();
+    statements[0].revision = Revision(NUMBER_MAX);
+    let (state, _) = merged(&world.state, statements);
     assert!(state.revision > Revision(NUMBER_MAX));
     assert!(state.clock >= Stamp(0));
 }
@@ -521,41 +523,47 @@ type SetNumber = fn(&mut Statement, u64) -> bool;
 
 fn numbers() -> [(&'static str, SetNumber); 6] {
     [
-        ("revision", |told, number| {
-            told.revision = Revision(number);
+        ("revision", |statement, number| {
+            statement.revision = Revision(number);
             true
         }),
-        ("time", |told, number| {
-            told.at = Stamp(number);
+        ("time", |statement, number| {
+            statement.at = Stamp(number);
             true
         }),
-        ("epoch", |told, number| match &mut told.said {
+        ("epoch", |statement, number| match &mut statement.said {
             StatementBody::Group(hosting) => {
                 hosting.group.epoch = Epoch(number);
                 true
             }
             _ => false,
         }),
-        ("placement number", |told, number| match &mut told.said {
-            StatementBody::Hosts(hosted) => {
-                hosted.placement.number = PlacementNumber(number);
-                true
+        ("placement number", |statement, number| {
+            match &mut statement.said {
+                StatementBody::Hosts(hosted) => {
+                    hosted.placement.number = PlacementNumber(number);
+                    true
+                }
+                _ => false,
             }
-            _ => false,
         }),
-        ("credential's version", |told, number| match &mut told.said {
-            StatementBody::Hosts(hosted) => {
-                hosted.credential.version = number;
-                true
+        ("credential's version", |statement, number| {
+            match &mut statement.said {
+                StatementBody::Hosts(hosted) => {
+                    hosted.credential.version = number;
+                    true
+                }
+                _ => false,
             }
-            _ => false,
         }),
-        ("time of creation", |told, number| match &mut told.said {
-            StatementBody::Hosts(hosted) => {
-                hosted.created = Stamp(number);
-                true
+        ("time of creation", |statement, number| {
+            match &mut statement.said {
+                StatementBody::Hosts(hosted) => {
+                    hosted.created = Stamp(number);
+                    true
+                }
+                _ => false,
             }
-            _ => false,
         }),
     ]
 }
@@ -570,20 +578,20 @@ fn a_number_that_no_registry_gave_is_refused_with_its_record_and_nothing_is_chan
     for (what, set) in numbers() {
         let mut were_set = 0;
         for at in 0..kept.all().len() {
-            let mut heard = kept.all();
-            if !set(&mut heard[at], NUMBER_MAX) {
+            let mut statements = kept.all();
+            if !set(&mut statements[at], NUMBER_MAX) {
                 continue;
             }
             were_set += 1;
-            let (state, _) = merged(&snapshot, heard.clone());
-            assert!(state.revision > heard[at].revision, "{what}");
+            let (state, _) = merged(&snapshot, statements.clone());
+            assert!(state.revision > statements[at].revision, "{what}");
             for absurd in [NUMBER_MAX + 1, u64::MAX / 2, u64::MAX - 1, u64::MAX] {
-                set(&mut heard[at], absurd);
+                set(&mut statements[at], absurd);
                 let mut state = snapshot.clone();
-                let refused = restore(&mut state, snapshot.clock, order(heard.clone())).unwrap_err();
-                let subject = heard[at].said.subject().to_string();
-                for word in [what, &subject, "vn-1", &absurd.to_string()] {
-                    assert!(refused.to_string().contains(word), "{word}: {refused}");
+                let refused = restore(&mut state, snapshot.clock, order(statements.clone())).unwrap_err();
+                let subject = statements[at].said.subject().to_string();
+                for expected in [what, &subject, "vn-1", &absurd.to_string()] {
+                    assert!(refused.to_string().contains(expected), "{expected}: {refused}");
                 }
                 assert_eq!(state, snapshot, "{what}");
             }

@@ -3,7 +3,7 @@
 use reeve_domain::audit::Verifier;
 use reeve_domain::operation::Outcome;
 use reeve_domain::policy::Role;
-use reeve_domain::restore::{LEAP_MIN, Restore, RestoredState, restore};
+use reeve_domain::restore::{REVISION_BUMP_MIN, Restore, RestoredState, restore};
 use reeve_domain::{
     Actor, Command, Epoch, NodeId, PlacementNumber, Refusal, Revision, Stamp, State, Tenant, tenant,
 };
@@ -42,17 +42,17 @@ fn busy() -> TestCluster {
 fn every_number_leaps_and_the_same_copy_restored_later_leaps_further() {
     let before = busy().state;
     let (first, node) = restored(&before, before.clock);
-    assert!(first.revision.0 >= before.revision.0 + LEAP_MIN);
-    let leap = first.leaps[0];
+    assert!(first.revision.0 >= before.revision.0 + REVISION_BUMP_MIN);
+    let revision_bump = first.leaps[0];
     assert_eq!(
-        (leap.from, leap.to.next()),
+        (revision_bump.from, revision_bump.to.next()),
         (before.revision.next(), first.revision)
     );
     for (group, was) in first.groups.values().zip(before.groups.values()) {
-        assert!(group.epoch.0 >= was.epoch.0 + LEAP_MIN, "{group:?}");
+        assert!(group.epoch.0 >= was.epoch.0 + REVISION_BUMP_MIN, "{group:?}");
     }
     for (tenant, was) in first.tenants.values().zip(before.tenants.values()) {
-        assert!(tenant.placement.number.0 >= was.placement.number.0 + LEAP_MIN);
+        assert!(tenant.placement.number.0 >= was.placement.number.0 + REVISION_BUMP_MIN);
     }
     assert!(node.node > before.next_node && first.next_node > node.node);
 
@@ -99,12 +99,12 @@ fn the_chain_goes_on_and_an_operation_in_flight_ends() {
         .iter()
         .filter_map(|applied| applied.record.as_deref());
     let mut fleet = Verifier::new("fleet");
-    let mut words = Vec::new();
+    let mut names = Vec::new();
     for record in records.filter(|record| record.shard == "fleet") {
-        words.push(fleet.check(record).unwrap().action);
+        names.push(fleet.check(record).unwrap().action);
     }
     fleet.finish(&world.state.heads["fleet"]).unwrap();
-    assert!(words.contains(&"cluster.restore".to_owned()), "{words:?}");
+    assert!(names.contains(&"cluster.restore".to_owned()), "{names:?}");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn a_copy_whose_numbers_leave_no_room_is_refused_and_stays_as_it_is() {
         }),
     ];
     for (what, set) in odd {
-        for number in [1 << 60, u64::MAX - LEAP_MIN, u64::MAX] {
+        for number in [1 << 60, u64::MAX - REVISION_BUMP_MIN, u64::MAX] {
             let mut state = sound.clone();
             set(&mut state, number);
             let before = state.clone();

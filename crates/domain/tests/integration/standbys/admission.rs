@@ -71,7 +71,7 @@ fn a_tenant_has_rules_from_the_step_that_adds_them_to_the_step_that_removes_them
 #[test]
 fn the_version_changes_exactly_when_the_admission_does_and_the_cache_agrees() {
     let (mut state, mut cache, mut changes) = (State::default(), VersionCache::default(), 0);
-    for entry in full_log::told() {
+    for entry in full_log::entries() {
         let before = state.clone();
         apply(&mut state, &entry);
         for (name, old) in &before.groups {

@@ -6,7 +6,7 @@ use reeve_domain::group::Endpoint;
 use reeve_domain::health::{self, AgeLimits, Cause, ProbeOutcome};
 use reeve_domain::isolation::{ObservedFinding, ReportFindings, Rule};
 use reeve_domain::operation::Outcome;
-use reeve_domain::plan::alerts::{AlertInputs, look};
+use reeve_domain::plan::alerts::{AlertInputs, evaluate};
 use reeve_domain::plan::operations::{self, OperationDecision, Reason};
 use reeve_domain::replication::Transition;
 use reeve_domain::replication::commands::Action;
@@ -36,8 +36,8 @@ fn an_open_step_waits_for_the_election_and_continues_on_the_new_primary() {
     world.advance(elect());
     world.now += 3_600_000;
     assert!(ordered(&world).is_empty());
-    let (heard, now) = (world.heard(&["vn-1", "vn-2"]), Stamp(world.now));
-    let decision = operations::judge(&world.state, &world.state.operations[&id], &heard, now);
+    let (liveness, now) = (world.liveness_of(&["vn-1", "vn-2"]), Stamp(world.now));
+    let decision = operations::decide_next(&world.state, &world.state.operations[&id], &liveness, now);
     assert_eq!(
         decision,
         Some(OperationDecision::Wait(Reason::NoPrimary(name("vn-1"))))
@@ -49,7 +49,7 @@ fn an_open_step_waits_for_the_election_and_continues_on_the_new_primary() {
     world.promote();
     assert_eq!(ordered(&world), ["vn-2"]);
     assert!(
-        operations::plan(&world.state, &heard, now).is_empty(),
+        operations::plan(&world.state, &liveness, now).is_empty(),
         "its time starts again"
     );
     let step = &world.state.operations[&id].steps[0];
@@ -208,15 +208,15 @@ fn the_audit_record_covers_the_replication_state() {
 
 #[test]
 fn a_standby_that_is_down_raises_no_critical_alert() {
-    let alerts = |world: &TestCluster, heard: &[&str]| {
-        let mut sightings = world.heard(heard);
-        sightings.agents.get_mut(&name("vn-1")).unwrap().audited = Some(Stamp(world.now));
+    let alerts = |world: &TestCluster, agents: &[&str]| {
+        let mut liveness = world.liveness_of(agents);
+        liveness.agents.get_mut(&name("vn-1")).unwrap().audited = Some(Stamp(world.now));
         let seen = AlertInputs {
-            sightings: &sightings,
-            vitals: &Default::default(),
+            liveness: &liveness,
+            stats: &Default::default(),
             census: &Default::default(),
         };
-        let found = look(
+        let found = evaluate(
             &world.state,
             seen,
             AgeLimits { credential_ms: 0 },

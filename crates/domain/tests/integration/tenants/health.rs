@@ -62,13 +62,13 @@ fn a_transition_is_written_once_and_watchers_hear_whom_it_is_about() {
         )
         .is_none()
     );
-    let said = tell(
+    let applied = tell(
         &mut world,
         "vn-1",
         vec![(tenant(1), not(Cause::TurnedAway)), (tenant(2), inside())],
     );
-    let said = said.expect("it is news");
-    let heard: Vec<_> = said
+    let applied = applied.expect("it is news");
+    let events: Vec<_> = applied
         .events
         .iter()
         .filter_map(|event| match event {
@@ -76,8 +76,8 @@ fn a_transition_is_written_once_and_watchers_hear_whom_it_is_about() {
             _ => None,
         })
         .collect();
-    assert_eq!(heard, [(tenant(1), Some(Cause::TurnedAway))]);
-    let record = decode(&said.record.unwrap().canonical).unwrap();
+    assert_eq!(events, [(tenant(1), Some(Cause::TurnedAway))]);
+    let record = decode(&applied.record.unwrap().canonical).unwrap();
     assert_eq!(record.action, "tenant.readiness");
     assert_eq!(record.reason, format!("turned away: {}", tenant(1)));
     let since = unready(&world, 1).unwrap().1;
@@ -115,20 +115,20 @@ fn the_audit_log_names_all_of_whom_a_report_is() {
     };
     let [a, b, c, d] = [0, 1, 2, 3].map(tenant);
     assert_eq!(
-        order(4).told(),
+        order(4).summary(),
         format!("another schema version: {c}; full: {b}; ready: {a}, {d}")
     );
-    let named = |told: &str| {
-        let ids = told
+    let named = |summary: &str| {
+        let ids = summary
             .split([' ', ',', ';'])
             .filter(|word| TenantId::parse(word).is_ok());
         ids.collect::<BTreeSet<_>>().len()
     };
-    let all = order(TURNED_MAX).told();
+    let all = order(TURNED_MAX).summary();
     assert_eq!(named(&all), TURNED_MAX);
     assert!(!all.contains("more"), "{all}");
     // However many there were, a line has an end, and says how many are not in it.
-    let cut = order(5_000).told();
+    let cut = order(5_000).summary();
     let left: usize = cut
         .rsplit_once("; ")
         .unwrap()
@@ -184,23 +184,26 @@ fn an_agent_speaks_of_its_own_tenants_at_its_own_epoch() {
     };
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let actor = || Actor::Principal("spiffe://hospital/agent/vn-1".into());
-    let said = world.say_as(actor(), Command::ReportReadiness(order(epoch, 3)));
-    assert!(said.outcome.is_ok() && said.record.is_none(), "another's tenant");
+    let applied = world.say_as(actor(), Command::ReportReadiness(order(epoch, 3)));
+    assert!(
+        applied.outcome.is_ok() && applied.record.is_none(),
+        "another's tenant"
+    );
     let late = order(epoch, 1);
     world.say(Command::FenceGroup { group: name("vn-1") });
-    let said = world.say_as(actor(), Command::ReportReadiness(late));
+    let applied = world.say_as(actor(), Command::ReportReadiness(late));
     assert!(
-        matches!(said.outcome, Err(Refusal::Fenced(_))),
+        matches!(applied.outcome, Err(Refusal::Fenced(_))),
         "{:?}",
-        said.outcome
+        applied.outcome
     );
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let many = ReportReadiness {
         turned: vec![order(epoch, 1).turned[0].clone(); TURNED_MAX + 1],
         ..order(epoch, 1)
     };
-    let said = world.say_as(actor(), Command::ReportReadiness(many));
-    assert!(matches!(said.outcome, Err(Refusal::BadField { .. })));
+    let applied = world.say_as(actor(), Command::ReportReadiness(many));
+    assert!(matches!(applied.outcome, Err(Refusal::BadField { .. })));
     world
         .say_as(actor(), Command::ReportReadiness(order(epoch, 1)))
         .outcome
@@ -227,15 +230,15 @@ fn who_is_not_served_is_not_spoken_of() {
     assert!(tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway))]).is_none());
 }
 
-fn sightings(world: &TestCluster) -> AgentLiveness {
-    let mut sightings = world.heard(&["vn-1"]);
-    for sighting in sightings.agents.values_mut() {
-        sighting.audited = Some(Stamp(world.now));
+fn liveness(world: &TestCluster) -> AgentLiveness {
+    let mut liveness = world.liveness_of(&["vn-1"]);
+    for heartbeat in liveness.agents.values_mut() {
+        heartbeat.audited = Some(Stamp(world.now));
     }
-    sightings
+    liveness
 }
 
-fn vitals(world: &TestCluster) -> DatabaseMeasurements {
+fn stats(world: &TestCluster) -> DatabaseMeasurements {
     DatabaseMeasurements {
         at: Stamp(world.now),
         tried: Some(Stamp(world.now)),
@@ -254,13 +257,13 @@ fn vitals(world: &TestCluster) -> DatabaseMeasurements {
 /// Everything that is not good, but for the backup: nobody takes one, so it is unknown.
 fn bad(
     world: &TestCluster,
-    sightings: &AgentLiveness,
-    vitals: Option<&DatabaseMeasurements>,
+    liveness: &AgentLiveness,
+    stats: Option<&DatabaseMeasurements>,
     terms: AgeLimits,
 ) -> Vec<(&'static str, Grade)> {
     let tenant = &world.state.tenants[&tenant(1)];
-    let all = conditions(&world.state, tenant, sightings, vitals, terms, Stamp(world.now));
-    assert!(all.iter().all(|c| !c.told.is_empty()), "{all:?}");
+    let all = conditions(&world.state, tenant, liveness, stats, terms, Stamp(world.now));
+    assert!(all.iter().all(|c| !c.message.is_empty()), "{all:?}");
     assert_eq!(worst(&all), all.iter().map(|c| c.grade).max().unwrap());
     let backup = all.iter().find(|c| c.name == "backup");
     assert_eq!(backup.map(|c| c.grade), Some(Grade::Unknown));
@@ -273,10 +276,7 @@ fn bad(
 #[test]
 fn what_is_well_is_good_and_what_nobody_looked_at_is_unknown() {
     let world = TestCluster::hospital();
-    assert_eq!(
-        bad(&world, &sightings(&world), Some(&vitals(&world)), NO_TERMS),
-        []
-    );
+    assert_eq!(bad(&world, &liveness(&world), Some(&stats(&world)), NO_TERMS), []);
     assert_eq!(
         bad(&world, &AgentLiveness::default(), None, NO_TERMS),
         ["agent", "ready", "isolated", "load", "upkeep"].map(|name| (name, Grade::Unknown))
@@ -284,7 +284,7 @@ fn what_is_well_is_good_and_what_nobody_looked_at_is_unknown() {
     // What was seen long ago proves nothing.
     let mut later = world.clone();
     later.now += 200_000;
-    let stale = bad(&later, &sightings(&world), Some(&vitals(&world)), NO_TERMS);
+    let stale = bad(&later, &liveness(&world), Some(&stats(&world)), NO_TERMS);
     assert_eq!(
         stale,
         [
@@ -305,9 +305,9 @@ fn a_round_of_the_instance_proves_nothing_of_a_database_that_it_did_not_look_int
         later.now += ago_ms;
         let seen = DatabaseMeasurements {
             audited: Some(Stamp(world.now)),
-            ..vitals(&later)
+            ..stats(&later)
         };
-        bad(&later, &sightings(&later), Some(&seen), NO_TERMS)
+        bad(&later, &liveness(&later), Some(&seen), NO_TERMS)
     };
     assert_eq!(since(1_200_000), [], "its turn was a while ago");
     assert_eq!(since(1_200_001), [("isolated", Grade::Unknown)]);
@@ -323,9 +323,9 @@ fn where_a_turn_takes_longer_each_proof_counts_for_longer() {
         let seen = DatabaseMeasurements {
             tried: Some(Stamp(world.now - tried_ms)),
             audited: Some(Stamp(world.now - audited_ms)),
-            ..vitals(&world)
+            ..stats(&world)
         };
-        bad(&world, &sightings(&world), Some(&seen), NO_TERMS)
+        bad(&world, &liveness(&world), Some(&seen), NO_TERMS)
     };
     let unknown = ["ready", "isolated"].map(|name| (name, Grade::Unknown));
     assert_eq!(since(1_000, 180_001, 1_200_001), unknown);
@@ -337,9 +337,9 @@ fn where_a_turn_takes_longer_each_proof_counts_for_longer() {
 fn each_thing_that_is_wrong_is_graded() {
     let world = TestCluster::hospital();
     let one = |change: &dyn Fn(&mut TestCluster, &mut DatabaseMeasurements), terms| {
-        let (mut world, mut vitals) = (world.clone(), vitals(&world));
-        change(&mut world, &mut vitals);
-        bad(&world, &sightings(&world), Some(&vitals), terms)
+        let (mut world, mut stats) = (world.clone(), stats(&world));
+        change(&mut world, &mut stats);
+        bad(&world, &liveness(&world), Some(&stats), terms)
     };
     type Change<'a> = &'a dyn Fn(&mut TestCluster, &mut DatabaseMeasurements);
     let cases: [(Change<'_>, (&str, Grade)); 13] = [
@@ -405,7 +405,7 @@ fn each_thing_that_is_wrong_is_graded() {
     let mut later = world.clone();
     later.now += 5;
     assert_eq!(
-        bad(&later, &sightings(&later), Some(&vitals(&later)), old),
+        bad(&later, &liveness(&later), Some(&stats(&later)), old),
         [("credential", Grade::Warning)]
     );
 }

@@ -12,9 +12,9 @@ fn a_dedicated_tenant_gets_an_empty_group_and_no_neighbour() {
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
     world.create(1, "shared-1", "vn", None);
-    let mut alone = world.order(2, "alone", "vn", None);
-    alone.class = Class::Dedicated;
-    assert!(world.say(Command::CreateTenant(alone)).outcome.is_ok());
+    let mut dedicated = world.order(2, "alone", "vn", None);
+    dedicated.class = Class::Dedicated;
+    assert!(world.say(Command::CreateTenant(dedicated)).outcome.is_ok());
     let own = world.state.find_tenant("alone").unwrap().placement.group.clone();
     for serial in 3..9 {
         world.create(serial, &format!("shared-{serial}"), "vn", None);
@@ -41,25 +41,30 @@ fn a_dedicated_tenant_gets_an_empty_group_and_no_neighbour() {
 #[test]
 fn what_keeps_a_tenant_out_of_each_group_is_said() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
-    let told = |world: &TestCluster, class| -> Vec<String> {
+    let obstacles_for = |world: &TestCluster, class| -> Vec<String> {
         let region = name("vn");
-        let told = obstacles(&world.state, &region, class);
-        told.map(|(group, why)| format!("{group} {why}")).collect()
+        let obstacles_for = obstacles(&world.state, &region, class);
+        obstacles_for
+            .map(|(group, why)| format!("{group} {why}"))
+            .collect()
     };
     let create = |world: &mut TestCluster, serial, class| {
         let mut order = world.order(serial, &format!("t-{serial}"), "vn", None);
         order.class = class;
         world.say(Command::CreateTenant(order)).outcome
     };
-    assert_eq!(told(&world, Class::Shared), [""; 0]);
+    assert_eq!(obstacles_for(&world, Class::Shared), [""; 0]);
     world.enrol("vn-2", "vn");
-    assert_eq!(told(&world, Class::Shared), ["vn-2 is not ready yet"]);
+    assert_eq!(obstacles_for(&world, Class::Shared), ["vn-2 is not ready yet"]);
     world.up("vn-2", true);
     assert!(create(&mut world, 1, Class::Dedicated).is_ok());
-    assert_eq!(told(&world, Class::Shared), ["vn-1 is dedicated to one tenant"]);
+    assert_eq!(
+        obstacles_for(&world, Class::Shared),
+        ["vn-1 is dedicated to one tenant"]
+    );
     assert!(create(&mut world, 2, Class::Shared).is_ok());
     assert_eq!(
-        told(&world, Class::Dedicated),
+        obstacles_for(&world, Class::Dedicated),
         ["vn-1 is not empty", "vn-2 is not empty"]
     );
     world.up("vn-2", false);
@@ -67,7 +72,7 @@ fn what_keeps_a_tenant_out_of_each_group_is_said() {
         "vn-1 is dedicated to one tenant",
         "vn-2 is down: its PostgreSQL does not answer",
     ];
-    assert_eq!(told(&world, Class::Shared), all);
+    assert_eq!(obstacles_for(&world, Class::Shared), all);
     assert!(
         create(&mut world, 3, Class::Shared).is_err(),
         "placed on one that is down"
@@ -77,7 +82,7 @@ fn what_keeps_a_tenant_out_of_each_group_is_said() {
     let full = world.state.groups.get_mut(&name("vn-2")).unwrap();
     full.capacity = 1;
     assert_eq!(
-        told(&world, Class::Shared)[1],
+        obstacles_for(&world, Class::Shared)[1],
         "vn-2 is full: it holds 1 databases"
     );
     assert!(
@@ -85,7 +90,7 @@ fn what_keeps_a_tenant_out_of_each_group_is_said() {
         "placed beyond what it may hold"
     );
     world.state.groups.get_mut(&name("vn-2")).unwrap().fenced = true;
-    assert_eq!(told(&world, Class::Shared)[1], "vn-2 is fenced");
+    assert_eq!(obstacles_for(&world, Class::Shared)[1], "vn-2 is fenced");
     assert!(
         create(&mut world, 5, Class::Shared).is_err(),
         "placed on one that is fenced"

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use reeve_domain::plan::AgentLiveness;
-use reeve_domain::plan::operations::{OperationDecision, judge};
+use reeve_domain::plan::operations::{OperationDecision, decide_next};
 use reeve_domain::request::Key;
 use reeve_domain::{Answer, NodeId, Operation, OperationId, Revision, Stamp, State};
 use reeve_proto::convert::BadField;
@@ -42,16 +42,16 @@ use reeve_consensus::{PublishedState, ReadConsistency, ReadView, RemovalPermit, 
 /// A node without word from a quorum for so long says so unasked.
 const FRESH_MAX: Duration = Duration::from_secs(10);
 /// A certificate proves that its holder was enrolled; a node that does not know it yet asks once.
-const RECOGNISE_PATIENCE: Duration = Duration::from_secs(2);
+const RECOGNISE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two tries of the archive's own repair.
 pub(super) const ARCHIVE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Shared by all handlers of one node; cheap to clone.
 #[derive(Clone)]
 pub(super) struct HandlerContext {
-    pub rooms: NodeContext,
-    pub pace: Arc<RateLimits>,
-    pub room: Arc<ConcurrencyLimiter>,
+    pub node: NodeContext,
+    pub rate_limits: Arc<RateLimits>,
+    pub concurrency: Arc<ConcurrencyLimiter>,
     /// Turns to send a whole listing.
     pub listings: FairSemaphore,
     /// The turn to sign records for an agent.
@@ -62,7 +62,7 @@ pub(super) struct HandlerContext {
     relay: WakerRelay,
     linearizing: ReadBatcher<ReadView>,
     /// This node is about to stop.
-    pub leaving: CancellationToken,
+    pub shutdown: CancellationToken,
 }
 
 /// The State of one moment.
@@ -102,19 +102,19 @@ pub(super) struct ProposalOutcome {
 /// What is seen of agents now.
 pub(super) struct LivenessView {
     pub state: StateView,
-    pub sightings: AgentLiveness,
+    pub liveness: AgentLiveness,
     pub now: Stamp,
 }
 
 impl LivenessView {
     /// An operation with what it waits for.
     pub(super) fn operation(&self, operation: &Operation) -> v1::Operation {
-        let waits_for = match judge(&self.state, operation, &self.sightings, self.now) {
+        let waits_for = match decide_next(&self.state, operation, &self.liveness, self.now) {
             Some(OperationDecision::Wait(reason)) => reason.to_string(),
             Some(OperationDecision::AtWork { agent }) => format!("agent {agent}, running"),
             Some(OperationDecision::Timeout(_)) | None => String::new(),
         };
-        let progress = self.sightings.progress_of(operation);
+        let progress = self.liveness.progress_of(operation);
         v1::Operation {
             progress: progress.map(|progress| convert::progress(&self.state, operation, progress)),
             ..convert::operation(operation, waits_for)
@@ -123,11 +123,11 @@ impl LivenessView {
 }
 
 impl HandlerContext {
-    pub(super) fn new(rooms: NodeContext, limits: &Limits, leaving: CancellationToken) -> HandlerContext {
+    pub(super) fn new(node: NodeContext, limits: &Limits, shutdown: CancellationToken) -> HandlerContext {
         HandlerContext {
-            rooms,
-            pace: Arc::new(RateLimits::new(limits.rates)),
-            room: Arc::new(ConcurrencyLimiter::new(limits)),
+            node,
+            rate_limits: Arc::new(RateLimits::new(limits.rates)),
+            concurrency: Arc::new(ConcurrencyLimiter::new(limits)),
             listings: FairSemaphore::new(limits.listings, limits.listings_per_principal),
             signing: Arc::default(),
             hashes: StateHashCache::by(State::hash),
@@ -135,7 +135,7 @@ impl HandlerContext {
             newest: OperationIndex::default(),
             relay: WakerRelay::begin(),
             linearizing: ReadBatcher::default(),
-            leaving,
+            shutdown,
         }
     }
 
@@ -149,24 +149,24 @@ impl HandlerContext {
     /// Counts a refusal for coming too fast, or for too many at once.
     pub(super) fn counted<T>(&self, class: LimitClass, checked: Result<T, Status>) -> Result<T, Status> {
         if checked.is_err() {
-            self.rooms.metrics.too_much(class.word());
+            self.node.metrics.too_much(class.as_str());
         }
         checked
     }
 
     /// The caller is known and its role holds the action. Who joined a moment ago may be new to this node.
     pub(super) async fn recognise(&self, call: &AdmittedCall) -> Result<(), Status> {
-        match policy::standing(&self.state(), &call.caller, call.action()) {
+        match policy::authorize_role(&self.state(), &call.caller, call.action()) {
             Ok(_) => Ok(()),
             Err(Denied::Unknown(_)) => {
-                let deadline = call.deadline.min(Instant::now() + RECOGNISE_PATIENCE);
+                let deadline = call.deadline.min(Instant::now() + RECOGNISE_TIMEOUT);
                 let view = self
-                    .rooms
+                    .node
                     .consensus
                     .read(ReadConsistency::Linearizable, deadline)
                     .await;
                 let view = view.map_err(unavailable)?;
-                policy::standing(view.state(), &call.caller, call.action())?;
+                policy::authorize_role(view.state(), &call.caller, call.action())?;
                 Ok(())
             }
             Err(denied) => Err(denied.into()),
@@ -175,7 +175,7 @@ impl HandlerContext {
 
     /// The State of now, as this node has it.
     pub(super) fn state(&self) -> StateView {
-        StateView(self.rooms.consensus.published())
+        StateView(self.node.consensus.published())
     }
 
     /// The State of now when it holds what is looked for; otherwise one that nobody is ahead of.
@@ -197,7 +197,7 @@ impl HandlerContext {
         call: &AdmittedCall,
         level: ReadConsistency,
     ) -> Result<StateRead, Status> {
-        let read = pin!(self.rooms.consensus.read(level, call.deadline));
+        let read = pin!(self.node.consensus.read(level, call.deadline));
         let view = match level {
             ReadConsistency::Bounded(_) | ReadConsistency::Stale => read.await,
             ReadConsistency::AtLeast(_) => self.wait(call, read).await,
@@ -212,7 +212,7 @@ impl HandlerContext {
 
     /// Waits for consensus. A call that was handed on runs on its very thread, and must not need the calls' one.
     async fn wait<F: Future + Unpin>(&self, call: &AdmittedCall, work: F) -> F::Output {
-        match call.is_carried {
+        match call.is_forwarded {
             true => work.await,
             false => self.relay.wait(work).await,
         }
@@ -222,7 +222,7 @@ impl HandlerContext {
     pub(super) fn stale(&self) -> StateRead {
         // The age last: who is stopped for a while between the two has an older view, and says so.
         let state = self.state();
-        let staleness = self.rooms.consensus.age_of(&state.0);
+        let staleness = self.node.consensus.age_of(&state.0);
         let freshness = self.freshness(state.revision, staleness);
         StateRead {
             state,
@@ -234,11 +234,11 @@ impl HandlerContext {
     /// What this node says of itself unasked.
     pub(super) fn freshness(&self, revision: Revision, staleness: Option<Duration>) -> v1::Freshness {
         let stale = staleness.is_none_or(|staleness| staleness > FRESH_MAX);
-        convert::freshness(revision, staleness, stale, self.rooms.node_id)
+        convert::freshness(revision, staleness, stale, self.node.node_id)
     }
 
     fn reading(&self, state: StateView, staleness: Option<Duration>, stale: bool) -> StateRead {
-        let freshness = convert::freshness(state.revision, staleness, stale, self.rooms.node_id);
+        let freshness = convert::freshness(state.revision, staleness, stale, self.node.node_id);
         StateRead {
             state,
             staleness,
@@ -248,7 +248,7 @@ impl HandlerContext {
 
     /// Returns when this node has the revision.
     pub(super) async fn reach(&self, revision: Revision) {
-        self.rooms.consensus.wait_for_revision(revision).await;
+        self.node.consensus.wait_for_revision(revision).await;
     }
 
     /// Returns when this node's State is newer than this.
@@ -271,9 +271,9 @@ impl HandlerContext {
         permit: Permit,
         intent: Intent,
     ) -> Result<ProposalOutcome, Status> {
-        let patience = call.deadline.saturating_duration_since(Instant::now());
+        let timeout = call.deadline.saturating_duration_since(Instant::now());
         let intent = intent.traced(call.trace_id.clone());
-        let proposed = pin!(policy::propose(&self.rooms, permit, intent, patience));
+        let proposed = pin!(policy::propose(&self.node, permit, intent, timeout));
         let committed = self.wait(call, proposed).await.map_err(unavailable)?;
         let state = self.state();
         let answer = committed
@@ -287,16 +287,16 @@ impl HandlerContext {
     }
 
     /// Lets a node leave, in its turn.
-    pub(super) async fn propose_in_turn(
+    pub(super) async fn propose_with_permit(
         &self,
         call: &AdmittedCall,
         permit: Permit,
         intent: Intent,
-        turn: &RemovalPermit,
+        removal_permit: &RemovalPermit,
     ) -> Result<(), Status> {
-        let patience = call.deadline.saturating_duration_since(Instant::now());
+        let timeout = call.deadline.saturating_duration_since(Instant::now());
         let intent = intent.traced(call.trace_id.clone());
-        let committed = policy::propose_in_turn(&self.rooms, permit, intent, patience, turn)
+        let committed = policy::propose_with_permit(&self.node, permit, intent, timeout, removal_permit)
             .await
             .map_err(unavailable)?;
         let answer = committed.outcome.map_err(|refusal| error::refusal(&refusal));
@@ -304,13 +304,13 @@ impl HandlerContext {
     }
 
     /// The turn to let a node leave.
-    pub(super) async fn turn_to_leave(&self, call: &AdmittedCall) -> Result<RemovalPermit, Status> {
-        let turn = self.rooms.consensus.turn_to_leave(call.deadline).await;
-        turn.map_err(unavailable)
+    pub(super) async fn removal_permit(&self, call: &AdmittedCall) -> Result<RemovalPermit, Status> {
+        let removal_permit = self.node.consensus.removal_permit(call.deadline).await;
+        removal_permit.map_err(unavailable)
     }
 
     /// The same, or only what would come of it: every refusal that can be foreseen, and a State that nobody else sees.
-    pub(super) async fn propose_or_rehearse(
+    pub(super) async fn propose_or_dry_run(
         &self,
         call: &AdmittedCall,
         permit: Permit,
@@ -321,7 +321,7 @@ impl HandlerContext {
             return self.propose(call, permit, intent).await;
         }
         let reading = self.read(call, ReadConsistency::Linearizable).await?;
-        let (state, applied) = policy::rehearse(permit, intent, &reading.state);
+        let (state, applied) = policy::dry_run(permit, intent, &reading.state);
         let answer = applied
             .outcome
             .map_err(|refusal| refused(call.rpc, &refusal, &state))?;
@@ -337,19 +337,19 @@ impl HandlerContext {
     }
 
     /// What is seen of agents now: the leader's memory, wherever this node stands.
-    pub(super) async fn sight(&self) -> LivenessView {
-        let sightings = self.rooms.sightings.read().await;
+    pub(super) async fn liveness(&self) -> LivenessView {
+        let liveness = self.node.liveness.read().await;
         let state = self.state();
         LivenessView {
             now: controllers::now(&state),
             state,
-            sightings,
+            liveness,
         }
     }
 
     /// Passes a heartbeat on; whether the leader heard it.
-    pub(super) async fn sighted(&self, beat: AgentHeartbeat) -> bool {
-        self.rooms.sightings.report(beat).await
+    pub(super) async fn record_heartbeat(&self, beat: AgentHeartbeat) -> bool {
+        self.node.liveness.report(beat).await
     }
 
     /// An operation, from State or from the archive.
@@ -361,18 +361,18 @@ impl HandlerContext {
         if let Some(operation) = state.operations.get(id) {
             return Ok(Some(Operation::clone(operation)));
         }
-        let (archive, id) = (self.rooms.archive.clone(), id.clone());
+        let (archive, id) = (self.node.archive.clone(), id.clone());
         self.archived(move || archive.operation(&id)).await
     }
 
     /// Reads the archive off the threads that answer.
     pub(super) async fn archived<T: Send + 'static>(
         &self,
-        look: impl FnOnce() -> Result<T, ArchiveError> + Send + 'static,
+        read: impl FnOnce() -> Result<T, ArchiveError> + Send + 'static,
     ) -> Result<T, Status> {
-        let looked = tokio::task::spawn_blocking(look).await;
-        let looked = looked.map_err(|error| status::internal("reading the archive", &error))?;
-        looked.map_err(|error| match error {
+        let result = tokio::task::spawn_blocking(read).await;
+        let result = result.map_err(|error| status::internal("reading the archive", &error))?;
+        result.map_err(|error| match error {
             error if error.passes() => {
                 error::retry(Reason::ArchiveIncomplete, error.to_string(), ARCHIVE_PAUSE)
             }
@@ -390,7 +390,7 @@ impl HandlerContext {
             true => &self.content_hashes,
             false => &self.hashes,
         };
-        let known = hashes.of(&state.0, || self.rooms.consensus.published());
+        let known = hashes.of(&state.0, || self.node.consensus.published());
         let known = known
             .await
             .map_err(|error| status::internal("hashing the state", &error))?;
@@ -399,7 +399,7 @@ impl HandlerContext {
 
     /// This node.
     pub(super) fn node_id(&self) -> NodeId {
-        self.rooms.node_id
+        self.node.node_id
     }
 }
 

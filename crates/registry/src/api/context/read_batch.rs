@@ -143,34 +143,34 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     /// Answers how many have asked, itself included.
-    async fn ask(asked: &AtomicU64) -> Result<u64, ()> {
-        Ok(asked.fetch_add(1, Ordering::Relaxed) + 1)
+    async fn ask(calls: &AtomicU64) -> Result<u64, ()> {
+        Ok(calls.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
     #[tokio::test]
     async fn those_who_come_together_ask_once_but_for_who_has_less_time() {
-        let (together, asked, deadline) =
+        let (together, ask_count, deadline) =
             (ReadBatcher::default(), AtomicU64::new(0), Instant::now() + MINUTE);
         for round in 1..=3 {
-            let calls = (0..20).map(|_| together.answer(deadline, ask(&asked)));
+            let calls = (0..20).map(|_| together.answer(deadline, ask(&ask_count)));
             assert_eq!(join_all(calls).await, [Ok(round); 20]);
         }
         let calls =
-            [deadline, deadline - MINUTE, deadline + MINUTE].map(|own| together.answer(own, ask(&asked)));
+            [deadline, deadline - MINUTE, deadline + MINUTE].map(|own| together.answer(own, ask(&ask_count)));
         assert_eq!(join_all(calls).await, [Ok(5), Ok(4), Ok(5)]);
     }
 
     #[tokio::test]
     async fn who_comes_after_the_question_does_not_get_its_answer() {
         let (together, deadline) = (ReadBatcher::default(), Instant::now() + MINUTE);
-        let (asks, has_asked) = oneshot::channel();
+        let (asks, started) = oneshot::channel();
         let (answer, answered) = oneshot::channel();
         let first = together.answer(deadline, async {
             asks.send(()).unwrap();
             answered.await
         });
         let late = async {
-            has_asked.await.unwrap();
+            started.await.unwrap();
             let mut late = pin!(together.answer(deadline, async { Ok::<_, ()>("new") }));
             assert!(poll!(&mut late).is_pending());
             answer.send("old").unwrap();
@@ -181,17 +181,17 @@ mod tests {
 
     #[tokio::test]
     async fn guests_of_a_host_that_fails_or_leaves_ask_for_themselves() {
-        let (together, asked, deadline) =
+        let (together, calls, deadline) =
             (ReadBatcher::default(), AtomicU64::new(0), Instant::now() + MINUTE);
         let fails = together.answer(deadline, async { Err(()) });
-        let guest = together.answer(deadline, ask(&asked));
+        let guest = together.answer(deadline, ask(&calls));
         assert_eq!(tokio::join!(biased; fails, guest), (Err(()), Ok(1)));
 
         let mut leaves = Box::pin(together.answer(deadline, pending::<Result<u64, ()>>()));
-        let mut guest = pin!(together.answer(deadline, ask(&asked)));
+        let mut guest = pin!(together.answer(deadline, ask(&calls)));
         assert!(poll!(&mut leaves).is_pending() && poll!(&mut guest).is_pending());
         drop(leaves);
         assert_eq!(guest.await, Ok(2));
-        assert_eq!(together.answer(deadline, ask(&asked)).await, Ok(3));
+        assert_eq!(together.answer(deadline, ask(&calls)).await, Ok(3));
     }
 }

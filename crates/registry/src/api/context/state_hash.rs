@@ -45,8 +45,8 @@ impl StateHashCache {
         state: &Arc<PublishedState>,
         now: impl FnOnce() -> Arc<PublishedState>,
     ) -> Result<HashedState, JoinError> {
-        let mut turn = self.known.clone().lock_owned().await;
-        if let Some(known) = turn.as_ref().filter(|known| is_as_new(known, state)) {
+        let mut guard = self.known.clone().lock_owned().await;
+        if let Some(known) = guard.as_ref().filter(|known| is_as_new(known, state)) {
             return Ok(known.clone());
         }
         let reckon = self.reckon.clone();
@@ -54,7 +54,7 @@ impl StateHashCache {
         // The turn goes along: whoever asked may leave, and still there is only one under way.
         let reckoned = tokio::task::spawn_blocking(move || {
             let hash = reckon(&of.state);
-            turn.insert(HashedState { of, hash }).clone()
+            guard.insert(HashedState { of, hash }).clone()
         });
         reckoned.await
     }
@@ -140,13 +140,13 @@ mod tests {
         let (hashes, begins, go) = slow();
         for changes in 1..=3 {
             let hashes = hashes.clone();
-            let asked =
+            let request =
                 tokio::spawn(async move { hashes.of(&after(changes), || after(changes)).await.map(drop) });
             if changes == 1 {
                 assert_eq!(tokio::task::block_in_place(|| begins.recv()), Ok(1));
             }
-            asked.abort();
-            assert!(asked.await.unwrap_err().is_cancelled());
+            request.abort();
+            assert!(request.await.unwrap_err().is_cancelled());
         }
         let last = tokio::spawn(async move { hashes.of(&after(4), || after(4)).await.unwrap() });
         // It waits in vain for a second one to begin; there is nothing else that it could wait for.

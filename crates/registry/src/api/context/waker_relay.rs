@@ -108,10 +108,10 @@ mod tests {
     #[tokio::test]
     async fn calls_that_end_together_are_answered_together() {
         assert_eq!(sent_together(Some(WakerRelay::begin())).await, [CALLS]);
-        let alone = sent_together(None).await;
+        let without_relay = sent_together(None).await;
         assert!(
-            alone.len() > CALLS / 2,
-            "the runtime needs no relay any more: {alone:?}"
+            without_relay.len() > CALLS / 2,
+            "the runtime needs no relay any more: {without_relay:?}"
         );
     }
 

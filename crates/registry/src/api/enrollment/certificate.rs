@@ -20,38 +20,38 @@ use crate::policy::{self, CERTIFICATE_ISSUE, Intent};
 
 /// For a service, a person, or an agent's calls.
 pub(crate) async fn client(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     principal: &str,
     csr: &str,
 ) -> Result<String, Status> {
-    issue(desk, call, principal, csr, Usage::Client).await
+    issue(ctx, call, principal, csr, Usage::Client).await
 }
 
 /// For a registry node.
 pub(crate) async fn node(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     principal: &str,
     csr: &str,
     addresses: [&str; 2],
 ) -> Result<String, Status> {
-    issue(desk, call, principal, csr, Usage::node_at(addresses)).await
+    issue(ctx, call, principal, csr, Usage::node_at(addresses)).await
 }
 
 /// For the PostgreSQL beside an agent.
 pub(crate) async fn postgres(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     principal: &str,
     csr: &str,
     hosts: Vec<String>,
 ) -> Result<String, Status> {
-    issue(desk, call, principal, csr, Usage::Postgres { hosts }).await
+    issue(ctx, call, principal, csr, Usage::Postgres { hosts }).await
 }
 
 async fn issue(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     principal: &str,
     csr: &str,
@@ -63,8 +63,8 @@ async fn issue(
         Usage::Client => "client".to_owned(),
         Usage::Postgres { hosts } => format!("postgres {}", hosts.join(" ")),
     };
-    let is_tracked = usage == Usage::Client && desk.state().cluster.version >= version::CERTIFICATE_EXPIRY;
-    let signed = desk.rooms.authority.issue(csr, &id, usage);
+    let is_tracked = usage == Usage::Client && ctx.state().cluster.version >= version::CERTIFICATE_EXPIRY;
+    let signed = ctx.node.authority.issue(csr, &id, usage);
     let signed = tokio::time::timeout_at(call.deadline, signed)
         .await
         .map_err(|_| status::no_leader())?;
@@ -77,7 +77,7 @@ async fn issue(
         detail: format!("serial {} {what}", hex::encode(&leaf.serial)),
         validity: is_tracked.then(|| validity(&leaf)),
     };
-    record(desk, call, witness).await?;
+    record(ctx, call, witness).await?;
     Ok(chain)
 }
 
@@ -89,15 +89,15 @@ fn not_signed(error: IssueError) -> Status {
 }
 
 /// Without its record committed, a certificate stays here and is forgotten.
-async fn record(desk: &HandlerContext, call: &AdmittedCall, witness: AuditOnly) -> Result<(), Status> {
-    let state = desk.state();
+async fn record(ctx: &HandlerContext, call: &AdmittedCall, witness: AuditOnly) -> Result<(), Status> {
+    let state = ctx.state();
     let permit = match call.caller.spiffe() {
         Some(_) if call.action() != Action::Join => {
             policy::decide(&state, &call.caller, call.action(), None)?
         }
         _ => policy::for_joiner(&state, &call.caller),
     };
-    desk.propose(call, permit, Intent::new(Command::Witness(witness)))
+    ctx.propose(call, permit, Intent::new(Command::Witness(witness)))
         .await?;
     Ok(())
 }

@@ -40,11 +40,14 @@ impl PresentedToken {
     pub(crate) fn parse(
         id: &str,
         secret: &str,
-        asked: &[&[u8]],
+        request_parts: &[&[u8]],
         expect: JoinKind,
     ) -> Result<PresentedToken, Status> {
         let invalid = || error::refusal(&Refusal::TokenInvalid);
-        let hashes: Vec<_> = asked.iter().map(|part| digest::of_bytes(&[part])).collect();
+        let hashes: Vec<_> = request_parts
+            .iter()
+            .map(|part| digest::of_bytes(&[part]))
+            .collect();
         let hashes: Vec<&[u8]> = hashes.iter().map(|hash| hash.as_slice()).collect();
         Ok(PresentedToken(RedeemToken {
             id: TokenId::parse(id).map_err(|_| invalid())?,
@@ -71,14 +74,14 @@ impl PresentedToken {
 /// Writes down the token that a node drew for itself, when it shows the certificate of its former id, and says which that
 /// is. Without rights that one has left the roll: then the token was written down before, or an admin has to make one.
 pub(crate) async fn vouch(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     shown: &PresentedToken,
 ) -> Result<Option<NodeId>, Status> {
     let Some(former) = call.caller.node().map(NodeId) else {
         return Ok(None);
     };
-    let Ok(permit) = policy::decide(&desk.state(), &call.caller, Action::KnowSelf, None) else {
+    let Ok(permit) = policy::decide(&ctx.state(), &call.caller, Action::KnowSelf, None) else {
         return Ok(None);
     };
     let order = MintToken {
@@ -93,19 +96,19 @@ pub(crate) async fn vouch(
         ttl_ms: TOKEN_TTL_MS_MAX,
         former: Some(former),
     };
-    desk.propose(call, permit, Intent::new(Command::MintToken(order)))
+    ctx.propose(call, permit, Intent::new(Command::MintToken(order)))
         .await?;
     Ok(Some(former))
 }
 
 /// Spends the token. The principal exists from now on; its certificate is still to be made.
 pub(crate) async fn redeem(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     shown: PresentedToken,
 ) -> Result<Enrollment, Status> {
-    let permit = policy::for_joiner(&desk.state(), &call.caller);
-    let answered = desk
+    let permit = policy::for_joiner(&ctx.state(), &call.caller);
+    let answered = ctx
         .propose(call, permit, Intent::new(Command::RedeemToken(shown.0)))
         .await?;
     let Answer::Redeemed(redeemed) = answered.answer else {
@@ -139,8 +142,8 @@ mod tests {
     #[test]
     fn another_request_is_another_try() {
         let good = token::JoinToken::mint([7; 32]).unwrap();
-        let hash = |asked: &[&[u8]]| {
-            PresentedToken::parse(good.id(), &good.secret_text(), asked, JoinKind::Agent)
+        let hash = |request_parts: &[&[u8]]| {
+            PresentedToken::parse(good.id(), &good.secret_text(), request_parts, JoinKind::Agent)
                 .ok()
                 .unwrap()
                 .0

@@ -33,7 +33,7 @@ pub(crate) struct BodyLimits {
     /// The longest message.
     pub message: PermitLimit,
     /// How long the whole body may take; none when it goes on for as long as its caller likes.
-    pub patience: Option<PermitLimit>,
+    pub timeout: Option<PermitLimit>,
     /// Where its bytes are counted; none where so few calls are let in that they need not be.
     pub weight: Option<BytesPermit>,
 }
@@ -41,14 +41,14 @@ pub(crate) struct BodyLimits {
 impl BodyLimits {
     /// Whether it is one message and then ends.
     fn is_one(&self) -> bool {
-        self.patience.is_some()
+        self.timeout.is_some()
     }
 
     /// What is left of it holds its callers to these terms.
     pub(crate) fn hold(self, body: Body) -> Body {
         let until = self
-            .patience
-            .map(|patience| Instant::now() + Duration::from_millis(patience.most as u64));
+            .timeout
+            .map(|timeout| Instant::now() + Duration::from_millis(timeout.most as u64));
         Body::new(LimitedBody {
             body,
             terms: self,
@@ -69,8 +69,8 @@ impl BodyLimits {
 
     fn too_slow(&self) -> Status {
         let (setting, most) = self
-            .patience
-            .map_or(("", 0), |patience| (patience.setting, patience.most));
+            .timeout
+            .map_or(("", 0), |timeout| (timeout.setting, timeout.most));
         let message =
             format!("the request was not fully received within {most} ms ({setting}); send it again");
         let most = most.to_string();

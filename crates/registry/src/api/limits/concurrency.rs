@@ -125,10 +125,10 @@ pub(crate) struct ConcurrencyLimiter {
     bytes_of_agents: KeyedSemaphore<Arc<str>>,
     /// Of large answers on their way out.
     answers: KeyedSemaphore<Arc<str>>,
-    answer_patience: Duration,
+    response_timeout: Duration,
     bytes_each: PermitLimit,
     bytes_joiner: PermitLimit,
-    patience: PermitLimit,
+    timeout: PermitLimit,
 }
 
 /// A place in the room, until it is dropped.
@@ -208,15 +208,15 @@ impl ConcurrencyLimiter {
                 "limits.answer_bytes_per_principal",
                 limits.answer_bytes_per_principal,
             ),
-            answer_patience: Duration::from_millis(limits.answer_ms),
+            response_timeout: Duration::from_millis(limits.answer_ms),
             bytes_each: bound("limits.request_bytes", limits.request_bytes),
             bytes_joiner: bound("limits.request_bytes_joiner", limits.request_bytes_joiner),
-            patience: bound("limits.request_ms", limits.request_ms as usize),
+            timeout: bound("limits.request_ms", limits.request_ms as usize),
         }
     }
 
     /// A place for a caller's call: a principal's, or that of the address of one who has no name.
-    pub(crate) fn enter(&self, kind: CallKind, who: &Arc<str>) -> Result<CallPermit, Status> {
+    pub(crate) fn admit(&self, kind: CallKind, who: &Arc<str>) -> Result<CallPermit, Status> {
         let seats = match kind {
             CallKind::Call | CallKind::Page | CallKind::Push => &self.calls,
             CallKind::Join => &self.joins,
@@ -248,7 +248,7 @@ impl ConcurrencyLimiter {
                 return Ok(None);
             }
         };
-        ResponseLimits::begin(&self.answers, who, bytes, self.answer_patience).map(Some)
+        ResponseLimits::begin(&self.answers, who, bytes, self.response_timeout).map(Some)
     }
 
     fn terms(&self, kind: CallKind, who: &Arc<str>) -> BodyLimits {
@@ -263,7 +263,7 @@ impl ConcurrencyLimiter {
             CallKind::Call | CallKind::Page | CallKind::Stream => (self.bytes_each, counted(&self.bytes)),
             CallKind::Push => (PUSH_BYTES, counted(&self.bytes)),
         };
-        let patience = match kind {
+        let timeout = match kind {
             CallKind::Call
             | CallKind::Page
             | CallKind::Push
@@ -271,13 +271,13 @@ impl ConcurrencyLimiter {
             | CallKind::Health
             | CallKind::Renewal
             | CallKind::Replication
-            | CallKind::Stream => Some(self.patience),
+            | CallKind::Stream => Some(self.timeout),
             // A session bounds the time between two messages itself; reflection waits for the next question.
             CallKind::Reflection | CallKind::Session => None,
         };
         BodyLimits {
             message,
-            patience,
+            timeout,
             weight,
         }
     }

@@ -59,28 +59,30 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn one_principal_has_its_share_however_many_of_it_wait() {
-        let turns = FairSemaphore::new(3, 2);
+        let semaphore = FairSemaphore::new(3, 2);
         let [greedy, other, third]: [Arc<str>; 3] = ["greedy", "other", "third"].map(Into::into);
-        let _first = turns.take(&greedy).await.unwrap();
-        let second = turns.take(&greedy).await.unwrap();
-        let mut waiting: Vec<_> = (0..10).map(|_| Box::pin(turns.take(&greedy))).collect();
-        for turn in &mut waiting {
-            assert!(futures::poll!(turn.as_mut()).is_pending());
+        let _first = semaphore.take(&greedy).await.unwrap();
+        let second = semaphore.take(&greedy).await.unwrap();
+        let mut waiting: Vec<_> = (0..10).map(|_| Box::pin(semaphore.take(&greedy))).collect();
+        for waiter in &mut waiting {
+            assert!(futures::poll!(waiter.as_mut()).is_pending());
         }
         // The greedy one has not got them all.
-        let others = tokio::time::timeout(PATIENCE, turns.take(&other)).await.unwrap();
+        let others = tokio::time::timeout(TIMEOUT, semaphore.take(&other))
+            .await
+            .unwrap();
         assert!(futures::poll!(waiting[0].as_mut()).is_pending());
         drop(second);
         let next = futures::poll!(waiting[0].as_mut());
         assert!(next.is_ready(), "its own line moves in order");
         assert!(futures::poll!(waiting[1].as_mut()).is_pending());
         drop((waiting, others, next));
-        let _third = turns.take(&third).await.unwrap();
-        let known = turns.lines.lock().len();
+        let _third = semaphore.take(&third).await.unwrap();
+        let known = semaphore.lines.lock().len();
         assert_eq!(known, 2, "who has no turn and waits for none is forgotten");
     }
 }

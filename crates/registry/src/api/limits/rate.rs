@@ -52,7 +52,7 @@ impl LimitClass {
     }
 
     /// As metrics name it.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             LimitClass::Read => "read",
             LimitClass::Write => "write",

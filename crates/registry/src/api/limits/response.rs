@@ -28,24 +28,24 @@ pub(crate) const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// The room that an answer takes if it is large, and by which connection it leaves.
 pub(crate) struct ResponseLimits {
-    room: KeyedPermit<Arc<str>>,
-    patience: Duration,
+    bytes_permit: KeyedPermit<Arc<str>>,
+    timeout: Duration,
     line: Option<ConnectionHandle>,
 }
 
 impl ResponseLimits {
     /// Takes so much room for now: who has left too many untaken is refused before anything was done.
     pub(crate) fn begin(
-        room: &KeyedSemaphore<Arc<str>>,
+        semaphore: &KeyedSemaphore<Arc<str>>,
         who: &Arc<str>,
         bytes: usize,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ResponseLimits, LimitReached> {
-        let mut room = room.none(who.clone());
-        room.resize(bytes)?;
+        let mut bytes_permit = semaphore.none(who.clone());
+        bytes_permit.resize(bytes)?;
         Ok(ResponseLimits {
-            room,
-            patience,
+            bytes_permit,
+            timeout,
             line: None,
         })
     }
@@ -56,38 +56,38 @@ impl ResponseLimits {
     }
 
     /// Has what an answer consists of keep its call's place, and counts it as soon as it is known.
-    pub(crate) fn count(self, body: Body, place: KeyedPermit<Arc<str>>) -> Body {
+    pub(crate) fn count(self, body: Body, call_permit: KeyedPermit<Arc<str>>) -> Body {
         Body::new(CountedBody {
             body,
-            answer: Some((self, place)),
+            answer: Some((self, call_permit)),
         })
     }
 
     /// The same bytes; when the last of them is gone, so is what they took.
-    fn carry(mut self, bytes: Bytes, place: KeyedPermit<Arc<str>>) -> Result<Bytes, Status> {
+    fn carry(mut self, bytes: Bytes, call_permit: KeyedPermit<Arc<str>>) -> Result<Bytes, Status> {
         let size = match bytes.len() {
             small if small <= SMALL_BYTES_MAX => 0,
             large => large,
         };
-        let room = self.room.resize(size);
-        room.map_err(|full| refuse(full, CALL_PAUSE))?;
+        let resized = self.bytes_permit.resize(size);
+        resized.map_err(|full| refuse(full, CALL_PAUSE))?;
         let in_flight = self.line.map(|line| {
             if let Some(watch) = line.watch() {
-                tokio::spawn(look_after(watch, self.patience, place.holder().clone()));
+                tokio::spawn(watch_for_stall(watch, self.timeout, call_permit.holder().clone()));
             }
             line.in_flight()
         });
-        Ok(tie(bytes, (place, self.room, in_flight)))
+        Ok(tie(bytes, (call_permit, self.bytes_permit, in_flight)))
     }
 }
 
 /// Closes a connection that takes an answer too slowly or not at all, and ends with it. One task for each connection: one
 /// for each answer would cost more than many an answer does.
-async fn look_after(watch: StallMonitor, patience: Duration, who: Arc<str>) {
+async fn watch_for_stall(watch: StallMonitor, timeout: Duration, who: Arc<str>) {
     loop {
-        tokio::time::sleep(patience).await;
+        tokio::time::sleep(timeout).await;
         let Some(line) = watch.line() else { return };
-        if line.look() {
+        if line.check_stalled() {
             if line.cut() {
                 tracing::warn!(client = %who, "the client did not read a response in time; closing its connection");
             }
@@ -131,15 +131,17 @@ impl http_body::Body for CountedBody {
             end => return Poll::Ready(end),
         };
         let bytes = match (frame.into_data(), self.answer.take()) {
-            (Ok(bytes), Some((answer, place))) => answer.carry(bytes, place),
+            (Ok(bytes), Some((answer, call_permit))) => answer.carry(bytes, call_permit),
             (Ok(bytes), None) => Ok(bytes),
             (Err(trailers), _) => return Poll::Ready(Some(Ok(trailers))),
         };
         let frame = bytes.map(Frame::data).or_else(|refused| {
             self.body = Body::empty();
-            let mut last_word = HeaderMap::new();
-            refused.add_header(&mut last_word).map_err(axum::Error::new)?;
-            Ok(Frame::trailers(last_word))
+            let mut error_trailers = HeaderMap::new();
+            refused
+                .add_header(&mut error_trailers)
+                .map_err(axum::Error::new)?;
+            Ok(Frame::trailers(error_trailers))
         });
         Poll::Ready(Some(frame))
     }

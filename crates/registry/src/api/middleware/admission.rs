@@ -50,7 +50,7 @@ pub(crate) struct AdmittedCall {
     /// Ties the audit record to the caller's trace; empty without one.
     pub trace_id: String,
     /// Whether another node took it at its door, for this one to carry out.
-    pub is_carried: bool,
+    pub is_forwarded: bool,
 }
 
 impl AdmittedCall {
@@ -61,8 +61,8 @@ impl AdmittedCall {
 }
 
 /// Stands before every handler. The desk is shared: axum makes two copies of a state for each call.
-pub(crate) async fn door(
-    State(desk): State<Arc<HandlerContext>>,
+pub(crate) async fn admission_middleware(
+    State(ctx): State<Arc<HandlerContext>>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -70,25 +70,25 @@ pub(crate) async fn door(
         return status.into_response();
     }
     if let Some(full) = excess(&request) {
-        desk.rooms.metrics.too_much(LimitClass::Connection.word());
+        ctx.node.metrics.too_much(LimitClass::Connection.as_str());
         return full.into_http();
     }
     let path = request.uri().path();
     let Some(rpc) = Rpc::from_path(path) else {
-        return unlisted(&desk, request, next).await;
+        return unlisted(&ctx, request, next).await;
     };
     let begun = Instant::now();
     let call = call(rpc, &request);
-    let (response, code) = match enter(&desk, call).await {
-        Ok((call, mut place)) => {
+    let (response, code) = match admit(&ctx, call).await {
+        Ok((call, mut permit)) => {
             request.extensions_mut().insert(call);
             if Mutant::HeavyCalls.is_planted() {
                 std::thread::sleep(HEAVY);
             }
-            let response = serve(&desk, rpc, place.let_in(request), next).await;
-            let response = read_or_told(response.unwrap_or_else(Status::into_http));
+            let response = serve(&ctx, rpc, permit.let_in(request), next).await;
+            let response = with_error_details(response.unwrap_or_else(Status::into_http));
             let code = code_of(response.headers());
-            (place.hold(response), code)
+            (permit.hold(response), code)
         }
         Err(status) => {
             let code = status.code();
@@ -96,39 +96,39 @@ pub(crate) async fn door(
         }
     };
     let method = rpc.path().trim_start_matches('/');
-    desk.rooms.metrics.call(method, word(code), begun.elapsed());
+    ctx.node.metrics.call(method, code_label(code), begun.elapsed());
     if matches!(code, Code::Unauthenticated | Code::PermissionDenied) {
-        desk.rooms.metrics.not_allowed(reason_of(response.headers()));
+        ctx.node.metrics.not_allowed(reason_of(response.headers()));
     }
     response
 }
 
 /// Has a call carried out that was let in.
-async fn serve(desk: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> Result<Response, Status> {
+async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> Result<Response, Status> {
     let request = match policy::is_change(policy::action(rpc)) {
         true => Box::pin(unknown_fields::whole(rpc, request)).await?,
         false => request,
     };
     let run = next.run(request);
     Ok(match drain::is_open_ended(rpc) {
-        true => drain::attend(run, &desk.leaving).await,
+        true => drain::attend(run, &ctx.shutdown).await,
         false => run.await,
     })
 }
 
 /// Health, for everybody; reflection, and what does not exist, only for those who are somebody here.
-async fn unlisted(desk: &HandlerContext, request: Request, next: Next) -> Response {
+async fn unlisted(ctx: &HandlerContext, request: Request, next: Next) -> Response {
     let caller = request.extensions().get::<Peer>().map(Caller::of);
     let (kind, caller) = match caller {
         Some(caller) if request.uri().path().starts_with(HEALTH) => (CallKind::Health, caller),
         Some(caller) if caller.spiffe().is_some() => (CallKind::Reflection, caller),
         _ => return Status::from(Denied::NoIdentity).into_http(),
     };
-    match desk.counted(LimitClass::Probe, desk.room.enter(kind, &holder(&caller))) {
-        Ok(mut place) => {
-            let run = next.run(place.let_in(request));
-            let response = drain::attend(run, &desk.leaving).await;
-            place.hold(read_or_told(response))
+    match ctx.counted(LimitClass::Probe, ctx.concurrency.admit(kind, &holder(&caller))) {
+        Ok(mut permit) => {
+            let run = next.run(permit.let_in(request));
+            let response = drain::attend(run, &ctx.shutdown).await;
+            permit.hold(with_error_details(response))
         }
         Err(status) => status.into_http(),
     }
@@ -148,14 +148,14 @@ fn call(rpc: Rpc, request: &Request) -> Result<AdmittedCall, Denied> {
     Ok(AdmittedCall {
         rpc,
         caller: Caller::of(peer),
-        deadline: Instant::now() + patience(rpc, request.headers()),
+        deadline: Instant::now() + call_timeout(rpc, request.headers()),
         trace_id: trace_id(request.headers()),
-        is_carried: false,
+        is_forwarded: false,
     })
 }
 
-async fn enter(
-    desk: &HandlerContext,
+async fn admit(
+    ctx: &HandlerContext,
     call: Result<AdmittedCall, Denied>,
 ) -> Result<(AdmittedCall, CallPermit), Status> {
     let call = call?;
@@ -163,20 +163,20 @@ async fn enter(
     let (kind, class) = (CallKind::of(call.rpc), LimitClass::of(action));
     if action == Action::Join {
         let network = network(call.caller.address.ip());
-        desk.counted(class, desk.pace.check_address(network))?;
-        let place = desk.counted(class, desk.room.enter(kind, &network.to_string().into()))?;
-        return Ok((call, place));
+        ctx.counted(class, ctx.rate_limits.check_address(network))?;
+        let permit = ctx.counted(class, ctx.concurrency.admit(kind, &network.to_string().into()))?;
+        return Ok((call, permit));
     }
     if call.caller.spiffe().is_none() {
         return Err(Denied::NoIdentity.into());
     }
     // A rate that is set too low must not stop primaries.
     if kind != CallKind::Replication || call.caller.agent().is_none() {
-        desk.counted(class, desk.pace.check_principal(call.caller.id(), action))?;
+        ctx.counted(class, ctx.rate_limits.check_principal(call.caller.id(), action))?;
     }
-    let place = desk.counted(class, desk.room.enter(kind, call.caller.id()))?;
-    desk.recognise(&call).await?;
-    Ok((call, place))
+    let permit = ctx.counted(class, ctx.concurrency.admit(kind, call.caller.id()))?;
+    ctx.recognise(&call).await?;
+    Ok((call, permit))
 }
 
 /// Only what is sent as gRPC is a call. A page of somebody else's can make a browser send a form or plain text here, with
@@ -203,7 +203,7 @@ fn excess(request: &Request) -> Option<Status> {
 }
 
 /// How long this call may take: the caller's own wish, within bounds.
-fn patience(rpc: Rpc, headers: &HeaderMap) -> Duration {
+fn call_timeout(rpc: Rpc, headers: &HeaderMap) -> Duration {
     let waits = rpc == Rpc::OperationWaitOperation;
     let (default, max) = match waits {
         true => (WAIT_MAX, WAIT_MAX),
@@ -242,7 +242,7 @@ fn trace_id(headers: &HeaderMap) -> String {
 }
 
 /// A request that was not even read is refused as all others are: whatever a handler refuses has its details.
-fn read_or_told(response: Response) -> Response {
+fn with_error_details(response: Response) -> Response {
     let is_bare = code_of(response.headers()) != Code::Ok && !response.headers().contains_key(DETAILS);
     match Status::from_header_map(response.headers()) {
         Some(status) if is_bare => status::unreadable(status).into_http(),
@@ -261,10 +261,10 @@ fn code_of(headers: &HeaderMap) -> Code {
 /// Why, as the refusal itself says.
 fn reason_of(headers: &HeaderMap) -> &'static str {
     let status = Status::from_header_map(headers);
-    error::word(status.map_or(Reason::Unspecified, |status| error::info(&status).reason))
+    error::reason_name(status.map_or(Reason::Unspecified, |status| error::info(&status).reason))
 }
 
-fn word(code: Code) -> &'static str {
+fn code_label(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",
         Code::Cancelled => "CANCELLED",
@@ -297,7 +297,7 @@ mod tests {
                 axum::http::HeaderName::from_static("grpc-timeout"),
                 text.parse().unwrap(),
             )]);
-            patience(Rpc::TenantGetTenant, &headers)
+            call_timeout(Rpc::TenantGetTenant, &headers)
         };
         assert_eq!(ask("250m"), Duration::from_millis(250));
         assert_eq!(ask("5S"), Duration::from_secs(5));
@@ -306,9 +306,12 @@ mod tests {
             assert_eq!(timeout(odd), None, "{odd}");
         }
         assert_eq!(
-            patience(Rpc::TenantGetTenant, &HeaderMap::new()),
+            call_timeout(Rpc::TenantGetTenant, &HeaderMap::new()),
             DEADLINE_DEFAULT
         );
-        assert_eq!(patience(Rpc::OperationWaitOperation, &HeaderMap::new()), WAIT_MAX);
+        assert_eq!(
+            call_timeout(Rpc::OperationWaitOperation, &HeaderMap::new()),
+            WAIT_MAX
+        );
     }
 }

@@ -23,14 +23,14 @@ pub(crate) fn is_open_ended(rpc: Rpc) -> bool {
 }
 
 /// Runs such a call until this node is about to stop.
-pub(crate) async fn attend(run: impl Future<Output = Response>, leaving: &CancellationToken) -> Response {
+pub(crate) async fn attend(run: impl Future<Output = Response>, shutdown: &CancellationToken) -> Response {
     tokio::select! {
         biased;
         response = run => response.map(|body| {
-            let leaving = Some(Box::pin(leaving.clone().cancelled_owned()));
-            Body::new(DrainingBody { body, leaving })
+            let shutdown = Some(Box::pin(shutdown.clone().cancelled_owned()));
+            Body::new(DrainingBody { body, shutdown })
         }),
-        () = leaving.cancelled() => status::stopping().into_http(),
+        () = shutdown.cancelled() => status::stopping().into_http(),
     }
 }
 
@@ -38,7 +38,7 @@ pub(crate) async fn attend(run: impl Future<Output = Response>, leaving: &Cancel
 struct DrainingBody {
     body: Body,
     /// None once the last word was said.
-    leaving: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    shutdown: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
 impl http_body::Body for DrainingBody {
@@ -53,16 +53,16 @@ impl http_body::Body for DrainingBody {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             return Poll::Ready(frame);
         }
-        let is_leaving =
-            |leaving: &mut Pin<Box<WaitForCancellationFutureOwned>>| leaving.as_mut().poll(cx).is_ready();
-        if !self.leaving.as_mut().is_some_and(is_leaving) {
+        let is_shutting_down =
+            |shutdown: &mut Pin<Box<WaitForCancellationFutureOwned>>| shutdown.as_mut().poll(cx).is_ready();
+        if !self.shutdown.as_mut().is_some_and(is_shutting_down) {
             return Poll::Pending;
         }
-        self.leaving = None;
+        self.shutdown = None;
         self.body = Body::empty();
-        let mut last_word = HeaderMap::new();
-        match status::stopping().add_header(&mut last_word) {
-            Ok(()) => Poll::Ready(Some(Ok(Frame::trailers(last_word)))),
+        let mut trailers = HeaderMap::new();
+        match status::stopping().add_header(&mut trailers) {
+            Ok(()) => Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
             Err(_) => Poll::Ready(None),
         }
     }

@@ -27,7 +27,7 @@ use crate::node::peer_rpc::{ForwardedCall, ForwardedCallHandler, LeaderRequest, 
 use crate::policy;
 
 /// Whoever handed a call on asks again after this.
-const PATIENCE_MAX: Duration = Duration::from_secs(5);
+const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// Between two tries while another leader is looked for.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -37,16 +37,16 @@ impl HandlerContext {
     pub(crate) async fn at_leader<Q: Message, A: Message + Default>(
         &self,
         call: &AdmittedCall,
-        asked: &Q,
+        wire: &Q,
         is_done: impl Fn(u64) -> bool,
     ) -> Result<A, Status> {
-        if call.is_carried {
+        if call.is_forwarded {
             // It led when it was asked to, and whoever asked it looks again.
             return Err(status::no_leader());
         }
         let mut leader = self.leader(call).await?;
         loop {
-            match self.at_leader_once(call, asked).await {
+            match self.at_leader_once(call, wire).await {
                 Err(status) if error::info(&status).reason == Reason::NoLeader => {}
                 answer => return answer,
             }
@@ -66,12 +66,12 @@ impl HandlerContext {
     pub(crate) async fn at_leader_once<Q: Message, A: Message + Default>(
         &self,
         call: &AdmittedCall,
-        asked: &Q,
+        wire: &Q,
     ) -> Result<A, Status> {
-        if call.is_carried {
+        if call.is_forwarded {
             return Err(status::no_leader());
         }
-        match ask_leader(&self.rooms.consensus, &self.carried(call, asked)?).await {
+        match ask_leader(&self.node.consensus, &self.forwarded_request(call, wire)?).await {
             Ok(LeaderResponse::Carried(answer)) => {
                 let answer = A::decode(answer.as_slice());
                 answer.map_err(|error| status::internal("decoding the leader's response", &error))
@@ -81,20 +81,20 @@ impl HandlerContext {
         }
     }
 
-    fn carried<Q: Message>(&self, call: &AdmittedCall, asked: &Q) -> Result<LeaderRequest, Status> {
+    fn forwarded_request<Q: Message>(&self, call: &AdmittedCall, wire: &Q) -> Result<LeaderRequest, Status> {
         let caller = policy::write_caller(&call.caller);
-        let patience = call.deadline.saturating_duration_since(Instant::now());
+        let timeout = call.deadline.saturating_duration_since(Instant::now());
         Ok(LeaderRequest::Carry(ForwardedCall {
             rpc: call.rpc.path().to_owned(),
             caller: caller.map_err(|error| status::internal("encoding the caller's identity", &error))?,
-            message: asked.encode_to_vec(),
-            patience_ms: patience.min(PATIENCE_MAX).as_millis() as u64,
+            message: wire.encode_to_vec(),
+            patience_ms: timeout.min(TIMEOUT_MAX).as_millis() as u64,
             trace_id: call.trace_id.clone(),
         }))
     }
 
     async fn leader(&self, call: &AdmittedCall) -> Result<u64, Status> {
-        let mut leadership = self.rooms.consensus.leadership();
+        let mut leadership = self.node.consensus.leadership();
         let known = timeout_at(call.deadline, leadership.wait_for(|now| now.leader.is_some()));
         let known = known.await.ok().and_then(Result::ok);
         known.and_then(|now| now.leader).ok_or_else(status::no_leader)
@@ -122,10 +122,10 @@ pub struct ForwardedCallExecutor {
 }
 
 impl ForwardedCallExecutor {
-    pub fn new(rooms: NodeContext, limits: &Limits, leaving: CancellationToken) -> ForwardedCallExecutor {
-        let desk = HandlerContext::new(rooms, limits, leaving);
+    pub fn new(node: NodeContext, limits: &Limits, shutdown: CancellationToken) -> ForwardedCallExecutor {
+        let ctx = HandlerContext::new(node, limits, shutdown);
         ForwardedCallExecutor {
-            cluster: ClusterHandler { desk },
+            cluster: ClusterHandler { ctx },
         }
     }
 }
@@ -133,38 +133,38 @@ impl ForwardedCallExecutor {
 #[tonic::async_trait]
 impl ForwardedCallHandler for ForwardedCallExecutor {
     /// The node that hands a call on says who its caller is, as it does of a proposal; everything else is checked here.
-    async fn carry(&self, carried: ForwardedCall) -> Result<Vec<u8>, Status> {
-        let unknown = || Status::unimplemented(format!("{} cannot be forwarded", carried.rpc));
-        let rpc = Rpc::from_path(&carried.rpc).ok_or_else(unknown)?;
-        let caller = policy::read_caller(&carried.caller).map_err(|refusal| error::refusal(&refusal))?;
-        let patience = Duration::from_millis(carried.patience_ms).min(PATIENCE_MAX);
+    async fn carry(&self, forwarded: ForwardedCall) -> Result<Vec<u8>, Status> {
+        let unknown = || Status::unimplemented(format!("{} cannot be forwarded", forwarded.rpc));
+        let rpc = Rpc::from_path(&forwarded.rpc).ok_or_else(unknown)?;
+        let caller = policy::read_caller(&forwarded.caller).map_err(|refusal| error::refusal(&refusal))?;
+        let timeout = Duration::from_millis(forwarded.patience_ms).min(TIMEOUT_MAX);
         let call = AdmittedCall {
             rpc,
             caller,
-            deadline: Instant::now() + patience,
-            trace_id: carried.trace_id.clone(),
-            is_carried: true,
+            deadline: Instant::now() + timeout,
+            trace_id: forwarded.trace_id.clone(),
+            is_forwarded: true,
         };
-        let (cluster, desk) = (&self.cluster, &self.cluster.desk);
+        let (cluster, ctx) = (&self.cluster, &self.cluster.ctx);
         match rpc {
             Rpc::ClusterRemoveNode => {
-                let asked: v1::RemoveNodeRequest = read(rpc, &carried)?;
-                cluster.remove_node(request(call, asked)).await.map(written)
+                let wire: v1::RemoveNodeRequest = read(rpc, &forwarded)?;
+                cluster.remove_node(request(call, wire)).await.map(written)
             }
             Rpc::ClusterTransferLeader => {
-                let asked: v1::TransferLeaderRequest = read(rpc, &carried)?;
-                cluster.transfer_leader(request(call, asked)).await.map(written)
+                let wire: v1::TransferLeaderRequest = read(rpc, &forwarded)?;
+                cluster.transfer_leader(request(call, wire)).await.map(written)
             }
             Rpc::AgentSyncReplication => {
-                let answer = replication::sync(desk, &call, &decode(&carried)?).await;
+                let answer = replication::sync(ctx, &call, &decode(&forwarded)?).await;
                 answer.map(|answer| answer.encode_to_vec())
             }
             Rpc::GroupGetReplication => {
-                let answer = replication::get(desk, &call, &decode(&carried)?).await;
+                let answer = replication::get(ctx, &call, &decode(&forwarded)?).await;
                 answer.map(|answer| answer.encode_to_vec())
             }
             Rpc::GroupManageReplication => {
-                let answer = replication::manage(desk, &call, &read(rpc, &carried)?).await;
+                let answer = replication::manage(ctx, &call, &read(rpc, &forwarded)?).await;
                 answer.map(|answer| answer.encode_to_vec())
             }
             _ => Err(unknown()),
@@ -173,18 +173,18 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
 }
 
 /// The node that took it may be of a later release, and know more than this one.
-fn read<Q: Message + Default>(rpc: Rpc, carried: &ForwardedCall) -> Result<Q, Status> {
-    unknown_fields::check(rpc, &carried.message)?;
-    decode(carried)
+fn read<Q: Message + Default>(rpc: Rpc, forwarded: &ForwardedCall) -> Result<Q, Status> {
+    unknown_fields::check(rpc, &forwarded.message)?;
+    decode(forwarded)
 }
 
-fn decode<Q: Message + Default>(carried: &ForwardedCall) -> Result<Q, Status> {
-    Q::decode(carried.message.as_slice()).map_err(|error| error::field("message", error))
+fn decode<Q: Message + Default>(forwarded: &ForwardedCall) -> Result<Q, Status> {
+    Q::decode(forwarded.message.as_slice()).map_err(|error| error::field("message", error))
 }
 
 /// A request as a handler finds it behind the door.
-pub(crate) fn request<Q>(call: AdmittedCall, asked: Q) -> Request<Q> {
-    let mut request = Request::new(asked);
+pub(crate) fn request<Q>(call: AdmittedCall, wire: Q) -> Request<Q> {
+    let mut request = Request::new(wire);
     request.extensions_mut().insert(call);
     request
 }
@@ -200,25 +200,25 @@ mod tests {
     #[test]
     fn what_a_newer_node_was_asked_is_not_carried_out_in_part() {
         let rpc = Rpc::ClusterRemoveNode;
-        let asked = v1::RemoveNodeRequest {
+        let wire = v1::RemoveNodeRequest {
             node_id: 2,
             ..Default::default()
         };
-        let carried = |message: Vec<u8>| ForwardedCall {
+        let forwarded = |message: Vec<u8>| ForwardedCall {
             rpc: rpc.path().to_owned(),
             caller: Vec::new(),
             message,
             patience_ms: 0,
             trace_id: String::new(),
         };
-        let known = asked.encode_to_vec();
+        let known = wire.encode_to_vec();
         assert_eq!(
-            read::<v1::RemoveNodeRequest>(rpc, &carried(known.clone())).unwrap(),
-            asked
+            read::<v1::RemoveNodeRequest>(rpc, &forwarded(known.clone())).unwrap(),
+            wire
         );
         // Field 77, a flag that is set.
         let more = [known, vec![0xe8, 0x04, 1]].concat();
-        let refused = read::<v1::RemoveNodeRequest>(rpc, &carried(more)).unwrap_err();
+        let refused = read::<v1::RemoveNodeRequest>(rpc, &forwarded(more)).unwrap_err();
         assert_eq!(error::info(&refused).reason, Reason::UnknownField);
     }
 }

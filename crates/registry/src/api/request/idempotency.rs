@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn an_id_whose_answer_may_be_forgotten_is_refused_where_it_says_so() {
-        let asked = |id: String| {
+        let check_id = |id: String| {
             let request = v1::CreateTenantRequest {
                 request_id: id,
                 ..request(&[])
@@ -265,19 +265,19 @@ mod tests {
                 uuid::Timestamp::from_unix(uuid::NoContext, made / 1_000, (made % 1_000) as u32 * 1_000_000);
             Uuid::new_v7(at)
         };
-        assert!(asked(made(AGE_MAX_MS).to_string()).is_ok());
+        assert!(check_id(made(AGE_MAX_MS).to_string()).is_ok());
         for old in [made(AGE_MAX_MS + 1), made(NOW.0)] {
-            let refused = asked(old.to_string()).unwrap_err();
+            let refused = check_id(old.to_string()).unwrap_err();
             assert_eq!(refused.field, "request_id");
             assert!(
-                asked(old.simple().to_string().to_uppercase()).is_err(),
+                check_id(old.simple().to_string().to_uppercase()).is_err(),
                 "however it is written"
             );
         }
         // Made a little ahead of this clock, or by a caller who says nothing of when.
         let ahead = uuid::Timestamp::from_unix(uuid::NoContext, NOW.0 / 1_000 + 3_600, 0);
-        assert!(asked(Uuid::new_v7(ahead).to_string()).is_ok());
-        assert!(asked(Uuid::new_v4().to_string()).is_ok());
-        assert!(asked("order-17".into()).is_ok());
+        assert!(check_id(Uuid::new_v7(ahead).to_string()).is_ok());
+        assert!(check_id(Uuid::new_v4().to_string()).is_ok());
+        assert!(check_id("order-17".into()).is_ok());
     }
 }

@@ -14,7 +14,7 @@ use crate::api::status;
 use crate::policy::{self, Permit, RoleGrant};
 
 /// Holds that a word can name a tenant: it is an id, or a slug.
-pub(crate) fn check_word(field: &str, text: &str) -> Result<(), BadField> {
+pub(crate) fn check_short_text(field: &str, text: &str) -> Result<(), BadField> {
     match TenantId::parse(text).is_ok() {
         true => Ok(()),
         false => Slug::parse(text)
@@ -26,35 +26,35 @@ pub(crate) fn check_word(field: &str, text: &str) -> Result<(), BadField> {
 /// The tenant that an id or slug names.
 pub(crate) fn tenant<'a>(
     state: &'a State,
-    standing: &RoleGrant<'_>,
+    grant: &RoleGrant<'_>,
     field: &str,
     text: &str,
 ) -> Result<&'a Tenant, Status> {
-    check_word(field, text)?;
+    check_short_text(field, text)?;
     let known = state.find_tenant(text).ok();
-    let seen = known.filter(|tenant| standing.sees(state, tenant));
+    let seen = known.filter(|tenant| grant.sees(state, tenant));
     seen.ok_or_else(|| status::no_tenant(text))
 }
 
 /// The tenant that a change is about, and the permit for it. What was asked before is answered as it was then, also when
 /// its tenant is gone since.
 pub(crate) async fn permit_for(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     key: &Key,
     field: &str,
     text: &str,
 ) -> Result<(TenantId, Permit), Status> {
-    check_word(field, text)?;
-    let state = desk
+    check_short_text(field, text)?;
+    let state = ctx
         .state_with(call, |state| state.find_tenant(text).is_ok())
         .await?;
-    let standing = policy::standing(&state, &call.caller, call.action())?;
-    let id = match tenant(&state, &standing, field, text) {
+    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+    let id = match tenant(&state, &grant, field, text) {
         Ok(known) => known.id.clone(),
         Err(missing) => answered(&state, call, key).ok_or(missing)?,
     };
-    let permit = standing.permit(&state, Some(&id))?;
+    let permit = grant.permit(&state, Some(&id))?;
     Ok((id, permit))
 }
 
@@ -70,27 +70,25 @@ fn answered(state: &State, call: &AdmittedCall, key: &Key) -> Option<TenantId> {
 /// The tenant with this very id.
 pub(crate) fn tenant_by_id<'a>(
     state: &'a State,
-    standing: &RoleGrant<'_>,
+    grant: &RoleGrant<'_>,
     id: &TenantId,
 ) -> Result<&'a Tenant, Status> {
     let seen = state
         .tenants
         .get(id)
         .map(Arc::as_ref)
-        .filter(|tenant| standing.sees(state, tenant));
+        .filter(|tenant| grant.sees(state, tenant));
     seen.ok_or_else(|| status::no_tenant(id.as_str()))
 }
 
 /// The tenant that a claim leads to.
 pub(crate) fn by_claim<'a>(
     state: &'a State,
-    standing: &RoleGrant<'_>,
+    grant: &RoleGrant<'_>,
     claim: &Claim,
 ) -> Result<&'a Tenant, Status> {
     let known = state.claims.get(claim).and_then(|id| state.tenants.get(id));
-    let seen = known
-        .map(Arc::as_ref)
-        .filter(|tenant| standing.sees(state, tenant));
+    let seen = known.map(Arc::as_ref).filter(|tenant| grant.sees(state, tenant));
     seen.ok_or_else(|| status::no_tenant(&claim.to_string()))
 }
 

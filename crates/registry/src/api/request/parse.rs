@@ -19,7 +19,7 @@ const NETWORK_BYTES_MAX: usize = 63;
 /// The longest etag: an id and a revision.
 const ETAG_BYTES_MAX: usize = 64;
 /// The longest word that a program says of itself.
-const WORD_BYTES_MAX: usize = 64;
+const SHORT_TEXT_BYTES_MAX: usize = 64;
 /// The longest `host:port`.
 const ADDRESS_BYTES_MAX: usize = 260;
 /// The longest certificate request.
@@ -185,12 +185,12 @@ pub(crate) fn note(text: String) -> Result<String, BadField> {
 }
 
 /// A word that a program says of itself, for the log.
-pub(crate) fn word(field: &str, text: &str) -> Result<(), BadField> {
-    match visible(text, WORD_BYTES_MAX) {
+pub(crate) fn short_text(field: &str, text: &str) -> Result<(), BadField> {
+    match visible(text, SHORT_TEXT_BYTES_MAX) {
         true => Ok(()),
         false => Err(BadField::new(
             field,
-            format!("must have at most {WORD_BYTES_MAX} visible ASCII characters"),
+            format!("must have at most {SHORT_TEXT_BYTES_MAX} visible ASCII characters"),
         )),
     }
 }

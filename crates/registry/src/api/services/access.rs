@@ -30,7 +30,7 @@ const SCOPE_MAX: usize = 10_000;
 const TTL_MAX: Duration = Duration::from_millis(access::TOKEN_TTL_MS_MAX);
 
 pub(crate) struct AccessHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
@@ -41,22 +41,22 @@ impl AccessService for AccessHandler {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let state = self
-            .desk
+            .ctx
             .state_with(&call, |state| knows_all(state, &wire.tenants))
             .await?;
-        let standing = policy::standing(&state, &call.caller, call.action())?;
+        let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         let token = generate::join_token(&state)?;
-        let order = order(&state, &standing, &wire, &token)?;
-        let permit = standing.permit(&state, None)?;
+        let order = order(&state, &grant, &wire, &token)?;
+        let permit = grant.permit(&state, None)?;
         if check_new_member(&state, &order).is_err() {
-            let newest = self.desk.read(&call, ReadConsistency::Linearizable).await?;
+            let newest = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
             check_new_member(&newest.state, &order).map_err(|refusal| error::refusal(&refusal))?;
         }
         let answered = self
-            .desk
-            .propose_or_rehearse(
+            .ctx
+            .propose_or_dry_run(
                 &call,
                 permit,
                 Intent::new(Command::MintToken(order)),
@@ -82,7 +82,7 @@ impl AccessService for AccessHandler {
         &self,
         request: Request<v1::EnrollRequest>,
     ) -> Result<Response<v1::EnrollResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         parse::csr("csr_pem", &wire.csr_pem)?;
         let shown = PresentedToken::parse(
             &wire.token_id,
@@ -90,8 +90,8 @@ impl AccessService for AccessHandler {
             &[wire.csr_pem.as_bytes()],
             JoinKind::ServiceOrPerson,
         )?;
-        let joined = join::redeem(&self.desk, &call, shown).await?;
-        let chain = certificate::client(&self.desk, &call, &joined.redeemed.principal, &wire.csr_pem).await?;
+        let joined = join::redeem(&self.ctx, &call, shown).await?;
+        let chain = certificate::client(&self.ctx, &call, &joined.redeemed.principal, &wire.csr_pem).await?;
         let api_addresses = joined.state.nodes.values().map(|node| node.api.clone()).collect();
         Ok(Response::new(v1::EnrollResponse {
             principal_id: joined.redeemed.principal,
@@ -105,9 +105,9 @@ impl AccessService for AccessHandler {
         &self,
         request: Request<v1::RenewCertificateRequest>,
     ) -> Result<Response<v1::RenewCertificateResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         parse::csr("csr_pem", &wire.csr_pem)?;
-        policy::standing(&self.desk.state(), &call.caller, call.action())?;
+        policy::authorize_role(&self.ctx.state(), &call.caller, call.action())?;
         if !matches!(
             call.caller.spiffe().map(|id| id.kind()),
             Some(Kind::Service(_) | Kind::Person(_))
@@ -115,7 +115,7 @@ impl AccessService for AccessHandler {
             let why = "nodes renew with ClusterService.RenewNode, agents with AgentService.Renew";
             return Err(error::status(error::Reason::PermissionDenied, why, &[]));
         }
-        let chain = certificate::client(&self.desk, &call, call.caller.id(), &wire.csr_pem).await?;
+        let chain = certificate::client(&self.ctx, &call, call.caller.id(), &wire.csr_pem).await?;
         Ok(Response::new(v1::RenewCertificateResponse {
             certificate_chain_pem: chain,
         }))
@@ -125,11 +125,11 @@ impl AccessService for AccessHandler {
         &self,
         request: Request<v1::ListPrincipalsRequest>,
     ) -> Result<Response<v1::ListPrincipalsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let page = Page::parse(wire.page_size, &wire.page_token, "principals".to_owned())?;
-        let reading = self.desk.read(&call, level).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let entries =
             pagination::behind(&reading.state.principals, page.after.as_ref()).map(|(_, known)| known);
         let (shown, next_page_token) = page.cut(entries, |principal| principal.id.clone());
@@ -153,8 +153,8 @@ impl AccessService for AccessHandler {
         &self,
         request: Request<v1::RevokePrincipalRequest>,
     ) -> Result<Response<v1::RevokePrincipalResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let reason = parse::reason(wire.reason)?;
         if let Kind::Node(id) = parse::principal("principal_id", &wire.principal_id)?.kind() {
             let why = format!(
@@ -162,15 +162,15 @@ impl AccessService for AccessHandler {
             );
             return Err(BadField::new("principal_id", why).into());
         }
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         parse::confirmed(&wire.confirm, &wire.principal_id, "the principal")?;
         let command = Command::RevokePrincipal {
             principal: wire.principal_id,
         };
         let intent = Intent::new(command).once(key).because(reason);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         let Answer::Principal(id) = &answered.answer else {
             return Err(status::odd_answer("a principal"));
@@ -184,19 +184,19 @@ impl AccessService for AccessHandler {
         &self,
         request: Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::WhoAmIResponse>, Status> {
-        let (call, _) = self.desk.admit(request)?;
+        let (call, _) = self.ctx.admit(request)?;
         // However old it is: who looks for what is wrong asks this first.
         let reading = self
-            .desk
+            .ctx
             .read(&call, ReadConsistency::Bounded(read_level::BOUND_DEFAULT))
             .await?;
-        let principal = policy::standing(&reading.state, &call.caller, call.action())?.principal();
+        let principal = policy::authorize_role(&reading.state, &call.caller, call.action())?.principal();
         let allowed = Action::ALL
             .into_iter()
             .filter(|action| rules::allows(principal.role, *action));
         Ok(Response::new(v1::WhoAmIResponse {
             principal: Some(convert::principal(principal)),
-            actions: allowed.map(|action| action.word().to_owned()).collect(),
+            actions: allowed.map(|action| action.as_str().to_owned()).collect(),
             freshness: Some(reading.freshness),
         }))
     }
@@ -209,7 +209,7 @@ fn knows_all(state: &State, tenants: &[String]) -> bool {
 /// What the token shall be good for.
 fn order(
     state: &State,
-    standing: &RoleGrant<'_>,
+    grant: &RoleGrant<'_>,
     wire: &v1::CreateJoinTokenRequest,
     token: &JoinToken,
 ) -> Result<MintToken, Status> {
@@ -218,7 +218,7 @@ fn order(
     let mut tenants = BTreeSet::new();
     for (i, text) in wire.tenants.iter().enumerate() {
         let field = format!("tenants[{i}]");
-        tenants.insert(lookup::tenant(state, standing, &field, text)?.id.clone());
+        tenants.insert(lookup::tenant(state, grant, &field, text)?.id.clone());
     }
     let is_agent = role == Role::Agent;
     let only = |field: &str, of: &str| BadField::new(field, format!("is for {of} only"));

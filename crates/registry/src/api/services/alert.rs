@@ -18,7 +18,7 @@ use crate::api::status;
 use crate::policy::{self, Intent};
 
 pub(crate) struct AlertHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
@@ -27,13 +27,13 @@ impl AlertService for AlertHandler {
         &self,
         request: Request<v1::ListAlertsRequest>,
     ) -> Result<Response<v1::ListAlertsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let query = format!("alerts resolved={}", wire.include_resolved);
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
         let after = pagination::key(page.after.as_deref(), AlertId::parse)?;
 
-        let reading = self.desk.read(&call, level).await?;
+        let reading = self.ctx.read(&call, level).await?;
         let state = &reading.state;
         check(state, &call)?;
         let entries = pagination::behind(&state.alerts, after.as_ref())
@@ -54,8 +54,8 @@ impl AlertService for AlertHandler {
         &self,
         request: Request<v1::AcknowledgeAlertRequest>,
     ) -> Result<Response<v1::AcknowledgeAlertResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let alert = AlertId::parse(&wire.alert).map_err(|error| BadField::new("alert", error))?;
         let order = Acknowledge {
             alert,
@@ -71,8 +71,8 @@ impl AlertService for AlertHandler {
         &self,
         request: Request<v1::TestAlertRequest>,
     ) -> Result<Response<v1::TestAlertResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let order = TestAlert {
             note: parse::note(wire.note)?,
         };
@@ -90,12 +90,12 @@ impl AlertHandler {
         intent: Intent,
         validate_only: bool,
     ) -> Result<v1::Alert, Status> {
-        let state = self.desk.state();
+        let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         check(&state, call)?;
         let answered = self
-            .desk
-            .propose_or_rehearse(call, permit, intent, validate_only)
+            .ctx
+            .propose_or_dry_run(call, permit, intent, validate_only)
             .await?;
         let Answer::Alert(id) = &answered.answer else {
             return Err(status::odd_answer("an alert"));
@@ -108,7 +108,7 @@ impl AlertHandler {
 
 /// Any alert may name tenants: they are for who sees all of them.
 fn check(state: &State, call: &AdmittedCall) -> Result<(), Status> {
-    if !policy::standing(state, &call.caller, call.action())?.sees_everything() {
+    if !policy::authorize_role(state, &call.caller, call.action())?.sees_everything() {
         let why = "alerts cover the whole fleet, and your access is limited to some tenants; ask a user with \
              fleet-wide access";
         return Err(error::status(Reason::PermissionDenied, why, &[]));

@@ -27,14 +27,14 @@ const CHUNK: usize = 256;
 /// Records that wait for the network.
 const QUEUE_MAX: usize = 64;
 /// Between two looks of a follower that no event woke.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FLEET: &str = "fleet";
 /// Stands for all shards.
 const ALL: &str = "*";
 
 #[derive(Clone)]
 pub(crate) struct AuditHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 /// What one stream still wants.
@@ -54,11 +54,11 @@ impl AuditService for AuditHandler {
         &self,
         request: Request<v1::TailRecordsRequest>,
     ) -> Result<Response<Self::TailRecordsStream>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let mut tail = TailCursor::parse(&wire)?;
         // What was acknowledged before the call is in the answer.
-        let reading = self.desk.read(&call, ReadConsistency::Linearizable).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         if tail.shard != FLEET && Slug::parse(&tail.shard).is_ok() {
             tail.shard = self
                 .tenant_by_slug(&reading.state, &tail.shard)
@@ -83,10 +83,10 @@ impl AuditService for AuditHandler {
         &self,
         request: Request<v1::ListShardsRequest>,
     ) -> Result<Response<v1::ListShardsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
-        let reading = self.desk.read(&call, level).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let shard = |(name, head): (&Arc<str>, &Head)| v1::list_shards_response::Shard {
             name: name.to_string(),
             last_sequence: head.sequence,
@@ -150,8 +150,8 @@ type Sender = mpsc::Sender<Result<v1::TailRecordsResponse, Status>>;
 impl AuditHandler {
     async fn run(&self, call: &AdmittedCall, mut tail: TailCursor, send: &Sender) -> Result<(), Status> {
         loop {
-            let reading = self.desk.stale();
-            policy::standing(&reading.state, &call.caller, call.action())?;
+            let reading = self.ctx.stale();
+            policy::authorize_role(&reading.state, &call.caller, call.action())?;
             let head = tail.head(&reading.state);
             // Only what State's own head confirms: a record is never shown before its change.
             while tail.next <= head && tail.left > 0 {
@@ -166,7 +166,7 @@ impl AuditHandler {
                     .take(usize::try_from(tail.left).unwrap_or(usize::MAX))
                 {
                     // A reader may take its time, and lose its rights meanwhile.
-                    policy::standing(&self.desk.state(), &call.caller, call.action())?;
+                    policy::authorize_role(&self.ctx.state(), &call.caller, call.action())?;
                     let message = v1::TailRecordsResponse {
                         record: Some(convert::record(record)),
                         freshness: Some(reading.freshness),
@@ -183,16 +183,16 @@ impl AuditHandler {
             }
             tokio::select! {
                 () = send.closed() => return Ok(()),
-                () = self.desk.leaving.cancelled() => return Err(status::stopping()),
-                () = self.desk.newer_than(reading.state.revision) => {}
-                () = tokio::time::sleep(LOOK_AGAIN) => {}
+                () = self.ctx.shutdown.cancelled() => return Err(status::stopping()),
+                () = self.ctx.newer_than(reading.state.revision) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
 
     /// Records from a position on, each with its position.
     async fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<(u64, Record)>, Status> {
-        let (archive, shard) = (self.desk.rooms.archive.clone(), shard.to_owned());
+        let (archive, shard) = (self.ctx.node.archive.clone(), shard.to_owned());
         let read = move || {
             if shard != ALL {
                 let records = archive.records(&shard, from, limit)?.into_iter();
@@ -203,7 +203,7 @@ impl AuditHandler {
                 .filter_map(|change| Some((change.revision.0, Arc::unwrap_or_clone(change.record?))))
                 .collect())
         };
-        self.desk.archived(read).await
+        self.ctx.archived(read).await
     }
 
     /// The tenant that has this slug, or else the last deleted one that had it. Only the first record of a deleted
@@ -212,7 +212,7 @@ impl AuditHandler {
         if let Ok(tenant) = state.find_tenant(slug) {
             return Ok(tenant.id.clone());
         }
-        let (archive, tombstones) = (self.desk.rooms.archive.clone(), state.tombstones.clone());
+        let (archive, tombstones) = (self.ctx.node.archive.clone(), state.tombstones.clone());
         let wanted = slug.to_owned();
         let search = move || {
             let mut deleted: Vec<_> = tombstones.iter().map(|(id, at)| (at, id)).collect();
@@ -229,7 +229,7 @@ impl AuditHandler {
             }
             Ok(None)
         };
-        let found = self.desk.archived(search).await?;
+        let found = self.ctx.archived(search).await?;
         found.ok_or_else(|| status::no_tenant(slug))
     }
 }
@@ -238,7 +238,7 @@ fn incomplete(shard: &str, sequence: u64) -> Status {
     let message = format!(
         "record {sequence} of shard {shard} is not on this node yet; try another node, or retry later"
     );
-    error::retry(Reason::ArchiveIncomplete, message, LOOK_AGAIN)
+    error::retry(Reason::ArchiveIncomplete, message, POLL_INTERVAL)
 }
 
 #[cfg(test)]

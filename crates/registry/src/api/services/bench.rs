@@ -10,7 +10,7 @@ use crate::api::unary::UnaryHandler;
 use crate::policy;
 
 pub(crate) struct BenchHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
@@ -24,8 +24,8 @@ impl UnaryHandler for BenchHandler {
         self: Arc<Self>,
         request: Request<v1::EmptyRequest>,
     ) -> Result<Response<v1::EmptyResponse>, Status> {
-        let (call, _) = self.desk.admit(request)?;
-        policy::standing(&self.desk.state(), &call.caller, call.action())?;
+        let (call, _) = self.ctx.admit(request)?;
+        policy::authorize_role(&self.ctx.state(), &call.caller, call.action())?;
         Ok(Response::new(v1::EmptyResponse {}))
     }
 }

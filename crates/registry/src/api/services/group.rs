@@ -17,7 +17,7 @@ use crate::api::status;
 use crate::policy::{self, Intent};
 
 pub(crate) struct GroupHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
@@ -26,10 +26,10 @@ impl GroupService for GroupHandler {
         &self,
         request: Request<v1::ListRegionsRequest>,
     ) -> Result<Response<v1::ListRegionsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
-        let reading = self.desk.read(&call, level).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         Ok(Response::new(v1::ListRegionsResponse {
             regions: reading.state.regions.values().map(convert::region).collect(),
             freshness: Some(reading.freshness),
@@ -40,14 +40,14 @@ impl GroupService for GroupHandler {
         &self,
         request: Request<v1::CreateRegionRequest>,
     ) -> Result<Response<v1::CreateRegionResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let region = region(wire.region)?;
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::CreateRegion(region)).once(key);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         let Answer::Region(name) = &answered.answer else {
             return Err(status::odd_answer("a region"));
@@ -61,21 +61,21 @@ impl GroupService for GroupHandler {
         &self,
         request: Request<v1::ListGroupsRequest>,
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let region = parse::name_or_none("region", &wire.region)?;
         let query = format!("groups region={}", wire.region);
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
         let after = pagination::key(page.after.as_deref(), Name::parse)?;
 
-        let reading = self.desk.read(&call, level).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let entries = pagination::behind(&reading.state.groups, after.as_ref())
             .map(|(_, group)| group)
             .filter(|group| region.as_ref().is_none_or(|region| &group.region == region));
         let (shown, next_page_token) = page.cut(entries, |group| group.name.to_string());
-        let sight = self.desk.sight().await;
-        let seen = |group| convert::group(&reading.state, group, &sight.sightings, sight.now);
+        let liveness = self.ctx.liveness().await;
+        let seen = |group| convert::group(&reading.state, group, &liveness.liveness, liveness.now);
         Ok(Response::new(v1::ListGroupsResponse {
             groups: shown.into_iter().map(seen).collect(),
             next_page_token,
@@ -87,11 +87,11 @@ impl GroupService for GroupHandler {
         &self,
         request: Request<v1::GetGroupRequest>,
     ) -> Result<Response<v1::GetGroupResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let name = parse::name("group", &wire.group)?;
-        let reading = self.desk.read(&call, level).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let group = self.shown(&reading.state, &name).await;
         Ok(Response::new(v1::GetGroupResponse {
             group: Some(group.ok_or_else(|| error::refusal(&Refusal::GroupNotFound(name.to_string())))?),
@@ -103,18 +103,18 @@ impl GroupService for GroupHandler {
         &self,
         request: Request<v1::FenceGroupRequest>,
     ) -> Result<Response<v1::FenceGroupResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let group = parse::name("group", &wire.group)?;
         let reason = parse::reason(wire.reason)?;
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         parse::confirmed(&wire.confirm, group.as_str(), "the group")?;
         let intent = Intent::new(Command::FenceGroup { group })
             .once(key)
             .because(reason);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::FenceGroupResponse {
             group: self.changed(&answered).await?,
@@ -125,17 +125,17 @@ impl GroupService for GroupHandler {
         &self,
         request: Request<v1::UnfenceGroupRequest>,
     ) -> Result<Response<v1::UnfenceGroupResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let group = parse::name("group", &wire.group)?;
         let reason = parse::reason(wire.reason)?;
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::UnfenceGroup { group })
             .once(key)
             .because(reason);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::UnfenceGroupResponse {
             group: self.changed(&answered).await?,
@@ -146,11 +146,11 @@ impl GroupService for GroupHandler {
         &self,
         request: Request<v1::GetGroupConfigRequest>,
     ) -> Result<Response<v1::GetGroupConfigResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let name = parse::name("group", &wire.group)?;
-        let reading = self.desk.read(&call, level).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         Ok(Response::new(v1::GetGroupConfigResponse {
             config: Some(convert::group_config(&reading.state, &name)),
             members: self.member_configs(&reading.state, &name).await?,
@@ -162,15 +162,15 @@ impl GroupService for GroupHandler {
         &self,
         request: Request<v1::UpdateGroupConfigRequest>,
     ) -> Result<Response<v1::UpdateGroupConfigResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let order = convert::config_update_from_wire(&wire, parse::reason(wire.reason.clone())?)?;
         let name = order.group.clone();
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::UpdateGroupConfig(order)).once(key);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::UpdateGroupConfigResponse {
             config: Some(convert::group_config(&answered.state, &name)),
@@ -182,17 +182,17 @@ impl GroupService for GroupHandler {
         &self,
         request: Request<v1::RestartGroupRequest>,
     ) -> Result<Response<v1::RestartGroupResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let name = parse::name("group", &wire.group)?;
         let reason = parse::reason(wire.reason)?;
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::RestartGroup { group: name.clone() })
             .once(key)
             .because(reason);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::RestartGroupResponse {
             config: Some(convert::group_config(&answered.state, &name)),
@@ -204,18 +204,16 @@ impl GroupService for GroupHandler {
         &self,
         request: Request<v1::GetReplicationRequest>,
     ) -> Result<Response<v1::GetReplicationResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        replication::get(&self.desk, &call, &wire)
-            .await
-            .map(Response::new)
+        let (call, wire) = self.ctx.admit(request)?;
+        replication::get(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn manage_replication(
         &self,
         request: Request<v1::ManageReplicationRequest>,
     ) -> Result<Response<v1::ManageReplicationResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        replication::manage(&self.desk, &call, &wire)
+        let (call, wire) = self.ctx.admit(request)?;
+        replication::manage(&self.ctx, &call, &wire)
             .await
             .map(Response::new)
     }
@@ -224,8 +222,8 @@ impl GroupService for GroupHandler {
 impl GroupHandler {
     async fn member_configs(&self, state: &State, name: &Name) -> Result<Vec<v1::MemberConfig>, Status> {
         let group = state.group(name).map_err(|refusal| error::refusal(&refusal))?;
-        let sight = self.desk.sight().await;
-        let members = convert::group(state, group, &sight.sightings, sight.now).members;
+        let liveness = self.ctx.liveness().await;
+        let members = convert::group(state, group, &liveness.liveness, liveness.now).members;
         let configs = members
             .into_iter()
             .zip(&group.members)
@@ -238,8 +236,8 @@ impl GroupHandler {
 
     async fn shown(&self, state: &State, name: &Name) -> Option<v1::Group> {
         let group = state.groups.get(name)?;
-        let sight = self.desk.sight().await;
-        Some(convert::group(state, group, &sight.sightings, sight.now))
+        let liveness = self.ctx.liveness().await;
+        Some(convert::group(state, group, &liveness.liveness, liveness.now))
     }
 
     async fn changed(&self, answered: &ProposalOutcome) -> Result<Option<v1::Group>, Status> {

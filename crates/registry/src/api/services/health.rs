@@ -12,21 +12,21 @@ use super::resolver::ResolverHandler;
 use super::tenant::TenantHandler;
 use reeve_consensus::Consensus;
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Without word from a quorum for so long, changes are not served.
 const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Tells health for as long as consensus runs.
 pub(crate) async fn run(reporter: HealthReporter, consensus: Consensus) {
     let mut leadership = consensus.leadership();
-    let mut told = None;
+    let mut last_sent = None;
     reporter.set_service_status("", ServingStatus::Serving).await;
     loop {
         let now = (
             !consensus.published().state.cluster.id.is_empty(),
             has_quorum(&consensus),
         );
-        if told != Some(now) {
+        if last_sent != Some(now) {
             let (resolves, changes) = now;
             reporter
                 .set_service_status(ResolverServiceServer::<ResolverHandler>::NAME, serving(resolves))
@@ -34,9 +34,9 @@ pub(crate) async fn run(reporter: HealthReporter, consensus: Consensus) {
             reporter
                 .set_service_status(TenantServiceServer::<TenantHandler>::NAME, serving(changes))
                 .await;
-            told = Some(now);
+            last_sent = Some(now);
         }
-        let changed = tokio::time::timeout(LOOK_EVERY, leadership.changed()).await;
+        let changed = tokio::time::timeout(POLL_INTERVAL, leadership.changed()).await;
         if matches!(changed, Ok(Err(_))) {
             return;
         }

@@ -27,13 +27,13 @@ use crate::watch::WatchItem;
 /// The longest wait of one call.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// What an operation waits for may change without an event: an agent falls silent.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// States of one operation that a slow watcher may leave unread; it then misses some in between.
 const WATCH_QUEUE: usize = 16;
 
 #[derive(Clone)]
 pub(crate) struct OperationHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
@@ -42,14 +42,14 @@ impl OperationService for OperationHandler {
         &self,
         request: Request<v1::GetOperationRequest>,
     ) -> Result<Response<v1::GetOperationResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let id = lookup::operation_id(&wire.operation)?;
-        let reading = self.desk.read(&call, level).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let operation = self.found(&reading.state, &id).await?;
         Ok(Response::new(v1::GetOperationResponse {
-            operation: Some(self.desk.sight().await.operation(&operation)),
+            operation: Some(self.ctx.liveness().await.operation(&operation)),
             freshness: Some(reading.freshness),
         }))
     }
@@ -58,33 +58,33 @@ impl OperationService for OperationHandler {
         &self,
         request: Request<v1::ListOperationsRequest>,
     ) -> Result<Response<v1::ListOperationsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let wanted = convert::operation_status_from_wire(wire.state());
         if wanted.is_none() && wire.state != v1::operation::State::Unspecified as i32 {
             return Err(BadField::new("state", "is not a valid operation state").into());
         }
         if !wire.tenant.is_empty() {
-            lookup::check_word("tenant", &wire.tenant)?;
+            lookup::check_short_text("tenant", &wire.tenant)?;
         }
         let query = format!("operations tenant={} state={}", wire.tenant, wire.state);
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
         let after = pagination::key(page.after.as_deref(), OperationSortKey::parse)?;
 
-        let reading = self.desk.read(&call, level).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let about = |o: &&Arc<Operation>| {
             wire.tenant.is_empty() || o.tenant.as_str() == wire.tenant || o.slug.as_str() == wire.tenant
         };
         let operations = &reading.state.operations;
-        let order = self.desk.newest.of(operations);
+        let order = self.ctx.newest.of(operations);
         let entries = operation_index::behind(operations, &order, after.as_ref())
             .filter(about)
             .filter(|o| wanted.is_none_or(|status| o.status == status));
         let (shown, next_page_token) = page.cut(entries, |o| OperationSortKey::of(o).to_string());
-        let sight = self.desk.sight().await;
+        let liveness = self.ctx.liveness().await;
         Ok(Response::new(v1::ListOperationsResponse {
-            operations: shown.into_iter().map(|o| sight.operation(o)).collect(),
+            operations: shown.into_iter().map(|o| liveness.operation(o)).collect(),
             next_page_token,
             freshness: Some(reading.freshness),
         }))
@@ -94,15 +94,15 @@ impl OperationService for OperationHandler {
         &self,
         request: Request<v1::WaitOperationRequest>,
     ) -> Result<Response<v1::WaitOperationResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let id = lookup::operation_id(&wire.operation)?;
-        let patience = parse::length("timeout", wire.timeout.as_ref(), WAIT_MAX, WAIT_MAX)?;
-        let until = (Instant::now() + patience).min(call.deadline);
-        let reading = self.desk.read(&call, ReadConsistency::Linearizable).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let timeout = parse::length("timeout", wire.timeout.as_ref(), WAIT_MAX, WAIT_MAX)?;
+        let until = (Instant::now() + timeout).min(call.deadline);
+        let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let (operation, reading) = self.ended(&call, &id, reading, until).await?;
         Ok(Response::new(v1::WaitOperationResponse {
-            operation: Some(self.desk.sight().await.operation(&operation)),
+            operation: Some(self.ctx.liveness().await.operation(&operation)),
             freshness: Some(reading.freshness),
         }))
     }
@@ -113,10 +113,10 @@ impl OperationService for OperationHandler {
         &self,
         request: Request<v1::WatchOperationRequest>,
     ) -> Result<Response<Self::WatchOperationStream>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let id = lookup::operation_id(&wire.operation)?;
-        let reading = self.desk.read(&call, ReadConsistency::Linearizable).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         self.found(&reading.state, &id).await?;
         let (send, receive) = mpsc::channel(WATCH_QUEUE);
         let own = self.clone();
@@ -133,8 +133,8 @@ impl OperationService for OperationHandler {
         &self,
         request: Request<v1::CancelOperationRequest>,
     ) -> Result<Response<v1::CancelOperationResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let operation = lookup::operation_id(&wire.operation)?;
         let reason = parse::reason(wire.reason)?;
         let order = Cancel {
@@ -158,8 +158,8 @@ impl OperationService for OperationHandler {
         &self,
         request: Request<v1::RetryOperationRequest>,
     ) -> Result<Response<v1::RetryOperationResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let operation = lookup::operation_id(&wire.operation)?;
         let reason = parse::reason(wire.reason)?;
         let order = Retry {
@@ -183,10 +183,10 @@ impl OperationService for OperationHandler {
         &self,
         request: Request<v1::GetOperationLimitsRequest>,
     ) -> Result<Response<v1::GetOperationLimitsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
-        let reading = self.desk.read(&call, level).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let limits = reading.state.cluster.operation_limits();
         Ok(Response::new(v1::GetOperationLimitsResponse {
             limits: Some(convert::operation_limits(limits)),
@@ -199,8 +199,8 @@ impl OperationService for OperationHandler {
         &self,
         request: Request<v1::SetOperationLimitsRequest>,
     ) -> Result<Response<v1::SetOperationLimitsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let limits = wire
             .limits
             .ok_or_else(|| BadField::new("limits", "is required"))?;
@@ -208,12 +208,12 @@ impl OperationService for OperationHandler {
             limits: convert::wanted_limits_from_wire(limits)?,
             instead_of: wire.instead_of.map(convert::operation_limits_from_wire),
         };
-        let state = self.desk.state();
+        let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::SetOperationLimits(order)).once(key);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         let limits = answered.state.cluster.operation_limits();
         Ok(Response::new(v1::SetOperationLimitsResponse {
@@ -231,17 +231,17 @@ impl OperationHandler {
         id: &OperationId,
         validate_only: bool,
     ) -> Result<v1::Operation, Status> {
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let answered = self
-            .desk
-            .propose_or_rehearse(call, permit, intent, validate_only)
+            .ctx
+            .propose_or_dry_run(call, permit, intent, validate_only)
             .await?;
         let operation = self.found(&answered.state, id).await?;
-        Ok(self.desk.sight().await.operation(&operation))
+        Ok(self.ctx.liveness().await.operation(&operation))
     }
 
     async fn found(&self, state: &State, id: &OperationId) -> Result<Operation, Status> {
-        let found = self.desk.find_operation(state, id).await?;
+        let found = self.ctx.find_operation(state, id).await?;
         found.ok_or_else(|| error::refusal(&Refusal::OperationNotFound(id.to_string())))
     }
 
@@ -258,22 +258,22 @@ impl OperationHandler {
             if operation.has_ended() {
                 return Ok((operation, reading));
             }
-            let mut news = match self.desk.rooms.hub.watch(reading.state.revision) {
+            let mut news = match self.ctx.node.hub.watch(reading.state.revision) {
                 Ok(news) => news,
                 // So many changes have passed that what is known now is the better beginning.
                 Err(_) => {
-                    reading = self.desk.stale();
+                    reading = self.ctx.stale();
                     continue;
                 }
             };
             let Ok(item) = timeout_at(until, about(&mut news, id)).await else {
-                let reading = self.desk.stale();
-                policy::standing(&reading.state, &call.caller, call.action())?;
+                let reading = self.ctx.stale();
+                policy::authorize_role(&reading.state, &call.caller, call.action())?;
                 return Ok((self.found(&reading.state, id).await?, reading));
             };
             reading = match item {
-                Some(revision) => self.desk.read(call, ReadConsistency::AtLeast(revision)).await?,
-                None => self.desk.stale(),
+                Some(revision) => self.ctx.read(call, ReadConsistency::AtLeast(revision)).await?,
+                None => self.ctx.stale(),
             };
         }
     }
@@ -282,10 +282,10 @@ impl OperationHandler {
     async fn follow(&self, call: &AdmittedCall, id: &OperationId, send: &WatchSender) -> Result<(), Status> {
         let mut sent = None;
         loop {
-            let reading = self.desk.stale();
-            policy::standing(&reading.state, &call.caller, call.action())?;
+            let reading = self.ctx.stale();
+            policy::authorize_role(&reading.state, &call.caller, call.action())?;
             let operation = self.found(&reading.state, id).await?;
-            let shown = self.desk.sight().await.operation(&operation);
+            let shown = self.ctx.liveness().await.operation(&operation);
             if sent.as_ref() != Some(&shown) {
                 let message = v1::WatchOperationResponse {
                     operation: Some(shown.clone()),
@@ -299,14 +299,14 @@ impl OperationHandler {
             if operation.has_ended() {
                 return Ok(());
             }
-            if let Ok(mut news) = self.desk.rooms.hub.watch(reading.state.revision) {
+            if let Ok(mut news) = self.ctx.node.hub.watch(reading.state.revision) {
                 tokio::select! {
                     () = send.closed() => return Ok(()),
                     revision = about(&mut news, id) => match revision {
-                        Some(revision) => self.desk.reach(revision).await,
-                        None => tokio::time::sleep(LOOK_AGAIN).await,
+                        Some(revision) => self.ctx.reach(revision).await,
+                        None => tokio::time::sleep(POLL_INTERVAL).await,
                     },
-                    () = tokio::time::sleep(LOOK_AGAIN) => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
             }
         }

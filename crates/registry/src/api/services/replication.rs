@@ -26,28 +26,28 @@ const REPORT_POLL: Duration = Duration::from_millis(50);
 
 /// Takes a member's report, and answers with what its group should be.
 pub(crate) async fn sync(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: &v1::SyncReplicationRequest,
 ) -> Result<v1::SyncReplicationResponse, Status> {
     let agent = calling_agent(call)?;
     let (report, details) = convert::report_from_wire(wire.report.as_ref())?;
-    let tracker = &desk.rooms.replication;
+    let tracker = &ctx.node.replication;
     // Before anything else: an election that is committed from here on waits for the lease that this call may grant.
     let Some(receipt) = tracker.note(&agent, report, details) else {
-        check_version(desk, call, "SyncReplication").await?;
-        return desk.at_leader_once(call, wire).await;
+        check_version(ctx, call, "SyncReplication").await?;
+        return ctx.at_leader_once(call, wire).await;
     };
-    let state = read(desk, call).await?;
+    let state = read(ctx, call).await?;
     // Another leader may have confirmed the read, and that one does not know of this report.
     if tracker.leading_term() != Some(receipt.term) {
         return Err(status::no_leader());
     }
-    check_version(desk, call, "SyncReplication").await?;
+    check_version(ctx, call, "SyncReplication").await?;
     let name = &group_of(&state, &agent)?.name;
-    controllers::advance_replication(&desk.rooms, name).await;
+    controllers::advance_replication(&ctx.node, name).await;
 
-    let state = desk.state();
+    let state = ctx.state();
     let group = group_of(&state, &agent)?;
     Ok(v1::SyncReplicationResponse {
         topology: Some(convert::topology(group, &state.replication_of(group), &agent)),
@@ -58,61 +58,61 @@ pub(crate) async fn sync(
 
 /// Which tenants may connect to the caller's group.
 pub(crate) async fn admission(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
 ) -> Result<v1::GetAdmissionResponse, Status> {
     let agent = calling_agent(call)?;
-    let state = read(desk, call).await?;
+    let state = read(ctx, call).await?;
     Ok(convert::admission(&state, group_of(&state, &agent)?))
 }
 
 /// A group's replication status.
 pub(crate) async fn get(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: &v1::GetReplicationRequest,
 ) -> Result<v1::GetReplicationResponse, Status> {
     let name = parse::name("group", &wire.group)?;
-    let state = read(desk, call).await?;
+    let state = read(ctx, call).await?;
     let group = state.group(&name).map_err(|refusal| error::refusal(&refusal))?;
     // Until the cluster's version has risen, the leader may not know this call, and no member reports.
     let has_reports = state.cluster.version >= version::REPLICATION;
-    if has_reports && !desk.rooms.consensus.is_leader() {
-        return desk.at_leader(call, wire, |_| false).await;
+    if has_reports && !ctx.node.consensus.is_leader() {
+        return ctx.at_leader(call, wire, |_| false).await;
     }
     let view = match has_reports {
-        true => complete_view(desk, call, group).await?,
+        true => complete_view(ctx, call, group).await?,
         false => LeaderView::default(),
     };
     Ok(v1::GetReplicationResponse {
-        status: Some(shown(&desk.state(), &name, &view)?),
+        status: Some(shown(&ctx.state(), &name, &view)?),
     })
 }
 
 /// Carries out an operator's command.
 pub(crate) async fn manage(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: &v1::ManageReplicationRequest,
 ) -> Result<v1::ManageReplicationResponse, Status> {
-    let key = desk.key(call, wire)?;
+    let key = ctx.key(call, wire)?;
     let name = parse::name("group", &wire.group)?;
     let reason = parse::reason(wire.reason.clone())?;
     let requested = convert::action_from_wire(wire.action.as_ref())?;
-    let permit = policy::decide(&desk.state(), &call.caller, call.action(), None)?;
+    let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     if let Some(manage_replication_request::Action::Failover(failover)) = &wire.action
         && failover.accept_data_loss
     {
         parse::confirmed(&failover.confirm, name.as_str(), "the group")?;
     }
-    check_version(desk, call, "ManageReplication").await?;
-    if !desk.rooms.consensus.is_leader() {
-        return desk.at_leader(call, wire, |_| false).await;
+    check_version(ctx, call, "ManageReplication").await?;
+    if !ctx.node.consensus.is_leader() {
+        return ctx.at_leader(call, wire, |_| false).await;
     }
 
-    let state = read(desk, call).await?;
+    let state = read(ctx, call).await?;
     let group = state.group(&name).map_err(|refusal| error::refusal(&refusal))?;
-    let view = complete_view(desk, call, group).await?;
+    let view = complete_view(ctx, call, group).await?;
     let is_repeated = state.requests.recall(call.caller.id(), &key).is_some();
     let action = match requested {
         RequestedAction::Other(action) => action,
@@ -137,8 +137,8 @@ pub(crate) async fn manage(
         reason,
     };
     let intent = Intent::new(Command::ManageReplication(order)).once(key);
-    let answered = desk
-        .propose_or_rehearse(call, permit, intent, wire.validate_only)
+    let answered = ctx
+        .propose_or_dry_run(call, permit, intent, wire.validate_only)
         .await?;
     Ok(v1::ManageReplicationResponse {
         status: Some(shown(&answered.state, &name, &view)?),
@@ -147,12 +147,12 @@ pub(crate) async fn manage(
 
 /// The leader's view of a group. A new leader first gives the members time to report.
 async fn complete_view(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     group: &Group,
 ) -> Result<LeaderView, Status> {
     loop {
-        let view = desk.rooms.replication.view(group).ok_or_else(status::no_leader)?;
+        let view = ctx.node.replication.view(group).ok_or_else(status::no_leader)?;
         let is_complete = view.seen.reports.len() == group.members.len();
         if is_complete || view.seen.leader_age_ms >= ALL_REPORTED_MS || Instant::now() >= call.deadline {
             return Ok(view);
@@ -172,15 +172,15 @@ fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::Replicatio
 }
 
 /// The newest State, in which the caller still has its rights.
-async fn read(desk: &HandlerContext, call: &AdmittedCall) -> Result<StateView, Status> {
-    let state = desk.read(call, ReadConsistency::Linearizable).await?.state;
-    policy::standing(&state, &call.caller, call.action())?;
+async fn read(ctx: &HandlerContext, call: &AdmittedCall) -> Result<StateView, Status> {
+    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+    policy::authorize_role(&state, &call.caller, call.action())?;
     Ok(state)
 }
 
-async fn check_version(desk: &HandlerContext, call: &AdmittedCall, command: &str) -> Result<(), Status> {
+async fn check_version(ctx: &HandlerContext, call: &AdmittedCall, command: &str) -> Result<(), Status> {
     let is_enough = |state: &State| state.cluster.version >= version::REPLICATION;
-    let state = desk.state_with(call, is_enough).await?;
+    let state = ctx.state_with(call, is_enough).await?;
     if is_enough(&state) {
         return Ok(());
     }

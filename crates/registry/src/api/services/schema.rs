@@ -24,7 +24,7 @@ const HASHES_MAX: usize = 1_000;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct SchemaHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
@@ -33,13 +33,13 @@ impl SchemaService for SchemaHandler {
         &self,
         request: Request<v1::UploadSchemaChunksRequest>,
     ) -> Result<Response<v1::UploadSchemaChunksResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let chunks = wire.chunks.into_iter().map(Chunk::new).collect();
         let intent = Intent::new(Command::UploadSchemaChunks(Upload { chunks })).once(key);
-        self.desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+        self.ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::UploadSchemaChunksResponse {}))
     }
@@ -48,21 +48,21 @@ impl SchemaService for SchemaHandler {
         &self,
         request: Request<v1::PushSchemaRequest>,
     ) -> Result<Response<v1::PushSchemaResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let push = convert::push_from_wire(&wire)?;
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let channel = push.channel.clone();
         if !wire.validate_only {
             let intent = Intent::new(Command::PushSchema(push)).once(key);
-            let answered = self.desk.propose(&call, permit, intent).await?;
+            let answered = self.ctx.propose(&call, permit, intent).await?;
             let response = push_response(&answered.state, &call, &channel, &answered.answer)?;
             return Ok(Response::new(response));
         }
-        let reading = self.desk.read(&call, ReadConsistency::Linearizable).await?;
+        let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
         let (assumed, missing) = assume_uploaded(&reading.state, &push);
         let intent = Intent::new(Command::PushSchema(push)).once(key);
-        let (after, applied) = policy::rehearse(permit, intent, &assumed);
+        let (after, applied) = policy::dry_run(permit, intent, &assumed);
         let answer = applied.outcome.map_err(|refusal| error::refusal(&refusal))?;
         Ok(Response::new(v1::PushSchemaResponse {
             missing_chunk_hashes: missing.iter().map(|hash| hash.0.to_vec()).collect(),
@@ -74,12 +74,12 @@ impl SchemaService for SchemaHandler {
         &self,
         request: Request<v1::ListSchemasRequest>,
     ) -> Result<Response<v1::ListSchemasResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let page = Page::parse(wire.page_size, &wire.page_token, "schemas".to_owned())?;
         let after = pagination::key(page.after.as_deref(), Name::parse)?;
 
-        let reading = self.desk.read(&call, level).await?;
+        let reading = self.ctx.read(&call, level).await?;
         let state = &reading.state;
         let tenants = tenant_counts(state, &call)?;
         let names = schema::channel_names(state).into_iter();
@@ -97,12 +97,12 @@ impl SchemaService for SchemaHandler {
         &self,
         request: Request<v1::GetSchemaRequest>,
     ) -> Result<Response<v1::GetSchemaResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let name = Name::parse(&wire.channel).map_err(|error| BadField::new("channel", error))?;
-        let reading = self.desk.read(&call, level).await?;
+        let reading = self.ctx.read(&call, level).await?;
         let state = &reading.state;
-        policy::standing(state, &call.caller, call.action())?;
+        policy::authorize_role(state, &call.caller, call.action())?;
         let channel = state.schemas.get(&name).ok_or_else(|| not_pushed(state, &name))?;
         Ok(Response::new(v1::GetSchemaResponse {
             schema: Some(convert::schema_channel(&name, channel)),
@@ -114,7 +114,7 @@ impl SchemaService for SchemaHandler {
         &self,
         request: Request<v1::GetSchemaChunksRequest>,
     ) -> Result<Response<v1::GetSchemaChunksResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         if wire.hashes.len() > HASHES_MAX {
             let why = format!("has {}; at most {HASHES_MAX} are allowed", wire.hashes.len());
             return Err(BadField::new("hashes", why).into());
@@ -122,8 +122,8 @@ impl SchemaService for SchemaHandler {
         let hashes = convert::chunk_hashes_from_wire("hashes", &wire.hashes)?;
         // A chunk never changes, so any node that has it may serve it.
         let has_all = |state: &State| hashes.iter().all(|hash| state.schema_chunks.contains_key(hash));
-        let state = self.desk.state_with(&call, has_all).await?;
-        policy::standing(&state, &call.caller, call.action())?;
+        let state = self.ctx.state_with(&call, has_all).await?;
+        policy::authorize_role(&state, &call.caller, call.action())?;
         let (mut chunks, mut bytes) = (Vec::new(), 0);
         for hash in &hashes {
             let stored = state.schema_chunks.get(hash).ok_or_else(|| {
@@ -188,13 +188,9 @@ fn push_response(
 
 /// The tenants that the caller may see, counted by channel.
 fn tenant_counts<'a>(state: &'a State, call: &AdmittedCall) -> Result<BTreeMap<&'a Name, u32>, Status> {
-    let standing = policy::standing(state, &call.caller, call.action())?;
+    let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let mut counts = BTreeMap::new();
-    for tenant in state
-        .tenants
-        .values()
-        .filter(|tenant| standing.sees(state, tenant))
-    {
+    for tenant in state.tenants.values().filter(|tenant| grant.sees(state, tenant)) {
         *counts.entry(&tenant.schema.channel).or_default() += 1;
     }
     Ok(counts)

@@ -18,7 +18,7 @@ use crate::api::{generate, status};
 use crate::policy::{self, Intent};
 
 pub(crate) struct TenantHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
@@ -27,12 +27,12 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::CreateTenantRequest>,
     ) -> Result<Response<v1::CreateTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let wanted = convert::wanted_from_wire(&wire)?;
-        let state = self.desk.state();
+        let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-        let order = generate::tenant(&self.desk.rooms.authority, wanted)?;
+        let order = generate::tenant(&self.ctx.node.authority, wanted)?;
         let command = match wire.import {
             Some(import) => Command::Backup(backup::Command::Import(Box::new(Import {
                 create: order,
@@ -42,10 +42,10 @@ impl TenantService for TenantHandler {
         };
         let intent = Intent::new(command).once(key);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await
-            .map_err(|refused| status::slug_first(refused, &self.desk.state(), &wire.slug))?;
+            .map_err(|refused| status::slug_first(refused, &self.ctx.state(), &wire.slug))?;
         let (operation, tenant) = operation_of(&answered)?;
         Ok(Response::new(v1::CreateTenantResponse {
             operation: self.shown_operation(&answered.state, &operation).await?,
@@ -57,11 +57,11 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::GetTenantRequest>,
     ) -> Result<Response<v1::GetTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
-        let reading = self.desk.read(&call, level).await?;
-        let standing = policy::standing(&reading.state, &call.caller, call.action())?;
-        let tenant = lookup::tenant(&reading.state, &standing, "tenant", &wire.tenant)?;
+        let reading = self.ctx.read(&call, level).await?;
+        let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
+        let tenant = lookup::tenant(&reading.state, &grant, "tenant", &wire.tenant)?;
         Ok(Response::new(v1::GetTenantResponse {
             tenant: Some(convert::tenant(&reading.state, tenant)),
             freshness: Some(reading.freshness),
@@ -72,7 +72,7 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::ListTenantsRequest>,
     ) -> Result<Response<v1::ListTenantsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let region = parse::name_or_none("region", &wire.region)?;
         let wanted = filter(&wire)?;
@@ -80,12 +80,12 @@ impl TenantService for TenantHandler {
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
         let after = pagination::key(page.after.as_deref(), TenantId::parse)?;
 
-        let reading = self.desk.read(&call, level).await?;
+        let reading = self.ctx.read(&call, level).await?;
         let state = &reading.state;
-        let standing = policy::standing(state, &call.caller, call.action())?;
+        let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let entries = pagination::behind(&state.tenants, after.as_ref())
             .map(|(_, tenant)| tenant.as_ref())
-            .filter(|tenant| standing.sees(state, tenant))
+            .filter(|tenant| grant.sees(state, tenant))
             .filter(|tenant| wanted.is_none_or(|status| tenant.status == status))
             .filter(|tenant| {
                 region
@@ -107,8 +107,8 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::UpdateTenantRequest>,
     ) -> Result<Response<v1::UpdateTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let named = wire
             .tenant
             .as_ref()
@@ -118,12 +118,12 @@ impl TenantService for TenantHandler {
         } else {
             &named.id
         };
-        let (id, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant.id", text).await?;
+        let (id, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant.id", text).await?;
         let order = changes(id, named, &wire.update_mask)?;
         let intent = Intent::new(Command::UpdateTenant(order)).once(key);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::UpdateTenantResponse {
             tenant: changed(&answered)?,
@@ -135,18 +135,18 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::SuspendTenantRequest>,
     ) -> Result<Response<v1::SuspendTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let reason = parse::reason(wire.reason)?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let command = Command::SuspendTenant {
             tenant,
             etag: parse::etag("etag", wire.etag)?,
         };
         let intent = Intent::new(command).once(key).because(reason);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::SuspendTenantResponse {
             tenant: changed(&answered)?,
@@ -157,17 +157,17 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::ResumeTenantRequest>,
     ) -> Result<Response<v1::ResumeTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let command = Command::ResumeTenant {
             tenant,
             etag: parse::etag("etag", wire.etag)?,
         };
         let intent = Intent::new(command).once(key);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::ResumeTenantResponse {
             tenant: changed(&answered)?,
@@ -178,23 +178,23 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::SetAllowlistRequest>,
     ) -> Result<Response<v1::SetAllowlistResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let allowlist = convert::allowlist_from_wire(&wire.allowlist_cidrs)?;
-        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let order = SetAllowlist {
             tenant,
             operation: OperationId::from_random(rand::random()),
             etag: parse::etag("etag", wire.etag)?,
             allowlist,
-            turn,
+            turn: scheduling,
             ends_all: wire.ends_all,
         };
         let intent = Intent::new(Command::SetAllowlist(order)).once(key);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         let (operation, _) = operation_of(&answered)?;
         Ok(Response::new(v1::SetAllowlistResponse {
@@ -206,23 +206,23 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::DeleteTenantRequest>,
     ) -> Result<Response<v1::DeleteTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
-        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let order = Delete {
             tenant,
             operation: OperationId::from_random(rand::random()),
             etag: parse::etag("etag", wire.etag)?,
             confirm: wire.confirm,
             // An earlier cluster version takes no backup anyway.
-            skip_backup: wire.skip_backup && self.desk.state().cluster.version >= version::BACKUPS,
-            turn,
+            skip_backup: wire.skip_backup && self.ctx.state().cluster.version >= version::BACKUPS,
+            turn: scheduling,
         };
         let intent = Intent::new(Command::DeleteTenant(order)).once(key);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         let (operation, _) = operation_of(&answered)?;
         Ok(Response::new(v1::DeleteTenantResponse {
@@ -237,10 +237,10 @@ impl TenantHandler {
         state: &State,
         id: &OperationId,
     ) -> Result<Option<v1::Operation>, Status> {
-        let Some(operation) = self.desk.find_operation(state, id).await? else {
+        let Some(operation) = self.ctx.find_operation(state, id).await? else {
             return Ok(None);
         };
-        Ok(Some(self.desk.sight().await.operation(&operation)))
+        Ok(Some(self.ctx.liveness().await.operation(&operation)))
     }
 }
 

@@ -20,7 +20,7 @@ use super::*;
 use crate::policy;
 
 /// How calls that only look are named.
-const LOOKS: [&str; 9] = [
+const READ_VERBS: [&str; 9] = [
     "Get",
     "List",
     "Resolve",
@@ -104,11 +104,11 @@ fn every_change_can_be_tried_or_says_why_not() {
     for rpc in Rpc::ALL {
         let name = name(*rpc);
         let (_, method) = name.split_once('/').unwrap();
-        let only_looks = LOOKS.iter().any(|verb| method.starts_with(verb));
+        let is_read_only = READ_VERBS.iter().any(|verb| method.starts_with(verb));
         let is_excused = NOT_TRIED.iter().any(|(call, _)| *call == name);
         assert_eq!(
             tried.contains(name),
-            !only_looks && !is_excused,
+            !is_read_only && !is_excused,
             "{name}: give its request validate_only, or say here why it has none"
         );
         // What a node would pass over may be just that.
@@ -118,7 +118,7 @@ fn every_change_can_be_tried_or_says_why_not() {
             "{name} is not read as a change"
         );
         assert!(
-            !is_read_whole || !only_looks,
+            !is_read_whole || !is_read_only,
             "{name} is read as a change, and is named like a look"
         );
     }
@@ -136,9 +136,9 @@ macro_rules! try_and_mean {
         let mut request = $request;
         request.request_id = id();
         request.validate_only = true;
-        let before = $world.rooms.consensus.published();
+        let before = $world.node.consensus.published();
         let would = $client.$call(request.clone()).await.unwrap().into_inner();
-        let after = $world.rooms.consensus.published();
+        let after = $world.node.consensus.published();
         assert_eq!(
             (after.applied_index, after.state.hash()),
             (before.applied_index, before.state.hash()),

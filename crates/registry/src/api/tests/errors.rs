@@ -151,7 +151,7 @@ async fn who_comes_too_fast_is_told_when_to_come_back() {
         (Code::ResourceExhausted, "RATE_LIMITED")
     );
     assert!(reeve_proto::error::info(&refused).retry_after.is_some());
-    let page = world.rooms.metrics.page().unwrap();
+    let page = world.node.metrics.page().unwrap();
     let counted = "reeve_ratelimit_rejections_total{class=\"read\"} 1\n";
     assert!(page.contains(counted), "{page}");
 }

@@ -47,7 +47,7 @@ impl FakeAgent {
             facts: Some(facts),
             ..Default::default()
         };
-        up.send(said(Up::Hello(hello))).await.unwrap();
+        up.send(session_request(Up::Hello(hello))).await.unwrap();
         let mut agent = AgentServiceClient::new(channel);
         let down = agent
             .session(ReceiverStream::new(requests))
@@ -64,7 +64,7 @@ impl FakeAgent {
     }
 
     pub(super) async fn next(&mut self) -> Down {
-        let next = tokio::time::timeout(PATIENCE, self.down.message())
+        let next = tokio::time::timeout(TIMEOUT, self.down.message())
             .await
             .expect("the session is silent");
         next.unwrap().unwrap().message.unwrap()
@@ -100,7 +100,7 @@ impl FakeAgent {
             result,
             ..Default::default()
         };
-        self.up.send(said(Up::Report(report))).await.unwrap();
+        self.up.send(session_request(Up::Report(report))).await.unwrap();
         loop {
             match self.next().await {
                 Down::ReportAck(ack) => {
@@ -122,7 +122,7 @@ impl FakeAgent {
     }
 }
 
-pub(super) fn said(message: Up) -> v1::SessionRequest {
+pub(super) fn session_request(message: Up) -> v1::SessionRequest {
     v1::SessionRequest {
         message: Some(message),
     }
@@ -167,11 +167,11 @@ pub(super) async fn wait_for(world: &TestNode, holds: impl Fn(&reeve_domain::Sta
             if holds(&state) {
                 return;
             }
-            let newer = world.rooms.consensus.wait_for_revision(state.revision.next());
+            let newer = world.node.consensus.wait_for_revision(state.revision.next());
             newer.await;
         }
     };
-    tokio::time::timeout(PATIENCE, comes_true)
+    tokio::time::timeout(TIMEOUT, comes_true)
         .await
         .expect("it did not come true");
 }

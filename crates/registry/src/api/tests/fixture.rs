@@ -41,11 +41,11 @@ use reeve_consensus::{
 pub(super) const ADMIN: &str = "spiffe://hospital/person/ann";
 
 pub(super) struct TestNode {
-    pub rooms: NodeContext,
+    pub node: NodeContext,
     pub address: SocketAddr,
     pub root_pem: String,
     /// Tells the doors that the node is about to stop.
-    pub leaving: CancellationToken,
+    pub shutdown: CancellationToken,
     issuer: Issuer,
     folder: TempDir,
 }
@@ -84,8 +84,8 @@ impl TestNode {
             hosts: vec!["127.0.0.1".into()],
         };
         let signer = credentials_of(&issuer, &root.cert_pem, "spiffe://hospital/node/1", usage);
-        let rooms = rooms(&folder, key.clone(), signer).await;
-        rooms.consensus.initialize("127.0.0.1:1").await.unwrap();
+        let node = node(&folder, key.clone(), signer).await;
+        node.consensus.initialize("127.0.0.1:1").await.unwrap();
         let found = BootstrapCluster {
             cluster: Name::parse("hospital").unwrap(),
             cluster_id: "c1".into(),
@@ -103,15 +103,15 @@ impl TestNode {
             peer_address: "127.0.0.1:7401".into(),
             version: reeve_domain::Versions::KNOWN.max,
         };
-        propose(&rooms, Actor::Founder, Command::Found(found)).await;
+        propose(&node, Actor::Founder, Command::Found(found)).await;
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let world = TestNode {
-            rooms,
+            node,
             address,
             root_pem: root.cert_pem,
-            leaving: CancellationToken::new(),
+            shutdown: CancellationToken::new(),
             issuer,
             folder,
         };
@@ -120,10 +120,10 @@ impl TestNode {
         };
         let credentials = world.credentials("spiffe://hospital/node/1", usage);
         let tls = server_config(&credentials, ClientAuth::Optional).unwrap();
-        let doors = routes(world.rooms.clone(), options, world.leaving.clone()).unwrap();
+        let router = routes(world.node.clone(), options, world.shutdown.clone()).unwrap();
         let server = Server::builder()
             .max_concurrent_streams(options.limits.streams_per_connection)
-            .add_routes(doors);
+            .add_routes(router);
         let connections = incoming(listener, tls, &credentials, options.limits.bounds());
         tokio::spawn(server.serve_with_incoming(connections));
         world
@@ -165,7 +165,7 @@ impl TestNode {
         let credentials = self.credentials("spiffe://hospital/node/1", usage);
         let folder = self.folder.path().join("raft");
         telemetry::spawn(
-            &self.rooms,
+            &self.node,
             credentials,
             folder,
             &Default::default(),
@@ -175,7 +175,7 @@ impl TestNode {
 
     /// The State of now.
     pub(super) fn state(&self) -> State {
-        self.rooms.consensus.published().state.clone()
+        self.node.consensus.published().state.clone()
     }
 }
 
@@ -189,7 +189,7 @@ fn credentials_of(issuer: &Issuer, root_pem: &str, id: &str, usage: Usage) -> Cr
     Credentials::from_pem(&issued.chain_pem, &request.key_pem, root_pem).unwrap()
 }
 
-async fn rooms(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials) -> NodeContext {
+async fn node(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials) -> NodeContext {
     let archive = Archive::open(folder.path().join("archive"), Arc::new(NoopCipher)).unwrap();
     let hub = WatchHub::default();
     let settings = Settings {
@@ -227,8 +227,8 @@ async fn rooms(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials)
     NodeContext {
         replication: crate::controllers::ReplicationTracker::new(consensus.clone()),
         authority: Authority::new(key, consensus.clone(), ca::PERSON_TTL),
-        sightings: LivenessTracker::new(consensus.clone()),
-        vitals: DatabaseStatsTracker::new(consensus.clone()),
+        liveness: LivenessTracker::new(consensus.clone()),
+        database_stats: DatabaseStatsTracker::new(consensus.clone()),
         terms: AgeLimits { credential_ms: 0 },
         metrics,
         signer,
@@ -240,7 +240,7 @@ async fn rooms(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials)
     }
 }
 
-async fn propose(rooms: &NodeContext, actor: Actor, command: Command) {
+async fn propose(node: &NodeContext, actor: Actor, command: Command) {
     let entry = Entry {
         format: FORMAT,
         stamp: Stamp(0),
@@ -256,7 +256,7 @@ async fn propose(rooms: &NodeContext, actor: Actor, command: Command) {
         caller: Vec::new(),
     };
     let deadline = Instant::now() + Duration::from_secs(20);
-    let committed = rooms.consensus.propose(proposal, deadline).await.unwrap();
+    let committed = node.consensus.propose(proposal, deadline).await.unwrap();
     committed.outcome.unwrap();
 }
 
@@ -294,11 +294,11 @@ impl Dialer for LazyDialer {
 struct NoopCipher;
 
 impl Cipher for NoopCipher {
-    fn seal(&self, _place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+    fn seal(&self, _aad: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
         Ok(plain.to_vec())
     }
 
-    fn open(&self, _place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
+    fn open(&self, _aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
         Ok(sealed.to_vec())
     }
 }

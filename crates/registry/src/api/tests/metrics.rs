@@ -9,12 +9,12 @@ use super::*;
 pub(super) async fn shows(world: &TestNode, lines: &[&str]) {
     let begun = Instant::now();
     loop {
-        let page = world.rooms.metrics.page().unwrap();
+        let page = world.node.metrics.page().unwrap();
         let missing: Vec<_> = lines.iter().filter(|line| !page.contains(**line)).collect();
         if missing.is_empty() {
             return;
         }
-        assert!(begun.elapsed() < PATIENCE, "{missing:?} are missing in\n{page}");
+        assert!(begun.elapsed() < TIMEOUT, "{missing:?} are missing in\n{page}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -24,7 +24,7 @@ async fn what_a_node_does_is_on_its_page() {
     let (world, mut hand, _) = onboarding("cho-ray").await;
     world.watch_gauges();
     hand.carry_out(&ONBOARD).await;
-    world.rooms.consensus.snapshot_now().await.unwrap();
+    world.node.consensus.snapshot_now().await.unwrap();
     shows(
         &world,
         &[
@@ -47,7 +47,7 @@ async fn what_a_node_does_is_on_its_page() {
         ],
     )
     .await;
-    let page = world.rooms.metrics.page().unwrap();
+    let page = world.node.metrics.page().unwrap();
     for busy in [
         "reeve_raft_log_fsync_duration_seconds_count",
         "reeve_raft_proposal_duration_seconds_count",

@@ -23,14 +23,14 @@ use tonic::transport::Channel;
 use fixture::{ADMIN, TestNode};
 
 /// Nothing here takes longer, unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn id() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
 fn reason(status: &Status) -> &'static str {
-    reeve_proto::error::word(reeve_proto::error::info(status).reason)
+    reeve_proto::error::reason_name(reeve_proto::error::info(status).reason)
 }
 
 fn request() -> KeyRequest {

@@ -32,11 +32,11 @@ async fn operations_are_listed_once_the_newest_first_also_while_others_begin_and
     known.sort_by(|one, two| two.created.cmp(&one.created).then_with(|| one.id.cmp(&two.id)));
     let known: Vec<_> = known.iter().map(|operation| operation.id.to_string()).collect();
 
-    let mut asked = OperationServiceClient::new(world.channel_as(ADMIN));
+    let mut client = OperationServiceClient::new(world.channel_as(ADMIN));
     let (mut seen, mut token) = (Vec::new(), String::new());
     let mut number = 0;
     loop {
-        let page = asked
+        let page = client
             .list_operations(operations(token))
             .await
             .unwrap()
@@ -60,7 +60,7 @@ async fn operations_are_listed_once_the_newest_first_also_while_others_begin_and
     seen.retain(|id| known.contains(id));
     assert_eq!(seen, known);
 
-    let first = asked
+    let first = client
         .list_operations(operations(String::new()))
         .await
         .unwrap()
@@ -74,7 +74,7 @@ async fn operations_are_listed_once_the_newest_first_also_while_others_begin_and
         tenant: "t".into(),
         ..operations(first.next_page_token)
     };
-    let refused = asked.list_operations(other).await.unwrap_err();
+    let refused = client.list_operations(other).await.unwrap_err();
     assert_eq!(info(&refused).metadata["field"], "page_token");
 }
 
@@ -84,7 +84,7 @@ async fn groups_are_listed_once_in_order() {
     for name in ["vn-2", "vn-10", "vn-1", "a"] {
         join_agent(&world, name).await;
     }
-    let mut asked = GroupServiceClient::new(world.channel_as(ADMIN));
+    let mut client = GroupServiceClient::new(world.channel_as(ADMIN));
     let page = |region: &str, page_token: String| v1::ListGroupsRequest {
         page_size: 1,
         page_token,
@@ -93,14 +93,14 @@ async fn groups_are_listed_once_in_order() {
     };
     let (mut seen, mut token) = (Vec::new(), String::new());
     loop {
-        let shown = asked.list_groups(page("", token)).await.unwrap().into_inner();
+        let shown = client.list_groups(page("", token)).await.unwrap().into_inner();
         seen.extend(shown.groups.into_iter().map(|group| group.name));
         token = shown.next_page_token;
         if token.is_empty() {
             break;
         }
         if seen.len() == 2 {
-            let refused = asked.list_groups(page("vn", token.clone())).await.unwrap_err();
+            let refused = client.list_groups(page("vn", token.clone())).await.unwrap_err();
             assert_eq!(info(&refused).metadata["field"], "page_token");
         }
     }

@@ -12,18 +12,18 @@ use crate::archive::{Archive, Cipher};
 use crate::config::Scrub;
 use crate::node::scrub;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Takes nothing until it has room, and counts what it has refused.
 #[derive(Default)]
 struct FullDiskCipher {
-    has_room: AtomicBool,
+    has_capacity: AtomicBool,
     refused: AtomicU32,
 }
 
 impl Cipher for FullDiskCipher {
     fn seal(&self, _: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        if self.has_room.load(Ordering::SeqCst) {
+        if self.has_capacity.load(Ordering::SeqCst) {
             return Ok(plain.to_vec());
         }
         self.refused.fetch_add(1, Ordering::SeqCst);
@@ -41,31 +41,31 @@ async fn until(what: &str, is_so: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, waiting).await.expect(what);
+    tokio::time::timeout(TIMEOUT, waiting).await.expect(what);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_that_could_not_be_checked_is_checked_again_without_waiting_for_the_next_day() {
     let (world, folder) = (TestNode::founded().await, tempfile::tempdir().unwrap());
     let disk = Arc::new(FullDiskCipher::default());
-    disk.has_room.store(true, Ordering::SeqCst);
-    let mut rooms = world.rooms.clone();
-    rooms.archive = Archive::open(folder.path().join("archive"), disk.clone()).unwrap();
-    disk.has_room.store(false, Ordering::SeqCst);
-    let changes = world.rooms.archive.changes(Revision(1), 1).unwrap();
-    rooms.archive.write_all(changes).unwrap();
-    rooms.archive.flush_durable().unwrap_err();
+    disk.has_capacity.store(true, Ordering::SeqCst);
+    let mut node = world.node.clone();
+    node.archive = Archive::open(folder.path().join("archive"), disk.clone()).unwrap();
+    disk.has_capacity.store(false, Ordering::SeqCst);
+    let changes = world.node.archive.changes(Revision(1), 1).unwrap();
+    node.archive.write_all(changes).unwrap();
+    node.archive.flush_durable().unwrap_err();
 
     let before = disk.refused.load(Ordering::SeqCst);
     let stop = CancellationToken::new();
-    let reading = tokio::spawn(scrub::run(rooms.clone(), Scrub::default(), stop.clone()));
+    let reading = tokio::spawn(scrub::run(node.clone(), Scrub::default(), stop.clone()));
     // One check tries twice.
     let refused = || disk.refused.load(Ordering::SeqCst) - before;
     until("checks that fail", || refused() > 10).await;
-    let last = || rooms.metrics.data_scrub_last.get();
+    let last = || node.metrics.data_scrub_last.get();
     assert_eq!(last(), 0, "it says that all was read");
 
-    disk.has_room.store(true, Ordering::SeqCst);
+    disk.has_capacity.store(true, Ordering::SeqCst);
     until("another check", || last() > 0).await;
     stop.cancel();
     reading.await.unwrap();

@@ -19,7 +19,7 @@ impl Store {
 
     fn sync(&self) -> Result<(), ArchiveError> {
         let disk = ArchiveError::disk;
-        self.hold_room()?;
+        self.reserve_space()?;
         self.write_down(|_| true)?;
         let last = self.last();
         self.db.flush()?;
@@ -87,7 +87,7 @@ impl Store {
     }
 
     /// One write that finds no room, and sled takes nothing more until it is opened again: it gets room first.
-    pub(super) fn hold_room(&self) -> Result<(), ArchiveError> {
+    pub(super) fn reserve_space(&self) -> Result<(), ArchiveError> {
         files::hold_ahead(&self.file).map_err(ArchiveError::disk("preallocating space for the store"))
     }
 }

@@ -31,8 +31,8 @@ pub(super) const UNSYNCED_MAX: usize = 1 << 20;
 
 /// Seals values at rest; `place` binds a value to where it lies.
 pub trait Cipher: Send + Sync {
-    fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String>;
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String>;
+    fn seal(&self, aad: &[u8], plain: &[u8]) -> Result<Vec<u8>, String>;
+    fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String>;
 }
 
 pub(super) struct Store {
@@ -170,14 +170,14 @@ impl Store {
 
     fn seal(&self, tree: &str, key: &[u8], plain: &[u8]) -> Result<Vec<u8>, ArchiveError> {
         self.cipher
-            .seal(&place(tree.as_bytes(), key), plain)
+            .seal(&entry_aad(tree.as_bytes(), key), plain)
             .map_err(ArchiveError::Seal)
     }
 
     fn unseal(&self, tree: &str, key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, ArchiveError> {
         let damaged = |_| ArchiveError::damaged(format!("{tree} {}", hex::encode(key)));
         self.cipher
-            .open(&place(tree.as_bytes(), key), sealed)
+            .open(&entry_aad(tree.as_bytes(), key), sealed)
             .map_err(damaged)
     }
 
@@ -201,6 +201,6 @@ fn revision(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
-fn place(tree: &[u8], key: &[u8]) -> Vec<u8> {
+fn entry_aad(tree: &[u8], key: &[u8]) -> Vec<u8> {
     [b"archive/", tree, b"/", key].concat()
 }

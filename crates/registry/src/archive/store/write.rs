@@ -23,7 +23,7 @@ impl Store {
     }
 
     fn append(&self, changes: &[Change], version: u32, now: Instant) -> Result<(), ArchiveError> {
-        self.hold_room()?;
+        self.reserve_space()?;
         let is_apart = version >= version::BLOCK_FILE || !self.block_file.is_empty();
         if is_apart {
             self.make_ready_to_append()?;
@@ -90,7 +90,7 @@ impl Store {
     pub fn write_down(&self, is_wanted: impl Fn(&Backlog) -> bool) -> Result<(), ArchiveError> {
         let mut backlog = self.backlog.lock();
         while let Some(owed) = backlog.oldest().filter(|_| is_wanted(&backlog)) {
-            self.hold_room()?;
+            self.reserve_space()?;
             if Mutant::KnownBeforePages.is_planted() {
                 self.keep(&owed.known)?;
             }
@@ -109,7 +109,7 @@ impl Store {
     fn make_ready_to_append(&self) -> Result<(), ArchiveError> {
         let disk = ArchiveError::disk;
         self.block_file
-            .hold_room()
+            .reserve_space()
             .map_err(disk("preallocating space for blocks"))?;
         if self.block_file.is_empty() {
             watermark::shut_out_earlier_programs(&self.dir)

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use reeve_domain::{Operation, Revision};
 
-use super::{ChangeGenerator, PATIENCE, after_a_kill, follow, open, operation, write};
+use super::{ChangeGenerator, TIMEOUT, after_a_kill, follow, open, operation, write};
 use crate::archive::worker::{Job, JobSender};
 use crate::archive::{Archive, ArchiveError, watermark};
 use reeve_consensus::mutant::Mutant;
@@ -25,7 +25,7 @@ fn when_it_says_whole() -> (u64, Option<(Revision, Revision)>) {
     write(&archive, &changes);
     let began = Instant::now();
     while !archive.seems_whole() {
-        assert!(began.elapsed() < PATIENCE, "it never says so");
+        assert!(began.elapsed() < TIMEOUT, "it never says so");
         std::thread::yield_now();
     }
     let synced = watermark::read(&dir.path().join("archive")).unwrap().unwrap();
@@ -64,7 +64,7 @@ fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveEr
         shared: archive.shared.clone(),
         jobs: Arc::new(JobSender::new(queue, std::thread::current())),
     };
-    let asked = std::thread::spawn(move || asker.operation(&operation(7).id));
+    let lookup = std::thread::spawn(move || asker.operation(&operation(7).id));
     let mut waits = 0;
     for job in inbox {
         let Job::Settle(done) = job else {
@@ -77,7 +77,7 @@ fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveEr
         archive.settle().unwrap();
         done.send(()).unwrap();
     }
-    (asked.join().unwrap(), waits >= at)
+    (lookup.join().unwrap(), waits >= at)
 }
 
 #[test]

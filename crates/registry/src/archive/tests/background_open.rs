@@ -17,13 +17,13 @@ fn open_behind(dir: &Path, cipher: Arc<dyn Cipher>) -> Archive {
 struct BlockingCipher(std::sync::OnceLock<()>);
 
 impl Cipher for BlockingCipher {
-    fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        ChecksumCipher.seal(place, plain)
+    fn seal(&self, aad: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+        ChecksumCipher.seal(aad, plain)
     }
 
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
+    fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
         self.0.wait();
-        ChecksumCipher.open(place, sealed)
+        ChecksumCipher.open(aad, sealed)
     }
 }
 

@@ -27,7 +27,7 @@ fn keep(archive: &Archive, changes: &[Change]) {
 
 fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
     checked(archive).unwrap();
-    archive.damages().places().is_empty() && archive.changes(Revision(1), 1_000).unwrap() == changes
+    archive.damages().locations().is_empty() && archive.changes(Revision(1), 1_000).unwrap() == changes
 }
 
 #[test]
@@ -96,8 +96,8 @@ fn one_that_has_lost_its_end_or_is_gone_is_named_and_nothing_of_it_is_served() {
         let archive = open(dir.path());
         follow(&archive, &fleet);
         assert_eq!(archive.gap().unwrap(), Some((Revision(1), Revision(30))));
-        let told = archive.damages().places().join("\n");
-        assert!(told.contains("archive/blocks, from byte"), "{told}");
+        let locations = archive.damages().locations().join("\n");
+        assert!(locations.contains("archive/blocks, from byte"), "{locations}");
     }
 }
 

@@ -16,9 +16,9 @@ const LARGE_CHANGES: usize = 8;
 const LARGE_EVENTS: usize = 60_000;
 /// Files of large values that are tried, and places in each.
 const BLOBS: usize = 3;
-const BLOB_PLACES: usize = 16;
+const BLOB_OFFSETS: usize = 16;
 /// Places that are tried in a file that is too large for all of them.
-const PLACES: usize = 300;
+const OFFSETS: usize = 300;
 
 /// An archive on the disk, written in several sessions, the first of them before there was a block file and the second
 /// before there were pages; and what is in it.
@@ -53,8 +53,8 @@ fn stored(
     }
     for (some, version) in changes.chunks(changes.len() / 4).zip(versions) {
         let archive = open_at(dir.path(), version);
-        for few in some.chunks(20) {
-            write(&archive, few);
+        for chunk in some.chunks(20) {
+            write(&archive, chunk);
             archive.flush_durable().unwrap();
         }
         close(archive);
@@ -114,23 +114,23 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
     }
     checked(&archive).unwrap_or_else(|error| panic!("{what}: {error}"));
     let gap = archive.gap().unwrap();
-    let places = archive.damages().places();
+    let locations = archive.damages().locations();
     let aside = std::fs::read_dir(copy.path()).unwrap().count() > 1;
     let became = match (aside, gap) {
         (true, _) => FlipOutcome::SetAside,
         (false, Some(_)) => FlipOutcome::Missing,
-        (false, None) if places.is_empty() => FlipOutcome::Harmless,
+        (false, None) if locations.is_empty() => FlipOutcome::Harmless,
         (false, None) => FlipOutcome::MadeAgain,
     };
     if became != FlipOutcome::Harmless {
         let name = file.display().to_string();
-        let is_sleds = |place: &str| place.contains("archive/sled/");
-        let named = places
+        let is_sleds = |location: &str| location.contains("archive/sled/");
+        let named = locations
             .iter()
-            .all(|place| is_sleds(place) && is_sleds(&name) || place.contains(&name));
+            .all(|location| is_sleds(location) && is_sleds(&name) || location.contains(&name));
         assert!(
-            named && !places.is_empty(),
-            "{what}: {became:?}, and it is told of {places:?}"
+            named && !locations.is_empty(),
+            "{what}: {became:?}, and it is told of {locations:?}"
         );
     }
     // A peer has it all.
@@ -145,20 +145,20 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
     );
     assert!(
         is_all_there(&archive, changes).unwrap(),
-        "{what}: {became:?}, {places:?}"
+        "{what}: {became:?}, {locations:?}"
     );
     became
 }
 
 /// All places of a small file; of a large one its beginning, its end, and a seeded choice of what lies between.
-fn places(path: &Path) -> Vec<usize> {
+fn flip_offsets(path: &Path) -> Vec<usize> {
     let bytes = std::fs::read(path).unwrap();
     let used = bytes
         .iter()
         .rposition(|byte| *byte != 0)
         .map_or(0, |last| last + 1);
-    if used <= PLACES {
-        return (0..bytes.len().min(PLACES)).collect();
+    if used <= OFFSETS {
+        return (0..bytes.len().min(OFFSETS)).collect();
     }
     let mut chance = 11u64;
     let mut drawn = || {
@@ -166,7 +166,7 @@ fn places(path: &Path) -> Vec<usize> {
         (chance >> 33) as usize % used
     };
     let ends = (0..40).chain(used - 40..used);
-    let middle: Vec<usize> = (0..PLACES - 80).map(|_| drawn()).collect();
+    let middle: Vec<usize> = (0..OFFSETS - 80).map(|_| drawn()).collect();
     ends.chain(middle).collect()
 }
 
@@ -181,9 +181,9 @@ fn no_flipped_bit_of_any_file_is_lost_in_silence() {
     ));
     checked(&archive).unwrap();
     assert!(
-        archive.damages().places().is_empty(),
+        archive.damages().locations().is_empty(),
         "{:?}",
-        archive.damages().places()
+        archive.damages().locations()
     );
     assert!(is_all_there(&archive, &changes).unwrap());
     close(archive);
@@ -199,7 +199,7 @@ fn no_flipped_bit_of_any_file_is_lost_in_silence() {
     for file in files {
         let file = file.strip_prefix(dir.path()).unwrap();
         let mut became = std::collections::BTreeMap::<FlipOutcome, usize>::new();
-        for at in places(&dir.path().join(file)) {
+        for at in flip_offsets(&dir.path().join(file)) {
             *became
                 .entry(flip(dir.path(), &fleet, &changes, file, at))
                 .or_default() += 1;
@@ -220,12 +220,12 @@ fn no_flipped_bit_of_a_value_in_a_file_of_its_own_is_lost_in_silence() {
     for blob in blobs.iter().rev().take(BLOBS) {
         let last = std::fs::metadata(blob).unwrap().len() as usize - 1;
         let blob = blob.strip_prefix(dir.path()).unwrap();
-        for place in 0..BLOB_PLACES {
+        for index in 0..BLOB_OFFSETS {
             // The head of the file, its end, and what lies between.
-            let at = if place < 8 {
-                place
+            let at = if index < 8 {
+                index
             } else {
-                last * (place - 7) / (BLOB_PLACES - 8)
+                last * (index - 7) / (BLOB_OFFSETS - 8)
             };
             *became
                 .entry(flip(dir.path(), &fleet, &changes, blob, at))
@@ -256,7 +256,7 @@ fn a_check_finds_what_vanished_and_nothing_else() {
     let archive = open(dir.path());
     follow(&archive, &fleet);
     checked(&archive).unwrap();
-    assert!(archive.damages().places().is_empty());
+    assert!(archive.damages().locations().is_empty());
 
     // As sled loses them: without a word.
     let store = archive.shared.store().unwrap();
@@ -266,24 +266,30 @@ fn a_check_finds_what_vanished_and_nothing_else() {
     checked(&archive).unwrap();
     let (from, to) = archive.gap().unwrap().expect("a hole");
     assert!(Revision(100) < from && to < Revision(200), "{from} to {to}");
-    let told = archive.damages().places().join("\n");
-    assert!(told.contains(&format!("revisions {from} to {to}")), "{told}");
+    let locations = archive.damages().locations().join("\n");
+    assert!(
+        locations.contains(&format!("revisions {from} to {to}")),
+        "{locations}"
+    );
     write(&archive, &changes[from.0 as usize - 1..to.0 as usize]);
     checked(&archive).unwrap();
 
     let gone = &changes[7].retired[0].id;
     store.lose(("fleet", 150), gone);
     checked(&archive).unwrap();
-    let told = archive.damages().places().join("\n");
+    let locations = archive.damages().locations().join("\n");
     assert!(
-        told.contains("lost record 150 of shard fleet") && told.contains(gone.as_str()),
-        "{told}"
+        locations.contains("lost record 150 of shard fleet") && locations.contains(gone.as_str()),
+        "{locations}"
     );
     // With all of its page.
     store.audit.lose("fleet", 319);
     checked(&archive).unwrap();
-    let told = archive.damages().places().join("\n");
-    assert!(told.contains("lost record 319 of shard fleet"), "{told}");
+    let locations = archive.damages().locations().join("\n");
+    assert!(
+        locations.contains("lost record 319 of shard fleet"),
+        "{locations}"
+    );
     assert!(archive.is_whole() && is_all_there(&archive, &changes).unwrap());
 }
 

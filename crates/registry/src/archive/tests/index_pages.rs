@@ -21,7 +21,7 @@ fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
     let records = archive.records("fleet", 1, 1_000).unwrap();
     checked(archive).unwrap();
     let written = changes.iter().filter_map(|change| change.record.as_deref());
-    records.iter().eq(written) && archive.damages().places().is_empty()
+    records.iter().eq(written) && archive.damages().locations().is_empty()
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn the_disk_never_says_that_it_has_what_its_index_lacks() {
         let (has, upto) = (10 * step.saturating_sub(1) as usize, 10 * (step as usize + 1));
         assert_eq!(archive.shared.store().unwrap().last(), has as u64);
         checked(&archive).unwrap();
-        assert_eq!(archive.damages().places(), [""; 0], "step {step}");
+        assert_eq!(archive.damages().locations(), [""; 0], "step {step}");
 
         // From the log again, in other portions. Its pages may name records whose block the first has replaced.
         archive.write(changes[has].clone()).unwrap();
@@ -86,13 +86,13 @@ fn the_disk_never_says_that_it_has_what_its_index_lacks() {
 
 /// A power cut leaves any beginning of what sled was given. How often it was told how far the store reaches, and how
 /// often a record up to there was in no page at that moment.
-fn told_and_too_early() -> [u32; 2] {
+fn reported_and_too_early() -> [u32; 2] {
     let dir = tempfile::tempdir().unwrap();
     let watched: Arc<OnceLock<Weak<Store>>> = Arc::default();
     let counts: Arc<[AtomicU32; 2]> = Arc::default();
     let (seen, counted) = (watched.clone(), counts.clone());
-    let look = move |place: &[u8], plain: &[u8]| {
-        if place == KNOWN {
+    let inspect = move |aad: &[u8], plain: &[u8]| {
+        if aad == KNOWN {
             let known = Coverage::from(rmp_serde::from_slice::<StoredCoverage>(plain).unwrap());
             let waiting = seen.get().unwrap().upgrade().unwrap().audit.first_noted();
             let is_early = waiting.is_some_and(|first| first <= known.last);
@@ -101,7 +101,7 @@ fn told_and_too_early() -> [u32; 2] {
         }
         true
     };
-    let store = Arc::new(Store::open(&dir.path().join("archive"), Arc::new(HookedCipher(look))).unwrap());
+    let store = Arc::new(Store::open(&dir.path().join("archive"), Arc::new(HookedCipher(inspect))).unwrap());
     watched.get_or_init(|| Arc::downgrade(&store));
     let began = Instant::now();
     for (step, some) in (0u32..).zip(mixed().chunks(10)) {
@@ -115,13 +115,13 @@ fn told_and_too_early() -> [u32; 2] {
 
 #[test]
 fn within_a_write_the_pages_come_before_the_word_that_they_are_there() {
-    assert_eq!(told_and_too_early(), [6, 0]);
+    assert_eq!(reported_and_too_early(), [6, 0]);
 }
 
 #[test]
 fn a_word_that_comes_before_its_pages_is_found() {
     PLANTED.set(Some(Mutant::KnownBeforePages));
-    let [_, early] = told_and_too_early();
+    let [_, early] = reported_and_too_early();
     PLANTED.set(None);
     assert!(early > 0);
 }

@@ -31,16 +31,16 @@ mod write_failures;
 struct ChecksumCipher;
 
 impl Cipher for ChecksumCipher {
-    fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        let tag = reeve_domain::digest::of_bytes(&[place, plain]);
+    fn seal(&self, aad: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+        let tag = reeve_domain::digest::of_bytes(&[aad, plain]);
         Ok([plain, &tag].concat())
     }
 
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
+    fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
         let (plain, tag) = sealed
             .split_at_checked(sealed.len().saturating_sub(32))
             .ok_or("short")?;
-        let own = reeve_domain::digest::of_bytes(&[place, plain]);
+        let own = reeve_domain::digest::of_bytes(&[aad, plain]);
         (own == tag)
             .then(|| plain.to_vec())
             .ok_or_else(|| "changed".to_owned())
@@ -51,21 +51,21 @@ impl Cipher for ChecksumCipher {
 struct HookedCipher<F>(F);
 
 impl<F: Fn(&[u8], &[u8]) -> bool + Send + Sync> Cipher for HookedCipher<F> {
-    fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        match (self.0)(place, plain) {
-            true => ChecksumCipher.seal(place, plain),
+    fn seal(&self, aad: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+        match (self.0)(aad, plain) {
+            true => ChecksumCipher.seal(aad, plain),
             false => Err("not now".to_owned()),
         }
     }
 
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
-        ChecksumCipher.open(place, sealed)
+    fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
+        ChecksumCipher.open(aad, sealed)
     }
 }
 
 /// Where a store says how far it reaches.
 const KNOWN: &[u8] = b"archive/meta/known";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A fleet that changes: the changes, and the State whose heads name them.
 #[derive(Default)]

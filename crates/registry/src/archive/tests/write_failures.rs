@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use reeve_domain::{OperationId, Revision, Versions};
 
-use super::{ChangeGenerator, HookedCipher, KNOWN, PATIENCE, at, follow, write};
+use super::{ChangeGenerator, HookedCipher, KNOWN, TIMEOUT, at, follow, write};
 use crate::archive::worker::{AGAIN, Job};
 use crate::archive::{Archive, ArchiveError};
 
@@ -28,8 +28,8 @@ impl FullDiskCipher {
 fn open(dir: &Path, refuses: &'static [u8]) -> (Archive, Arc<FullDiskCipher>) {
     let disk = Arc::new(FullDiskCipher::default());
     let below = disk.clone();
-    let takes = move |place: &[u8], _: &[u8]| {
-        let is_refused = below.is_full.load(Ordering::SeqCst) && place.starts_with(refuses);
+    let takes = move |aad: &[u8], _: &[u8]| {
+        let is_refused = below.is_full.load(Ordering::SeqCst) && aad.starts_with(refuses);
         below.refused.fetch_add(is_refused.into(), Ordering::SeqCst);
         !is_refused
     };
@@ -100,7 +100,7 @@ fn what_was_fetched_and_cannot_be_flushed_is_tried_again_after_a_pause_and_until
 
     disk.fill(false);
     while !archive.is_whole() {
-        assert!(began.elapsed() < PATIENCE, "it was given up");
+        assert!(began.elapsed() < TIMEOUT, "it was given up");
     }
 }
 

@@ -25,7 +25,7 @@ pub struct Inventory {
 
 impl BackupStore {
     /// Looks what is there.
-    pub async fn look(&self) -> Result<Inventory, BackupStoreError> {
+    pub async fn inventory(&self) -> Result<Inventory, BackupStoreError> {
         let offset = self.store.path(self.names.begin());
         let own_begin = self.names.begin();
         let mut found = BTreeMap::new();

@@ -90,13 +90,13 @@ fn read_own(rest: &str) -> Option<ObjectKind> {
     if let Some(at) = rest.strip_suffix(MARK) {
         return slot(at).map(ObjectKind::Mark);
     }
-    let mut words = rest.strip_suffix(FILE)?.split('-');
-    let at = slot(words.next()?)?;
-    number(words.next()?.strip_prefix('r')?)?;
-    number(words.next()?.strip_prefix('n')?)?;
-    let chance = words.next()?;
+    let mut parts = rest.strip_suffix(FILE)?.split('-');
+    let at = slot(parts.next()?)?;
+    number(parts.next()?.strip_prefix('r')?)?;
+    number(parts.next()?.strip_prefix('n')?)?;
+    let chance = parts.next()?;
     let is_chance = chance.len() == 8 && chance.bytes().all(|b| b.is_ascii_hexdigit());
-    (is_chance && words.next().is_none()).then_some(ObjectKind::File(at))
+    (is_chance && parts.next().is_none()).then_some(ObjectKind::File(at))
 }
 
 fn slot(text: &str) -> Option<Slot> {

@@ -39,7 +39,7 @@ impl TestRegistry {
         let later = SystemTime::now() + Duration::from_secs(60 * 365 * 86_400);
         let root = ca::root("hospital", later).unwrap();
         let issuing = ca::issuing(&root, "hospital", later).unwrap();
-        let seal = |place: &str, plain: &[u8]| key().seal(place, plain).unwrap();
+        let seal = |aad: &str, plain: &[u8]| key().seal(aad, plain).unwrap();
         world.say(
             Actor::Founder,
             Command::Found(BootstrapCluster {
@@ -119,7 +119,7 @@ impl TestRegistry {
                 let rest = changes.iter().filter(|change| change.revision >= from);
                 Ok(rest.take(5).cloned().collect())
             },
-            said: &mut |_| {},
+            on_progress: &mut |_| {},
         };
         save(&mut file, &key(), header, copy).unwrap();
         file

@@ -22,17 +22,17 @@ pub(super) fn names(folder: &Path) -> BTreeSet<String> {
 
 /// A node keeps what it has, or loses half of it on the way.
 pub(super) async fn keep(
-    shelf: &BackupStore,
+    store: &BackupStore,
     slot: u64,
     node: u64,
     lost: bool,
 ) -> Result<SlotOutcome, BackupStoreError> {
-    keep_world(TestRegistry::busy(), shelf, slot, node, lost).await
+    keep_world(TestRegistry::busy(), store, slot, node, lost).await
 }
 
 pub(super) async fn keep_world(
     world: TestRegistry,
-    shelf: &BackupStore,
+    store: &BackupStore,
     slot: u64,
     node: u64,
     lost: bool,
@@ -50,10 +50,10 @@ pub(super) async fn keep_world(
                 let rest = changes.iter().filter(|change| change.revision >= from && !lost);
                 Ok(rest.take(5).cloned().collect())
             },
-            said: &mut |_| {},
+            on_progress: &mut |_| {},
         })
     };
-    shelf.keep(Arc::new(key()), header, Slot(slot), write).await
+    store.keep(Arc::new(key()), header, Slot(slot), write).await
 }
 
 fn open(folder: &Path, id: &str) -> BackupStore {
@@ -61,16 +61,16 @@ fn open(folder: &Path, id: &str) -> BackupStore {
     BackupStore::open(&url, &S3Settings::default(), "hospital", id).unwrap()
 }
 
-async fn newest(shelf: &BackupStore) -> Option<Slot> {
-    shelf.look().await.unwrap().newest()
+async fn newest(store: &BackupStore) -> Option<Slot> {
+    store.inventory().await.unwrap().newest()
 }
 
 #[tokio::test]
 async fn the_newest_are_kept_and_nobody_elses_are_touched() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().join("kept");
-    let shelf = open(&folder, ID);
-    assert_eq!(newest(&shelf).await, None);
+    let store = open(&folder, ID);
+    assert_eq!(newest(&store).await, None);
     keep(&open(&folder, "99999999"), 1_000_000_000_000, 1, false)
         .await
         .unwrap();
@@ -82,7 +82,7 @@ async fn the_newest_are_kept_and_nobody_elses_are_touched() {
     let others = names(&folder);
     for slot in [1_000_000_030_000, 1_000_000_004_000] {
         assert!(matches!(
-            keep(&shelf, slot, 1, false).await.unwrap(),
+            keep(&store, slot, 1, false).await.unwrap(),
             SlotOutcome::Ours(_)
         ));
     }
@@ -91,11 +91,11 @@ async fn the_newest_are_kept_and_nobody_elses_are_touched() {
         std::fs::write(folder.join(left), "half").unwrap();
     }
 
-    let seen = shelf.look().await.unwrap();
+    let seen = store.inventory().await.unwrap();
     assert_eq!((seen.newest(), seen.kept()), (Some(Slot(1_000_000_030_000)), 3));
     // The earlier one, its half, and the half of a node that died.
-    assert_eq!(shelf.tidy(&seen, 2, Slot(0)).await.unwrap(), 3);
-    assert_eq!(shelf.sweep_uploads(&seen).await.unwrap(), 1);
+    assert_eq!(store.tidy(&seen, 2, Slot(0)).await.unwrap(), 3);
+    assert_eq!(store.sweep_uploads(&seen).await.unwrap(), 1);
     let left = names(&folder);
     let gone: Vec<_> = others.difference(&left).cloned().collect();
     assert_eq!(gone, [earlier.to_owned(), format!("{earlier}.part")]);
@@ -106,28 +106,28 @@ async fn the_newest_are_kept_and_nobody_elses_are_touched() {
     );
 
     // Age takes all but the newest, however old that is.
-    let seen = shelf.look().await.unwrap();
-    assert_eq!(shelf.tidy(&seen, 9, Slot(u64::MAX)).await.unwrap(), 2);
-    assert_eq!(newest(&shelf).await, Some(Slot(1_000_000_030_000)));
+    let seen = store.inventory().await.unwrap();
+    assert_eq!(store.tidy(&seen, 9, Slot(u64::MAX)).await.unwrap(), 2);
+    assert_eq!(newest(&store).await, Some(Slot(1_000_000_030_000)));
 }
 
 #[tokio::test]
 async fn a_mark_is_set_once_and_only_for_what_is_whole() {
     let dir = tempfile::tempdir().unwrap();
-    let shelf = open(dir.path(), ID);
-    let SlotOutcome::Ours(name) = keep(&shelf, 1_000_000_000_000, 1, false).await.unwrap() else {
+    let store = open(dir.path(), ID);
+    let SlotOutcome::Ours(name) = keep(&store, 1_000_000_000_000, 1, false).await.unwrap() else {
         panic!("somebody else kept it");
     };
     let before = (names(dir.path()), std::fs::read(dir.path().join(&name)).unwrap());
-    let again = keep(&shelf, 1_000_000_000_000, 2, false).await.unwrap();
+    let again = keep(&store, 1_000_000_000_000, 2, false).await.unwrap();
     assert_eq!(again, SlotOutcome::Theirs, "a backup took another's place");
     let after = (names(dir.path()), std::fs::read(dir.path().join(&name)).unwrap());
     assert!(before == after);
 
-    let lost = keep(&shelf, 1_000_000_060_000, 1, true).await.unwrap_err();
+    let lost = keep(&store, 1_000_000_060_000, 1, true).await.unwrap_err();
     assert!(lost.to_string().contains("archive ends before"), "{lost}");
     assert_eq!(
-        newest(&shelf).await,
+        newest(&store).await,
         Some(Slot(1_000_000_000_000)),
         "half a backup counts"
     );
@@ -137,7 +137,7 @@ async fn a_mark_is_set_once_and_only_for_what_is_whole() {
 #[tokio::test]
 async fn the_newest_of_a_folder_is_found_without_a_node() {
     let dir = tempfile::tempdir().unwrap();
-    let (shelf, url) = (open(dir.path(), ID), format!("file://{}", dir.path().display()));
+    let (store, url) = (open(dir.path(), ID), format!("file://{}", dir.path().display()));
     let find = async |url: &str| StoredBackup::find(url, &S3Settings::default()).await;
     let none = find(&url).await.err().unwrap();
     assert!(none.to_string().contains("no complete backup"), "{none}");
@@ -146,8 +146,8 @@ async fn the_newest_of_a_folder_is_found_without_a_node() {
         "of before",
     )
     .unwrap();
-    keep(&shelf, 1_000_000_000_000, 1, false).await.unwrap();
-    let SlotOutcome::Ours(name) = keep(&shelf, 1_000_000_060_000, 1, false).await.unwrap() else {
+    keep(&store, 1_000_000_000_000, 1, false).await.unwrap();
+    let SlotOutcome::Ours(name) = keep(&store, 1_000_000_060_000, 1, false).await.unwrap() else {
         panic!("somebody else kept it");
     };
     let source = find(&url).await.unwrap();

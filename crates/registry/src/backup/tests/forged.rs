@@ -44,15 +44,15 @@ fn blocks_that_were_changed_moved_doubled_or_left_out_do_not_open() {
         ("without a foot", |frames| drop(frames.pop())),
     ];
     for (how, tamper) in tampered {
-        let told = refused(&rewritten(&file, tamper));
-        assert!(told.contains("use another copy"), "{how}: {told}");
+        let message = refused(&rewritten(&file, tamper));
+        assert!(message.contains("use another copy"), "{how}: {message}");
     }
     let header_of_another = TestRegistry::busy().save();
     let mut reader = FrameReader::begin(header_of_another.as_slice()).unwrap();
     let _ = reader.next().unwrap();
     let header = reader.next().unwrap().unwrap();
-    let told = refused(&rewritten(&file, |frames| frames[1] = header));
-    assert!(told.contains("cannot be decrypted"), "{told}");
+    let message = refused(&rewritten(&file, |frames| frames[1] = header));
+    assert!(message.contains("cannot be decrypted"), "{message}");
 }
 
 #[test]
@@ -60,12 +60,12 @@ fn a_state_that_is_not_the_headers_is_refused() {
     let world = TestRegistry::busy();
     let mut header = world.header();
     header.state_hash[0] ^= 1;
-    let told = refused(&world.save_as(&header, &world.changes));
-    assert!(told.contains("hash does not match"), "{told}");
+    let message = refused(&world.save_as(&header, &world.changes));
+    assert!(message.contains("hash does not match"), "{message}");
     let mut header = world.header();
     header.revision += 1;
-    let told = refused(&world.save_as(&header, &world.changes));
-    assert!(told.contains("state does not match"), "{told}");
+    let message = refused(&world.save_as(&header, &world.changes));
+    assert!(message.contains("state does not match"), "{message}");
 }
 
 #[test]
@@ -77,22 +77,25 @@ fn an_archive_with_a_hole_or_a_changed_record_is_refused() {
         .filter(|c| c.revision.0 != 4)
         .cloned()
         .collect();
-    let told = refused(&world.save_as(&world.header(), &hole));
-    assert!(told.contains("found revision 5 where 4 was expected"), "{told}");
+    let message = refused(&world.save_as(&world.header(), &hole));
+    assert!(
+        message.contains("found revision 5 where 4 was expected"),
+        "{message}"
+    );
 
     let mut changed = world.changes.clone();
     let record = changed[3].record.as_mut().unwrap();
     Arc::make_mut(record).canonical[30] ^= 1;
-    let told = refused(&world.save_as(&world.header(), &changed));
+    let message = refused(&world.save_as(&world.header(), &changed));
     assert!(
-        told.contains("audit chain in it is broken") && told.contains("record 4"),
-        "{told}"
+        message.contains("audit chain in it is broken") && message.contains("record 4"),
+        "{message}"
     );
 
     let mut short = world.changes.clone();
     short.last_mut().unwrap().record = None;
-    let told = refused(&world.save_as(&world.header(), &short));
-    assert!(told.contains("ends at"), "{told}");
+    let message = refused(&world.save_as(&world.header(), &short));
+    assert!(message.contains("ends at"), "{message}");
     let missing = refused(&world.save_as(&world.header(), &short[..5]));
     assert!(missing.contains("archive ends before"), "{missing}");
 }
@@ -112,6 +115,6 @@ fn a_format_of_tomorrow_is_named() {
         })
         .unwrap();
     });
-    let told = check(newer.as_slice(), None, &mut |_| Ok(())).unwrap_err();
-    assert!(matches!(told, BackupError::Format { found: 2 }), "{told}");
+    let message = check(newer.as_slice(), None, &mut |_| Ok(())).unwrap_err();
+    assert!(matches!(message, BackupError::Format { found: 2 }), "{message}");
 }

@@ -12,13 +12,16 @@ use fixture::{TestRegistry, key};
 fn a_copy_is_read_back_as_it_was_and_says_nothing_without_its_key() {
     let world = TestRegistry::busy();
     let file = world.save();
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     let take = &mut |change| {
-        heard.push(change);
+        received.push(change);
         Ok(())
     };
     let (report, state) = check(file.as_slice(), Some(&key()), take).unwrap();
-    assert_eq!((state, heard), (Some(world.state.clone()), world.changes.clone()));
+    assert_eq!(
+        (state, received),
+        (Some(world.state.clone()), world.changes.clone())
+    );
     let inside = report.inside.unwrap();
     assert_eq!(inside.records, world.changes.len() as u64);
     assert_eq!(inside.header.state_hash, world.state.hash());
@@ -29,9 +32,9 @@ fn a_copy_is_read_back_as_it_was_and_says_nothing_without_its_key() {
         (outside.bytes, outside.blocks),
         (file.len() as u64, report.blocks)
     );
-    for word in ["hospital", "cho-ray", "region", "spiffe"] {
-        let told = file.windows(word.len()).any(|bytes| bytes == word.as_bytes());
-        assert!(!told, "{word} can be read in the file");
+    for text in ["hospital", "cho-ray", "region", "spiffe"] {
+        let is_visible = file.windows(text.len()).any(|bytes| bytes == text.as_bytes());
+        assert!(!is_visible, "{text} can be read in the file");
     }
 }
 
@@ -75,6 +78,6 @@ fn another_root_key_is_named_as_such() {
     let other = RootKey::new(&[9; 32]);
     let refused = check(file.as_slice(), Some(&other), &mut |_| Ok(())).unwrap_err();
     assert!(matches!(refused, BackupError::WrongKey { .. }), "{refused}");
-    let told = refused.to_string();
-    assert!(told.contains("use the root.key of the cluster"), "{told}");
+    let message = refused.to_string();
+    assert!(message.contains("use the root.key of the cluster"), "{message}");
 }

@@ -37,8 +37,8 @@ fn open(server: &Server) -> BackupStore {
     BackupStore::open(URL, &settings(server), "hospital", ID).unwrap()
 }
 
-async fn newest(shelf: &BackupStore) -> Option<Slot> {
-    shelf.look().await.unwrap().newest()
+async fn newest(store: &BackupStore) -> Option<Slot> {
+    store.inventory().await.unwrap().newest()
 }
 
 fn name(kept: SlotOutcome) -> String {
@@ -66,8 +66,8 @@ fn large() -> TestRegistry {
 #[tokio::test]
 async fn what_is_kept_in_a_bucket_comes_back_whole() {
     let server = server().await;
-    let shelf = open(&server);
-    assert_eq!(newest(&shelf).await, None);
+    let store = open(&server);
+    assert_eq!(newest(&store).await, None);
     server.plant("reeve/letter.txt", b"to somebody").unwrap();
     server
         .plant("other/hospital-0123456789-1000000000000.kept", b"{}")
@@ -76,9 +76,9 @@ async fn what_is_kept_in_a_bucket_comes_back_whole() {
     name(keep(&other, FIRST, 1, false).await.unwrap());
     let others = server.objects("reeve").unwrap();
     for slot in [SECOND, FIRST] {
-        name(keep(&shelf, slot, 1, false).await.unwrap());
+        name(keep(&store, slot, 1, false).await.unwrap());
     }
-    assert_eq!(newest(&shelf).await, Some(Slot(SECOND)));
+    assert_eq!(newest(&store).await, Some(Slot(SECOND)));
 
     let source = format!("{URL}/hospital-0123456789-{SECOND}.kept");
     let source = StoredBackup::find(&source, &settings(&server)).await.unwrap();
@@ -94,9 +94,9 @@ async fn what_is_kept_in_a_bucket_comes_back_whole() {
     source.fetch(&file).await.unwrap();
     assert_eq!(std::fs::read(&file).unwrap().len() as u64, report.bytes);
 
-    let seen = shelf.look().await.unwrap();
-    assert_eq!(shelf.tidy(&seen, 1, Slot(0)).await.unwrap(), 2);
-    assert_eq!(newest(&shelf).await, Some(Slot(SECOND)));
+    let seen = store.inventory().await.unwrap();
+    assert_eq!(store.tidy(&seen, 1, Slot(0)).await.unwrap(), 2);
+    assert_eq!(newest(&store).await, Some(Slot(SECOND)));
     let left = server.objects("reeve").unwrap();
     assert!(others.iter().all(|name| left.contains(name)), "{left:?}");
     assert_eq!(left.len(), others.len() + 2);
@@ -167,11 +167,11 @@ async fn each_trouble_has_its_name_and_tells_no_key() {
     for (reason, url, change) in cases {
         let mut s3 = good.clone();
         change(&mut s3);
-        let looked = match BackupStore::open(url, &s3, "hospital", ID) {
-            Ok(shelf) => shelf.look().await.map(drop),
+        let result = match BackupStore::open(url, &s3, "hospital", ID) {
+            Ok(store) => store.inventory().await.map(drop),
             Err(error) => Err(error),
         };
-        let trouble = looked.unwrap_err().diagnosis();
+        let trouble = result.unwrap_err().diagnosis();
         assert_eq!(trouble.cause, Cause::Store(reason), "{trouble}");
         for hush in [SECRET_KEY, "not-the-key", "reeve-test-access"] {
             assert!(!format!("{trouble:?}").contains(hush), "{trouble}");
@@ -197,8 +197,8 @@ async fn uploads_carry_the_checksum_that_object_lock_requires() {
         checksum: false,
         ..settings(&server)
     };
-    let shelf = BackupStore::open(URL, &s3, "hospital", ID).unwrap();
-    let trouble = keep(&shelf, SECOND + 60_000, 1, false)
+    let store = BackupStore::open(URL, &s3, "hospital", ID).unwrap();
+    let trouble = keep(&store, SECOND + 60_000, 1, false)
         .await
         .unwrap_err()
         .diagnosis();
@@ -245,16 +245,16 @@ async fn the_metadata_service_is_asked_only_with_instance_role() {
     tokio::spawn(axum::serve(listener, metadata).into_future());
 
     // Opening fails for lack of keys, unless the environment has some that this store does not know.
-    if let Ok(shelf) = BackupStore::open(URL, &s3, "hospital", ID) {
-        shelf.look().await.map(drop).unwrap_err();
+    if let Ok(store) = BackupStore::open(URL, &s3, "hospital", ID) {
+        store.inventory().await.map(drop).unwrap_err();
     }
     assert_eq!(requests.load(Ordering::Relaxed), 0);
 
     s3.instance_role = true;
-    let shelf = BackupStore::open(URL, &s3, "hospital", ID).unwrap();
-    let refused = shelf.look().await.map(drop).unwrap_err().diagnosis();
+    let store = BackupStore::open(URL, &s3, "hospital", ID).unwrap();
+    let refused = store.inventory().await.map(drop).unwrap_err().diagnosis();
     assert_eq!(refused.cause, Cause::Store(Reason::Credentials), "{refused}");
-    name(keep(&shelf, FIRST, 1, false).await.unwrap());
+    name(keep(&store, FIRST, 1, false).await.unwrap());
     assert_eq!(requests.load(Ordering::Relaxed), 4, "the keys are fetched once");
 
     let both = S3Settings {
@@ -270,7 +270,7 @@ async fn the_metadata_service_is_asked_only_with_instance_role() {
 #[tokio::test]
 async fn a_store_that_stumbles_is_asked_again() {
     let server = server().await;
-    let shelf = open(&server);
+    let store = open(&server);
     server.fail(Rule::first(2, "PUT", ".snapshot", Fault::Busy));
     server.fail(Rule::first(1, "PUT", ".snapshot", Fault::Cut { after: 1_000 }));
     server.fail(Rule::first(1, "PUT", ".kept", Fault::Busy));
@@ -281,20 +281,20 @@ async fn a_store_that_stumbles_is_asked_again() {
         Fault::CutAnswer { after: 900 },
     ));
     server.fail(Rule::first(1, "GET", "list-type", Fault::Busy));
-    name(keep(&shelf, FIRST, 1, false).await.unwrap());
-    assert_eq!(newest(&shelf).await, Some(Slot(FIRST)));
-    assert_eq!(server.failed(), 6, "{:?}", server.asked());
+    name(keep(&store, FIRST, 1, false).await.unwrap());
+    assert_eq!(newest(&store).await, Some(Slot(FIRST)));
+    assert_eq!(server.failed(), 6, "{:?}", server.requests());
     assert_eq!(server.objects("reeve").unwrap().len(), 2);
 }
 
 #[tokio::test]
 async fn a_mark_whose_answer_was_lost_is_known_as_ones_own() {
     let server = server().await;
-    let shelf = open(&server);
+    let store = open(&server);
     server.fail(Rule::first(1, "PUT", ".kept", Fault::LoseAnswer));
-    name(keep(&shelf, FIRST, 1, false).await.unwrap());
+    name(keep(&store, FIRST, 1, false).await.unwrap());
     assert_eq!(server.failed(), 1);
-    assert_eq!(newest(&shelf).await, Some(Slot(FIRST)));
+    assert_eq!(newest(&store).await, Some(Slot(FIRST)));
     assert_eq!(server.objects("reeve").unwrap().len(), 2);
 }
 
@@ -305,10 +305,10 @@ async fn a_store_that_stands_still_is_given_up_and_nothing_counts() {
         patience_ms: 200,
         ..settings(&server)
     };
-    let shelf = BackupStore::open(URL, &s3, "hospital", ID).unwrap();
+    let store = BackupStore::open(URL, &s3, "hospital", ID).unwrap();
     for fault in [Fault::Stall { after: 1_000 }, Fault::Cut { after: 1_000 }] {
         server.fail(Rule::each("PUT", ".snapshot", fault));
-        let error = keep(&shelf, FIRST, 1, false).await.unwrap_err();
+        let error = keep(&store, FIRST, 1, false).await.unwrap_err();
         let cause = error.diagnosis().cause;
         assert!(
             matches!(cause, Cause::Store(Reason::Stalled | Reason::Cut)),
@@ -351,29 +351,34 @@ async fn of_two_at_once_one_is_kept() {
 #[tokio::test]
 async fn a_large_one_goes_in_parts_and_leaves_none_behind() {
     let server = server().await;
-    let shelf = open(&server);
+    let store = open(&server);
     server.fail(Rule::first(1, "PUT", "partNumber=2", Fault::Busy));
-    let kept = name(keep_world(large(), &shelf, FIRST, 1, false).await.unwrap());
+    let kept = name(keep_world(large(), &store, FIRST, 1, false).await.unwrap());
     assert!(
         std::fs::metadata(server.folder().join("reeve").join(&kept))
             .unwrap()
             .len()
             > 16 << 20
     );
-    assert!(server.asked().iter().any(|asked| asked.contains("partNumber=3")));
+    assert!(
+        server
+            .requests()
+            .iter()
+            .any(|request| request.contains("partNumber=3"))
+    );
     assert_eq!(server.uploads(), [""; 0]);
 
     // A part that never comes through: given up at once.
     server.fail(Rule::each("PUT", "partNumber=2", Fault::Cut { after: 1_000 }));
-    keep_world(large(), &shelf, SECOND, 1, false).await.unwrap_err();
+    keep_world(large(), &store, SECOND, 1, false).await.unwrap_err();
     assert_eq!(server.uploads(), [""; 0]);
-    assert_eq!(newest(&shelf).await, Some(Slot(FIRST)));
+    assert_eq!(newest(&store).await, Some(Slot(FIRST)));
     server.heal();
 
     // The answer to the last request is lost, and what it did is there.
     server.fail(Rule::first(1, "POST", "uploadId", Fault::LoseAnswer));
-    name(keep_world(large(), &shelf, SECOND, 1, false).await.unwrap());
-    assert_eq!(newest(&shelf).await, Some(Slot(SECOND)));
+    name(keep_world(large(), &store, SECOND, 1, false).await.unwrap());
+    assert_eq!(newest(&store).await, Some(Slot(SECOND)));
 }
 
 #[tokio::test]
@@ -391,14 +396,14 @@ async fn what_a_node_that_died_had_begun_is_swept_by_the_next() {
     assert_eq!(server.uploads().len(), 1);
 
     let next = open(&server);
-    let none = next.look().await.unwrap();
+    let none = next.inventory().await.unwrap();
     assert_eq!(
         next.sweep_uploads(&none).await.unwrap(),
         0,
         "an upload that may go on"
     );
     name(keep(&next, FIRST, 2, false).await.unwrap());
-    let seen = next.look().await.unwrap();
+    let seen = next.inventory().await.unwrap();
     assert_eq!(next.sweep_uploads(&seen).await.unwrap(), 1);
     assert_eq!(server.uploads(), [""; 0]);
     assert_eq!(server.objects("reeve").unwrap().len(), 2);
@@ -407,8 +412,8 @@ async fn what_a_node_that_died_had_begun_is_swept_by_the_next() {
 #[tokio::test]
 async fn a_bit_that_turned_in_the_store_is_found() {
     let server = server().await;
-    let shelf = open(&server);
-    let kept = name(keep(&shelf, FIRST, 1, false).await.unwrap());
+    let store = open(&server);
+    let kept = name(keep(&store, FIRST, 1, false).await.unwrap());
     let path = server.folder().join("reeve").join(&kept);
     let whole = std::fs::read(&path).unwrap();
     for byte in [9, whole.len() / 2, whole.len() - 1] {
@@ -429,15 +434,15 @@ async fn a_bit_that_turned_in_the_store_is_found() {
 #[tokio::test]
 async fn what_is_not_read_back_as_it_was_does_not_count() {
     let server = server().await;
-    let shelf = open(&server);
+    let store = open(&server);
     server.fail(Rule::each("GET", ".snapshot", Fault::FlipAnswer { byte: 700 }));
-    let error = keep(&shelf, FIRST, 1, false).await.unwrap_err();
+    let error = keep(&store, FIRST, 1, false).await.unwrap_err();
     assert!(matches!(error, BackupStoreError::Backup(_)), "{error}");
-    assert_eq!(newest(&shelf).await, None);
+    assert_eq!(newest(&store).await, None);
     assert!(server.objects("reeve").unwrap().is_empty());
 
     simulated::PLANTED.set(Some(Mutant::MarkUnread));
-    let kept = keep(&shelf, FIRST, 1, false).await;
+    let kept = keep(&store, FIRST, 1, false).await;
     simulated::PLANTED.set(None);
     assert!(kept.is_ok(), "the mutant went unnoticed: {kept:?}");
 }

@@ -23,7 +23,7 @@ use crate::mixed_version::{NEW, RELEASE};
 const FOUNDER: u64 = 1;
 
 /// False when no further node was planned for: a damaged one may need a new id.
-pub async fn strike(world: &mut ChaosFleet) -> Result<bool> {
+pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
     if !world.fleet.can_grow() {
         return Ok(false);
     }
@@ -45,8 +45,8 @@ pub async fn strike(world: &mut ChaosFleet) -> Result<bool> {
         whole.with_context(|| format!("node {id}, after a bit of {name} flipped"))?;
         println!("node {id} goes on after a bit of {name} flipped");
     } else {
-        let said = std::fs::read_to_string(node.log())?.split_off(before);
-        ensure!(said.contains(&name), "node {id} does not name {name}: {said}");
+        let output = std::fs::read_to_string(node.log())?.split_off(before);
+        ensure!(output.contains(&name), "node {id} does not name {name}: {output}");
         let new = come_back(world, id).await;
         let new = new.with_context(|| format!("node {id}, which a bit of {name} kept out"))?;
         println!("node {id} came back as node {new} after a bit of {name} flipped");
@@ -112,9 +112,9 @@ async fn come_back(world: &mut ChaosFleet, damaged: u64) -> Result<u64> {
         return Err(refused);
     }
 
-    let told = rejoin(fleet.node(next)?).await?;
+    let output = rejoin(fleet.node(next)?).await?;
     let wanted = format!("joined as node {next} (it was node {damaged})");
-    ensure!(told.contains(&wanted), "{wanted:?} is missing in {told}");
+    ensure!(output.contains(&wanted), "{wanted:?} is missing in {output}");
     fleet.ask_to_remove(damaged).await?;
     fleet.node(next)?.start()?;
     fleet.forget_node(damaged).await?;
@@ -134,6 +134,6 @@ async fn rejoin(node: &Node) -> Result<String> {
         // Either release may have it: the new one knows both versions.
         .env(RELEASE, NEW.to_string());
     let ended = command.kill_on_drop(true).output().await?;
-    let said = [ended.stdout, ended.stderr].concat();
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    let output = [ended.stdout, ended.stderr].concat();
+    Ok(String::from_utf8_lossy(&output).into_owned())
 }

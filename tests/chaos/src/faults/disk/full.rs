@@ -17,7 +17,7 @@ pub const NEARLY_FULL: u64 = 3 << 20;
 const CHUNK: usize = 256 << 10;
 
 /// Fills a node's disk for a while. False when it has none of its own.
-pub async fn strike(world: &mut ChaosFleet, who: NodeRole, long: std::time::Duration) -> Result<bool> {
+pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: std::time::Duration) -> Result<bool> {
     let id = world.id(who).await?;
     let Some(disk) = world.disks.get(&id) else {
         return Ok(false);

@@ -51,15 +51,15 @@ impl LoopDisk {
     /// As an operator does it once nobody uses it any more: looked through, and mounted again.
     pub fn mend(&self) -> Result<()> {
         run(Command::new("umount").arg(&self.at))?;
-        let looked = Command::new("e2fsck")
+        let checked = Command::new("e2fsck")
             .args(["-y", "-f"])
             .arg(&self.image)
             .output()?;
         // 1: there was something, and it is mended.
         ensure!(
-            looked.status.code().is_some_and(|code| code <= 1),
+            checked.status.code().is_some_and(|code| code <= 1),
             "{}",
-            String::from_utf8_lossy(&looked.stdout)
+            String::from_utf8_lossy(&checked.stdout)
         );
         mount(&self.image, &self.at)
     }

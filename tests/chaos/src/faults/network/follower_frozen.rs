@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use reeve_local::{Fleet, ProxyMode};
 
 /// Freezes every link of one follower and gives back which.
-pub async fn strike(fleet: &Fleet) -> Result<u64> {
+pub async fn inject(fleet: &Fleet) -> Result<u64> {
     let leader = fleet.leader().await?.id();
     let follower = fleet
         .nodes()

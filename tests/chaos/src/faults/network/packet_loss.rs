@@ -18,8 +18,8 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 /// Of a hundred packets on every link, each way.
 const LOST_PERCENT: u8 = 5;
 const ALL: u8 = 100;
-const PATIENCE: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Packets are lost for as long as this lives.
 pub struct PacketLoss {
@@ -60,18 +60,18 @@ impl PacketLoss {
             rules +=
                 &format!("add rule inet {table} in iif lo tcp {end} {{ {ports} }} {chance}counter drop\n");
         }
-        let mut said = nft.stdin.take().context("nft has no standard input")?;
-        said.write_all(rules.as_bytes())?;
-        said.flush()?;
-        nft.stdin = Some(said);
+        let mut stdin = nft.stdin.take().context("nft has no standard input")?;
+        stdin.write_all(rules.as_bytes())?;
+        stdin.flush()?;
+        nft.stdin = Some(stdin);
         let loss = PacketLoss { table, nft };
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while loss.rules().is_none_or(|rules| !rules.contains(" sport ")) {
             ensure!(
                 Instant::now() < end && is_there(&loss.nft),
                 "nft did not take its rules; it needs root, and a kernel with nf_tables"
             );
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(loss)
     }

@@ -6,18 +6,18 @@ use anyhow::{Context, Result};
 use reeve_client::v1::{Operation, step};
 use reeve_local::{Agent, Fleet, tenants};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Kills the agent when the operation reaches a step, and follows the operation to its end.
 /// Gives back none when the step was over before anybody could look.
-pub async fn strike(
+pub async fn inject(
     fleet: &Fleet,
     agent: &Agent,
     operation: &str,
     at_step: &str,
 ) -> Result<Option<Operation>> {
     let mut killed = None;
-    let ended = tenants::follow(fleet.api(), operation, PATIENCE, |now| {
+    let ended = tenants::follow(fleet.api(), operation, TIMEOUT, |now| {
         let is_there = now
             .steps
             .iter()

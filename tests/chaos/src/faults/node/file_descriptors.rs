@@ -12,7 +12,7 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 const TEMPORARY_FAILURE: i32 = 75;
 
 /// Returns whether the node exited, and was restarted. It does if it must open a file to change its log.
-pub async fn strike(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<bool> {
+pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<bool> {
     let id = world.id(who).await?;
     let node = world.fleet.node(id)?;
     let pid = node.pid().context("a dead node has no handles")?;

@@ -21,7 +21,7 @@ const SLOW: Duration = Duration::from_millis(80);
 /// From a start until it is settled who leads, with words that take so long.
 const SETTLED_MIN: Duration = Duration::from_secs(2);
 
-pub async fn strike(world: &mut ChaosFleet, crowd: KillTarget, long: Duration) -> Result<()> {
+pub async fn inject(world: &mut ChaosFleet, crowd: KillTarget, long: Duration) -> Result<()> {
     let leader = world.id(NodeRole::Leader).await?;
     let others = world.others(leader);
     let needed = others.len().div_ceil(2);

@@ -4,12 +4,15 @@ use anyhow::{Result, ensure};
 use reeve_local::Fleet;
 
 /// Gives back who died and who leads instead.
-pub async fn strike(fleet: &Fleet) -> Result<(u64, u64)> {
+pub async fn inject(fleet: &Fleet) -> Result<(u64, u64)> {
     let dead = fleet.leader().await?;
     dead.kill9()?;
-    let heir = fleet.leader().await?.id();
-    ensure!(heir != dead.id(), "node {heir} leads although it is dead");
-    Ok((dead.id(), heir))
+    let new_leader = fleet.leader().await?.id();
+    ensure!(
+        new_leader != dead.id(),
+        "node {new_leader} leads although it is dead"
+    );
+    Ok((dead.id(), new_leader))
 }
 
 /// Starts the dead node and waits until everybody votes again.

@@ -9,7 +9,7 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 /// Three elections of the LAN profile.
 const LONG_MIN: Duration = Duration::from_millis(1_200);
 
-pub async fn strike(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
+pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     let node = world.fleet.node(id)?;
     node.pause();

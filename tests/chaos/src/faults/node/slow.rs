@@ -10,7 +10,7 @@ const RUNS: Duration = Duration::from_millis(5);
 /// Shorter than any patience of the others: it is slow, and not gone.
 const STANDS: Duration = Duration::from_millis(45);
 
-pub async fn strike(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
+pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     let node = world.fleet.node(id)?;
     let end = Instant::now() + long;

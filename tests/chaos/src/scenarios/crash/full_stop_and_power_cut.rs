@@ -18,12 +18,12 @@ pub async fn play() -> Result<()> {
         }
         world.fleet.wait_whole().await?;
         for _ in 0..2 {
-            crate::faults::strike(world, Fault::Kill(KillTarget::All), Default::default()).await?;
+            crate::faults::inject(world, Fault::Kill(KillTarget::All), Default::default()).await?;
             world.fleet.wait_whole().await?;
         }
         Ok(())
     })
     .await?;
-    played.judge()?;
+    played.verify()?;
     world.shutdown().await
 }

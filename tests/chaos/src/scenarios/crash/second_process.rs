@@ -40,18 +40,21 @@ pub async fn play() -> Result<()> {
 async fn run(node: &Node) -> Result<Output> {
     let mut command = tokio::process::Command::new(registry_program()?);
     let command = command.arg("--config").arg(node.config()).arg("run");
-    let ended = tokio::time::timeout(PATIENCE, command.kill_on_drop(true).output()).await;
+    let ended = tokio::time::timeout(TIMEOUT, command.kill_on_drop(true).output()).await;
     Ok(ended.context("it runs on")??)
 }
 
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 fn ended_with(ended: &Output, why: &str) -> Result<()> {
-    let said = [&ended.stdout[..], &ended.stderr[..]].concat();
-    let said = String::from_utf8_lossy(&said);
-    println!("{}", said.lines().last().unwrap_or_default());
-    ensure!(!ended.status.success(), "it ended as if all were well: {said}");
-    ensure!(said.contains(why), "{why:?} is missing in what it said: {said}");
+    let output = [&ended.stdout[..], &ended.stderr[..]].concat();
+    let output = String::from_utf8_lossy(&output);
+    println!("{}", output.lines().last().unwrap_or_default());
+    ensure!(!ended.status.success(), "it ended as if all were well: {output}");
+    ensure!(
+        output.contains(why),
+        "{why:?} is missing in what it said: {output}"
+    );
     Ok(())
 }
 

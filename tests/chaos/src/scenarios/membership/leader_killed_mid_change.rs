@@ -10,7 +10,7 @@ use reeve_local::{ProxyMode, until};
 use crate::chaos_fleet::{ChaosFleet, NodeRole, SPARES, registry};
 use crate::nemesis::{play_while, registers};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// A step needs a word to the others and back: they hear of the first after this time, of the second after three times
 /// it. So long that a machine which is slow to notice still strikes between the two.
 const SLOW: Duration = Duration::from_millis(200);
@@ -25,15 +25,15 @@ pub async fn play() -> Result<()> {
     let mut registers = registers(&world).await?;
     let played = play_while(&mut world, &mut registers, 19, async |world, registers| {
         for round in 1..=SPARES {
-            let said = count(world, "Promote")?;
+            let seen_before = count(world, "Promote")?;
             world.fleet.add_node().await?;
-            kill_leader_in(world, "Promote", said).await?;
+            kill_leader_in(world, "Promote", seen_before).await?;
             world.fleet.wait_whole().await?;
             registers.meet(&world.fleet);
             let gone = world.id(NodeRole::Follower).await?;
-            let said = count(world, "RemoveVoter")?;
+            let seen_before = count(world, "RemoveVoter")?;
             world.fleet.ask_to_remove(gone).await?;
-            kill_leader_in(world, "RemoveVoter", said).await?;
+            kill_leader_in(world, "RemoveVoter", seen_before).await?;
             let half_done = count(world, FOUND_HALF_DONE)?;
             world.fleet.forget_node(gone).await?;
             world.fleet.wait_whole().await?;
@@ -47,12 +47,12 @@ pub async fn play() -> Result<()> {
         Ok(())
     })
     .await?;
-    played.judge()?;
+    played.verify()?;
     world.shutdown().await
 }
 
 /// Kills the leader in the middle of the first such change after so many, lets another one lead, and starts it again.
-async fn kill_leader_in(world: &mut ChaosFleet, change: &str, said: usize) -> Result<()> {
+async fn kill_leader_in(world: &mut ChaosFleet, change: &str, seen_before: usize) -> Result<()> {
     let dead = world.id(NodeRole::Leader).await?;
     for node in world.fleet.nodes() {
         world
@@ -60,8 +60,8 @@ async fn kill_leader_in(world: &mut ChaosFleet, change: &str, said: usize) -> Re
             .hops()
             .set_around(&format!("n{}", node.id()), ProxyMode::Delay(SLOW));
     }
-    until("the change to begin", PATIENCE, async || {
-        Ok((count(world, change)? > said).then_some(()))
+    until("the change to begin", TIMEOUT, async || {
+        Ok((count(world, change)? > seen_before).then_some(()))
     })
     .await?;
     tokio::time::sleep(INTO).await;
@@ -72,10 +72,10 @@ async fn kill_leader_in(world: &mut ChaosFleet, change: &str, said: usize) -> Re
 }
 
 /// How often the nodes have written a word down.
-fn count(world: &ChaosFleet, word: &str) -> Result<usize> {
+fn count(world: &ChaosFleet, needle: &str) -> Result<usize> {
     let mut found = 0;
     for node in world.fleet.nodes() {
-        found += std::fs::read_to_string(node.log())?.matches(word).count();
+        found += std::fs::read_to_string(node.log())?.matches(needle).count();
     }
     Ok(found)
 }

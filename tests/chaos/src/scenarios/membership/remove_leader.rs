@@ -27,6 +27,6 @@ pub async fn play() -> Result<()> {
         Ok(())
     })
     .await?;
-    played.judge()?;
+    played.verify()?;
     world.shutdown().await
 }

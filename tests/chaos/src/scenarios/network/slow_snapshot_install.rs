@@ -13,7 +13,7 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole, registry};
 use crate::nemesis::{play_while, registers};
 use crate::probes::metrics::metric;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Twice what the log keeps, and more.
 const FAR: u64 = 100;
 const SNAPSHOT_ENTRIES: &str = "20";
@@ -44,7 +44,7 @@ pub async fn play() -> Result<()> {
         node.start()?;
 
         let snapshots = node.data_dir().join("snapshots");
-        until("half a snapshot", PATIENCE, async || {
+        until("half a snapshot", TIMEOUT, async || {
             if !is_coming(&snapshots, before)? {
                 return Ok(None);
             }
@@ -60,7 +60,7 @@ pub async fn play() -> Result<()> {
         .await?;
 
         // The log that follows the first one is gone before it is through.
-        until("a second snapshot", PATIENCE, async || {
+        until("a second snapshot", TIMEOUT, async || {
             Ok((taken_in(node).await? >= 2).then_some(()))
         })
         .await?;
@@ -70,19 +70,19 @@ pub async fn play() -> Result<()> {
         Ok(())
     })
     .await?;
-    played.judge()?;
+    played.verify()?;
     world.shutdown().await
 }
 
 /// How far the log has come.
 async fn applied(world: &ChaosFleet) -> Result<u64> {
     let mut leader = world.fleet.leader().await?.api().cluster();
-    let asked = GetClusterRequest::default();
-    Ok(leader.get_cluster(asked).await?.into_inner().applied_index)
+    let request = GetClusterRequest::default();
+    Ok(leader.get_cluster(request).await?.into_inner().applied_index)
 }
 
 async fn goes_on(world: &ChaosFleet, upto: u64) -> Result<()> {
-    until("the others to go on", PATIENCE, async || {
+    until("the others to go on", TIMEOUT, async || {
         Ok((applied(world).await? >= upto).then_some(()))
     })
     .await

@@ -23,7 +23,7 @@ pub async fn play() -> Result<()> {
             // What is dialled anew needs a handle that is not there.
             let id = world.id(who).await?;
             world.fleet.hops().strand_around(&format!("n{id}"));
-            let was_restarted = file_descriptors::strike(world, who, LONG).await?;
+            let was_restarted = file_descriptors::inject(world, who, LONG).await?;
             world.fleet.wait_whole().await?;
             let exited = pids
                 .iter()
@@ -44,7 +44,7 @@ pub async fn play() -> Result<()> {
         Ok(())
     })
     .await?;
-    played.judge()?;
+    played.verify()?;
     world.shutdown().await
 }
 

@@ -12,7 +12,7 @@ use crate::chaos_fleet::{ChaosFleet, registry};
 use crate::faults::node::out_of_memory::{self, MemoryCgroup};
 use crate::nemesis::{play_while, registers};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub async fn play() -> Result<()> {
     if let Some(why) = out_of_memory::missing() {
@@ -28,7 +28,7 @@ pub async fn play() -> Result<()> {
             let id = world.id(who).await?;
             let node = world.fleet.node(id)?;
             let group = MemoryCgroup::around(node)?;
-            until("the end of a node without memory", PATIENCE, async || {
+            until("the end of a node without memory", TIMEOUT, async || {
                 Ok((!node.is_running()).then_some(()))
             })
             .await?;
@@ -49,6 +49,6 @@ pub async fn play() -> Result<()> {
         Ok(())
     })
     .await?;
-    played.judge()?;
+    played.verify()?;
     world.shutdown().await
 }

@@ -12,7 +12,7 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole, registry};
 use crate::faults::disk::read_only::{self, LoopDisk};
 use crate::nemesis::{play_while, registers};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How a node ends when it may not go on.
 const FATAL: i32 = 70;
 
@@ -34,7 +34,7 @@ pub async fn play() -> Result<()> {
 
         let before = std::fs::metadata(node.log())?.len() as usize;
         disks[0].abort()?;
-        until("the end of a node that cannot write", PATIENCE, async || {
+        until("the end of a node that cannot write", TIMEOUT, async || {
             Ok((!node.is_running()).then_some(()))
         })
         .await?;
@@ -43,12 +43,12 @@ pub async fn play() -> Result<()> {
             "it ended with {:?}",
             node.exit_code()
         );
-        let said = std::fs::read_to_string(node.log())?.split_off(before);
+        let output = std::fs::read_to_string(node.log())?.split_off(before);
         // A flush that is under way hears of a failed write, and a later one of what the kernel made of it.
         let reasons = ["Read-only file system", "Input/output error"];
         ensure!(
-            reasons.iter().any(|reason| said.contains(reason)),
-            "it does not say why: {said}"
+            reasons.iter().any(|reason| output.contains(reason)),
+            "it does not say why: {output}"
         );
         world.fleet.leader().await?;
         disks[0].mend()?;
@@ -56,7 +56,7 @@ pub async fn play() -> Result<()> {
         world.fleet.wait_whole().await
     })
     .await?;
-    played.judge()?;
+    played.verify()?;
     for node in world.fleet.nodes() {
         node.stop().await?;
     }
@@ -66,7 +66,7 @@ pub async fn play() -> Result<()> {
 
 /// Until this node leads.
 async fn lead(fleet: &Fleet, id: u64) -> Result<()> {
-    until("leadership to be handed over", PATIENCE, async || {
+    until("leadership to be handed over", TIMEOUT, async || {
         let leader = fleet.leader().await?;
         if leader.id() == id {
             return Ok(Some(()));

@@ -21,7 +21,7 @@ pub async fn play() -> Result<()> {
     let mut registers = registers(&world).await?;
     let played = play_while(&mut world, &mut registers, 28, async |world, _| {
         for who in [Leader, Follower] {
-            slow::strike(world, who, LONG).await?;
+            slow::inject(world, who, LONG).await?;
             for node in world.fleet.nodes() {
                 let resident = resident_bytes(node)?;
                 ensure!(
@@ -35,6 +35,6 @@ pub async fn play() -> Result<()> {
         Ok(())
     })
     .await?;
-    played.judge()?;
+    played.verify()?;
     world.shutdown().await
 }

@@ -13,7 +13,7 @@ use reeve_chaos::probes::metrics::metric;
 use reeve_client::v1::{GetClusterRequest, GetClusterResponse, Role, node};
 use reeve_local::{Builder, Fleet, Node, registry_program, until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const DAMAGE: &str = "found damaged data on the disk";
 
 fn registry() -> Builder {
@@ -61,16 +61,16 @@ fn log(node: &Node) -> Result<String> {
     Ok(std::fs::read_to_string(node.log())?)
 }
 
-async fn refuses(node: &Node, words: &[&str]) -> Result<()> {
+async fn refuses(node: &Node, expected: &[&str]) -> Result<()> {
     let before = log(node)?.len();
     node.start()?;
-    until("the end of a node", PATIENCE, async || {
+    until("the end of a node", TIMEOUT, async || {
         Ok((!node.is_running()).then_some(()))
     })
     .await?;
-    let said = log(node)?.split_off(before);
-    for word in words {
-        ensure!(said.contains(word), "{word:?} is missing in {said}");
+    let logged = log(node)?.split_off(before);
+    for text in expected {
+        ensure!(logged.contains(text), "{text:?} is missing in {logged}");
     }
     Ok(())
 }
@@ -83,13 +83,13 @@ async fn run(fleet: &Fleet, node: u64, args: &[&str]) -> Result<Output> {
     Ok(tokio::task::spawn_blocking(move || command.output()).await??)
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     let both = [output.stdout.as_slice(), output.stderr.as_slice()].concat();
     String::from_utf8_lossy(&both).into_owned()
 }
 
 async fn cluster(node: &Node) -> Result<GetClusterResponse> {
-    let asked = node
+    let response = node
         .api()
         .cluster()
         .get_cluster(GetClusterRequest {
@@ -97,11 +97,11 @@ async fn cluster(node: &Node) -> Result<GetClusterResponse> {
             ..Default::default()
         })
         .await?;
-    Ok(asked.into_inner())
+    Ok(response.into_inner())
 }
 
 async fn same_everywhere(fleet: &Fleet) -> Result<()> {
-    until("the same State on every node", PATIENCE, async || {
+    until("the same State on every node", TIMEOUT, async || {
         let mut seen = Vec::new();
         for node in fleet.nodes() {
             let cluster = cluster(node).await?;
@@ -119,7 +119,7 @@ async fn a_damaged_log_keeps_its_node_out_and_one_command_brings_it_back_as_a_ne
     let victim = follower(&fleet).await?;
     let old = victim.id();
     let refused = run(&fleet, old, &["rejoin"]).await?;
-    let why = said(&refused);
+    let why = output_text(&refused);
     ensure!(
         !refused.status.success() && why.contains("another process uses"),
         "{why}"
@@ -134,19 +134,19 @@ async fn a_damaged_log_keeps_its_node_out_and_one_command_brings_it_back_as_a_ne
     write(&fleet, "without-it", 5).await?;
 
     let done = run(&fleet, old, &["rejoin"]).await?;
-    let told = said(&done);
-    ensure!(done.status.success(), "{told}");
+    let text = output_text(&done);
+    ensure!(done.status.success(), "{text}");
     ensure!(
-        told.contains(&format!("joined as node 4 (it was node {old})")),
-        "{told}"
+        text.contains(&format!("joined as node 4 (it was node {old})")),
+        "{text}"
     );
     ensure!(
-        !told.contains("remove-node"),
-        "its old id is off the roll: {told}"
+        !text.contains("remove-node"),
+        "its old id is off the roll: {text}"
     );
     // Its configuration still says the old id.
     victim.start()?;
-    until("the new node among three voters", PATIENCE, async || {
+    until("the new node among three voters", TIMEOUT, async || {
         let nodes = cluster(victim).await?.nodes;
         let votes =
             |n: &&reeve_client::v1::Node| matches!(n.role(), node::Role::Leader | node::Role::Follower);
@@ -182,8 +182,8 @@ async fn a_damaged_archive_is_whole_again_by_the_others() -> Result<()> {
         victim.start()?;
         fleet.wait_whole().await?;
         audit_chain_whole::hold(&fleet).await?;
-        let told = log(victim)?.split_off(before);
-        noticed += usize::from(told.contains(DAMAGE) && told.contains("archive/sled/"));
+        let text = log(victim)?.split_off(before);
+        noticed += usize::from(text.contains(DAMAGE) && text.contains("archive/sled/"));
     }
     ensure!(
         noticed > 0,
@@ -201,9 +201,9 @@ async fn a_block_that_rots_while_its_node_runs_is_named_and_fetched_again() -> R
     let victim = follower(&fleet).await?;
     let blocks = victim.data_dir().join("archive/blocks");
     flip(&blocks, used(&blocks)? / 2, 3)?;
-    until("the damage to be named", PATIENCE, async || {
-        let told = log(victim)?;
-        Ok((told.contains(DAMAGE) && told.contains("archive/blocks, from byte")).then_some(()))
+    until("the damage to be named", TIMEOUT, async || {
+        let text = log(victim)?;
+        Ok((text.contains(DAMAGE) && text.contains("archive/blocks, from byte")).then_some(()))
     })
     .await?;
     fleet.wait_whole().await?;
@@ -233,10 +233,10 @@ async fn large_archives_are_opened_beside_everything_else_and_lack_nothing() -> 
     write(&fleet, "after", 30).await?;
     audit_chain_whole::hold(&fleet).await?;
     for node in fleet.nodes() {
-        let told = log(node)?;
+        let text = log(node)?;
         ensure!(
-            told.contains("the archive is open") && !told.contains(DAMAGE),
-            "{told}"
+            text.contains("the archive is open") && !text.contains(DAMAGE),
+            "{text}"
         );
     }
     same_everywhere(&fleet).await?;
@@ -250,7 +250,7 @@ async fn a_damaged_snapshot_is_set_aside_before_it_is_needed_and_when_it_is() ->
     let victim = follower(&fleet).await?;
     let folder = victim.data_dir().join("snapshots");
     let whole = || files(&folder, |name| !name.contains('.'));
-    until("two snapshots", PATIENCE, async || {
+    until("two snapshots", TIMEOUT, async || {
         Ok((whole()?.len() == 2).then_some(()))
     })
     .await?;
@@ -259,34 +259,34 @@ async fn a_damaged_snapshot_is_set_aside_before_it_is_needed_and_when_it_is() ->
     let newest = whole()?.pop().context("no snapshot")?;
     let middle = std::fs::metadata(&newest)?.len() as usize / 2;
     flip(&newest, middle, 3)?;
-    until("a snapshot in place of the damaged one", PATIENCE, async || {
+    until("a snapshot in place of the damaged one", TIMEOUT, async || {
         let aside = files(&folder, |name| name.ends_with(".damaged"))?.len();
         // The newest, unless one that was under way came before the damage was found.
         Ok((aside == 1 && whole()?.pop() >= Some(newest.clone())).then_some(()))
     })
     .await?;
     let since = "reeve_data_damage_last_timestamp_seconds{part=\"snapshots\"}";
-    until("the metric of it", PATIENCE, async || {
+    until("the metric of it", TIMEOUT, async || {
         Ok((metric(victim, since).await? != "0").then_some(()))
     })
     .await?;
-    let vitals = cluster(victim).await?.vitals.context("no vitals")?;
-    let parts: Vec<_> = vitals.damages.iter().map(|damage| &damage.part).collect();
+    let stats = cluster(victim).await?.vitals.context("no vitals")?;
+    let parts: Vec<_> = stats.damages.iter().map(|damage| &damage.part).collect();
     ensure!(parts == ["snapshots"], "{parts:?}");
-    let told = log(victim)?;
+    let text = log(victim)?;
     let named = newest
         .file_name()
         .context("a name")?
         .to_string_lossy()
         .into_owned();
     ensure!(
-        told.contains(DAMAGE) && told.contains(&named) && told.contains("from byte"),
+        text.contains(DAMAGE) && text.contains(&named) && text.contains("from byte"),
         "it is not named"
     );
 
     // At a start, an older one is used.
     write(&fleet, "more", 60).await?;
-    until("two snapshots again", PATIENCE, async || {
+    until("two snapshots again", TIMEOUT, async || {
         Ok((whole()?.len() == 2).then_some(()))
     })
     .await?;
@@ -314,7 +314,7 @@ async fn a_flipped_bit_of_who_a_node_is_is_told_with_its_file() -> Result<()> {
     for bit in 0..8 {
         std::fs::write(&file, [whole[0] ^ (1 << bit)])?;
         let started = run(&fleet, 2, &["run"]).await?;
-        let why = said(&started);
+        let why = output_text(&started);
         ensure!(
             !started.status.success() && why.contains("node_id"),
             "bit {bit}: {why}"
@@ -331,7 +331,7 @@ async fn a_flipped_bit_of_who_a_node_is_is_told_with_its_file() -> Result<()> {
         odd[at] ^= 1 << bit;
         std::fs::write(&former, odd)?;
         let started = run(&fleet, 2, &had_seven).await?;
-        let why = said(&started);
+        let why = output_text(&started);
         ensure!(
             !started.status.success() && why.contains("former_ids.json"),
             "byte {at} bit {bit}: {why}"
@@ -347,7 +347,7 @@ async fn a_flipped_bit_of_who_a_node_is_is_told_with_its_file() -> Result<()> {
 async fn a_folder_of_another_cluster_and_a_second_process_are_turned_away() -> Result<()> {
     let fleet = registry().nodes(1).start().await?;
     let second = run(&fleet, 1, &["run"]).await?;
-    let why = said(&second);
+    let why = output_text(&second);
     ensure!(
         !second.status.success() && why.contains("another process uses"),
         "{why}"
@@ -360,7 +360,7 @@ async fn a_folder_of_another_cluster_and_a_second_process_are_turned_away() -> R
     fleet.node(1)?.stop().await?;
     let folder = stranger.data_dir().display().to_string();
     let taken = run(&fleet, 1, &["--set", &format!("data_dir={folder}"), "run"]).await?;
-    let why = said(&taken);
+    let why = output_text(&taken);
     ensure!(!taken.status.success(), "it ran on a stranger's folder");
     ensure!(
         why.contains("belongs to node 1 of cluster clinic") && why.contains("owner.json"),

@@ -9,7 +9,7 @@ use reeve_chaos::probes::strace::{self, Micros, Syscall, Trace};
 use reeve_client::v1::{CreateRegionRequest, GetClusterRequest, ListRegionsRequest, Region, Role};
 use reeve_local::{Builder, Fleet, Node, until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const WRITES: usize = 40;
 /// A disk that takes its time: whoever does not wait for it is far ahead.
 const SLOW: Duration = Duration::from_millis(20);
@@ -162,13 +162,13 @@ struct FlushFailure {
     /// The kernel was told to forget what it holds of the file.
     is_forgotten: bool,
     status: Option<i32>,
-    last_words: String,
+    fatal_message: String,
 }
 
 impl FlushFailure {
     fn is_once(&self, status: i32, why: &str) -> bool {
         let says_why =
-            self.last_words.contains("the archive cannot be flushed") && self.last_words.contains(why);
+            self.fatal_message.contains("the archive cannot be flushed") && self.fatal_message.contains(why);
         self.tries == 1 && self.status == Some(status) && says_why
     }
 }
@@ -189,19 +189,19 @@ async fn fail_archive(registry: Builder, file: &str, fault: &str) -> Result<Flus
     for n in 0..WRITES {
         write(&fleet, &format!("while-{n}")).await?;
     }
-    let log = until("a node to end, or to try again", PATIENCE, async || {
+    let log = until("a node to end, or to try again", TIMEOUT, async || {
         let has_ended = !victim.is_running();
         let log = std::fs::read_to_string(victim.log())?;
         Ok((has_ended || log.matches("cannot create a snapshot").count() > 1).then_some(log))
     })
     .await?;
     let calls = trace.end()?;
-    let last_words = log.lines().find(|line| line.contains("this node cannot go on"));
+    let fatal_message = log.lines().find(|line| line.contains("this node cannot go on"));
     let failed = FlushFailure {
         tries: calls.iter().filter(|call| !call.is_ok).count(),
         is_forgotten: calls.iter().any(|call| call.name == "fadvise64"),
         status: victim.exit_code(),
-        last_words: last_words.unwrap_or_default().to_owned(),
+        fatal_message: fatal_message.unwrap_or_default().to_owned(),
     };
 
     if !victim.is_running() {
@@ -267,7 +267,9 @@ async fn a_node_that_believes_its_folder_alone_is_found() -> Result<()> {
     let noticed = put_back_as_a_whole(planted).await.err();
     let noticed = noticed.map(|error| format!("{error:#}"));
     ensure!(
-        noticed.as_ref().is_some_and(|told| told.contains("is gone")),
+        noticed
+            .as_ref()
+            .is_some_and(|message| message.contains("is gone")),
         "{noticed:?}"
     );
     Ok(())
@@ -288,7 +290,7 @@ async fn put_back_as_a_whole(registry: Builder) -> Result<()> {
     make_region(up, "known-to-all").await?;
     nodes_agree::hold(&fleet).await?;
     let held = applied(victim).await?;
-    until("a note of how far the victim was", PATIENCE, async || {
+    until("a note of how far the victim was", TIMEOUT, async || {
         let note = std::fs::read(third.data_dir().join("others.json")).unwrap_or_default();
         let note: serde_json::Value = serde_json::from_slice(&note).unwrap_or_default();
         let upto = note["held"][victim.id().to_string()].as_u64();
@@ -307,7 +309,7 @@ async fn put_back_as_a_whole(registry: Builder) -> Result<()> {
     third.start()?;
     victim.start()?;
     let mut tries = 0;
-    until("an end, or a leader", PATIENCE, async || {
+    until("an end, or a leader", TIMEOUT, async || {
         tries += 1;
         if make_region(third, &format!("probe-{tries}")).await.is_ok() {
             let there = regions(third).await?;
@@ -333,7 +335,7 @@ async fn put_back_as_a_whole(registry: Builder) -> Result<()> {
     refuses(victim, "was rolled back").await?;
 
     up.start()?;
-    until("changes again", PATIENCE, async || {
+    until("changes again", TIMEOUT, async || {
         Ok(make_region(third, "after").await.is_ok().then_some(()))
     })
     .await?;
@@ -353,9 +355,9 @@ async fn make_region(node: &Node, name: &str) -> Result<()> {
         }),
         ..Default::default()
     };
-    let mut asked = tonic::Request::new(region);
-    asked.set_timeout(Duration::from_secs(5));
-    node.api().groups().create_region(asked).await?;
+    let mut request = tonic::Request::new(region);
+    request.set_timeout(Duration::from_secs(5));
+    node.api().groups().create_region(request).await?;
     Ok(())
 }
 
@@ -392,7 +394,7 @@ async fn refuses(node: &Node, why: &str) -> Result<()> {
 
 /// Waits for the end of a node that nobody may start again as it is.
 async fn ended(node: &Node) -> Result<()> {
-    until("the end of a node", PATIENCE, async || {
+    until("the end of a node", TIMEOUT, async || {
         Ok((!node.is_running()).then_some(()))
     })
     .await?;
@@ -413,10 +415,10 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
-        let place = to.join(entry.file_name());
+        let target = to.join(entry.file_name());
         match entry.file_type()?.is_dir() {
-            true => copy(&entry.path(), &place)?,
-            false => drop(std::fs::copy(entry.path(), place)?),
+            true => copy(&entry.path(), &target)?,
+            false => drop(std::fs::copy(entry.path(), target)?),
         }
     }
     Ok(())

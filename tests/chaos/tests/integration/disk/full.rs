@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 
 use crate::operations::fixture::{AGENT, Case, PausableFleet, Victim};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn registry() -> Builder {
     with_snapshots_every(20_000)
@@ -52,7 +52,7 @@ async fn write_until_another_leads(fleet: &Fleet, than: &Node) -> Result<()> {
         }
         Ok(())
     };
-    tokio::time::timeout(PATIENCE, writing)
+    tokio::time::timeout(TIMEOUT, writing)
         .await
         .context("nobody else leads")?
 }
@@ -85,7 +85,7 @@ async fn cluster(node: &Node) -> Result<v1::GetClusterResponse> {
 }
 
 async fn wait_for(node: &Node, name: &str, value: &str) -> Result<()> {
-    until(&format!("{name} {value}"), PATIENCE, async || {
+    until(&format!("{name} {value}"), TIMEOUT, async || {
         Ok((metric(node, name).await? == value).then_some(()))
     })
     .await
@@ -102,7 +102,7 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
     write_until_another_leads(&fleet, first).await?;
     wait_for(first, "reeve_disk_full", "1").await?;
     write(&fleet, "with-one-full").await?;
-    until("a refusal to hand back", PATIENCE, async || {
+    until("a refusal to hand back", TIMEOUT, async || {
         let rehearsal = v1::TransferLeaderRequest {
             to_node_id: first.id(),
             validate_only: true,
@@ -117,7 +117,7 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
     let second = fleet.leader().await?;
     disks[second.id() as usize - 1].fill(NEARLY_FULL)?;
     let mut written = 0;
-    let refused = until("a refusal", PATIENCE, async || {
+    let refused = until("a refusal", TIMEOUT, async || {
         written += 1;
         Ok(write(&fleet, &format!("late-{written}")).await.err())
     })
@@ -139,7 +139,7 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
     // Room again: it goes on without anybody's help, and all nodes come to the same.
     disks[first.id() as usize - 1].clear()?;
     disks[second.id() as usize - 1].clear()?;
-    until("changes again", PATIENCE, async || {
+    until("changes again", TIMEOUT, async || {
         Ok(write(&fleet, "after").await.is_ok().then_some(()))
     })
     .await?;
@@ -168,7 +168,7 @@ async fn disks_without_any_room_end_nobody() -> Result<()> {
         disk.fill(0)?;
     }
     let mut written = 0;
-    until("a refusal", PATIENCE, async || {
+    until("a refusal", TIMEOUT, async || {
         written += 1;
         let refused = write(&fleet, &format!("late-{written}")).await.err();
         Ok((refused.as_ref().and_then(reason) == Some(ErrorReason::DiskFull)).then_some(()))
@@ -181,7 +181,7 @@ async fn disks_without_any_room_end_nobody() -> Result<()> {
     // A vote is written on a full disk, too.
     let leader = fleet.leader().await?;
     leader.pause();
-    until("another leader", PATIENCE, async || {
+    until("another leader", TIMEOUT, async || {
         let others = fleet.nodes().iter().filter(|node| node.id() != leader.id());
         for node in others {
             let leads = cluster(node).await?.leader_id;
@@ -198,7 +198,7 @@ async fn disks_without_any_room_end_nobody() -> Result<()> {
     for disk in &disks {
         disk.clear()?;
     }
-    until("changes again", PATIENCE, async || {
+    until("changes again", TIMEOUT, async || {
         Ok(write(&fleet, "after").await.is_ok().then_some(()))
     })
     .await?;
@@ -212,7 +212,7 @@ async fn disks_without_any_room_end_nobody() -> Result<()> {
     }
     nodes_agree::hold(&fleet).await?;
     for node in fleet.nodes() {
-        until("a snapshot of what came later", PATIENCE, async || {
+        until("a snapshot of what came later", TIMEOUT, async || {
             Ok((newest_snapshot(node)? > applied).then_some(()))
         })
         .await?;
@@ -245,7 +245,7 @@ async fn a_leader_that_refuses_what_is_in_its_log_is_noticed() -> Result<()> {
     ensure!(
         noticed
             .as_ref()
-            .is_some_and(|told| told.contains("happened all the same")),
+            .is_some_and(|message| message.contains("happened all the same")),
         "{noticed:?}"
     );
     Ok(())
@@ -260,7 +260,7 @@ async fn refused_is_refused(registry: Builder) -> Result<()> {
     let mut refused = Vec::new();
     let mut number = 0;
     // Some of them are in the log before the leader has heard of the others' disks.
-    until("refusals", PATIENCE, async || {
+    until("refusals", TIMEOUT, async || {
         number += 1;
         let names: Vec<String> = (0..4).map(|part| format!("late-{number}-{part}")).collect();
         let outcomes = join_all(names.iter().map(|name| make_region(&fleet, name))).await;
@@ -281,7 +281,7 @@ async fn refused_is_refused(registry: Builder) -> Result<()> {
     for disk in full {
         disk.clear()?;
     }
-    until("changes again", PATIENCE, async || {
+    until("changes again", TIMEOUT, async || {
         Ok(write(&fleet, "after").await.is_ok().then_some(()))
     })
     .await?;
@@ -325,15 +325,15 @@ fn region(name: &str) -> v1::CreateRegionRequest {
 }
 
 async fn make_region(fleet: &Fleet, name: &str) -> Result<()> {
-    let mut asked = Request::new(region(name));
-    asked.set_timeout(Duration::from_secs(15));
-    fleet.api().groups().create_region(asked).await?;
+    let mut request = Request::new(region(name));
+    request.set_timeout(Duration::from_secs(15));
+    fleet.api().groups().create_region(request).await?;
     Ok(())
 }
 
 async fn regions(fleet: &Fleet) -> Result<Vec<String>> {
-    let asked = v1::ListRegionsRequest::default();
-    let answer = fleet.api().groups().list_regions(asked).await?.into_inner();
+    let request = v1::ListRegionsRequest::default();
+    let answer = fleet.api().groups().list_regions(request).await?.into_inner();
     Ok(answer.regions.into_iter().map(|region| region.name).collect())
 }
 
@@ -354,7 +354,7 @@ async fn what_an_agent_has_done_while_nothing_can_be_written_down_is_neither_los
     held.is_there().await?;
     let full = full_but_for_the_leader(fleet, &disks).await?;
     let mut number = 0;
-    until("a refusal", PATIENCE, async || {
+    until("a refusal", TIMEOUT, async || {
         number += 1;
         let refused = write(fleet, &format!("late-{number}")).await.err();
         Ok((refused.as_ref().and_then(reason) == Some(ErrorReason::DiskFull)).then_some(()))
@@ -366,15 +366,20 @@ async fn what_an_agent_has_done_while_nothing_can_be_written_down_is_neither_los
         "SELECT count(*) FROM pg_database WHERE datname = '{}'",
         begun.tenant_id
     );
-    until("its database", PATIENCE, async || {
+    until("its database", TIMEOUT, async || {
         Ok((held.ask("postgres", &databases).await? == "1").then_some(()))
     })
     .await?;
-    let asked = v1::GetOperationRequest {
+    let request = v1::GetOperationRequest {
         operation: begun.id.clone(),
         ..Default::default()
     };
-    let seen = fleet.api().operations().get_operation(asked).await?.into_inner();
+    let seen = fleet
+        .api()
+        .operations()
+        .get_operation(request)
+        .await?
+        .into_inner();
     let seen = seen.operation.context("no operation")?;
     let step = seen.steps.iter().find(|step| step.name == case.step);
     let state = step.map(v1::Step::state);
@@ -412,7 +417,7 @@ async fn a_node_on_a_disk_without_any_room_starts_on_its_ballast() -> Result<()>
         &disks[victim.id() as usize - 1],
         victim.data_dir().join("ballast"),
     );
-    until("its ballast", PATIENCE, async || {
+    until("its ballast", TIMEOUT, async || {
         Ok(ballast.exists().then_some(()))
     })
     .await?;
@@ -427,7 +432,7 @@ async fn a_node_on_a_disk_without_any_room_starts_on_its_ballast() -> Result<()>
 
     disk.clear()?;
     nodes_agree::hold(&fleet).await?;
-    until("its ballast again", PATIENCE, async || {
+    until("its ballast again", TIMEOUT, async || {
         Ok(ballast.exists().then_some(()))
     })
     .await?;
@@ -440,8 +445,8 @@ async fn a_leader_with_a_slow_disk_hands_over_and_no_change_fails() -> Result<()
     let slow = fleet.leader().await?;
     // Whoever holds room there waits longer than this test does.
     let flushes = ["-e", "inject=fdatasync:delay_enter=4000000"];
-    let room = ["-e", "inject=fallocate:delay_enter=90000000"];
-    let fault = [flushes, room].concat();
+    let slow_fallocate = ["-e", "inject=fallocate:delay_enter=90000000"];
+    let fault = [flushes, slow_fallocate].concat();
     let trace = Trace::attach(slow.pid().unwrap_or_default(), "fdatasync,fallocate", &fault)?;
     std::fs::remove_file(slow.data_dir().join("ballast"))?;
     write_until_another_leads(&fleet, slow).await?;
@@ -451,7 +456,7 @@ async fn a_leader_with_a_slow_disk_hands_over_and_no_change_fails() -> Result<()
     }
     trace.end()?;
     let mut written = 0;
-    until("a disk that is well again", PATIENCE, async || {
+    until("a disk that is well again", TIMEOUT, async || {
         written += 1;
         write(&fleet, &format!("then-{written}")).await?;
         Ok((metric(slow, "reeve_disk_slow").await? == "0").then_some(()))

@@ -74,7 +74,7 @@ async fn with_primary_and_a_standby_lost_only_a_returning_standby_or_a_person_en
         history.iter().any(|entry| entry.cause() == Cause::Forced),
         "{history:?}"
     );
-    one_writer_per_group::judge(&group.sampler.samples())?;
+    one_writer_per_group::verify(&group.sampler.samples())?;
     group.shutdown().await
 }
 
@@ -142,6 +142,6 @@ async fn a_member_in_another_region_is_promoted_only_by_a_person() -> Result<()>
     ensure!(refusal.message().contains("loss of data"), "{refusal}");
     group.manage(forced_failover(remote.name())).await?;
     ensure!(group.wait_failover(&primary).await? == remote.name());
-    one_writer_per_group::judge(&group.sampler.samples())?;
+    one_writer_per_group::verify(&group.sampler.samples())?;
     group.shutdown().await
 }

@@ -111,7 +111,7 @@ impl LoadedGroup {
         let service = fleet.service_client("load", &[]).await?;
         let mut sampler = WriteSampler::new(login(&service, &domain("sampler")).await?);
         fleet.agents().iter().for_each(|agent| sampler.add(agent));
-        let database = tenants::heard(&service, &domain(TENANT))
+        let database = tenants::wait_resolved(&service, &domain(TENANT))
             .await?
             .database()
             .to_owned();
@@ -184,12 +184,12 @@ impl LoadedGroup {
             Ok(Some((primary, acked, present)))
         })
         .await?;
-        one_writer_per_group::judge(&self.sampler.samples())?;
-        acked_rows_survive::judge(&acked, &present)?;
+        one_writer_per_group::verify(&self.sampler.samples())?;
+        acked_rows_survive::verify(&acked, &present)?;
         for standby in &primary.standbys {
             until(&format!("all rows on {}", standby.name()), TIMEOUT, async || {
                 let present = acked_rows_survive::observe(standby.postgres(), &self.database).await?;
-                acked_rows_survive::judge(&acked, &present).map(Some)
+                acked_rows_survive::verify(&acked, &present).map(Some)
             })
             .await?;
         }

@@ -15,7 +15,7 @@ async fn a_primary_that_ignores_its_lease_is_found() -> Result<()> {
     group.fleet.cut_from_peers(primary.name())?;
     group.wait_failover(&primary).await?;
     let found = until("a second writer", TIMEOUT, async || {
-        Ok(one_writer_per_group::judge(&group.sampler.samples()).err())
+        Ok(one_writer_per_group::verify(&group.sampler.samples()).err())
     })
     .await?;
     ensure!(is_broken(&found), "{found:#}");

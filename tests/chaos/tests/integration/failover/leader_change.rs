@@ -134,14 +134,14 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
         ..Default::default()
     };
     fleet.api().groups().restart_group(restart).await?;
-    let turn_of = async |member| {
+    let scheduling_of = async |member| {
         until("a restart request", TIMEOUT, async || {
             both_report().await?;
             heartbeat(member, 0).await
         })
         .await
     };
-    let wanted = turn_of(&two).await?;
+    let wanted = scheduling_of(&two).await?;
     let early = until("a heartbeat", TIMEOUT, async || {
         heartbeat(&one, 0).await.map(Some)
     });
@@ -153,7 +153,7 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
         heartbeat(&two, wanted).await.map(Some)
     })
     .await?;
-    ensure!(turn_of(&one).await? == wanted);
+    ensure!(scheduling_of(&one).await? == wanted);
 
     let granted = until("a lease", TIMEOUT, async || {
         let sent = Instant::now();

@@ -10,7 +10,7 @@ use reeve_domain::operation::{Goal, Kind, StepAssignee, steps};
 use reeve_domain::values::Name;
 use reeve_local::{Builder, Fleet, tenants, until};
 
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 pub const AGENT: &str = "vn-1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Case {
     fn all(goals: impl IntoIterator<Item = Goal>, way: &'static str) -> Vec<Case> {
         const ANYBODY: [Victim; 3] = [Victim::Agent, Victim::Postgres, Victim::Leader];
         let mut all = Vec::new();
-        for step in goals.into_iter().map(Goal::word) {
+        for step in goals.into_iter().map(Goal::as_str) {
             // Whether an outcome is in the journal yet is nothing to anybody but the agent.
             let moments: [(_, &[Victim]); 3] = [
                 ("before", &ANYBODY),
@@ -66,7 +66,7 @@ impl Case {
 
     /// Whether what follows its step is the registry's own, or nothing.
     pub fn is_last_of(&self, kind: Kind) -> bool {
-        goals(kind).last().is_some_and(|last| last.word() == self.step)
+        goals(kind).last().is_some_and(|last| last.as_str() == self.step)
     }
 
     pub fn name(&self) -> String {
@@ -142,7 +142,7 @@ impl PausableFleet {
 
     /// Waits until the agent stands still.
     pub async fn is_there(&self) -> Result<()> {
-        until("the agent to come there", PATIENCE, async || {
+        until("the agent to come there", TIMEOUT, async || {
             Ok(self.file("here").exists().then_some(()))
         })
         .await
@@ -161,7 +161,7 @@ impl PausableFleet {
     }
 
     /// Kills the victim while the agent stands still, lets it go on, and has the victim come back.
-    pub async fn strike(&self, case: &Case) -> Result<()> {
+    pub async fn inject(&self, case: &Case) -> Result<()> {
         self.is_there().await?;
         let agent = self.fleet.agent(AGENT)?;
         match case.victim {
@@ -203,7 +203,7 @@ impl PausableFleet {
     }
 
     pub async fn ended(&self, id: &str) -> Result<Operation> {
-        let ended = tenants::ended(self.fleet.api(), id, PATIENCE).await?;
+        let ended = tenants::ended(self.fleet.api(), id, TIMEOUT).await?;
         // Who was killed is back before the next one is.
         self.fleet.wait_whole().await?;
         Ok(ended)
@@ -211,7 +211,7 @@ impl PausableFleet {
 
     pub async fn ask(&self, database: &str, sql: &str) -> Result<String> {
         let postgres = self.fleet.agent(AGENT)?.postgres();
-        until("PostgreSQL to answer", PATIENCE, async || {
+        until("PostgreSQL to answer", TIMEOUT, async || {
             Ok(postgres.ask(database, sql).await.ok())
         })
         .await
@@ -219,7 +219,7 @@ impl PausableFleet {
 
     /// Orders a tenant, once the group is known to have come back from what was done to it last.
     pub async fn create(&self, slug: &str, channel: &str) -> Result<Operation> {
-        until("room for a tenant", PATIENCE, async || {
+        until("room for a tenant", TIMEOUT, async || {
             let order = tenants::order(slug, &format!("{slug}.example"), "vn", channel);
             match self.fleet.api().tenants().create_tenant(order).await {
                 Ok(answer) => Ok(Some(answer.into_inner().operation.context("no operation")?)),

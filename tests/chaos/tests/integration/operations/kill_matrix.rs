@@ -16,10 +16,10 @@ use reeve_client::v1::{
 use reeve_domain::operation::Kind;
 use reeve_local::tenants;
 
-use super::fixture::{AGENT, Case, PATIENCE, PausableFleet, Victim};
+use super::fixture::{AGENT, Case, PausableFleet, TIMEOUT, Victim};
 
 /// Of the agent's folder: what was done, what the registry said of it, and what PostgreSQL had to say may name who is gone.
-const TOLD: [&str; 3] = ["journal", "records", "postgres.log"];
+const HISTORY_PATHS: [&str; 3] = ["journal", "records", "postgres.log"];
 
 impl PausableFleet {
     /// Files of the agent and the instance that name a tenant while it is there.
@@ -29,7 +29,7 @@ impl PausableFleet {
         let mut naming = Vec::new();
         while let Some(path) = left.pop() {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            if TOLD.contains(&name.as_ref()) {
+            if HISTORY_PATHS.contains(&name.as_ref()) {
                 continue;
             }
             if path.is_dir() {
@@ -101,26 +101,32 @@ impl PausableFleet {
         let slug = ended.tenant_slug.clone();
         let domain = format!("{slug}.example");
         for (kind, key) in [(claim::Kind::Slug, slug), (claim::Kind::Domain, domain)] {
-            let asked = ResolveRequest {
+            let request = ResolveRequest {
                 claim: Some(Claim {
                     kind: kind.into(),
                     key,
                 }),
                 ..Default::default()
             };
-            let resolved = self.fleet.api().resolver().resolve(asked).await;
+            let resolved = self.fleet.api().resolver().resolve(request).await;
             let free = resolved.as_ref().err().and_then(reason) == Some(ErrorReason::TenantNotFound);
             ensure!(free, "its claim is held: {resolved:?}");
         }
-        let asked = GetCredentialRequest {
+        let request = GetCredentialRequest {
             tenant_id: tenant.clone(),
             ..Default::default()
         };
-        let given = self.service().await?.api().resolver().get_credential(asked).await;
-        let told = given.as_ref().err().and_then(reason);
+        let given = self
+            .service()
+            .await?
+            .api()
+            .resolver()
+            .get_credential(request)
+            .await;
+        let error_reason = given.as_ref().err().and_then(reason);
         ensure!(
-            told == Some(ErrorReason::TenantNotFound),
-            "who asks for its password is told {told:?}"
+            error_reason == Some(ErrorReason::TenantNotFound),
+            "who asks for its password is told {error_reason:?}"
         );
         Ok(())
     }
@@ -132,10 +138,10 @@ fn was_applied_once(ended: &Operation, case: &Case) -> Result<()> {
     for step in ended.steps.iter().filter(applies) {
         let unwritten = (step.name.as_str(), "after", Victim::Agent);
         let was_done = (case.step, case.moment, case.victim) == unwritten;
-        let [told] = &step.proof[..] else {
+        let [proof] = &step.proof[..] else {
             bail!("{} is proved by {:?}", step.name, step.proof);
         };
-        ensure!(told.contains(", 0 ") == was_done, "{}: {told}", step.name);
+        ensure!(proof.contains(", 0 ") == was_done, "{}: {proof}", step.name);
     }
     Ok(())
 }
@@ -173,7 +179,7 @@ async fn what_is_taken_back_leaves_nothing_whoever_dies_around_whichever_step() 
         .into_iter()
         .partition(|case| ["create_roles", "prove_absence"].contains(&case.step));
     for case in others {
-        held.turn_back(&case).await.with_context(|| case.name())?;
+        held.roll_back(&case).await.with_context(|| case.name())?;
     }
     // While the agent stands still in the step: behind the journal nothing would hold the way back.
     let turns = Case::forth(Kind::Onboard)
@@ -193,21 +199,27 @@ async fn doors_are_changed_or_changed_back_and_looks_change_nothing_whoever_dies
     let held = PausableFleet::start().await?;
     let made = held.ended(&held.create("hue", "ehr").await?.id).await?;
     let tenant = made.tenant_id;
-    let mut doors = held.doors(&tenant)?;
+    let mut hba_rules = held.hba_rules(&tenant)?;
     for (i, case) in Case::forth(Kind::Allow).iter().enumerate() {
         let wanted = format!("127.{i}.0.0/16");
         held.hold(case)?;
         let operation = held.allow(&tenant, &wanted).await?;
-        held.strike(case).await?;
+        held.inject(case).await?;
         let ended = held.ended(&operation.id).await?;
         ensure!(ended.state() == State::Done, "{}: {ended:?}", case.name());
-        doors = held.doors(&tenant)?;
+        hba_rules = held.hba_rules(&tenant)?;
         // The agent's own tries come from the first one.
         let open = ["127.0.0.1/32".to_owned(), wanted.clone()];
-        let is_open = |cidr: &String| doors.iter().filter(|line| line.contains(cidr.as_str())).count() == 1;
+        let is_open = |cidr: &String| {
+            hba_rules
+                .iter()
+                .filter(|line| line.contains(cidr.as_str()))
+                .count()
+                == 1
+        };
         ensure!(
-            doors.len() == 2 && open.iter().all(is_open),
-            "{}: {doors:?}",
+            hba_rules.len() == 2 && open.iter().all(is_open),
+            "{}: {hba_rules:?}",
             case.name()
         );
         ensure!(held.allowlist(&tenant).await? == [wanted], "{}", case.name());
@@ -223,23 +235,23 @@ async fn doors_are_changed_or_changed_back_and_looks_change_nothing_whoever_dies
         held.is_there().await?;
         held.cancel(&operation.id).await?;
         held.go_on_to(&case)?;
-        held.strike(&case).await?;
+        held.inject(&case).await?;
         let ended = held.ended(&operation.id).await?;
         ensure!(ended.state() == State::Undone, "{}: {ended:?}", case.name());
-        ensure!(held.doors(&tenant)? == doors, "{}", case.name());
+        ensure!(held.hba_rules(&tenant)? == hba_rules, "{}", case.name());
         ensure!(held.allowlist(&tenant).await? == before, "{}", case.name());
     }
     // Services come from where this test does again.
     let operation = held.allow(&tenant, "127.0.0.0/8").await?;
     ensure!(held.ended(&operation.id).await?.state() == State::Done);
-    doors = held.doors(&tenant)?;
+    hba_rules = held.hba_rules(&tenant)?;
     for case in Case::forth(Kind::Scan) {
         held.hold(&case)?;
         let operation = held.scan(&tenant).await?;
-        held.strike(&case).await?;
+        held.inject(&case).await?;
         let ended = held.ended(&operation.id).await?;
         ensure!(ended.state() == State::Done, "{}: {ended:?}", case.name());
-        ensure!(held.doors(&tenant)? == doors, "{}", case.name());
+        ensure!(held.hba_rules(&tenant)? == hba_rules, "{}", case.name());
     }
     held.nobody_else_is_there(1).await?;
     held.fleet.shutdown().await
@@ -260,7 +272,7 @@ impl PausableFleet {
     async fn onboard(&self, case: &Case) -> Result<bool> {
         self.hold(case)?;
         let operation = self.create(&case.slug(), "ehr").await?;
-        self.strike(case).await?;
+        self.inject(case).await?;
         let ended = self.ended_for_good(&operation.id, case, Kind::Onboard).await?;
         if done_or_undone(&ended, case)? != State::Done {
             return self.is_gone(&ended).await.map(|()| false);
@@ -273,10 +285,10 @@ impl PausableFleet {
     }
 
     /// A migration that fails is taken back.
-    async fn turn_back(&self, case: &Case) -> Result<()> {
+    async fn roll_back(&self, case: &Case) -> Result<()> {
         self.hold(case)?;
         let operation = self.create(&case.slug(), "ehr-broken").await?;
-        self.strike(case).await?;
+        self.inject(case).await?;
         let ended = self.ended(&operation.id).await?;
         ensure!(
             ended.state() == State::Undone && ended.reason == "42P01",
@@ -292,7 +304,7 @@ impl PausableFleet {
         self.is_there().await?;
         self.cancel(&operation.id).await?;
         self.go_on_to(case)?;
-        self.strike(case).await?;
+        self.inject(case).await?;
         let ended = self.ended(&operation.id).await?;
         ensure!(
             ended.state() == State::Undone && ended.reason == "CANCELLED",
@@ -306,10 +318,10 @@ impl PausableFleet {
         if !case.is_last_of(kind) || case.moment != "before" {
             return self.ended(id).await;
         }
-        let told = tenants::ended(self.fleet.api(), id, PATIENCE).await?;
+        let finished = tenants::ended(self.fleet.api(), id, TIMEOUT).await?;
         self.kill(case.victim).await?;
         let ended = self.ended(id).await?;
-        ensure!(ended == told, "{ended:?}, and it was {told:?}");
+        ensure!(ended == finished, "{ended:?}, and it was {finished:?}");
         Ok(ended)
     }
 
@@ -332,7 +344,7 @@ impl PausableFleet {
             .await?
             .into_inner();
         let operation = answer.operation.context("no operation")?;
-        self.strike(case).await?;
+        self.inject(case).await?;
         let ended = self.ended_for_good(&operation.id, case, Kind::Offboard).await?;
         ensure!(ended.state() == State::Done, "{ended:?}");
         self.is_gone(&ended).await
@@ -370,17 +382,17 @@ impl PausableFleet {
     }
 
     async fn allowlist(&self, tenant: &str) -> Result<Vec<String>> {
-        let asked = GetTenantRequest {
+        let request = GetTenantRequest {
             tenant: tenant.to_owned(),
             ..Default::default()
         };
-        let answer = self.fleet.api().tenants().get_tenant(asked).await?;
+        let answer = self.fleet.api().tenants().get_tenant(request).await?;
         let tenant = answer.into_inner().tenant.context("no tenant")?;
         Ok(tenant.allowlist_cidrs)
     }
 
     /// The lines that let the tenant's logins in.
-    fn doors(&self, tenant: &str) -> Result<Vec<String>> {
+    fn hba_rules(&self, tenant: &str) -> Result<Vec<String>> {
         let lines = std::fs::read_to_string(self.fleet.dir().join(AGENT).join("pg/pg_hba.conf"))?;
         let its = lines
             .lines()

@@ -17,7 +17,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, Connection};
 use tokio::task::JoinHandle;
 
-use super::fixture::{AGENT, Case, PATIENCE, PausableFleet, Victim};
+use super::fixture::{AGENT, Case, PausableFleet, TIMEOUT, Victim};
 
 const SLUG: &str = "cho-ray";
 const DOMAIN: &str = "cho-ray.example";
@@ -39,7 +39,7 @@ impl Load {
     async fn begin(held: &PausableFleet) -> Result<Load> {
         let service = held.fleet.service_client("ehr", &[]).await?;
         service.ready().await?;
-        tenants::heard(&service, DOMAIN).await?;
+        tenants::wait_resolved(&service, DOMAIN).await?;
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let workers = (0..WORKERS).map(|_| {
             let (stop, done, service) = (stop.clone(), done.clone(), service.clone());
@@ -66,7 +66,7 @@ impl Load {
     /// Every worker has done some more since.
     async fn goes_on(&self) -> Result<()> {
         let before = self.done.load(Ordering::SeqCst);
-        reeve_local::until("transactions to go on", PATIENCE, async || {
+        reeve_local::until("transactions to go on", TIMEOUT, async || {
             let since = self.done.load(Ordering::SeqCst) - before;
             let failed = self.workers.iter().any(JoinHandle::is_finished);
             Ok((failed || since > 10 * WORKERS as u64).then_some(()))
@@ -157,18 +157,23 @@ async fn rotate(held: &PausableFleet, leaked: bool) -> Result<Operation> {
 
 /// What a service is given, and holds from then on.
 async fn read(service: &Fleet) -> Result<GetCredentialResponse> {
-    let tenant = tenants::heard(service, DOMAIN).await?;
-    let asked = GetCredentialRequest {
+    let tenant = tenants::wait_resolved(service, DOMAIN).await?;
+    let request = GetCredentialRequest {
         tenant_id: tenant.tenant.to_string(),
         ..Default::default()
     };
-    Ok(service.api().resolver().get_credential(asked).await?.into_inner())
+    Ok(service
+        .api()
+        .resolver()
+        .get_credential(request)
+        .await?
+        .into_inner())
 }
 
 /// The service says that it holds nothing before a version.
 async fn let_go(service: &Fleet, version: u64) -> Result<()> {
     let kept = AcknowledgeCredentialRequest {
-        tenant_id: tenants::heard(service, DOMAIN).await?.tenant.to_string(),
+        tenant_id: tenants::wait_resolved(service, DOMAIN).await?.tenant.to_string(),
         version,
         instance: String::new(),
     };
@@ -185,7 +190,7 @@ async fn credential(service: &Fleet) -> Result<GetCredentialResponse> {
 
 /// Whether a password lets in, over TLS.
 async fn lets_in(held: &PausableFleet, service: &Fleet, credential: &GetCredentialResponse) -> Result<bool> {
-    let tenant = tenants::heard(service, DOMAIN).await?;
+    let tenant = tenants::wait_resolved(service, DOMAIN).await?;
     let write = tenant.write().cloned().context("nowhere to write")?;
     let options = PgConnectOptions::new_without_pgpass()
         .host(&write.host)
@@ -222,7 +227,7 @@ async fn one_is_left(
         lets_in(held, service, &now).await?,
         "what is in force does not let in"
     );
-    let tenant = tenants::heard(service, DOMAIN).await?.tenant.clone();
+    let tenant = tenants::wait_resolved(service, DOMAIN).await?.tenant.clone();
     let usable = format!(
         "SELECT string_agg(rolname, ' ') FROM pg_authid WHERE left(rolname, 14) = '{tenant}' \
          AND (rolcanlogin OR rolpassword IS NOT NULL)"
@@ -262,7 +267,7 @@ async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> 
         );
         load.goes_on().await?;
         one_is_left(&held, &looking, None).await?;
-        let asked = ListCredentialsRequest {
+        let request = ListCredentialsRequest {
             tenant: SLUG.into(),
             include_clients: true,
             ..Default::default()
@@ -271,7 +276,7 @@ async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> 
             .fleet
             .api()
             .databases()
-            .list_credentials(asked)
+            .list_credentials(request)
             .await?
             .into_inner();
         let shown = listed.credentials.first().context("no credential")?;
@@ -334,11 +339,11 @@ async fn while_a_service_holds_the_former_one_both_let_in_whoever_dies() -> Resu
         let former = read(&looking).await?;
         let operation = rotate(&held, false).await?;
         let waits = async || {
-            let asked = GetOperationRequest {
+            let request = GetOperationRequest {
                 operation: operation.id.clone(),
                 ..Default::default()
             };
-            let answer = held.fleet.api().operations().get_operation(asked).await?;
+            let answer = held.fleet.api().operations().get_operation(request).await?;
             let steps = answer.into_inner().operation.context("no operation")?.steps;
             let drains = |s: &step::State| *s == step::State::Open;
             let waits = steps
@@ -346,7 +351,7 @@ async fn while_a_service_holds_the_former_one_both_let_in_whoever_dies() -> Resu
                 .any(|s| s.name == "drain_clients" && drains(&s.state()));
             Ok(waits.then_some(()))
         };
-        reeve_local::until("clients to be waited for", PATIENCE, &waits).await?;
+        reeve_local::until("clients to be waited for", TIMEOUT, &waits).await?;
         held.kill(victim).await?;
         let now = read(&looking).await?;
         ensure!(now.version == former.version + 1, "v{} is in force", now.version);
@@ -391,7 +396,7 @@ async fn change(held: &PausableFleet, looking: &Fleet, case: &Case, leaked: bool
     };
     held.hold(case)?;
     let operation = rotate(held, leaked).await?;
-    held.strike(case).await?;
+    held.inject(case).await?;
     let ended = held.ended(&operation.id).await?;
     ensure!(ended.state() == State::Done, "{ended:?}");
     let proved = |s: &step::State| *s == step::State::Done;
@@ -429,7 +434,7 @@ async fn take_back(held: &PausableFleet, looking: &Fleet, case: &Case) -> Result
     };
     held.fleet.api().operations().cancel_operation(cancel).await?;
     held.go_on_to(case)?;
-    held.strike(case).await?;
+    held.inject(case).await?;
     let ended = held.ended(&operation.id).await?;
     ensure!(ended.state() == State::Undone, "{ended:?}");
     let now = credential(looking).await?;

@@ -7,9 +7,9 @@ use anyhow::{Context, Result, ensure};
 use reeve_chaos::chaos_fleet::ChaosFleet;
 use reeve_chaos::chaos_fleet::NodeRole::{Follower, Leader};
 use reeve_chaos::faults::node::kill::KillTarget;
-use reeve_chaos::faults::{Fault, strike};
+use reeve_chaos::faults::{Fault, inject};
 use reeve_chaos::watch::changes::ChangeWorkload;
-use reeve_chaos::watch::checker::judge;
+use reeve_chaos::watch::checker::verify;
 use reeve_chaos::watch::watchers::Watchers;
 use reeve_chaos::watch::{Stream, StreamMessage};
 use reeve_client::v1::watch_response::Event;
@@ -27,7 +27,7 @@ const FAULTS: [Fault; 6] = [
 ];
 const HURT: Duration = Duration::from_millis(900);
 const BETWEEN: Duration = Duration::from_millis(500);
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// More than a log keeps, and two snapshots.
 const FAR: u64 = 150;
 
@@ -48,13 +48,13 @@ async fn fall_behind(fleet: &Fleet) -> Result<()> {
     let away = fleet.node(if leader == 3 { 2 } else { 3 })?;
     let before = applied(fleet).await?;
     away.kill9()?;
-    until("more than a log keeps", PATIENCE, async || {
+    until("more than a log keeps", TIMEOUT, async || {
         Ok((applied(fleet).await? > before + FAR).then_some(()))
     })
     .await?;
     away.start()?;
     fleet.wait_whole().await?;
-    let first = until("the end of a history", PATIENCE, async || first_of(away).await).await?;
+    let first = until("the end of a history", TIMEOUT, async || first_of(away).await).await?;
     ensure!(
         matches!(first, Event::Compacted(_)),
         "a history that begins with a snapshot goes back to the beginning: {first:?}"
@@ -65,17 +65,17 @@ async fn fall_behind(fleet: &Fleet) -> Result<()> {
 /// How far the log has come.
 async fn applied(fleet: &Fleet) -> Result<u64> {
     let mut leader = fleet.leader().await?.api().cluster();
-    let asked = GetClusterRequest::default();
-    Ok(leader.get_cluster(asked).await?.into_inner().applied_index)
+    let request = GetClusterRequest::default();
+    Ok(leader.get_cluster(request).await?.into_inner().applied_index)
 }
 
 /// The first that a watcher hears who stands at the beginning.
 async fn first_of(node: &Node) -> Result<Option<Event>> {
-    let asked = WatchRequest {
+    let request = WatchRequest {
         after_revision: 1,
         ..Default::default()
     };
-    let mut stream = node.api().resolver().watch(asked).await?.into_inner();
+    let mut stream = node.api().resolver().watch(request).await?.into_inner();
     Ok(stream.message().await?.and_then(|message| message.event))
 }
 
@@ -92,15 +92,15 @@ async fn play(
     let hurting = async {
         tokio::time::sleep(BETWEEN).await;
         for fault in faults {
-            strike(world, *fault, HURT).await?;
+            inject(world, *fault, HURT).await?;
             tokio::time::sleep(BETWEEN).await;
         }
         if !faults.is_empty() {
             fall_behind(&world.fleet).await?;
         }
         world.fleet.wait_whole().await?;
-        until("enough to judge", PATIENCE, async || {
-            Ok(watchers.look(&is_enough).then_some(()))
+        until("enough to judge", TIMEOUT, async || {
+            Ok(watchers.with_streams(&is_enough).then_some(()))
         })
         .await
     };
@@ -113,29 +113,29 @@ async fn play(
     hurt?;
     let last = changes.last().await?;
     let streams = watchers.end(last).await;
-    let judged = judge(&streams, &changes.acked);
+    let verdict = verify(&streams, &changes.acked);
     Ok((
         streams,
-        judged.map(|()| println!("{} changes", changes.acked.len())),
+        verdict.map(|()| println!("{} changes", changes.acked.len())),
     ))
 }
 
 fn count(streams: &[Stream], is_wanted: impl Fn(&StreamMessage) -> bool) -> usize {
-    let heard = streams.iter().flat_map(|stream| &stream.heard);
-    heard.filter(|heard| is_wanted(heard)).count()
+    let received = streams.iter().flat_map(|stream| &stream.messages);
+    received.filter(|received| is_wanted(received)).count()
 }
 
 fn resumed(streams: &[Stream]) -> usize {
-    let resumed = |stream: &&Stream| stream.after > 0 && !stream.heard.is_empty();
+    let resumed = |stream: &&Stream| stream.after > 0 && !stream.messages.is_empty();
     streams.iter().filter(resumed).count()
 }
 
 fn deltas(streams: &[Stream]) -> usize {
-    count(streams, |heard| matches!(heard, StreamMessage::Delta(..)))
+    count(streams, |received| matches!(received, StreamMessage::Delta(..)))
 }
 
 fn bookmarks(streams: &[Stream]) -> usize {
-    count(streams, |heard| matches!(heard, StreamMessage::Bookmark(_)))
+    count(streams, |received| matches!(received, StreamMessage::Bookmark(_)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -143,8 +143,10 @@ async fn watchers_are_told_everything_once_and_in_order_while_the_nodes_are_hurt
     let mut world = ChaosFleet::start(registry(), SEED).await?;
     let is_enough =
         |streams: &[Stream]| deltas(streams) > 500 && bookmarks(streams) > 50 && resumed(streams) > 30;
-    let (streams, judged) = play(&mut world, &FAULTS, SEED, is_enough).await?;
-    let compacted = count(&streams, |heard| matches!(heard, StreamMessage::Compacted(_)));
+    let (streams, verdict) = play(&mut world, &FAULTS, SEED, is_enough).await?;
+    let compacted = count(&streams, |received| {
+        matches!(received, StreamMessage::Compacted(_))
+    });
     println!(
         "{} streams, {} of them resumed; {} changes told, {} bookmarks, {compacted} compacted",
         streams.len(),
@@ -152,7 +154,7 @@ async fn watchers_are_told_everything_once_and_in_order_while_the_nodes_are_hurt
         deltas(&streams),
         bookmarks(&streams)
     );
-    judged?;
+    verdict?;
     world.shutdown().await
 }
 
@@ -160,8 +162,8 @@ async fn watchers_are_told_everything_once_and_in_order_while_the_nodes_are_hurt
 async fn must_be_found(mutant: &str, property: &str) -> Result<()> {
     let mut world = ChaosFleet::start(registry().node_env("REEVE_MUTANT", mutant), SEED).await?;
     let is_enough = |streams: &[Stream]| deltas(streams) > 500 && bookmarks(streams) > 50;
-    let (_, judged) = play(&mut world, &[], SEED, is_enough).await?;
-    let found = judged.err().with_context(|| format!("{mutant} was not found"))?;
+    let (_, verdict) = play(&mut world, &[], SEED, is_enough).await?;
+    let found = verdict.err().with_context(|| format!("{mutant} was not found"))?;
     let found = format!("{found:#}");
     println!("{mutant}: {found}");
     ensure!(

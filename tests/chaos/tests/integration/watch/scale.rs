@@ -23,7 +23,7 @@ const CHANGES: usize = 4;
 const PAUSE: Duration = Duration::from_millis(100);
 /// What one watcher may cost the node.
 const BYTES_EACH_MAX: u64 = 64 << 10;
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 async fn open(channel: Channel, after_revision: u64) -> Result<Streaming<WatchResponse>> {
     loop {
@@ -69,23 +69,23 @@ async fn hear(
     after: u64,
     upto: u64,
 ) -> Result<Vec<u64>> {
-    let mut heard = Vec::new();
-    while heard.last().is_none_or(|last| *last < upto) {
+    let mut received = Vec::new();
+    while received.last().is_none_or(|last| *last < upto) {
         let message = match stream.message().await {
             // A new stream begins with a linearizable read, which times out on an overloaded node.
-            Err(status) if heard.is_empty() && status.code() == Code::Unavailable => {
+            Err(status) if received.is_empty() && status.code() == Code::Unavailable => {
                 stream = open(channel.clone(), after).await?;
                 continue;
             }
             message => message?.context("a stream ended")?,
         };
         match message.event.context("an empty message")? {
-            Event::Delta(delta) => heard.push(delta.revision),
+            Event::Delta(delta) => received.push(delta.revision),
             Event::Bookmark(_) => {}
             other => anyhow::bail!("{other:?}"),
         }
     }
-    Ok(heard)
+    Ok(received)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,7 +100,7 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
     let _hands = fake_agent::region(&fleet, "vn", 1).await?;
     let order = tenants::order("watched", "watched.example", "vn", "ehr");
     let made = tenants::create(fleet.api(), order).await?;
-    tenants::ended(fleet.api(), &made.id, PATIENCE).await?;
+    tenants::ended(fleet.api(), &made.id, TIMEOUT).await?;
 
     let node = fleet.node(1)?;
     let mut cluster = node.api().cluster();
@@ -118,7 +118,7 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
         channels.extend(std::iter::repeat_n(channel, STREAMS_EACH));
     }
     let opening = channels.iter().map(|channel| open(channel.clone(), after));
-    let streams = tokio::time::timeout(PATIENCE, try_join_all(opening)).await??;
+    let streams = tokio::time::timeout(TIMEOUT, try_join_all(opening)).await??;
     let opened = resident_bytes(node)?;
 
     let mut changes = Vec::new();
@@ -126,27 +126,27 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
         // A node that is starved may answer too late. Under one id the change is made once, however often it is asked for.
         let id = request_id();
         let make = async || change(fleet.api(), "watched", number, &id).await.map(Some);
-        changes.push(until("a change", PATIENCE, make).await?);
+        changes.push(until("a change", TIMEOUT, make).await?);
     }
     let last = *changes.last().context("no change")?;
     let watchers = channels.into_iter().zip(streams);
     let hearing = try_join_all(watchers.map(|(channel, stream)| hear(channel, stream, after, last)));
-    let heard = tokio::time::timeout(PATIENCE, hearing)
+    let received = tokio::time::timeout(TIMEOUT, hearing)
         .await
         .context("some were not told")??;
     let most = opened.max(resident_bytes(node)?);
-    let each = most.saturating_sub(before) / heard.len() as u64;
+    let each = most.saturating_sub(before) / received.len() as u64;
     println!(
         "{} watchers, {each} bytes each; before {before}, opened {opened}, most {most}",
-        heard.len()
+        received.len()
     );
 
     ensure!(
-        heard.len() == CONNECTIONS * STREAMS_EACH,
+        received.len() == CONNECTIONS * STREAMS_EACH,
         "{} watchers",
-        heard.len()
+        received.len()
     );
-    let odd = heard.iter().find(|heard| **heard != changes);
+    let odd = received.iter().find(|received| **received != changes);
     ensure!(odd.is_none(), "told {odd:?}, and {changes:?} were made");
     ensure!(each < BYTES_EACH_MAX, "a watcher costs {each} bytes");
     fleet.shutdown().await

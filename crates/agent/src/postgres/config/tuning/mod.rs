@@ -71,7 +71,7 @@ impl Instance {
     /// Makes PostgreSQL use `desired`, which the registry sent at `read_revision`, and does the restart that it asks for.
     /// Safe to repeat.
     pub async fn apply_config(&self, desired: &Config, read_revision: Revision) -> Result<(), Error> {
-        let _turn = self.inner.turn.lock().await;
+        let _guard = self.inner.lifecycle_lock.lock().await;
         let tuning = &self.inner.tuning;
         let held = tuning.stored.lock().clone();
         // A node that is behind the others may send an older copy.
@@ -82,7 +82,7 @@ impl Instance {
             self.accept(desired, read_revision).await?;
         }
         if tuning.is_reload_due.load(Ordering::SeqCst) {
-            let _files = self.inner.doors.turn.lock().await;
+            let _files = self.inner.hba_rules.update_lock.lock().await;
             self.write_conf()?;
             self.check_and_reload().await?;
             tuning.is_reload_due.store(false, Ordering::SeqCst);
@@ -111,7 +111,7 @@ impl Instance {
             }
         }
         // The isolation check must not compare the file with the settings in between.
-        let _files = self.inner.doors.turn.lock().await;
+        let _files = self.inner.hba_rules.update_lock.lock().await;
         self.store(stored)?;
         self.inner.tuning.is_reload_due.store(true, Ordering::SeqCst);
         self.write_conf()
@@ -207,7 +207,7 @@ impl Instance {
 
     /// Call when the postmaster has exited without ever answering. The next start is without the likeliest cause.
     pub(crate) async fn take_back_settings(&self) {
-        let _files = self.inner.doors.turn.lock().await;
+        let _files = self.inner.hba_rules.update_lock.lock().await;
         let tuning = &self.inner.tuning;
         let output = read_from(&self.startup_log(), tuning.output_offset.load(Ordering::SeqCst));
         let before = tuning.stored.lock().clone();

@@ -49,10 +49,12 @@ impl SimArchive {
 pub async fn keep_whole(world: SimCluster, node: u64) {
     loop {
         sleep(Duration::from_millis(drawn(200..2_500))).await;
-        let Some(own) = world.shelf(node) else { return };
+        let Some(own) = world.sim_archive(node) else {
+            return;
+        };
         let others = world.running().into_iter().filter(|other| *other != node);
-        let mut shelves = others.filter_map(|other| world.shelf(other));
-        if !own.is_whole() && shelves.any(|shelf| shelf.is_whole()) {
+        let mut archives = others.filter_map(|other| world.sim_archive(other));
+        if !own.is_whole() && archives.any(|sim_archive| sim_archive.is_whole()) {
             own.fill();
         }
     }

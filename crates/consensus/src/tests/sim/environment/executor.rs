@@ -173,7 +173,7 @@ impl Executor {
     }
 
     /// Polls everyone who was woken once; false when nobody was.
-    fn turn(&self) -> bool {
+    fn run_next(&self) -> bool {
         let mut batch = std::mem::take(&mut *self.ready.lock());
         batch.sort_unstable();
         batch.dedup();
@@ -266,7 +266,7 @@ fn run_here<T: Send + 'static>(core: &Arc<Executor>, main: impl Future<Output = 
         let _ = sender.send(main.await);
     });
     loop {
-        while core.turn() {}
+        while core.run_next() {}
         if let Ok(done) = receiver.try_recv() {
             return done;
         }

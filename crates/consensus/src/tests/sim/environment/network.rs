@@ -15,7 +15,7 @@ use crate::tests::sim::history::{Event, note};
 /// What TCP waits before it sends again.
 const RESEND_MS: std::ops::Range<u64> = 200..700;
 /// How often a message looks whether its way is open again.
-const LOOK_EVERY: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// A node's door, in one of its lives.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub struct Net(Arc<Mutex<Links>>);
 
 #[derive(Default)]
 struct Links {
-    doors: BTreeMap<u64, Listener>,
+    listeners: BTreeMap<u64, Listener>,
     cut: BTreeSet<(u64, u64)>,
     slow_ms: BTreeMap<(u64, u64), u64>,
     lossy_percent: BTreeMap<(u64, u64), u64>,
@@ -53,16 +53,16 @@ pub enum Delivery {
 }
 
 impl Net {
-    pub fn open(&self, node: u64, door: Listener) {
-        self.0.lock().doors.insert(node, door);
+    pub fn open(&self, node: u64, listener: Listener) {
+        self.0.lock().listeners.insert(node, listener);
     }
 
     pub fn close(&self, node: u64) {
-        self.0.lock().doors.remove(&node);
+        self.0.lock().listeners.remove(&node);
     }
 
-    pub fn door(&self, node: u64) -> Option<Listener> {
-        self.0.lock().doors.get(&node).cloned()
+    pub fn listener(&self, node: u64) -> Option<Listener> {
+        self.0.lock().listeners.get(&node).cloned()
     }
 
     pub fn cut(&self, from: u64, to: u64) {
@@ -168,7 +168,7 @@ impl Net {
                 // TCP tries until the way is open again: what is old arrives late.
                 _ => {
                     while self.is_cut(from, to) {
-                        sleep(LOOK_EVERY).await;
+                        sleep(POLL_INTERVAL).await;
                     }
                 }
             }

@@ -175,10 +175,10 @@ impl MemoryChannel {
 
     /// Lets the other node answer, as long as it lives.
     async fn deliver(&self, request: Request) -> Option<(http::response::Parts, VecDeque<Frame<Bytes>>)> {
-        let door = self.net.door(self.to)?;
+        let listener = self.net.listener(self.to)?;
         let (sender, receiver) = oneshot::channel();
-        let mut service = door.service;
-        here()?.spawn(door.owner, async move {
+        let mut service = listener.service;
+        here()?.spawn(listener.owner, async move {
             let answered: Result<Response, Infallible> = service.call(request).await;
             let Ok(response) = answered;
             let (parts, body) = response.into_parts();
@@ -201,14 +201,14 @@ impl MemoryChannel {
             Delivery::Refused => return drop(answer.send(Err(unreachable("refused")))),
             Delivery::Arrives => {}
         }
-        let (Some(door), Some(core)) = (self.net.door(self.to), here()) else {
+        let (Some(listener), Some(core)) = (self.net.listener(self.to), here()) else {
             return self.hang_up(answer);
         };
         let (sender, receiver) = oneshot::channel();
-        let mut service = door.service;
+        let mut service = listener.service;
         let guard = life.given_up.clone().drop_guard();
         let (there, outbound) = pipe(&self, &life, Some(guard));
-        core.spawn(door.owner, async move {
+        core.spawn(listener.owner, async move {
             let answered: Result<Response, Infallible> = service.call(request).await;
             let Ok(response) = answered;
             let (parts, body) = response.into_parts();
@@ -343,8 +343,8 @@ async fn pump(mut body: Body, mut there: StreamSender) {
         let is_last = !matches!(item, Item::Frame(_));
         there.last = there.net.arrival(there.from, there.to, there.last);
         // Into a silence one can talk for long.
-        let is_heard = there.queue.send((there.last, item)).is_ok() || there.life.ends_in_silence;
-        if is_last || !is_heard {
+        let is_delivered = there.queue.send((there.last, item)).is_ok() || there.life.ends_in_silence;
+        if is_last || !is_delivered {
             return;
         }
     }

@@ -31,7 +31,7 @@ const THREE: ClusterSize = ClusterSize {
 };
 /// A message on an open way has arrived after so long, and what it causes has happened.
 const STEP: Duration = Duration::from_millis(90);
-const NOT_HEARD: &str = "an answer that came in time was not heard";
+const NOT_RECEIVED: &str = "an answer that came in time was not heard";
 
 async fn answers_come_late(world: SimCluster, idle: Duration) {
     let (net, oracle) = (world.net(), world.oracle());
@@ -61,7 +61,7 @@ async fn answers_come_late(world: SimCluster, idle: Duration) {
         net.mend(other, id);
     }
     if write.await != Ok(true) {
-        return oracle.fail(NOT_HEARD.to_owned());
+        return oracle.fail(NOT_RECEIVED.to_owned());
     }
     sleep(STEP).await;
 
@@ -89,12 +89,12 @@ fn at<F>(
 where
     F: Future<Output = bool> + Send + 'static,
 {
-    let (world, (done, told)) = (world.clone(), oneshot::channel());
+    let (world, (done, receiver)) = (world.clone(), oneshot::channel());
     aside(async move {
         // The scene may be over.
         let _ = done.send(world.at(id, work).await == Some(true));
     });
-    told
+    receiver
 }
 
 /// What went wrong, after each time in which nobody wrote.
@@ -128,5 +128,5 @@ fn a_leader_that_takes_a_late_answer_for_a_new_one_is_found() {
 #[test]
 fn a_stream_that_is_cut_for_a_silence_in_which_it_owed_nothing_is_found() {
     let wrong = wrong(Some(Mutant::SilenceFromAnswer));
-    assert!(wrong.iter().any(|wrong| wrong == NOT_HEARD), "{wrong:?}");
+    assert!(wrong.iter().any(|wrong| wrong == NOT_RECEIVED), "{wrong:?}");
 }

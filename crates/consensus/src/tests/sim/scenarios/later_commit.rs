@@ -22,13 +22,13 @@ const THREE: ClusterSize = ClusterSize {
 };
 
 async fn committed(world: &SimCluster, id: u64) -> LogId {
-    let asked = world.at(id, |node| async move {
-        let asked = node
+    let response = world.at(id, |node| async move {
+        let response = node
             .raft()
             .with_raft_state(|state| state.local_committed().copied());
-        asked.await.expect("it runs")
+        response.await.expect("it runs")
     });
-    asked.await.flatten().expect("an entry")
+    response.await.flatten().expect("an entry")
 }
 
 /// One follower plays a leader by hand, and sends the other an entry.
@@ -41,7 +41,7 @@ async fn a_leader_speaks_of_a_later_one(world: SimCluster) {
     let before = committed(&world, to).await;
     let term = before.leader_id.term + 1;
     let own = log_id(term, from, before.index + 1);
-    for (said, believed) in [(log_id(term + 2, from, own.index), before), (own, own)] {
+    for (reported, believed) in [(log_id(term + 2, from, own.index), before), (own, own)] {
         let request = AppendEntriesRequest::<C> {
             vote: Vote::new_committed(term, from),
             prev_log_id: Some(before),
@@ -49,7 +49,7 @@ async fn a_leader_speaks_of_a_later_one(world: SimCluster) {
                 log_id: own,
                 payload: EntryPayload::Blank,
             }],
-            leader_commit: Some(said),
+            leader_commit: Some(reported),
         };
         let sent = world.at(from, move |node| async move {
             let address = node.address_of(to).expect("an address");

@@ -20,34 +20,39 @@ use crate::api::services::{backup, replication};
 use crate::policy;
 
 pub(crate) struct AgentHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
 impl AgentService for AgentHandler {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         parse::csr("csr_pem", &wire.csr_pem)?;
         parse::csr("postgres_csr_pem", &wire.postgres_csr_pem)?;
         let hosts = hostnames::parse(wire.postgres_hosts)?;
         let named = hosts.join(",");
-        let asked = [
+        let request_parts = [
             wire.csr_pem.as_bytes(),
             wire.postgres_csr_pem.as_bytes(),
             named.as_bytes(),
         ];
-        let shown = PresentedToken::parse(&wire.token_id, &wire.token_secret, &asked, JoinKind::Agent)?;
+        let shown = PresentedToken::parse(
+            &wire.token_id,
+            &wire.token_secret,
+            &request_parts,
+            JoinKind::Agent,
+        )?;
         // Before the token is spent on names that it cannot have.
-        let state = self.desk.state();
+        let state = self.ctx.state();
         if let Some(name) = shown.is_for(&state) {
             hostnames::check_free(&state, name.as_str(), &hosts)?;
         }
-        let joined = join::redeem(&self.desk, &call, shown).await?;
-        let (who, desk) = (joined.redeemed.principal.as_str(), &self.desk);
+        let joined = join::redeem(&self.ctx, &call, shown).await?;
+        let (who, ctx) = (joined.redeemed.principal.as_str(), &self.ctx);
         hostnames::check_free(&joined.state, joined.redeemed.name.as_str(), &hosts)?;
-        let certificate_chain_pem = certificate::client(desk, &call, who, &wire.csr_pem).await?;
+        let certificate_chain_pem = certificate::client(ctx, &call, who, &wire.csr_pem).await?;
         let postgres_certificate_chain_pem =
-            certificate::postgres(desk, &call, who, &wire.postgres_csr_pem, hosts).await?;
+            certificate::postgres(ctx, &call, who, &wire.postgres_csr_pem, hosts).await?;
         let text = |name: Option<reeve_domain::values::Name>| name.map(String::from).unwrap_or_default();
         Ok(Response::new(v1::JoinResponse {
             agent: joined.redeemed.name.to_string(),
@@ -65,8 +70,8 @@ impl AgentService for AgentHandler {
         &self,
         request: Request<Streaming<v1::SessionRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (call, inbound) = self.desk.admit(request)?;
-        let session = session::Session::begin(self.desk.clone(), call)?;
+        let (call, inbound) = self.ctx.admit(request)?;
+        let session = session::Session::begin(self.ctx.clone(), call)?;
         Ok(Response::new(session.spawn(inbound)))
     }
 
@@ -74,8 +79,8 @@ impl AgentService for AgentHandler {
         &self,
         request: Request<v1::SyncReplicationRequest>,
     ) -> Result<Response<v1::SyncReplicationResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        replication::sync(&self.desk, &call, &wire)
+        let (call, wire) = self.ctx.admit(request)?;
+        replication::sync(&self.ctx, &call, &wire)
             .await
             .map(Response::new)
     }
@@ -84,16 +89,16 @@ impl AgentService for AgentHandler {
         &self,
         request: Request<v1::GetAdmissionRequest>,
     ) -> Result<Response<v1::GetAdmissionResponse>, Status> {
-        let (call, _) = self.desk.admit(request)?;
-        replication::admission(&self.desk, &call).await.map(Response::new)
+        let (call, _) = self.ctx.admit(request)?;
+        replication::admission(&self.ctx, &call).await.map(Response::new)
     }
 
     async fn get_backup_store(
         &self,
         request: Request<v1::GetBackupStoreRequest>,
     ) -> Result<Response<v1::GetBackupStoreResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        backup::access::store(&self.desk, &call, &wire)
+        let (call, wire) = self.ctx.admit(request)?;
+        backup::access::store(&self.ctx, &call, &wire)
             .await
             .map(Response::new)
     }
@@ -102,8 +107,8 @@ impl AgentService for AgentHandler {
         &self,
         request: Request<v1::GetBackupKeyRequest>,
     ) -> Result<Response<v1::GetBackupKeyResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        backup::access::key(&self.desk, &call, wire)
+        let (call, wire) = self.ctx.admit(request)?;
+        backup::access::key(&self.ctx, &call, wire)
             .await
             .map(Response::new)
     }
@@ -112,8 +117,8 @@ impl AgentService for AgentHandler {
         &self,
         request: Request<v1::SyncWalArchiveRequest>,
     ) -> Result<Response<v1::SyncWalArchiveResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        backup::wal_archive::sync(&self.desk, &call, &wire)
+        let (call, wire) = self.ctx.admit(request)?;
+        backup::wal_archive::sync(&self.ctx, &call, &wire)
             .await
             .map(Response::new)
     }
@@ -122,18 +127,18 @@ impl AgentService for AgentHandler {
         &self,
         request: Request<v1::GetWalRepositoryRequest>,
     ) -> Result<Response<v1::GetWalRepositoryResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        backup::wal_archive::get(&self.desk, &call, &wire)
+        let (call, wire) = self.ctx.admit(request)?;
+        backup::wal_archive::get(&self.ctx, &call, &wire)
             .await
             .map(Response::new)
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         parse::csr("csr_pem", &wire.csr_pem)?;
         parse::csr("postgres_csr_pem", &wire.postgres_csr_pem)?;
         let hosts = hostnames::parse(wire.postgres_hosts)?;
-        policy::standing(&self.desk.state(), &call.caller, call.action())?;
+        policy::authorize_role(&self.ctx.state(), &call.caller, call.action())?;
         let Some(agent) = call.caller.agent() else {
             return Err(error::status(
                 Reason::PermissionDenied,
@@ -141,12 +146,12 @@ impl AgentService for AgentHandler {
                 &[],
             ));
         };
-        hostnames::check_free(&self.desk.state(), agent.as_str(), &hosts)?;
-        let (who, desk) = (call.caller.id().to_string(), &self.desk);
+        hostnames::check_free(&self.ctx.state(), agent.as_str(), &hosts)?;
+        let (who, ctx) = (call.caller.id().to_string(), &self.ctx);
         Ok(Response::new(v1::RenewResponse {
-            certificate_chain_pem: certificate::client(desk, &call, &who, &wire.csr_pem).await?,
+            certificate_chain_pem: certificate::client(ctx, &call, &who, &wire.csr_pem).await?,
             postgres_certificate_chain_pem: certificate::postgres(
-                desk,
+                ctx,
                 &call,
                 &who,
                 &wire.postgres_csr_pem,

@@ -44,7 +44,7 @@ impl DeliveredRecords {
         if held.len() > HELD_MAX {
             return Err(BadField::new("held_records", "must name at most 50000 records"));
         }
-        let mut told = DeliveredRecords {
+        let mut delivered = DeliveredRecords {
             group: Revision(0),
             tenants: BTreeMap::new(),
             seen: None,
@@ -52,11 +52,11 @@ impl DeliveredRecords {
         for (at, record) in held.iter().enumerate().filter(|(_, record)| !record.gone) {
             let revision = Revision(record.revision);
             match record.subject.split_once('/') {
-                Some(("group", _)) => told.group = revision,
+                Some(("group", _)) => delivered.group = revision,
                 Some(("tenant", id)) => {
                     let id = TenantId::parse(id);
                     let bad = |_| BadField::new(format!("held_records[{at}].subject"), "must name a tenant");
-                    told.tenants.insert(id.map_err(bad)?, revision);
+                    delivered.tenants.insert(id.map_err(bad)?, revision);
                 }
                 _ => {
                     let field = format!("held_records[{at}].subject");
@@ -64,7 +64,7 @@ impl DeliveredRecords {
                 }
             }
         }
-        Ok(told)
+        Ok(delivered)
     }
 
     /// What is newer than what was told, in order and in pieces; it counts as told from now on.
@@ -85,17 +85,17 @@ impl DeliveredRecords {
             if known.is_some_and(|(known, tenant)| *known >= tenant.modified) {
                 continue;
             }
-            let Some((revision, said)) = agent_record::of_tenant(state, &group.name, &id) else {
+            let Some((revision, body)) = agent_record::of_tenant(state, &group.name, &id) else {
                 continue;
             };
             if self.tenants.get(&id).is_some_and(|known| *known >= revision) {
                 continue;
             }
-            match &said {
+            match &body {
                 StatementBody::Gone(_) => self.tenants.remove(&id),
                 StatementBody::Hosts(_) | StatementBody::Group(_) => self.tenants.insert(id, revision),
             };
-            all.push((revision, said));
+            all.push((revision, body));
         }
         self.seen = Some(state.tenants.clone());
         all.sort_by_key(|(revision, _)| *revision);
@@ -143,8 +143,8 @@ pub(super) fn sign(
 ) -> Result<Records, Status> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let at = Stamp(now.as_ref().map_or(0, Duration::as_millis) as u64);
-    let records = batch.into_iter().map(|said| {
-        let statement = agent_record::state_to(state, agent, at, said);
+    let records = batch.into_iter().map(|body| {
+        let statement = agent_record::state_to(state, agent, at, body);
         signed::sign(&statement, signer).map(Into::into)
     });
     let records: Result<Vec<_>, _> = records.collect();

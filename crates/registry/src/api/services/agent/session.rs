@@ -40,13 +40,13 @@ use crate::policy::{self, Intent};
 /// Messages that wait for the agent; a slow one slows its own session down and nobody else's.
 const QUEUE_MAX: usize = 64;
 /// The first message must come within this.
-const HELLO_PATIENCE: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A session that says nothing for so long is ended; beats come every second.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Each report and each transition may take this long to be committed.
-const PROPOSE_PATIENCE: Duration = Duration::from_secs(10);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A look at the rights even when nothing changed.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One try at one step, sent once on a stream.
 type StepAttempt = (OperationId, u32, u32, Direction, u64);
@@ -55,15 +55,15 @@ type Outbox = mpsc::Sender<Result<SessionResponse, Status>>;
 /// What one session works with.
 #[derive(Clone)]
 pub(super) struct Session {
-    desk: HandlerContext,
+    ctx: HandlerContext,
     call: AdmittedCall,
     agent: Name,
 }
 
 impl Session {
     /// Who it is: the certificate says so, and nothing that is sent can say otherwise.
-    pub(super) fn begin(desk: HandlerContext, call: AdmittedCall) -> Result<Session, Status> {
-        policy::standing(&desk.state(), &call.caller, call.action())?;
+    pub(super) fn begin(ctx: HandlerContext, call: AdmittedCall) -> Result<Session, Status> {
+        policy::authorize_role(&ctx.state(), &call.caller, call.action())?;
         let Some(agent) = call.caller.agent() else {
             return Err(error::status(
                 Reason::PermissionDenied,
@@ -71,7 +71,7 @@ impl Session {
                 &[],
             ));
         };
-        Ok(Session { desk, call, agent })
+        Ok(Session { ctx, call, agent })
     }
 
     /// Runs until either side leaves or the agent loses its rights.
@@ -95,12 +95,12 @@ impl Session {
     }
 
     async fn listen(&self, mut inbound: Streaming<SessionRequest>, outbox: &Outbox) -> Result<(), Status> {
-        let first = next(&mut inbound, HELLO_PATIENCE).await?;
+        let first = next(&mut inbound, HELLO_TIMEOUT).await?;
         let Some(Up::Hello(hello)) = first else {
             return Err(error::field("message", "must begin with hello"));
         };
-        parse::word("hello.boot_id", &hello.boot_id)?;
-        parse::word("hello.version", &hello.version)?;
+        parse::short_text("hello.boot_id", &hello.boot_id)?;
+        parse::short_text("hello.version", &hello.version)?;
         let held = DeliveredRecords::parse(&hello.held_records)?;
         self.welcome(hello, outbox).await?;
         let orders = self.orders(outbox);
@@ -122,10 +122,10 @@ impl Session {
         let call = self.call_now();
         // It may have joined through another node a moment ago.
         let state = self
-            .desk
+            .ctx
             .state_with(&call, |state| state.group_of_agent(&self.agent).is_some())
             .await?;
-        let reading = self.desk.stale();
+        let reading = self.ctx.stale();
         let group = self.group(&state)?;
         let welcome = Welcome {
             agent: self.agent.to_string(),
@@ -144,8 +144,8 @@ impl Session {
     async fn orders(&self, outbox: &Outbox) -> Result<(), Status> {
         let mut sent: BTreeSet<StepAttempt> = BTreeSet::new();
         loop {
-            let state = self.desk.state();
-            policy::standing(&state, &self.call.caller, self.call.action())?;
+            let state = self.ctx.state();
+            policy::authorize_role(&state, &self.call.caller, self.call.action())?;
             let mut open = BTreeSet::new();
             for order in operations::orders_for(&state, &self.agent) {
                 let Some(operation) = state.operations.get(&order.operation) else {
@@ -165,27 +165,27 @@ impl Session {
             }
             // What is closed is never opened again under the same key, so only open ones are remembered.
             sent = open;
-            let work = self.desk.rooms.consensus.wait_for_work(state.revision);
+            let work = self.ctx.node.consensus.wait_for_work(state.revision);
             // An old State keeps alive all that has changed since.
             drop(state);
-            let _ = tokio::time::timeout(LOOK_AGAIN, work).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, work).await;
         }
     }
 
     /// Hands out what the agent is to keep, whenever something of its group changes.
-    async fn records(&self, mut told: DeliveredRecords, outbox: &Outbox) -> Result<(), Status> {
+    async fn records(&self, mut delivered: DeliveredRecords, outbox: &Outbox) -> Result<(), Status> {
         loop {
-            let state = self.desk.state();
-            policy::standing(&state, &self.call.caller, self.call.action())?;
+            let state = self.ctx.state();
+            policy::authorize_role(&state, &self.call.caller, self.call.action())?;
             let group = self.group(&state)?;
             let mut signing = Duration::ZERO;
-            for batch in told.lacking(&state, group) {
+            for batch in delivered.lacking(&state, group) {
                 let (signed, took) = self.sign(state.clone(), batch).await?;
                 signing += took;
                 put(outbox, Down::Records(signed)).await?;
             }
             tokio::time::sleep(records::pause(signing)).await;
-            let _ = tokio::time::timeout(LOOK_AGAIN, self.desk.newer_than(state.revision)).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, self.ctx.newer_than(state.revision)).await;
         }
     }
 
@@ -196,10 +196,10 @@ impl Session {
         state: StateView,
         batch: Vec<(Revision, StatementBody)>,
     ) -> Result<(Records, Duration), Status> {
-        let turn = self.desk.signing.clone().lock_owned().await;
-        let (agent, signer) = (self.agent.clone(), self.desk.rooms.signer.clone());
+        let guard = self.ctx.signing.clone().lock_owned().await;
+        let (agent, signer) = (self.agent.clone(), self.ctx.node.signer.clone());
         let signed = tokio::task::spawn_blocking(move || {
-            let (_turn, began) = (turn, Instant::now());
+            let (_guard, began) = (guard, Instant::now());
             Ok((records::sign(&state, &agent, batch, &signer)?, began.elapsed()))
         });
         signed
@@ -222,7 +222,7 @@ impl Session {
                 Some(Up::Beat(beat)) => self.beat(beat, outbox).await?,
                 Some(Up::Report(report)) => self.report(report, outbox).await?,
                 Some(Up::Findings(round)) => rounds.put(round),
-                Some(Up::Health(told)) => healths.put(told),
+                Some(Up::Health(health)) => healths.put(health),
             }
         }
     }
@@ -235,8 +235,8 @@ impl Session {
         outbox: &Outbox,
     ) -> Result<(), Status> {
         let healths = async {
-            while let Some(told) = healths.recv().await {
-                self.health(told).await?;
+            while let Some(health) = healths.recv().await {
+                self.health(health).await?;
             }
             Ok(())
         };
@@ -251,18 +251,18 @@ impl Session {
 
     async fn beat(&self, beat: Beat, outbox: &Outbox) -> Result<(), Status> {
         let last_audit = beat.last_audit.as_ref().and_then(convert::time::length);
-        let sighting = controllers::AgentHeartbeat {
+        let heartbeat = controllers::AgentHeartbeat {
             agent: self.agent.clone(),
             lag_bytes: beat.lag_bytes,
             connections: beat.connections,
             last_audit_ms: last_audit.map(|ago| ago.as_millis() as u64),
             progress: convert::progress_from_wire(&beat.progress),
         };
-        let leader_heard = self.desk.sighted(sighting).await;
+        let reached_leader = self.ctx.record_heartbeat(heartbeat).await;
         let ack = BeatAck {
             sequence: beat.sequence,
-            freshness: Some(self.desk.stale().freshness),
-            leader_heard,
+            freshness: Some(self.ctx.stale().freshness),
+            leader_heard: reached_leader,
             config: self.config_to_apply(beat.facts.as_ref()).await,
         };
         put(outbox, Down::BeatAck(ack)).await?;
@@ -272,12 +272,12 @@ impl Session {
     /// The group's settings, if the agent reports others or has a restart to do.
     async fn config_to_apply(&self, facts: Option<&MemberFacts>) -> Option<GroupConfig> {
         let status = facts?.config.as_ref()?;
-        let state = self.desk.state();
+        let state = self.ctx.state();
         let group = state.group_of_agent(&self.agent)?;
         let mut config = convert::group_config(&state, &group.name);
         let must_wait = config.restart_revision > status.restart_revision
             && group.members.len() > 1
-            && !self.desk.rooms.replication.may_restart(&self.agent).await;
+            && !self.ctx.node.replication.may_restart(&self.agent).await;
         if must_wait {
             config.restart_revision = status.restart_revision;
         }
@@ -292,7 +292,7 @@ impl Session {
             return Ok(());
         };
         let mut facts = convert::facts_from_wire(facts)?;
-        let state = self.desk.state();
+        let state = self.ctx.state();
         // Every heartbeat carries the facts, so the first one after the version has risen reports this.
         if state.cluster.version < version::SCHEMAS {
             facts.remove_version_9_fields();
@@ -313,7 +313,7 @@ impl Session {
             facts,
         };
         match self
-            .desk
+            .ctx
             .propose(&call, permit, Intent::new(Command::ReportMember(order)))
             .await
         {
@@ -330,9 +330,9 @@ impl Session {
         let call = self.call_now();
         let proposed = match convert::report(&self.agent, wire) {
             Ok(report) => {
-                let permit = policy::for_step(&self.desk.state(), &call.caller, &report)?;
+                let permit = policy::for_step(&self.ctx.state(), &call.caller, &report)?;
                 let intent = Intent::new(Command::ReportStep(report));
-                self.desk.propose(&call, permit, intent).await.map(drop)
+                self.ctx.propose(&call, permit, intent).await.map(drop)
             }
             Err(bad) => Err(Status::from(bad)),
         };
@@ -348,13 +348,13 @@ impl Session {
     async fn findings(&self, wire: Findings, outbox: &Outbox) -> Result<(), Status> {
         let found = convert::found_from_wire(wire.found)?;
         let scope = convert::scope_from_wire(wire.scope)?;
-        let state = self.desk.state();
+        let state = self.ctx.state();
         let mut refused = String::new();
         if let Some(order) = isolation::delta(&state, &self.agent, found, &scope) {
             let call = self.call_now();
             let permit = policy::decide(&state, &call.caller, call.action(), None)?;
             let intent = Intent::new(Command::ReportFindings(order));
-            match self.desk.propose(&call, permit, intent).await {
+            match self.ctx.propose(&call, permit, intent).await {
                 Err(status) if status.code() == Code::Unavailable => return Ok(()),
                 // It would come again just the same.
                 Err(status) if is_final(&status) => {
@@ -372,36 +372,36 @@ impl Session {
     /// round, so nothing is acknowledged.
     async fn health(&self, wire: Health) -> Result<(), Status> {
         let held = Epoch(wire.epoch);
-        let told = convert::told_from_wire(wire)?;
-        let state = self.desk.state();
+        let health = convert::health_reports_from_wire(wire)?;
+        let state = self.ctx.state();
         let group = self.group(&state)?;
         if !state.is_primary(group, &self.agent) {
             return Ok(());
         }
         let own = group.name.clone();
-        let is_here = |told: &Fares| {
-            let tenant = state.tenants.get(&told.tenant);
+        let is_here = |health: &Fares| {
+            let tenant = state.tenants.get(&health.tenant);
             tenant.is_some_and(|tenant| tenant.placement.group == own)
         };
         let (mut tried, mut measured) = (Vec::new(), Vec::new());
-        for told in told.into_iter().filter(is_here) {
-            tried.extend(told.tried.map(|tried| (told.tenant.clone(), tried)));
+        for health in health.into_iter().filter(is_here) {
+            tried.extend(health.tried.map(|tried| (health.tenant.clone(), tried)));
             measured.push(DatabaseSample {
-                tenant: told.tenant,
-                tried_ago_ms: told.tried_ago.map(|ago| ago.as_millis() as u64),
-                audited_ago_ms: told.audited_ago.map(|ago| ago.as_millis() as u64),
-                vitals: told.vitals,
+                tenant: health.tenant,
+                tried_ago_ms: health.tried_ago.map(|ago| ago.as_millis() as u64),
+                audited_ago_ms: health.audited_ago.map(|ago| ago.as_millis() as u64),
+                vitals: health.vitals,
             });
         }
-        self.desk.rooms.vitals.report(measured).await;
+        self.ctx.node.database_stats.report(measured).await;
         let Some(order) = health::delta(&state, &self.agent, held, tried) else {
             return Ok(());
         };
-        tracing::info!(agent = %self.agent, changes = order.told(), "tenant readiness changed");
+        tracing::info!(agent = %self.agent, changes = order.summary(), "tenant readiness changed");
         let call = self.call_now();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::ReportReadiness(order));
-        match self.desk.propose(&call, permit, intent).await {
+        match self.ctx.propose(&call, permit, intent).await {
             Err(status) if status.code() == Code::Unavailable || is_final(&status) => {
                 tracing::debug!(agent = %self.agent, %status, "a readiness report was not committed; the agent will resend it");
                 Ok(())
@@ -418,7 +418,7 @@ impl Session {
     /// The same caller, with time for one more proposal: a session outlives any one deadline.
     fn call_now(&self) -> AdmittedCall {
         AdmittedCall {
-            deadline: Instant::now() + PROPOSE_PATIENCE,
+            deadline: Instant::now() + PROPOSE_TIMEOUT,
             ..self.call.clone()
         }
     }
@@ -439,9 +439,9 @@ fn is_final(status: &Status) -> bool {
 }
 
 /// The next message; none when the agent closed its side.
-async fn next(inbound: &mut Streaming<SessionRequest>, patience: Duration) -> Result<Option<Up>, Status> {
+async fn next(inbound: &mut Streaming<SessionRequest>, timeout: Duration) -> Result<Option<Up>, Status> {
     let silent = |_| error::status(Reason::WrongState, "the session timed out; open a new one", &[]);
-    let message = tokio::time::timeout(patience, inbound.message()).await;
+    let message = tokio::time::timeout(timeout, inbound.message()).await;
     let message = message.map_err(silent)?.map_err(status::unreadable)?;
     match message {
         None => Ok(None),

@@ -22,26 +22,26 @@ use crate::policy;
 const NONCE_BYTES: usize = 12;
 
 pub(crate) async fn store(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: &v1::GetBackupStoreRequest,
 ) -> Result<v1::GetBackupStoreResponse, Status> {
     let name = parse::name("store", &wire.store)?;
-    let state = authorize(desk, call, |backup| backup.store == name).await?;
+    let state = authorize(ctx, call, |backup| backup.store == name).await?;
     let store = backup::store::get(&state, &name).map_err(|refusal| error::refusal(&refusal))?;
     Ok(v1::GetBackupStoreResponse {
-        store: Some(store_message(&desk.rooms.authority, store)?),
+        store: Some(store_message(&ctx.node.authority, store)?),
     })
 }
 
 pub(crate) async fn key(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::GetBackupKeyRequest,
 ) -> Result<v1::GetBackupKeyResponse, Status> {
     let tenant = parse::tenant_id(&wire.tenant_id)?;
-    authorize(desk, call, |backup| backup.owner == tenant).await?;
-    let (authority, aad) = (&desk.rooms.authority, backup::key_aad(&tenant));
+    authorize(ctx, call, |backup| backup.owner == tenant).await?;
+    let (authority, aad) = (&ctx.node.authority, backup::key_aad(&tenant));
     let wrapped_key = match wire.wrapped_key.is_empty() {
         true => {
             let sealed = authority.new_key_sealed(&aad);
@@ -72,7 +72,7 @@ pub(crate) async fn key(
 
 /// A State in which an open step of the calling agent names such a backup.
 async fn authorize(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     is_wanted: impl Fn(&BackupRef) -> bool + Sync,
 ) -> Result<StateView, Status> {
@@ -82,8 +82,8 @@ async fn authorize(
             .iter()
             .any(|agent| backup::open_to(state, agent).any(&is_wanted))
     };
-    let state = desk.state_with(call, has_step).await?;
-    policy::standing(&state, &call.caller, call.action())?;
+    let state = ctx.state_with(call, has_step).await?;
+    policy::authorize_role(&state, &call.caller, call.action())?;
     if !has_step(&state) {
         let message = "no open step of this agent needs it; its operation may have ended";
         return Err(error::status(Reason::PermissionDenied, message, &[]));

@@ -27,7 +27,7 @@ use crate::controllers;
 use crate::policy::{self, Intent, Permit};
 
 pub(crate) struct BackupHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
@@ -36,14 +36,14 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::AddStoreRequest>,
     ) -> Result<Response<v1::AddStoreResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
-        let order = new_store::parse(&self.desk.rooms.authority, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let order = new_store::parse(&self.ctx.node.authority, &wire)?;
         let (name, permit) = (order.name.clone(), self.fleet_permit(&call)?);
         let intent = intent(Command::AddStore(order), key);
         let ProposalOutcome { state, .. } = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         let store = state.backup_stores.get(&name);
         Ok(Response::new(v1::AddStoreResponse {
@@ -55,11 +55,11 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::ListStoresRequest>,
     ) -> Result<Response<v1::ListStoresResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
-        let reading = self.desk.read(&call, level).await?;
+        let reading = self.ctx.read(&call, level).await?;
         let state = &reading.state;
-        policy::standing(state, &call.caller, call.action())?;
+        policy::authorize_role(state, &call.caller, call.action())?;
         let stores = state.backup_stores.values();
         Ok(Response::new(v1::ListStoresResponse {
             stores: stores.map(|store| convert::backup::store(state, store)).collect(),
@@ -72,15 +72,15 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::RemoveStoreRequest>,
     ) -> Result<Response<v1::RemoveStoreResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let command = Command::RemoveStore(store::Remove {
             name: parse::name("store", &wire.store)?,
             force: wire.force,
         });
         let (permit, intent) = (self.fleet_permit(&call)?, intent(command, key));
-        self.desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+        self.ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::RemoveStoreResponse {}))
     }
@@ -89,18 +89,18 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::UpdatePolicyRequest>,
     ) -> Result<Response<v1::UpdatePolicyResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let mut order = convert::backup::policy_update_from_wire(&wire)?;
         if !wire.tenant.is_empty() {
             order.tenant = Some(self.known_tenant(&call, &wire.tenant).await?);
         }
         let tenant = order.tenant.clone();
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), tenant.as_ref())?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), tenant.as_ref())?;
         let intent = intent(Command::UpdatePolicy(order), key);
         let ProposalOutcome { state, .. } = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         let policy = match &tenant {
             Some(tenant) => backup::policy::of(&state, tenant),
@@ -115,19 +115,19 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::SetLegalHoldRequest>,
     ) -> Result<Response<v1::SetLegalHoldResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let reason = parse::reason(wire.reason)?;
         let tenant = self.known_tenant(&call, &wire.tenant).await?;
-        let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), Some(&tenant))?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), Some(&tenant))?;
         let command = Command::SetHold(backup::policy::Hold {
             tenant: tenant.clone(),
             hold: wire.hold,
         });
         let intent = intent(command, key).because(reason);
         let ProposalOutcome { state, .. } = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::SetLegalHoldResponse {
             summary: Some(convert::backup::summary(
@@ -142,10 +142,10 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::ListBackupsRequest>,
     ) -> Result<Response<v1::ListBackupsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
-        lookup::check_word("tenant", &wire.tenant)?;
-        let reading = self.desk.read(&call, level).await?;
+        lookup::check_short_text("tenant", &wire.tenant)?;
+        let reading = self.ctx.read(&call, level).await?;
         let (state, now) = (&reading.state, controllers::now(&reading.state));
         let tenant = visible(state, &call, find(state, &wire.tenant), &wire.tenant)?;
         Ok(Response::new(v1::ListBackupsResponse {
@@ -159,13 +159,13 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::ListSummariesRequest>,
     ) -> Result<Response<v1::ListSummariesResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let page = Page::parse(wire.page_size, &wire.page_token, "backup summaries".to_owned())?;
         let after = pagination::key(page.after.as_deref(), TenantId::parse)?;
-        let reading = self.desk.read(&call, level).await?;
+        let reading = self.ctx.read(&call, level).await?;
         let (state, now) = (&reading.state, controllers::now(&reading.state));
-        let grant = policy::standing(state, &call.caller, call.action())?;
+        let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let live = pagination::behind(&state.tenants, after.as_ref()).map(|(id, _)| id);
         let with_backups = pagination::behind(&state.backups, after.as_ref()).map(|(id, _)| id);
         let mut ids: BTreeSet<&TenantId> = live.filter(|id| grant.sees_id(id)).take(page.size + 1).collect();
@@ -185,9 +185,9 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::CreateBackupRequest>,
     ) -> Result<Response<v1::CreateBackupResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let command = Command::Create(take::Create {
             tenant,
             operation: new_operation(),
@@ -203,13 +203,13 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::VerifyBackupRequest>,
     ) -> Result<Response<v1::VerifyBackupResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let backup = match wire.backup.as_str() {
             "" => None,
             id => convert::backup::backup_id_from_wire("backup", id)?,
         };
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let command = Command::Verify(verify::Start {
             tenant,
             operation: new_operation(),
@@ -227,17 +227,17 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::RestoreTenantRequest>,
     ) -> Result<Response<v1::RestoreTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let point = convert::backup::point_from_wire(wire.source.as_ref())?;
-        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let command = Command::Restore(restore::Replace {
             tenant,
             operation: new_operation(),
             point,
             confirm: wire.confirm,
-            turn,
+            turn: scheduling,
         });
         let operation = self
             .start(&call, permit, key, command, wire.validate_only)
@@ -249,15 +249,15 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::UndoRestoreRequest>,
     ) -> Result<Response<v1::UndoRestoreResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
-        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let command = Command::UndoRestore(restore::Undo {
             tenant,
             operation: new_operation(),
             confirm: wire.confirm,
-            turn,
+            turn: scheduling,
         });
         let operation = self
             .start(&call, permit, key, command, wire.validate_only)
@@ -269,9 +269,9 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::DiscardReplacedRequest>,
     ) -> Result<Response<v1::DiscardReplacedResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let command = Command::Discard(expire::Discard {
             tenant,
             operation: new_operation(),
@@ -287,8 +287,8 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::CloneTenantRequest>,
     ) -> Result<Response<v1::CloneTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let point = convert::backup::point_from_wire(wire.source.as_ref())?;
         let slug = Slug::parse(&wire.slug).map_err(|error| BadField::new("slug", error))?;
         let permit = self.fleet_permit(&call)?;
@@ -296,7 +296,7 @@ impl BackupService for BackupHandler {
             original: self.known_tenant(&call, &wire.tenant).await?,
             point,
             slug,
-            identity: generate::identity(&self.desk.rooms.authority)?,
+            identity: generate::identity(&self.ctx.node.authority)?,
         }));
         let operation = self
             .start(&call, permit, key, command, wire.validate_only)
@@ -308,11 +308,11 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::UndeleteTenantRequest>,
     ) -> Result<Response<v1::UndeleteTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
-        lookup::check_word("tenant", &wire.tenant)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        lookup::check_short_text("tenant", &wire.tenant)?;
         let permit = self.fleet_permit(&call)?;
-        let state = self.desk.read(&call, ReadConsistency::Linearizable).await?.state;
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         // An existing tenant is passed on too: a repeated request then gets its first answer, and any other a refusal.
         let found = deleted::find(&state, &wire.tenant).or_else(|| find(&state, &wire.tenant));
         let missing = || {
@@ -323,7 +323,7 @@ impl BackupService for BackupHandler {
         };
         let command = Command::Undelete(Box::new(deleted::Undelete {
             tenant: found.ok_or_else(missing)?.clone(),
-            identity: generate::identity(&self.desk.rooms.authority)?,
+            identity: generate::identity(&self.ctx.node.authority)?,
         }));
         let operation = self
             .start(&call, permit, key, command, wire.validate_only)
@@ -335,11 +335,11 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::RecoverTenantRequest>,
     ) -> Result<Response<v1::RecoverTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let from = parse::name("from_group", &wire.from_group)?;
         let to = parse::name("to_group", &wire.to_group)?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let command = Command::Recover(restore::Recover {
             tenant,
             operation: new_operation(),
@@ -357,31 +357,31 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::MoveTenantRequest>,
     ) -> Result<Response<v1::MoveTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let to = (!wire.to.is_empty())
             .then(|| parse::name("to", &wire.to))
             .transpose()?;
-        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let command = Command::Move(relocate::Start {
             tenant,
             operation: new_operation(),
             to,
-            turn,
+            turn: scheduling,
         });
         let intent = intent(command, key);
         let outcome = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         let (id, _) = operation_of(&outcome)?;
         let mut response = v1::MoveTenantResponse::default();
-        if let Some(operation) = self.desk.find_operation(&outcome.state, &id).await? {
+        if let Some(operation) = self.ctx.find_operation(&outcome.state, &id).await? {
             if let Some(Task::Move(task)) = operation.task.as_deref() {
                 (response.from_group, response.to_group) = (task.from.to_string(), task.to.to_string());
             }
-            response.operation = Some(self.desk.sight().await.operation(&operation));
+            response.operation = Some(self.ctx.liveness().await.operation(&operation));
         }
         Ok(Response::new(response))
     }
@@ -390,9 +390,9 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::ExportTenantRequest>,
     ) -> Result<Response<v1::ExportTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let command = Command::Export(export::Start {
             tenant,
             operation: new_operation(),
@@ -415,18 +415,18 @@ impl BackupHandler {
         validate_only: bool,
     ) -> Result<Option<v1::Operation>, Status> {
         let outcome = self
-            .desk
-            .propose_or_rehearse(call, permit, intent(command, key), validate_only)
+            .ctx
+            .propose_or_dry_run(call, permit, intent(command, key), validate_only)
             .await?;
         let (id, _) = operation_of(&outcome)?;
-        let operation = self.desk.find_operation(&outcome.state, &id).await?;
-        let liveness = self.desk.sight().await;
+        let operation = self.ctx.find_operation(&outcome.state, &id).await?;
+        let liveness = self.ctx.liveness().await;
         Ok(operation.map(|operation| liveness.operation(&operation)))
     }
 
     fn fleet_permit(&self, call: &AdmittedCall) -> Result<Permit, Status> {
         Ok(policy::decide(
-            &self.desk.state(),
+            &self.ctx.state(),
             &call.caller,
             call.action(),
             None,
@@ -435,9 +435,9 @@ impl BackupHandler {
 
     /// The tenant, existing or deleted, that an id or a slug names.
     async fn known_tenant(&self, call: &AdmittedCall, text: &str) -> Result<TenantId, Status> {
-        lookup::check_word("tenant", text)?;
+        lookup::check_short_text("tenant", text)?;
         let state = self
-            .desk
+            .ctx
             .state_with(call, |state| state.find_tenant(text).is_ok())
             .await?;
         visible(&state, call, find(&state, text), text)
@@ -456,7 +456,7 @@ fn visible(
     id: Option<&TenantId>,
     text: &str,
 ) -> Result<TenantId, Status> {
-    let grant = policy::standing(state, &call.caller, call.action())?;
+    let grant = policy::authorize_role(state, &call.caller, call.action())?;
     id.filter(|id| grant.sees_id(id))
         .cloned()
         .ok_or_else(|| status::no_tenant(text))

@@ -19,7 +19,7 @@ use crate::controllers;
 use crate::policy::{self, Intent};
 
 pub(crate) async fn sync(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: &v1::SyncWalArchiveRequest,
 ) -> Result<v1::SyncWalArchiveResponse, Status> {
@@ -29,8 +29,8 @@ pub(crate) async fn sync(
         .ok_or_else(|| denied("only an agent makes this call"))?;
     let news = convert::news_from_wire(wire)?;
     // An older State may lack the store, and the agent would then discard WAL.
-    let mut state = desk.read(call, ReadConsistency::Linearizable).await?.state;
-    policy::standing(&state, &call.caller, call.action())?;
+    let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+    policy::authorize_role(&state, &call.caller, call.action())?;
     let group = state
         .group_of_agent(&agent)
         .filter(|group| state.is_primary(group, &agent));
@@ -42,10 +42,10 @@ pub(crate) async fn sync(
         if wal_archive::is_news(&state, &report, controllers::now(&state)) {
             let permit = policy::decide(&state, &call.caller, call.action(), None)?;
             let intent = Intent::new(Command::Backup(backup::Command::ReportWalArchive(report)));
-            state = desk.propose(call, permit, intent).await?.state;
+            state = ctx.propose(call, permit, intent).await?.state;
         }
     }
-    let open = |archive: &ArchiveRef| repository(&desk.rooms.authority, &state, archive);
+    let open = |archive: &ArchiveRef| repository(&ctx.node.authority, &state, archive);
     let wanted = wal_archive::wanted(&state, &group, wire.system_identifier);
     let expired = wal_archive::expired(&state, &group, controllers::now(&state));
     let expired = expired
@@ -58,7 +58,7 @@ pub(crate) async fn sync(
 }
 
 pub(crate) async fn get(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: &v1::GetWalRepositoryRequest,
 ) -> Result<v1::GetWalRepositoryResponse, Status> {
@@ -75,15 +75,15 @@ pub(crate) async fn get(
             .iter()
             .any(|agent| operation::assigned_to(state, agent).any(reads_it))
     };
-    let state = desk.state_with(call, has_step).await?;
-    policy::standing(&state, &call.caller, call.action())?;
+    let state = ctx.state_with(call, has_step).await?;
+    policy::authorize_role(&state, &call.caller, call.action())?;
     if !has_step(&state) {
         return Err(denied(
             "no open step of this agent needs it; its operation may have ended",
         ));
     }
     Ok(v1::GetWalRepositoryResponse {
-        repository: Some(repository(&desk.rooms.authority, &state, &wanted)?),
+        repository: Some(repository(&ctx.node.authority, &state, &wanted)?),
     })
 }
 

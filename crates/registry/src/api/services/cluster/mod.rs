@@ -25,7 +25,7 @@ use crate::policy::{self, Intent, LEADER_TRANSFER};
 use reeve_consensus::{NodeRole, NodeStatus, RemovalBlocker, may_leave};
 
 pub(crate) struct ClusterHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
@@ -35,20 +35,20 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::GetClusterRequest>,
     ) -> Result<Response<v1::GetClusterResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Stale)?;
-        let reading = self.desk.read(&call, level).await?;
-        policy::standing(&reading.state, &call.caller, call.action())?;
-        let (told, state_hash) = match wire.with_state_hash {
+        let reading = self.ctx.read(&call, level).await?;
+        policy::authorize_role(&reading.state, &call.caller, call.action())?;
+        let (reported, state_hash) = match wire.with_state_hash {
             true => self
-                .desk
+                .ctx
                 .hash(&reading.state, wire.content_only)
                 .await
                 .map(|(of, hash)| (of, hex::encode(hash)))?,
             false => (reading.state.published(), String::new()),
         };
-        let group = self.desk.rooms.consensus.status();
-        let (state, mut freshness) = (&told.state, reading.freshness);
+        let group = self.ctx.node.consensus.status();
+        let (state, mut freshness) = (&reported.state, reading.freshness);
         freshness.revision = state.revision.0;
         Ok(Response::new(v1::GetClusterResponse {
             cluster: state.cluster.name.clone(),
@@ -56,13 +56,13 @@ impl ClusterService for ClusterHandler {
             cluster_version: state.cluster.version,
             leader_id: group.leader.unwrap_or(0),
             term: group.term,
-            applied_index: told.applied_index,
+            applied_index: reported.applied_index,
             nodes: group.nodes.iter().map(node).collect(),
             freshness: Some(freshness),
             state_hash,
             tenants: state.tenants.len() as u64,
             root_ca_pem: state.cluster.root_ca_pem.clone(),
-            vitals: Some(node_status::of(&self.desk.rooms, &group)),
+            vitals: Some(node_status::of(&self.ctx.node, &group)),
         }))
     }
 
@@ -70,13 +70,14 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::JoinNodeRequest>,
     ) -> Result<Response<v1::JoinNodeResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         parse::csr("csr_pem", &wire.csr_pem)?;
         let api = parse::address("api_address", wire.api_address)?;
         let peer = parse::address("peer_address", wire.peer_address)?;
-        let asked = [wire.csr_pem.as_bytes(), api.as_bytes(), peer.as_bytes()];
-        let shown = PresentedToken::parse(&wire.token_id, &wire.token_secret, &asked, JoinKind::Node)?;
-        let former = join::vouch(&self.desk, &call, &shown).await?;
+        let request_parts = [wire.csr_pem.as_bytes(), api.as_bytes(), peer.as_bytes()];
+        let shown =
+            PresentedToken::parse(&wire.token_id, &wire.token_secret, &request_parts, JoinKind::Node)?;
+        let former = join::vouch(&self.ctx, &call, &shown).await?;
         let addresses = NodeAddresses {
             api: api.clone(),
             peer: peer.clone(),
@@ -85,29 +86,21 @@ impl ClusterService for ClusterHandler {
                 max: wire.version_max,
             },
         };
-        let joined = join::redeem(&self.desk, &call, shown.at(addresses)).await?;
+        let joined = join::redeem(&self.ctx, &call, shown.at(addresses)).await?;
         let principal = &joined.redeemed.principal;
-        let chain = certificate::node(&self.desk, &call, principal, &wire.csr_pem, [&api, &peer]).await?;
+        let chain = certificate::node(&self.ctx, &call, principal, &wire.csr_pem, [&api, &peer]).await?;
         let Some(node_id) = joined.redeemed.node else {
             return Err(status::odd_answer("a node's token"));
         };
         if let Some(former) = former.filter(|former| *former != node_id) {
-            self.strike_off(&call, former, node_id).await;
+            self.remove_former_node(&call, former, node_id).await;
         }
         Ok(Response::new(v1::JoinNodeResponse {
             node_id: node_id.0,
             cluster: joined.state.cluster.name.clone(),
             cluster_id: joined.state.cluster.id.clone(),
             certificate_chain_pem: chain,
-            nodes: self
-                .desk
-                .rooms
-                .consensus
-                .status()
-                .nodes
-                .iter()
-                .map(node)
-                .collect(),
+            nodes: self.ctx.node.consensus.status().nodes.iter().map(node).collect(),
         }))
     }
 
@@ -115,35 +108,39 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let node = node_id("node_id", wire.node_id)?;
-        let (state, consensus) = (self.desk.state(), &self.desk.rooms.consensus);
-        let permit = policy::for_strike(&state, &call.caller, node)?;
+        let (state, consensus) = (self.ctx.state(), &self.ctx.node.consensus);
+        let permit = policy::for_node_removal(&state, &call.caller, node)?;
         let whole = format!("{}/{node}", state.cluster.name);
         parse::confirmed(&wire.confirm, &whole, "the cluster and the node")?;
         // Who answers and who has room is known to the leader alone.
         if !consensus.is_leader() {
-            let removed = self.desk.at_leader(&call, &wire, |_| false).await?;
+            let removed = self.ctx.at_leader(&call, &wire, |_| false).await?;
             // Who asks this node next finds it gone; unless that is this node, which is told nothing any more.
             if node.0 != consensus.node_id() {
-                self.desk.read(&call, ReadConsistency::Linearizable).await?;
+                self.ctx.read(&call, ReadConsistency::Linearizable).await?;
             }
             return Ok(Response::new(removed));
         }
         // Until the answer is there: two that are each dispensable may not leave together.
-        let turn = match wire.validate_only {
+        let removal_permit = match wire.validate_only {
             true => None,
-            false => Some(self.desk.turn_to_leave(&call).await?),
+            false => Some(self.ctx.removal_permit(&call).await?),
         };
         // A request that comes again finds the node gone, and is answered as it was the first time.
-        if self.desk.state().nodes.contains_key(&node) {
+        if self.ctx.state().nodes.contains_key(&node) {
             may_leave(&consensus.voters_now(), node.0, wire.force).map_err(stays)?;
         }
         let intent = Intent::new(Command::RemoveNode { node }).once(key);
-        match turn {
-            Some(turn) => self.desk.propose_in_turn(&call, permit, intent, &turn).await?,
-            None => drop(self.desk.propose_or_rehearse(&call, permit, intent, true).await?),
+        match removal_permit {
+            Some(removal_permit) => {
+                self.ctx
+                    .propose_with_permit(&call, permit, intent, &removal_permit)
+                    .await?
+            }
+            None => drop(self.ctx.propose_or_dry_run(&call, permit, intent, true).await?),
         }
         Ok(Response::new(v1::RemoveNodeResponse {}))
     }
@@ -152,15 +149,16 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let consensus = &self.desk.rooms.consensus;
-        let state = self.desk.state();
+        let (call, wire) = self.ctx.admit(request)?;
+        let consensus = &self.ctx.node.consensus;
+        let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         if !consensus.is_leader() {
             // From now on it is known who leads: another leader afterwards is what was asked for.
-            self.desk.read(&call, ReadConsistency::Linearizable).await?;
-            let is_heir = |leader: u64| !wire.validate_only && [0, leader].contains(&wire.to_node_id);
-            let handed = self.desk.at_leader(&call, &wire, is_heir).await?;
+            self.ctx.read(&call, ReadConsistency::Linearizable).await?;
+            let is_transfer_target =
+                |leader: u64| !wire.validate_only && [0, leader].contains(&wire.to_node_id);
+            let handed = self.ctx.at_leader(&call, &wire, is_transfer_target).await?;
             return Ok(Response::new(handed));
         }
         if wire.to_node_id == consensus.node_id() {
@@ -168,30 +166,33 @@ impl ClusterService for ClusterHandler {
                 to_node_id: wire.to_node_id,
             }));
         }
-        let heir = match wire.to_node_id {
-            0 => consensus.heir().ok_or_else(no_heir)?,
+        let transfer_target = match wire.to_node_id {
+            0 => consensus.transfer_target().ok_or_else(no_transfer_target)?,
             id => voter(&consensus.status().nodes, id)?,
         };
-        if !consensus.has_room(heir) {
-            let message = format!("the disk of node {heir} is full; free space there, or name another node");
+        if !consensus.has_free_space(transfer_target) {
+            let message =
+                format!("the disk of node {transfer_target} is full; free space there, or name another node");
             return Err(error::status(Reason::WrongState, message, &[]));
         }
         let witness = AuditOnly {
             action: LEADER_TRANSFER.to_owned(),
-            resource: format!("node/{heir}"),
+            resource: format!("node/{transfer_target}"),
             tenant: None,
-            detail: format!("from node {}", self.desk.node_id()),
+            detail: format!("from node {}", self.ctx.node_id()),
             validity: None,
         };
         let intent = Intent::new(Command::Witness(witness));
-        self.desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+        self.ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         if !wire.validate_only {
-            let handed = consensus.transfer_leader(heir).await;
+            let handed = consensus.transfer_leader(transfer_target).await;
             handed.map_err(|error| status::internal("transferring leadership", &error))?;
         }
-        Ok(Response::new(v1::TransferLeaderResponse { to_node_id: heir }))
+        Ok(Response::new(v1::TransferLeaderResponse {
+            to_node_id: transfer_target,
+        }))
     }
 
     type SaveSnapshotStream = save_snapshot::Stream;
@@ -200,18 +201,18 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
-        let (call, _) = self.desk.admit(request)?;
-        Ok(Response::new(save_snapshot::stream(&self.desk, &call).await?))
+        let (call, _) = self.ctx.admit(request)?;
+        Ok(Response::new(save_snapshot::stream(&self.ctx, &call).await?))
     }
 
     async fn renew_node(
         &self,
         request: Request<v1::RenewNodeRequest>,
     ) -> Result<Response<v1::RenewNodeResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         parse::csr("csr_pem", &wire.csr_pem)?;
-        let state = self.desk.state();
-        policy::standing(&state, &call.caller, call.action())?;
+        let state = self.ctx.state();
+        policy::authorize_role(&state, &call.caller, call.action())?;
         let Some(id) = call.caller.node() else {
             return Err(error::status(
                 Reason::PermissionDenied,
@@ -223,7 +224,7 @@ impl ClusterService for ClusterHandler {
         let known = known.ok_or_else(|| error::refusal(&Refusal::NodeNotFound(id)))?;
         let who = call.caller.id();
         let hosts = [known.api.as_str(), known.peer.as_str()];
-        let chain = certificate::node(&self.desk, &call, who, &wire.csr_pem, hosts).await?;
+        let chain = certificate::node(&self.ctx, &call, who, &wire.csr_pem, hosts).await?;
         Ok(Response::new(v1::RenewNodeResponse {
             certificate_chain_pem: chain,
         }))
@@ -233,11 +234,11 @@ impl ClusterService for ClusterHandler {
 impl ClusterHandler {
     /// Takes the former id of a node that came back off the roll, as an admin would. While the others need its vote it
     /// stays there, and the answer shows it.
-    async fn strike_off(&self, call: &AdmittedCall, former: NodeId, is: NodeId) {
+    async fn remove_former_node(&self, call: &AdmittedCall, former: NodeId, is: NodeId) {
         let order = v1::RemoveNodeRequest {
             request_id: format!("node-{is}-was-{former}"),
             node_id: former.0,
-            confirm: format!("{}/{former}", self.desk.state().cluster.name),
+            confirm: format!("{}/{former}", self.ctx.state().cluster.name),
             ..Default::default()
         };
         let call = AdmittedCall {
@@ -264,7 +265,7 @@ fn node(status: &NodeStatus) -> v1::Node {
         peer_address: status.peer.clone(),
         role: role as i32,
         matched_index: status.matched_index.unwrap_or(0),
-        last_heard: status.heard.map(convert::time::duration),
+        last_heard: status.last_seen.map(convert::time::duration),
     }
 }
 
@@ -296,7 +297,7 @@ fn stays(why: RemovalBlocker) -> Status {
     error::status(reason, why.to_string(), &[])
 }
 
-fn no_heir() -> Status {
+fn no_transfer_target() -> Status {
     let message = "no other node is a voter; add one first";
     error::status(Reason::WrongState, message, &[])
 }

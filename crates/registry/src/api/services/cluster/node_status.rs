@@ -8,9 +8,9 @@ use crate::NodeContext;
 use crate::node::probes::STALENESS_MAX;
 use reeve_consensus::RaftStatus;
 
-pub(crate) fn of(rooms: &NodeContext, group: &RaftStatus) -> v1::Vitals {
-    let metrics = &rooms.metrics;
-    let health = rooms.consensus.disk_health();
+pub(crate) fn of(node: &NodeContext, group: &RaftStatus) -> v1::Vitals {
+    let metrics = &node.metrics;
+    let health = node.consensus.disk_health();
     let part = |name: &str| {
         positive(
             metrics
@@ -19,7 +19,7 @@ pub(crate) fn of(rooms: &NodeContext, group: &RaftStatus) -> v1::Vitals {
                 .unwrap_or(0),
         )
     };
-    let heard = rooms.consensus.staleness();
+    let staleness = node.consensus.staleness();
     let ends = metrics.certificate_not_after.rows();
     let damages = metrics.data_damage_last.rows();
     v1::Vitals {
@@ -27,7 +27,7 @@ pub(crate) fn of(rooms: &NodeContext, group: &RaftStatus) -> v1::Vitals {
         now: Some(SystemTime::now().into()),
         last_index: group.last_index,
         committed_index: group.commit_index,
-        hears_quorum: group.leader.is_some() && heard.is_some_and(|age| age <= STALENESS_MAX),
+        hears_quorum: group.leader.is_some() && staleness.is_some_and(|age| age <= STALENESS_MAX),
         disk_full: health.full,
         disk_slow: health.slow,
         disk_free_bytes: positive(metrics.data_disk_free_bytes.get()),
@@ -36,7 +36,7 @@ pub(crate) fn of(rooms: &NodeContext, group: &RaftStatus) -> v1::Vitals {
         log_bytes: part("log"),
         snapshots_bytes: part("snapshots"),
         archive_bytes: part("archive"),
-        archive_whole: rooms.archive.is_whole(),
+        archive_whole: node.archive.is_whole(),
         audit_chains_whole: metrics.audit_chain_ok.get() == 1,
         audit_read_time: second(metrics.audit_last_verify.get()),
         backup_every: match positive(metrics.backup_every_seconds.get()) {
@@ -58,7 +58,7 @@ pub(crate) fn of(rooms: &NodeContext, group: &RaftStatus) -> v1::Vitals {
             .filter(|(_, found)| *found > 0)
             .map(|([(_, part)], found)| damage(part, found))
             .collect(),
-        snapshot_owed: rooms.consensus.owes_snapshot(),
+        snapshot_owed: node.consensus.owes_snapshot(),
         differed_time: second(metrics.state_differed_last.get()),
     }
 }

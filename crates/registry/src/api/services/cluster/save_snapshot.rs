@@ -27,32 +27,32 @@ type Sender = mpsc::Sender<Result<v1::SaveSnapshotResponse, Status>>;
 pub(crate) type Stream = BoxStream<'static, Result<v1::SaveSnapshotResponse, Status>>;
 
 /// Writes down who takes a copy, then streams the State that has that record, and the archive behind it.
-pub(crate) async fn stream(desk: &HandlerContext, call: &AdmittedCall) -> Result<Stream, Status> {
-    let permit = policy::decide(&desk.state(), &call.caller, call.action(), None)?;
+pub(crate) async fn stream(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Stream, Status> {
+    let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     let witness = AuditOnly {
         action: SNAPSHOT_SAVE.to_owned(),
         resource: "cluster".to_owned(),
         tenant: None,
-        detail: format!("through node {}", desk.node_id()),
+        detail: format!("through node {}", ctx.node_id()),
         validity: None,
     };
-    let witnessed = desk
+    let witnessed = ctx
         .propose(call, permit, Intent::new(Command::Witness(witness)))
         .await?;
     let (send, receive) = mpsc::channel(QUEUE_MAX);
-    let desk = desk.clone();
+    let ctx = ctx.clone();
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = write(&desk, &witnessed.state, &send) {
+        if let Err(error) = write(&ctx, &witnessed.state, &send) {
             // The caller may be gone, and then nobody is there to be told.
-            let _ = send.blocking_send(Err(told(error)));
+            let _ = send.blocking_send(Err(to_status(error)));
         }
     });
     Ok(ReceiverStream::new(receive).boxed())
 }
 
-fn write(desk: &HandlerContext, state: &State, to: &Sender) -> Result<(), BackupError> {
-    let rooms = &desk.rooms;
-    let header = header(state, rooms.node_id.0, SystemTime::now());
+fn write(ctx: &HandlerContext, state: &State, to: &Sender) -> Result<(), BackupError> {
+    let node = &ctx.node;
+    let header = header(state, node.node_id.0, SystemTime::now());
     let gone = || io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected");
     let first = v1::SaveSnapshotResponse {
         about: Some(about(&header)),
@@ -70,10 +70,10 @@ fn write(desk: &HandlerContext, state: &State, to: &Sender) -> Result<(), Backup
     });
     let copy = BackupSource {
         state,
-        changes: &mut |from: Revision| Ok(rooms.archive.changes(from, LIMIT_MAX)?),
-        said: &mut |changes| saved.set(changes),
+        changes: &mut |from: Revision| Ok(node.archive.changes(from, LIMIT_MAX)?),
+        on_progress: &mut |changes| saved.set(changes),
     };
-    let sum = save(pieces, rooms.authority.root().as_ref(), &header, copy)?;
+    let sum = save(pieces, node.authority.root().as_ref(), &header, copy)?;
     let last = v1::SaveSnapshotResponse {
         saved_changes: saved.get(),
         sha256: sum.to_vec(),
@@ -94,7 +94,7 @@ fn about(header: &Header) -> v1::save_snapshot_response::About {
     }
 }
 
-fn told(error: BackupError) -> Status {
+fn to_status(error: BackupError) -> Status {
     match error {
         BackupError::Archive(error) if error.passes() => error::retry(
             Reason::ArchiveIncomplete,

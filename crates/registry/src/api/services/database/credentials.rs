@@ -20,11 +20,11 @@ const GRACE_DEFAULT: Duration = Duration::from_secs(600);
 
 /// Opens the change of one tenant's credential.
 pub(crate) async fn rotate(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::RotateCredentialRequest,
 ) -> Result<v1::RotateCredentialResponse, Status> {
-    let key = desk.key(call, &wire)?;
+    let key = ctx.key(call, &wire)?;
     if wire.leaked && wire.grace.is_some() {
         return Err(BadField::new(
             "grace",
@@ -34,15 +34,15 @@ pub(crate) async fn rotate(
     }
     // What is too long is refused where it is written down, and not made shorter here.
     let grace = parse::length("grace", wire.grace.as_ref(), GRACE_DEFAULT, Duration::MAX)?;
-    let turn = convert::turn_from_wire(wire.turn.as_ref())?;
+    let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
     let etag = parse::etag("etag", wire.etag)?;
-    let (tenant, permit) = lookup::permit_for(desk, call, &key, "tenant", &wire.tenant).await?;
-    let state = desk.state();
+    let (tenant, permit) = lookup::permit_for(ctx, call, &key, "tenant", &wire.tenant).await?;
+    let state = ctx.state();
     let known = state
         .tenants
         .get(&tenant)
         .ok_or_else(|| status::no_tenant(tenant.as_str()))?;
-    let next = desk.rooms.authority.next_credential(&tenant, &known.credential);
+    let next = ctx.node.authority.next_credential(&tenant, &known.credential);
     let order = Rotate {
         next: next.map_err(|error| status::internal("encrypting a credential", &error))?,
         tenant,
@@ -50,25 +50,25 @@ pub(crate) async fn rotate(
         etag,
         leaked: wire.leaked,
         grace_ms: u64::try_from(grace.as_millis()).unwrap_or(u64::MAX),
-        turn,
+        turn: scheduling,
     };
     let intent = Intent::new(Command::RotateCredential(order)).once(key);
-    let answered = desk
-        .propose_or_rehearse(call, permit, intent, wire.validate_only)
+    let answered = ctx
+        .propose_or_dry_run(call, permit, intent, wire.validate_only)
         .await?;
     let Answer::Operation { operation, .. } = &answered.answer else {
         return Err(status::odd_answer("an operation"));
     };
-    let found = desk.find_operation(&answered.state, operation).await?;
-    let sight = desk.sight().await;
+    let found = ctx.find_operation(&answered.state, operation).await?;
+    let liveness = ctx.liveness().await;
     Ok(v1::RotateCredentialResponse {
-        operation: found.map(|operation| sight.operation(&operation)),
+        operation: found.map(|operation| liveness.operation(&operation)),
     })
 }
 
 /// A page of credentials.
 pub(crate) async fn list(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::ListCredentialsRequest,
 ) -> Result<v1::ListCredentialsResponse, Status> {
@@ -80,17 +80,17 @@ pub(crate) async fn list(
     let page = Page::parse(wire.page_size, &wire.page_token, query)?;
     let after = pagination::key(page.after.as_deref(), TenantId::parse)?;
 
-    let reading = desk.read(call, level).await?;
+    let reading = ctx.read(call, level).await?;
     let state = &reading.state;
-    let standing = policy::standing(state, &call.caller, call.action())?;
+    let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let only = match wire.tenant.as_str() {
         "" => None,
-        text => Some(lookup::tenant(state, &standing, "tenant", text)?.id.clone()),
+        text => Some(lookup::tenant(state, &grant, "tenant", text)?.id.clone()),
     };
     let entries = pagination::behind(&state.tenants, after.as_ref())
         .map(|(_, tenant)| tenant.as_ref())
         .filter(|tenant| only.as_ref().is_none_or(|id| id == &tenant.id))
-        .filter(|tenant| standing.sees(state, tenant));
+        .filter(|tenant| grant.sees(state, tenant));
     let (shown, next_page_token) = page.cut(entries, |tenant| tenant.id.to_string());
     Ok(v1::ListCredentialsResponse {
         credentials: shown

@@ -22,7 +22,7 @@ use crate::api::status;
 use crate::policy::{self, Intent, RoleGrant};
 
 pub(crate) struct DatabaseHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 /// Which findings are asked for.
@@ -40,7 +40,7 @@ impl DatabaseService for DatabaseHandler {
         &self,
         request: Request<v1::ListFindingsRequest>,
     ) -> Result<Response<v1::ListFindingsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let group = parse::name_or_none("group", &wire.group)?;
         let query = format!(
@@ -50,13 +50,13 @@ impl DatabaseService for DatabaseHandler {
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
         let after = pagination::key(page.after.as_deref(), FindingId::parse)?;
 
-        let reading = self.desk.read(&call, level).await?;
+        let reading = self.ctx.read(&call, level).await?;
         let state = &reading.state;
-        let standing = policy::standing(state, &call.caller, call.action())?;
-        let wanted = wanted(state, &standing, &wire.tenant, group, wire.include_closed)?;
+        let grant = policy::authorize_role(state, &call.caller, call.action())?;
+        let wanted = wanted(state, &grant, &wire.tenant, group, wire.include_closed)?;
         let entries = pagination::behind(&state.findings, after.as_ref())
             .map(|(_, finding)| finding)
-            .filter(|finding| wanted.holds(finding) && sees(state, &standing, finding));
+            .filter(|finding| wanted.holds(finding) && sees(state, &grant, finding));
         let (shown, next_page_token) = page.cut(entries, |finding| finding.id.to_string());
         Ok(Response::new(v1::ListFindingsResponse {
             findings: shown
@@ -64,7 +64,7 @@ impl DatabaseService for DatabaseHandler {
                 .map(|finding| convert::finding(state, finding))
                 .collect(),
             next_page_token,
-            audited: self.audited(state, &standing, &wanted).await,
+            audited: self.audited(state, &grant, &wanted).await,
             freshness: Some(reading.freshness),
         }))
     }
@@ -73,27 +73,27 @@ impl DatabaseService for DatabaseHandler {
         &self,
         request: Request<v1::ScanIsolationRequest>,
     ) -> Result<Response<v1::ScanIsolationResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
-        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let order = Scan {
             tenant,
             operation: OperationId::from_random(rand::random()),
-            turn,
+            turn: scheduling,
         };
         let intent = Intent::new(Command::ScanTenant(order)).once(key);
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         let Answer::Operation { operation, .. } = &answered.answer else {
             return Err(status::odd_answer("an operation"));
         };
-        let found = self.desk.find_operation(&answered.state, operation).await?;
-        let sight = self.desk.sight().await;
+        let found = self.ctx.find_operation(&answered.state, operation).await?;
+        let liveness = self.ctx.liveness().await;
         Ok(Response::new(v1::ScanIsolationResponse {
-            operation: found.map(|operation| sight.operation(&operation)),
+            operation: found.map(|operation| liveness.operation(&operation)),
         }))
     }
 
@@ -101,8 +101,8 @@ impl DatabaseService for DatabaseHandler {
         &self,
         request: Request<v1::RotateCredentialRequest>,
     ) -> Result<Response<v1::RotateCredentialResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let answer = credentials::rotate(&self.desk, &call, wire).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let answer = credentials::rotate(&self.ctx, &call, wire).await?;
         Ok(Response::new(answer))
     }
 
@@ -110,7 +110,7 @@ impl DatabaseService for DatabaseHandler {
         &self,
         request: Request<v1::GetHealthRequest>,
     ) -> Result<Response<v1::GetHealthResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         self.health(&call, wire).await.map(Response::new)
     }
 
@@ -118,8 +118,8 @@ impl DatabaseService for DatabaseHandler {
         &self,
         request: Request<v1::ListCredentialsRequest>,
     ) -> Result<Response<v1::ListCredentialsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let answer = credentials::list(&self.desk, &call, wire).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let answer = credentials::list(&self.ctx, &call, wire).await?;
         Ok(Response::new(answer))
     }
 }
@@ -131,25 +131,25 @@ impl DatabaseHandler {
         wire: v1::GetHealthRequest,
     ) -> Result<v1::GetHealthResponse, Status> {
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
-        let reading = self.desk.read(call, level).await?;
-        let standing = policy::standing(&reading.state, &call.caller, call.action())?;
-        let tenant = lookup::tenant(&reading.state, &standing, "tenant", &wire.tenant)?;
-        let vitals = self.desk.rooms.vitals.read(&tenant.id).await;
-        let sight = self.desk.sight().await;
-        let terms = self.desk.rooms.terms;
+        let reading = self.ctx.read(call, level).await?;
+        let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
+        let tenant = lookup::tenant(&reading.state, &grant, "tenant", &wire.tenant)?;
+        let stats = self.ctx.node.database_stats.read(&tenant.id).await;
+        let liveness = self.ctx.liveness().await;
+        let terms = self.ctx.node.terms;
         let all = health::conditions(
             &reading.state,
             tenant,
-            &sight.sightings,
-            vitals.as_ref(),
+            &liveness.liveness,
+            stats.as_ref(),
             terms,
-            sight.now,
+            liveness.now,
         );
-        let measured = vitals.as_ref().map(|vitals| sight.now.millis_since(vitals.at));
+        let measured = stats.as_ref().map(|stats| liveness.now.millis_since(stats.at));
         Ok(v1::GetHealthResponse {
             grade: convert::grade(health::worst(&all)) as i32,
             conditions: all.into_iter().map(convert::condition).collect(),
-            vitals: vitals.as_ref().map(convert::vitals),
+            vitals: stats.as_ref().map(convert::vitals),
             measured: measured.map(|ago| convert::time::duration(Duration::from_millis(ago))),
             not_ready: tenant.unready.as_deref().map(convert::not_ready),
             freshness: Some(reading.freshness),
@@ -160,22 +160,28 @@ impl DatabaseHandler {
     async fn audited(
         &self,
         state: &State,
-        standing: &RoleGrant<'_>,
+        grant: &RoleGrant<'_>,
         wanted: &FindingFilter,
     ) -> Vec<v1::Audited> {
-        let sight = self.desk.sight().await;
+        let liveness = self.ctx.liveness().await;
         let seen = |group: &&reeve_domain::group::Group| {
             let placed = state.placed.get(&group.name).into_iter().flatten();
             let mut placed = placed.filter_map(|id| state.tenants.get(id));
             match &wanted.tenant {
                 Some(tenant) => placed.any(|here| &here.id == tenant),
-                None => standing.sees_everything() || placed.any(|here| standing.sees(state, here)),
+                None => grant.sees_everything() || placed.any(|here| grant.sees(state, here)),
             }
         };
         let groups = state.groups.values().filter(|group| wanted.is_on(&group.name));
-        let instances = groups
-            .filter(seen)
-            .map(|group| convert::audited(state, &group.name, &group.primary, &sight.sightings, sight.now));
+        let instances = groups.filter(seen).map(|group| {
+            convert::audited(
+                state,
+                &group.name,
+                &group.primary,
+                &liveness.liveness,
+                liveness.now,
+            )
+        });
         instances.collect()
     }
 }
@@ -197,14 +203,14 @@ impl FindingFilter {
 
 fn wanted(
     state: &State,
-    standing: &RoleGrant<'_>,
+    grant: &RoleGrant<'_>,
     tenant: &str,
     group: Option<Name>,
     closed: bool,
 ) -> Result<FindingFilter, Status> {
     let tenant = match tenant {
         "" => None,
-        text => Some(lookup::tenant(state, standing, "tenant", text)?),
+        text => Some(lookup::tenant(state, grant, "tenant", text)?),
     };
     if let Some(unknown) = group.as_ref().filter(|name| !state.groups.contains_key(*name)) {
         return Err(error::refusal(&Refusal::GroupNotFound(unknown.to_string())));
@@ -218,7 +224,7 @@ fn wanted(
 }
 
 /// A tenant's findings are for who sees the tenant; all others, which may name any, for who sees everything.
-fn sees(state: &State, standing: &RoleGrant<'_>, finding: &Finding) -> bool {
+fn sees(state: &State, grant: &RoleGrant<'_>, finding: &Finding) -> bool {
     let known = finding.tenant.as_ref().and_then(|id| state.tenants.get(id));
-    standing.sees_everything() || known.is_some_and(|tenant| standing.sees(state, tenant))
+    grant.sees_everything() || known.is_some_and(|tenant| grant.sees(state, tenant))
 }

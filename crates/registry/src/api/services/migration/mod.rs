@@ -18,7 +18,7 @@ use crate::api::status;
 use crate::policy::{self, Intent};
 
 pub(crate) struct MigrationHandler {
-    pub desk: HandlerContext,
+    pub ctx: HandlerContext,
 }
 
 #[tonic::async_trait]
@@ -27,34 +27,34 @@ impl MigrationService for MigrationHandler {
         &self,
         request: Request<v1::MigrateTenantRequest>,
     ) -> Result<Response<v1::MigrateTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let version = migration::version_from_wire(&wire.version)?;
         let locks = migration::locks_from_wire(wire.locks)?;
         let repair = migration::repair_from_wire(wire.half_applied_action)?;
-        let turn = convert::turn_from_wire(wire.turn.as_ref())?;
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let order = Order::Migrate(migrate::Request {
             tenant,
             operation: OperationId::from_random(rand::random()),
             version,
             locks,
             repair,
-            turn,
+            turn: scheduling,
         });
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent(order, key), wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only)
             .await?;
         let Answer::Operation { operation, .. } = &answered.answer else {
             return Err(status::odd_answer("an operation"));
         };
-        let found = self.desk.find_operation(&answered.state, operation).await?;
+        let found = self.ctx.find_operation(&answered.state, operation).await?;
         let task = found.as_ref().and_then(|operation| Migrate::of(operation));
         let (from_version, to_version) = task.map_or((0, 0), |task| (task.from, task.target));
-        let sight = self.desk.sight().await;
+        let liveness = self.ctx.liveness().await;
         Ok(Response::new(v1::MigrateTenantResponse {
-            operation: found.map(|operation| sight.operation(&operation)),
+            operation: found.map(|operation| liveness.operation(&operation)),
             from_version,
             to_version,
         }))
@@ -64,21 +64,21 @@ impl MigrationService for MigrationHandler {
         &self,
         request: Request<v1::PinTenantRequest>,
     ) -> Result<Response<v1::PinTenantResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let version = migration::version_from_wire(&wire.version)?;
         if wire.unpin && !version.is_empty() {
             return Err(BadField::new("version", "must be empty when the pin is removed").into());
         }
-        let (tenant, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let order = Order::Pin(migrate::Pin {
             tenant: tenant.clone(),
             version,
             unpin: wire.unpin,
         });
         let answered = self
-            .desk
-            .propose_or_rehearse(&call, permit, intent(order, key), wire.validate_only)
+            .ctx
+            .propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only)
             .await?;
         let state = &answered.state;
         Ok(Response::new(v1::PinTenantResponse {
@@ -93,8 +93,8 @@ impl MigrationService for MigrationHandler {
         &self,
         request: Request<v1::GetSchemaStatusRequest>,
     ) -> Result<Response<v1::GetSchemaStatusResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        schema_status::get(&self.desk, &call, wire)
+        let (call, wire) = self.ctx.admit(request)?;
+        schema_status::get(&self.ctx, &call, wire)
             .await
             .map(Response::new)
     }
@@ -103,22 +103,22 @@ impl MigrationService for MigrationHandler {
         &self,
         request: Request<v1::CheckDriftRequest>,
     ) -> Result<Response<v1::CheckDriftResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let key = self.desk.key(&call, &wire)?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
         let channel = parse::name("channel", &wire.channel)?;
         let (request, permit) = if wire.tenant.is_empty() {
-            let permit = policy::decide(&self.desk.state(), &call.caller, call.action(), None)?;
+            let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
             (drift::Request::Channel(channel), permit)
         } else {
-            let (id, permit) = lookup::permit_for(&self.desk, &call, &key, "tenant", &wire.tenant).await?;
-            if let Some(tenant) = self.desk.state().tenants.get(&id) {
+            let (id, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
+            if let Some(tenant) = self.ctx.state().tenants.get(&id) {
                 schema_status::check_channel(tenant, &channel)?;
             }
             (drift::Request::Tenant(id), permit)
         };
         let intent = intent(Order::RequestDriftChecks(request), key);
-        self.desk
-            .propose_or_rehearse(&call, permit, intent, wire.validate_only)
+        self.ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::CheckDriftResponse {}))
     }
@@ -127,8 +127,8 @@ impl MigrationService for MigrationHandler {
         &self,
         request: Request<v1::StartRolloutRequest>,
     ) -> Result<Response<v1::StartRolloutResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let rollout = rollouts::start(&self.desk, &call, wire).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let rollout = rollouts::start(&self.ctx, &call, wire).await?;
         Ok(Response::new(v1::StartRolloutResponse {
             rollout: Some(rollout),
         }))
@@ -138,8 +138,8 @@ impl MigrationService for MigrationHandler {
         &self,
         request: Request<v1::ManageRolloutRequest>,
     ) -> Result<Response<v1::ManageRolloutResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let rollout = rollouts::manage(&self.desk, &call, wire).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let rollout = rollouts::manage(&self.ctx, &call, wire).await?;
         Ok(Response::new(v1::ManageRolloutResponse {
             rollout: Some(rollout),
         }))
@@ -149,16 +149,16 @@ impl MigrationService for MigrationHandler {
         &self,
         request: Request<v1::GetRolloutRequest>,
     ) -> Result<Response<v1::GetRolloutResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        rollouts::get(&self.desk, &call, wire).await.map(Response::new)
+        let (call, wire) = self.ctx.admit(request)?;
+        rollouts::get(&self.ctx, &call, wire).await.map(Response::new)
     }
 
     async fn list_rollouts(
         &self,
         request: Request<v1::ListRolloutsRequest>,
     ) -> Result<Response<v1::ListRolloutsResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        rollouts::list(&self.desk, &call, wire).await.map(Response::new)
+        let (call, wire) = self.ctx.admit(request)?;
+        rollouts::list(&self.ctx, &call, wire).await.map(Response::new)
     }
 }
 

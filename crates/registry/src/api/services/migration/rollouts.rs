@@ -32,11 +32,11 @@ const NAMED_MAX: usize = 256;
 const TENANTS_SHOWN_MAX: usize = 200;
 
 pub(super) async fn start(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::StartRolloutRequest,
 ) -> Result<v1::Rollout, Status> {
-    let key = desk.key(call, &wire)?;
+    let key = ctx.key(call, &wire)?;
     for (field, count) in [
         ("regions", wire.regions.len()),
         ("canary_tenants", wire.canary_tenants.len()),
@@ -75,10 +75,10 @@ pub(super) async fn start(
         max_failures: migration::budget_from_wire(&wire.max_failures)?.unwrap_or(Budget::Count(0)),
         soak_ms: soak.as_millis() as u64,
         locks: migration::locks_from_wire(wire.locks)?,
-        canary: canary(desk, call, &wire).await?,
+        canary: canary(ctx, call, &wire).await?,
     };
     propose(
-        desk,
+        ctx,
         call,
         Order::StartRollout(Box::new(order)),
         key,
@@ -88,7 +88,7 @@ pub(super) async fn start(
 }
 
 async fn canary(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: &v1::StartRolloutRequest,
 ) -> Result<Canary, Status> {
@@ -104,12 +104,12 @@ async fn canary(
         .into());
     }
     let has_all = |state: &State| named.iter().all(|text| state.find_tenant(text).is_ok());
-    let state = desk.state_with(call, has_all).await?;
-    let standing = policy::standing(&state, &call.caller, call.action())?;
+    let state = ctx.state_with(call, has_all).await?;
+    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     let mut ids = Vec::new();
     for (at, text) in named.iter().enumerate() {
         ids.push(
-            lookup::tenant(&state, &standing, &format!("canary_tenants[{at}]"), text)?
+            lookup::tenant(&state, &grant, &format!("canary_tenants[{at}]"), text)?
                 .id
                 .clone(),
         );
@@ -118,11 +118,11 @@ async fn canary(
 }
 
 pub(super) async fn manage(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::ManageRolloutRequest,
 ) -> Result<v1::Rollout, Status> {
-    let key = desk.key(call, &wire)?;
+    let key = ctx.key(call, &wire)?;
     check_name(&wire.rollout)?;
     let (skip_failed, max_failures) = (wire.skip_failed, migration::budget_from_wire(&wire.max_failures)?);
     let action = match wire.action() {
@@ -145,48 +145,48 @@ pub(super) async fn manage(
         rollout: wire.rollout,
         action,
     });
-    propose(desk, call, order, key, wire.validate_only).await
+    propose(ctx, call, order, key, wire.validate_only).await
 }
 
 async fn propose(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     order: Order,
     key: Key,
     validate_only: bool,
 ) -> Result<v1::Rollout, Status> {
-    let permit = policy::decide(&desk.state(), &call.caller, call.action(), None)?;
-    let answered = desk
-        .propose_or_rehearse(call, permit, intent(order, key), validate_only)
+    let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
+    let answered = ctx
+        .propose_or_dry_run(call, permit, intent(order, key), validate_only)
         .await?;
     let Answer::Rollout(id) = &answered.answer else {
         return Err(status::odd_answer("a rollout"));
     };
-    detailed(desk, call, &answered.state, id.as_str()).await
+    detailed(ctx, call, &answered.state, id.as_str()).await
 }
 
 pub(super) async fn get(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::GetRolloutRequest,
 ) -> Result<v1::GetRolloutResponse, Status> {
     let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
     check_name(&wire.rollout)?;
-    let reading = desk.read(call, level).await?;
+    let reading = ctx.read(call, level).await?;
     Ok(v1::GetRolloutResponse {
-        rollout: Some(detailed(desk, call, &reading.state, &wire.rollout).await?),
+        rollout: Some(detailed(ctx, call, &reading.state, &wire.rollout).await?),
         freshness: Some(reading.freshness),
     })
 }
 
 pub(super) async fn list(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::ListRolloutsRequest,
 ) -> Result<v1::ListRolloutsResponse, Status> {
     let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
     let channel = parse::name_or_none("channel", &wire.channel)?;
-    let reading = desk.read(call, level).await?;
+    let reading = ctx.read(call, level).await?;
     let state = &reading.state;
     policy::decide(state, &call.caller, call.action(), None)?;
     let is_wanted = |one: &&Rollout| channel.as_ref().is_none_or(|channel| one.channel == *channel);
@@ -210,14 +210,14 @@ fn check_name(text: &str) -> Result<(), BadField> {
 
 /// A rollout with what it waits for, and its running and failed tenants. Only a caller who sees every tenant gets it.
 async fn detailed(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     state: &State,
     name: &str,
 ) -> Result<v1::Rollout, Status> {
     policy::decide(state, &call.caller, call.action(), None)?;
     let found = rollout::find(state, name).map_err(|refusal| error::refusal(&refusal))?;
-    let liveness = desk.sight().await.sightings;
+    let liveness = ctx.liveness().await.liveness;
     let mut shown = migration::rollout(state, found);
     if found.status == rollout::Status::Running
         && let Decision::Wait(reason) = migrations::plan(state, found, &liveness, controllers::now(state))
@@ -253,11 +253,11 @@ async fn detailed(
 }
 
 fn running_tenant(state: &State, liveness: &AgentLiveness, tenant: &Tenant) -> v1::RolloutTenant {
-    use reeve_domain::plan::operations::{OperationDecision, judge};
+    use reeve_domain::plan::operations::{OperationDecision, decide_next};
     let Some(operation) = state.holder(&tenant.id) else {
         return named(tenant);
     };
-    let detail = match judge(state, operation, liveness, controllers::now(state)) {
+    let detail = match decide_next(state, operation, liveness, controllers::now(state)) {
         Some(OperationDecision::Wait(reason)) => format!("waiting for {reason}"),
         _ => liveness
             .progress_of(operation)

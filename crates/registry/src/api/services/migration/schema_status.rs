@@ -23,7 +23,7 @@ use crate::policy;
 const PAGE_SIZE_MAX: u32 = 200;
 
 pub(super) async fn get(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::GetSchemaStatusRequest,
 ) -> Result<v1::GetSchemaStatusResponse, Status> {
@@ -35,11 +35,11 @@ pub(super) async fn get(
     let page = Page::parse(wire.page_size.min(PAGE_SIZE_MAX), &wire.page_token, query)?;
     let after = pagination::key(page.after.as_deref(), TenantId::parse)?;
 
-    let reading = desk.read(call, level).await?;
+    let reading = ctx.read(call, level).await?;
     let state: &State = &reading.state;
-    let standing = policy::standing(state, &call.caller, call.action())?;
+    let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let tenants: Vec<&Tenant> = if wire.tenant.is_empty() {
-        let is_counted = |t: &&Tenant| t.schema.channel == channel && is_in_use(t) && standing.sees(state, t);
+        let is_counted = |t: &&Tenant| t.schema.channel == channel && is_in_use(t) && grant.sees(state, t);
         state
             .tenants
             .values()
@@ -47,7 +47,7 @@ pub(super) async fn get(
             .filter(is_counted)
             .collect()
     } else {
-        let tenant = lookup::tenant(state, &standing, "tenant", &wire.tenant)?;
+        let tenant = lookup::tenant(state, &grant, "tenant", &wire.tenant)?;
         check_channel(tenant, &channel)?;
         vec![tenant]
     };

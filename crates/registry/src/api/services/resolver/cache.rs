@@ -60,14 +60,14 @@ impl ResolutionCache {
         let Some(tenant) = tenant.map(Arc::downgrade) else {
             return;
         };
-        let anew = || CacheContents {
+        let empty_contents = || CacheContents {
             claims: state.claims.clone(),
             groups: state.groups.clone(),
             answers: HashMap::new(),
         };
         let mut kept = self.0.write();
         let is_over = !kept.is_of(state) || kept.answers.len() >= KEPT_MAX;
-        let forgotten = is_over.then(|| std::mem::replace(&mut *kept, anew()));
+        let forgotten = is_over.then(|| std::mem::replace(&mut *kept, empty_contents()));
         kept.answers
             .insert(question, CachedResolution { id, tenant, bytes });
         // In this order: to free them takes a while, and other calls wait for the lock.
@@ -116,9 +116,9 @@ mod tests {
         assert!(encoded.get(&state, &(question.0.clone(), "dmz".into())).is_none());
 
         // Where no other State holds the tenant any more, too.
-        let mut alone = state;
-        hold(&mut alone);
-        assert!(encoded.get(&alone, &question).is_none());
+        let mut unshared = state;
+        hold(&mut unshared);
+        assert!(encoded.get(&unshared, &question).is_none());
     }
 
     #[test]

@@ -50,21 +50,21 @@ impl PasswordChoice {
 
 /// Answers once the record of it is committed.
 pub(super) async fn give(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: GetCredentialRequest,
 ) -> Result<GetCredentialResponse, Status> {
     let id = parse::tenant_id(&wire.tenant_id)?;
     let wanted = parse::slot(&wire.slot)?;
     let instance = parse::instance(wire.instance)?;
-    let reading = desk.read(call, ReadConsistency::Linearizable).await?;
-    let standing = policy::standing(&reading.state, &call.caller, call.action())?;
-    let tenant = lookup::tenant_by_id(&reading.state, &standing, &id)?;
-    let given = which(&reading.state, &standing, tenant, wanted, wire.version)?;
+    let reading = ctx.read(call, ReadConsistency::Linearizable).await?;
+    let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
+    let tenant = lookup::tenant_by_id(&reading.state, &grant, &id)?;
+    let given = which(&reading.state, &grant, tenant, wanted, wire.version)?;
     let (slot, version) = (given.slot(tenant), given.version(tenant));
 
-    let is_holder = standing.principal().role != Role::Agent;
-    let permit = standing.permit(&reading.state, Some(&id))?;
+    let is_holder = grant.principal().role != Role::Agent;
+    let permit = grant.permit(&reading.state, Some(&id))?;
     let command = match is_holder {
         true => Command::ReadCredential(CredentialRead {
             tenant: id.clone(),
@@ -80,54 +80,54 @@ pub(super) async fn give(
             validity: None,
         }),
     };
-    let answered = desk.propose(call, permit, Intent::new(command)).await?;
+    let answered = ctx.propose(call, permit, Intent::new(command)).await?;
 
     // Rights, place and version may have changed before the record was committed.
     let state = &answered.state;
-    let standing = policy::standing(state, &call.caller, call.action())?;
-    let tenant = lookup::tenant_by_id(state, &standing, &id)?;
-    let given = which(state, &standing, tenant, Some(slot), version)?;
-    open(desk, state, tenant, &given)
+    let grant = policy::authorize_role(state, &call.caller, call.action())?;
+    let tenant = lookup::tenant_by_id(state, &grant, &id)?;
+    let given = which(state, &grant, tenant, Some(slot), version)?;
+    open(ctx, state, tenant, &given)
 }
 
 /// Takes down that a process holds nothing older than a version.
 pub(super) async fn acknowledge(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: AcknowledgeCredentialRequest,
 ) -> Result<(), Status> {
     let id = parse::tenant_id(&wire.tenant_id)?;
     let instance = parse::instance(wire.instance)?;
-    let state = desk
+    let state = ctx
         .state_with(call, |state| state.tenants.contains_key(&id))
         .await?;
-    let standing = policy::standing(&state, &call.caller, call.action())?;
-    lookup::tenant_by_id(&state, &standing, &id)?;
-    let permit = standing.permit(&state, Some(&id))?;
+    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+    lookup::tenant_by_id(&state, &grant, &id)?;
+    let permit = grant.permit(&state, Some(&id))?;
     let order = Acknowledge {
         tenant: id,
         version: wire.version,
         instance,
     };
     let intent = Intent::new(Command::AcknowledgeCredential(order));
-    desk.propose(call, permit, intent).await.map(drop)
+    ctx.propose(call, permit, intent).await.map(drop)
 }
 
 /// What to give, if this caller may have it.
 fn which(
     state: &State,
-    standing: &RoleGrant<'_>,
+    grant: &RoleGrant<'_>,
     tenant: &Tenant,
     wanted: Option<Slot>,
     version: u64,
 ) -> Result<PasswordChoice, Status> {
     let active = tenant.credential.active;
     let slot = wanted.unwrap_or(active);
-    let is_agent = standing.principal().role == Role::Agent;
+    let is_agent = grant.principal().role == Role::Agent;
     if !is_agent {
         if tenant.status != tenant::Status::Active {
-            let message = format!("tenant {} is {}", tenant.slug, tenant.status.word());
-            let metadata = [("tenant", tenant.id.as_str()), ("state", tenant.status.word())];
+            let message = format!("tenant {} is {}", tenant.slug, tenant.status.as_str());
+            let metadata = [("tenant", tenant.id.as_str()), ("state", tenant.status.as_str())];
             return Err(error::status(Reason::TenantNotServing, message, &metadata));
         }
         if tenant.dispute.is_some() {
@@ -140,7 +140,7 @@ fn which(
         }
         if slot != active {
             let denied = Denied::WrongRole {
-                role: standing.principal().role,
+                role: grant.principal().role,
                 action: Action::ReadCredential,
             };
             return Err(denied.into());
@@ -172,7 +172,7 @@ fn next<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a NextCredential> {
 }
 
 fn open(
-    desk: &HandlerContext,
+    ctx: &HandlerContext,
     state: &State,
     tenant: &Tenant,
     given: &PasswordChoice,
@@ -188,11 +188,11 @@ fn open(
         PasswordChoice::InForce | PasswordChoice::Next(_) => version,
     };
     // The place names tenant, slot and version, so that a swapped envelope does not open.
-    let place = credential::place(&tenant.id, slot, sealed_at);
-    let opened = desk
-        .rooms
+    let aad = credential::aad(&tenant.id, slot, sealed_at);
+    let opened = ctx
+        .node
         .authority
-        .open(sealed, &place)
+        .open(sealed, &aad)
         .map_err(|error| cannot_open(&error))?;
     let password = std::str::from_utf8(&opened).map_err(|error| cannot_open(&error))?;
     Ok(GetCredentialResponse {

@@ -30,15 +30,15 @@ const KNOWN_CA: &str = "known_ca_pem_sha256";
 pub(in crate::api) use watch_codec::route;
 
 pub(crate) struct ResolverHandler {
-    desk: HandlerContext,
+    ctx: HandlerContext,
     server_ca: ServerCaCache,
     encoded: ResolutionCache,
 }
 
 impl ResolverHandler {
-    pub(crate) fn new(desk: HandlerContext) -> ResolverHandler {
+    pub(crate) fn new(ctx: HandlerContext) -> ResolverHandler {
         ResolverHandler {
-            desk,
+            ctx,
             server_ca: ServerCaCache::default(),
             encoded: ResolutionCache::default(),
         }
@@ -59,7 +59,7 @@ impl ResolverService for ResolverHandler {
         &self,
         request: Request<v1::BatchResolveRequest>,
     ) -> Result<Response<v1::BatchResolveResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
+        let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(
             wire.read.as_ref(),
             ReadConsistency::Bounded(read_level::BOUND_DEFAULT),
@@ -74,13 +74,13 @@ impl ResolverService for ResolverHandler {
         }
         let network = parse::network(wire.network)?;
         let known_ca = parse::sha256(KNOWN_CA, &wire.known_ca_pem_sha256)?;
-        let reading = self.desk.read(&call, level).await?;
+        let reading = self.ctx.read(&call, level).await?;
         read_level::check_staleness(&reading, level)?;
         let state = &reading.state;
-        let standing = policy::standing(state, &call.caller, call.action())?;
+        let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let ca = self.server_ca.unless_known(&state.cluster.root_ca_pem, known_ca);
         let found = |claim: &Claim| {
-            let tenant = lookup::by_claim(state, &standing, claim).map_err(|_| Reason::TenantNotFound)?;
+            let tenant = lookup::by_claim(state, &grant, claim).map_err(|_| Reason::TenantNotFound)?;
             if reading.freshness.stale && tenant.status != tenant::Status::Active {
                 return Err(Reason::TenantNotServing);
             }
@@ -120,8 +120,8 @@ impl ResolverService for ResolverHandler {
         &self,
         request: Request<v1::GetCredentialRequest>,
     ) -> Result<Response<v1::GetCredentialResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        let given = credential::give(&self.desk, &call, wire).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        let given = credential::give(&self.ctx, &call, wire).await?;
         Ok(Response::new(given))
     }
 
@@ -129,8 +129,8 @@ impl ResolverService for ResolverHandler {
         &self,
         request: Request<v1::AcknowledgeCredentialRequest>,
     ) -> Result<Response<v1::AcknowledgeCredentialResponse>, Status> {
-        let (call, wire) = self.desk.admit(request)?;
-        credential::acknowledge(&self.desk, &call, wire).await?;
+        let (call, wire) = self.ctx.admit(request)?;
+        credential::acknowledge(&self.ctx, &call, wire).await?;
         Ok(Response::new(v1::AcknowledgeCredentialResponse {}))
     }
 }

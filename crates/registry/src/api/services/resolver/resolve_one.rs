@@ -40,7 +40,7 @@ impl UnaryHandler for ResolverHandler {
         self: Arc<Self>,
         request: Request<v1::ResolveRequest>,
     ) -> Result<Response<EncodedResponse>, Status> {
-        let (call, mut wire) = self.desk.admit(request)?;
+        let (call, mut wire) = self.ctx.admit(request)?;
         let level = read_level::level(
             wire.read.as_ref(),
             ReadConsistency::Bounded(read_level::BOUND_DEFAULT),
@@ -48,13 +48,13 @@ impl UnaryHandler for ResolverHandler {
         let claim = convert::claim_from_wire("claim", wire.claim.as_ref())?;
         let question = (claim, parse::network(std::mem::take(&mut wire.network))?);
         let known_ca = parse::sha256(KNOWN_CA, &wire.known_ca_pem_sha256)?;
-        let reading = self.desk.read(&call, level).await?;
+        let reading = self.ctx.read(&call, level).await?;
         read_level::check_staleness(&reading, level)?;
         let state = &reading.state;
-        let standing = policy::standing(state, &call.caller, call.action())?;
+        let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let (resolution, explanation) = match self.encoded.get(state, &question) {
-            Some((tenant, bytes)) if standing.sees(state, tenant) && !wire.explain => (bytes, Vec::new()),
-            _ => self.anew(&reading, &standing, question, &wire)?,
+            Some((tenant, bytes)) if grant.sees(state, tenant) && !wire.explain => (bytes, Vec::new()),
+            _ => self.resolve_uncached(&reading, &grant, question, &wire)?,
         };
         let ca = self.server_ca.unless_known(&state.cluster.root_ca_pem, known_ca);
         Ok(Response::new(EncodedResponse {
@@ -67,15 +67,15 @@ impl UnaryHandler for ResolverHandler {
 
 impl ResolverHandler {
     /// A resolution without its CA, and the explanation. It is kept when nobody who may see it is refused it, whatever they ask.
-    fn anew(
+    fn resolve_uncached(
         &self,
         reading: &StateRead,
-        standing: &RoleGrant<'_>,
+        grant: &RoleGrant<'_>,
         question: CacheKey,
         wire: &v1::ResolveRequest,
     ) -> Result<(Bytes, Vec<String>), Status> {
         let (state, (claim, network)) = (&reading.state, &question);
-        let tenant = lookup::by_claim(state, standing, claim)
+        let tenant = lookup::by_claim(state, grant, claim)
             .map_err(|_| status::no_tenant_at(&claim.to_string(), state.revision, reading.freshness.stale))?;
         let resolution = resolve::of(state, tenant);
         let explanation = match wire.explain {
@@ -116,7 +116,7 @@ fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[St
             "without a primary: its group is electing one; try again shortly"
         }
         tenant::Status::Active => "without a writable endpoint: its group is fenced or not ready",
-        status => status.word(),
+        status => status.as_str(),
     };
     let message = format!("tenant {} is {state}", resolution.slug);
     let explanation = explanation.join("; ");
@@ -124,7 +124,7 @@ fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[St
     let mut metadata = vec![
         ("revision", revision.as_str()),
         ("tenant", resolution.tenant.as_str()),
-        ("state", resolution.status.word()),
+        ("state", resolution.status.as_str()),
     ];
     metadata.extend(
         resolution
@@ -146,7 +146,7 @@ fn check_ready(resolution: &Resolution, required: bool) -> Result<(), Status> {
     let message = format!(
         "tenant {} is not ready: {}; retry, or omit require_ready",
         resolution.slug,
-        unready.cause.word()
+        unready.cause.as_str()
     );
     let metadata = [
         ("tenant", resolution.tenant.as_str()),

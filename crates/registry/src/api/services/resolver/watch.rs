@@ -45,13 +45,13 @@ const CHUNK: usize = 256;
 const LISTING_STALL: Duration = Duration::from_secs(5);
 const LISTING_MAX: Duration = Duration::from_secs(120);
 /// A node that is behind is waited for so long: another one may be there already.
-const BEHIND_PATIENCE: Duration = Duration::from_secs(2);
+const BEHIND_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Sender = mpsc::Sender<Result<WatchFrame, Status>>;
 
 /// What one stream works with.
 pub(super) struct Watcher {
-    desk: HandlerContext,
+    ctx: HandlerContext,
     call: AdmittedCall,
     network: String,
     after: Revision,
@@ -81,7 +81,7 @@ impl StreamEnd {
         }
     }
 
-    fn last_word(self) -> Option<Result<WatchFrame, Status>> {
+    fn final_frame(self) -> Option<Result<WatchFrame, Status>> {
         let event = match self {
             StreamEnd::Left => return None,
             StreamEnd::Refused(status) => return Some(Err(status)),
@@ -105,13 +105,13 @@ impl From<Status> for StreamEnd {
 impl Watcher {
     /// Reads what is wanted, and by whom.
     pub(super) fn begin(
-        desk: HandlerContext,
+        ctx: HandlerContext,
         call: AdmittedCall,
         wire: WatchRequest,
     ) -> Result<Watcher, Status> {
         let every = wire.bookmark_interval.as_ref();
         let every = parse::length("bookmark_interval", every, BOOKMARK_DEFAULT, BOOKMARK_MAX)?;
-        let rev = policy::standing(&desk.state(), &call.caller, call.action())?
+        let rev = policy::authorize_role(&ctx.state(), &call.caller, call.action())?
             .principal()
             .rev;
         Ok(Watcher {
@@ -119,7 +119,7 @@ impl Watcher {
             after: Revision(wire.after_revision),
             bookmark_every: every.max(BOOKMARK_MIN),
             rev,
-            desk,
+            ctx,
             call,
         })
     }
@@ -130,9 +130,9 @@ impl Watcher {
         tokio::spawn(async move {
             let Err(over) = self.run(&send).await;
             if let Some(reason) = over.resyncs() {
-                self.desk.rooms.metrics.resynced(reason);
+                self.ctx.node.metrics.resynced(reason);
             }
-            if let Some(last) = over.last_word() {
+            if let Some(last) = over.final_frame() {
                 // The watcher may be gone, and then nobody is there to be told.
                 let _ = send.send(last).await;
             }
@@ -145,9 +145,9 @@ impl Watcher {
         let (mut cursor, mut news) = match self.after {
             Revision(0) => {
                 self.catch_up().await?;
-                let turn = self.turn(send, &mut ticks, &mut marks).await?;
+                let permit = self.listing_permit(send, &mut ticks, &mut marks).await?;
                 let listed = tokio::time::timeout(LISTING_MAX, self.list(send)).await;
-                drop(turn);
+                drop(permit);
                 listed.map_err(|_| StreamEnd::Lagged(Revision(0)))??
             }
             after => {
@@ -164,7 +164,7 @@ impl Watcher {
                 item = news.next() => {
                     let batch = batch(item)?;
                     // The rights of a change's own moment, or later ones.
-                    self.desk.reach(batch.revision).await;
+                    self.ctx.reach(batch.revision).await;
                     cursor = batch.revision;
                     match self.delta(&batch)? {
                         // What concerns others must not keep the stream silent.
@@ -188,18 +188,18 @@ impl Watcher {
     }
 
     /// Waits for a turn to list, and proves meanwhile that the stream lives: nothing was delivered yet.
-    async fn turn(
+    async fn listing_permit(
         &self,
         send: &Sender,
         ticks: &mut Interval,
         marks: &mut Bookmarks,
     ) -> Result<FairPermit, StreamEnd> {
-        let mut turn = std::pin::pin!(self.desk.listings.take(self.call.caller.id()));
+        let mut permit = std::pin::pin!(self.ctx.listings.take(self.call.caller.id()));
         loop {
             tokio::select! {
                 biased;
                 () = send.closed() => return Err(StreamEnd::Left),
-                turn = &mut turn => return turn.map_err(|_| StreamEnd::Left),
+                permit = &mut permit => return permit.map_err(|_| StreamEnd::Left),
                 _ = ticks.tick() => put(send, self.bookmark(Revision(0), marks)?).await?,
             }
         }
@@ -208,13 +208,13 @@ impl Watcher {
     /// Returns once this node has all that was committed when it was asked, and what the watcher has. One that started a
     /// moment ago goes through old changes, which would be taken for new ones.
     async fn catch_up(&self) -> Result<(), StreamEnd> {
-        let deadline = Instant::now() + BEHIND_PATIENCE;
+        let deadline = Instant::now() + BEHIND_TIMEOUT;
         let call = AdmittedCall {
             deadline,
             ..self.call.clone()
         };
-        self.desk.read(&call, ReadConsistency::Linearizable).await?;
-        let reached = tokio::time::timeout_at(deadline, self.desk.reach(self.after)).await;
+        self.ctx.read(&call, ReadConsistency::Linearizable).await?;
+        let reached = tokio::time::timeout_at(deadline, self.ctx.reach(self.after)).await;
         reached.map_err(|_| {
             let message = format!(
                 "this node has not reached revision {}; try another node",
@@ -226,19 +226,19 @@ impl Watcher {
 
     /// The present state, and a place in the hub right behind it. Its turn may have come long after it caught up.
     async fn list(&self, send: &Sender) -> Result<(Revision, Subscription), StreamEnd> {
-        let reading = self.desk.stale();
+        let reading = self.ctx.stale();
         if reading.freshness.stale {
             let message = "this node has had no contact with a quorum for too long; try another node";
             return Err(StreamEnd::Refused(status::behind(message)));
         }
         let state = reading.state;
-        let standing = self.standing(&state)?;
+        let grant = self.authorize_role(&state)?;
         let news = self.subscribe(state.revision)?;
         for (number, tenant) in state.tenants.values().enumerate() {
             if number % CHUNK == CHUNK - 1 {
                 tokio::task::yield_now().await;
             }
-            if standing.sees(&state, tenant) {
+            if grant.sees(&state, tenant) {
                 let resolution = resolve::of(&state, tenant);
                 let initial = shown(&resolution, &self.network, &state.cluster.root_ca_pem);
                 let initial = watch_response::Event::Initial(initial);
@@ -253,8 +253,8 @@ impl Watcher {
     }
 
     fn subscribe(&self, after: Revision) -> Result<Subscription, StreamEnd> {
-        self.desk
-            .rooms
+        self.ctx
+            .node
             .hub
             .watch(after)
             .map_err(|compacted| StreamEnd::Again(compacted.oldest))
@@ -262,28 +262,28 @@ impl Watcher {
 
     /// What one change means for this caller; nothing when it concerns others.
     fn delta(&self, batch: &Arc<Batch>) -> Result<Option<WatchFrame>, StreamEnd> {
-        let state = self.desk.state();
-        let standing = self.standing(&state)?;
-        if standing.sees_everything() {
-            let encode = || Some(self.seen(batch, &state, &standing)?.encode_to_vec().into());
+        let state = self.ctx.state();
+        let grant = self.authorize_role(&state)?;
+        if grant.sees_everything() {
+            let encode = || Some(self.seen(batch, &state, &grant)?.encode_to_vec().into());
             return Ok(batch.wire(&self.network, encode).map(WatchFrame::Shared));
         }
-        let own = self.seen(batch, &state, &standing);
+        let own = self.seen(batch, &state, &grant);
         Ok(own.map(|message| WatchFrame::Own(Box::new(message))))
     }
 
-    fn seen(&self, batch: &Batch, state: &State, standing: &RoleGrant<'_>) -> Option<WatchResponse> {
+    fn seen(&self, batch: &Batch, state: &State, grant: &RoleGrant<'_>) -> Option<WatchResponse> {
         let mut delta = watch_response::Delta {
             revision: batch.revision.0,
             ..Default::default()
         };
         for event in &*batch.events {
             match event {
-                Event::Resolves(resolution) if standing.sees_id(&resolution.tenant) => {
+                Event::Resolves(resolution) if grant.sees_id(&resolution.tenant) => {
                     let ca = &state.cluster.root_ca_pem;
                     delta.changed.push(shown(resolution, &self.network, ca));
                 }
-                Event::Gone(tenant) if standing.sees_id(tenant) => {
+                Event::Gone(tenant) if grant.sees_id(tenant) => {
                     delta.removed_tenant_ids.push(tenant.to_string());
                 }
                 _ => {}
@@ -297,15 +297,15 @@ impl Watcher {
     fn bookmark(&self, cursor: Revision, marks: &mut Bookmarks) -> Result<watch_response::Event, StreamEnd> {
         // The time first: who is stopped for a while between the two calls the view older than it is.
         let now = Instant::now();
-        let reading = self.desk.stale();
-        self.standing(&reading.state)?;
+        let reading = self.ctx.stale();
+        self.authorize_role(&reading.state)?;
         let view = ViewPosition {
             revision: reading.state.revision,
             as_of: reading.staleness.and_then(|age| now.checked_sub(age)),
         };
         // Never ahead of what was delivered, a stream resumes from here; and never younger.
         let age = marks.age(cursor, view, Instant::now());
-        let mut freshness = self.desk.freshness(cursor, age);
+        let mut freshness = self.ctx.freshness(cursor, age);
         if Mutant::BookmarkAhead.is_planted() {
             freshness.revision += 5;
         }
@@ -315,13 +315,13 @@ impl Watcher {
     }
 
     /// The rights of now: revoked ones end the stream, changed ones need another listing.
-    fn standing<'a>(&'a self, state: &'a State) -> Result<RoleGrant<'a>, StreamEnd> {
-        let standing =
-            policy::standing(state, &self.call.caller, self.call.action()).map_err(Status::from)?;
-        if standing.principal().rev != self.rev {
+    fn authorize_role<'a>(&'a self, state: &'a State) -> Result<RoleGrant<'a>, StreamEnd> {
+        let grant =
+            policy::authorize_role(state, &self.call.caller, self.call.action()).map_err(Status::from)?;
+        if grant.principal().rev != self.rev {
             return Err(StreamEnd::Again(state.revision.next()));
         }
-        Ok(standing)
+        Ok(grant)
     }
 }
 

@@ -30,16 +30,16 @@ pub(super) enum WatchFrame {
 }
 
 /// Serves watches in place of the generated service.
-pub(in crate::api) fn route(router: Router, desk: HandlerContext, request_bytes: usize) -> Router {
+pub(in crate::api) fn route(router: Router, ctx: HandlerContext, request_bytes: usize) -> Router {
     let serve = move |request: Request| async move {
         let mut grpc = Grpc::new(FrameCodec).apply_max_message_size_config(Some(request_bytes), None);
-        grpc.server_streaming(WatchRoute { desk }, request).await
+        grpc.server_streaming(WatchRoute { ctx }, request).await
     };
     router.route(Rpc::ResolverWatch.path(), post(serve))
 }
 
 struct WatchRoute {
-    desk: HandlerContext,
+    ctx: HandlerContext,
 }
 
 impl ServerStreamingService<WatchRequest> for WatchRoute {
@@ -48,10 +48,10 @@ impl ServerStreamingService<WatchRequest> for WatchRoute {
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<WatchRequest>) -> Self::Future {
-        let desk = self.desk.clone();
+        let ctx = self.ctx.clone();
         Box::pin(async move {
-            let (call, wire) = desk.admit(request)?;
-            let watcher = Watcher::begin(desk, call, wire)?;
+            let (call, wire) = ctx.admit(request)?;
+            let watcher = Watcher::begin(ctx, call, wire)?;
             Ok(Response::new(watcher.spawn()))
         })
     }

@@ -33,7 +33,7 @@ struct PendingCall {
 
 async fn begin(channel: Channel, request: v1::ResolveRequest) -> (PendingCall, mpsc::Receiver<Status>) {
     let (body, messages) = mpsc::channel(1);
-    let (tell, told) = mpsc::channel(1);
+    let (tell, receiver) = mpsc::channel(1);
     body.send(request).await.unwrap();
     let task = tokio::spawn(async move {
         let mut client = tonic::client::Grpc::new(channel);
@@ -51,7 +51,7 @@ async fn begin(channel: Channel, request: v1::ResolveRequest) -> (PendingCall, m
         _task: task,
         _body: body,
     };
-    (pending, told)
+    (pending, receiver)
 }
 
 /// Begins calls that stay until one is refused.
@@ -65,8 +65,8 @@ async fn calls(channels: Vec<Channel>, bytes: usize) -> Status {
         };
         held.push(begin(channel, request).await);
     }
-    let refused = held.iter_mut().map(|(_, told)| Box::pin(told.recv()));
-    let (first, _, _) = tokio::time::timeout(PATIENCE, futures::future::select_all(refused))
+    let refused = held.iter_mut().map(|(_, receiver)| Box::pin(receiver.recv()));
+    let (first, _, _) = tokio::time::timeout(TIMEOUT, futures::future::select_all(refused))
         .await
         .expect("none was refused");
     first.expect("the call ended otherwise")
@@ -285,18 +285,21 @@ async fn too_much_of_anything_is_refused_by_its_name_and_told_when_to_come_back(
     ];
     for (name, limits, much) in cases {
         let world = TestNode::with_limits(limits).await;
-        let refused = tokio::time::timeout(PATIENCE, much(&world)).await.expect(name);
+        let refused = tokio::time::timeout(TIMEOUT, much(&world)).await.expect(name);
         assert_eq!(refused.code(), Code::ResourceExhausted, "{name}: {refused}");
-        let said = info(&refused);
+        let details = info(&refused);
         assert_eq!(reason(&refused), "RATE_LIMITED", "{name}");
         assert_eq!(
-            said.metadata.get("limit").map(String::as_str),
+            details.metadata.get("limit").map(String::as_str),
             Some(name),
             "{refused}"
         );
-        assert!(said.retry_after.is_some_and(|after| !after.is_zero()), "{name}");
+        assert!(
+            details.retry_after.is_some_and(|after| !after.is_zero()),
+            "{name}"
+        );
         assert!(refused.message().contains(name), "{refused}");
-        let page = world.rooms.metrics.page().unwrap();
+        let page = world.node.metrics.page().unwrap();
         let mut counts = page
             .lines()
             .filter_map(|line| line.strip_prefix("reeve_ratelimit_rejections_total{"));
@@ -354,7 +357,7 @@ async fn each_class_of_calls_has_a_rate_of_its_own() {
     ];
     for (name, limits, much) in cases {
         let world = TestNode::with_limits(limits).await;
-        let refused = tokio::time::timeout(PATIENCE, much(&world)).await.expect(name);
+        let refused = tokio::time::timeout(TIMEOUT, much(&world)).await.expect(name);
         assert_eq!(
             (refused.code(), reason(&refused)),
             (Code::ResourceExhausted, "RATE_LIMITED"),
@@ -402,7 +405,7 @@ async fn what_ends_makes_room() {
         drop(first);
         // The server hears of it a moment later.
         while watch(ann.clone()).await.is_err() {}
-        tokio::time::timeout(PATIENCE, async { while watch(ann.clone()).await.is_err() {} })
+        tokio::time::timeout(TIMEOUT, async { while watch(ann.clone()).await.is_err() {} })
             .await
             .expect("a place");
         regions(ann.clone()).await.unwrap();
@@ -420,14 +423,14 @@ async fn half_open_handshakes_are_dropped_and_keep_nobody_out() {
         half_open.push(TcpStream::connect(world.address).await.unwrap());
     }
     for mut tcp in half_open {
-        let mut said = Vec::new();
-        let closed = tcp.read_to_end(&mut said);
+        let mut responses = Vec::new();
+        let closed = tcp.read_to_end(&mut responses);
         drop(
-            tokio::time::timeout(PATIENCE, closed)
+            tokio::time::timeout(TIMEOUT, closed)
                 .await
                 .expect("it stays open"),
         );
-        assert!(said.is_empty());
+        assert!(responses.is_empty());
     }
     regions(world.channel_as(ANN)).await.unwrap();
 }
@@ -444,15 +447,13 @@ async fn who_connects_and_says_nothing_takes_no_turn_and_makes_room_for_the_next
         silent.push(TcpStream::connect(world.address).await.unwrap());
     }
     let ann = world.channel_as(ANN);
-    tokio::time::timeout(PATIENCE, regions(ann.clone()))
+    tokio::time::timeout(TIMEOUT, regions(ann.clone()))
         .await
         .expect("they keep it out")
         .unwrap();
     // With the one that spoke there were five, so the first has left.
     let first = silent[0].read_u8();
-    let closed = tokio::time::timeout(PATIENCE, first)
-        .await
-        .expect("it stays open");
+    let closed = tokio::time::timeout(TIMEOUT, first).await.expect("it stays open");
     assert!(closed.is_err());
     for still in &silent[1..] {
         let nothing = still.try_read(&mut [0]).unwrap_err();
@@ -476,11 +477,11 @@ async fn a_connection_has_so_many_streams_and_http2_holds_back_more() {
         tokio::select! {
             biased;
             _ = &mut second => panic!("it went past the first stream"),
-            asked = regions(other.clone()) => asked.unwrap(),
+            response = regions(other.clone()) => response.unwrap(),
         }
     }
     drop(first);
-    tokio::time::timeout(PATIENCE, second)
+    tokio::time::timeout(TIMEOUT, second)
         .await
         .expect("its turn")
         .unwrap()

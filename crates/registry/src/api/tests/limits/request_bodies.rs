@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::GrpcService;
 use tonic::{Code, Streaming};
 
-use crate::api::tests::fake_agent::said;
+use crate::api::tests::fake_agent::session_request;
 use crate::api::tests::*;
 use crate::config::Limits;
 
@@ -76,7 +76,7 @@ impl RawCall {
 
     /// How it ended.
     pub(crate) async fn status(&mut self) -> Status {
-        let ended = tokio::time::timeout(PATIENCE, &mut self.ended).await;
+        let ended = tokio::time::timeout(TIMEOUT, &mut self.ended).await;
         ended.expect("it goes on").unwrap()
     }
 }
@@ -93,13 +93,16 @@ fn limit(status: &Status) -> String {
         (Code::ResourceExhausted, "RATE_LIMITED"),
         "{status}"
     );
-    let said = info(status);
-    assert!(said.retry_after.is_some_and(|after| !after.is_zero()), "{status}");
-    said.metadata["limit"].clone()
+    let details = info(status);
+    assert!(
+        details.retry_after.is_some_and(|after| !after.is_zero()),
+        "{status}"
+    );
+    details.metadata["limit"].clone()
 }
 
 /// A request of half of all there is finds room, however long this machine takes to send it.
-async fn finds_room(channel: Channel) {
+async fn wait_for_capacity(channel: Channel) {
     loop {
         let request = v1::ResolveRequest {
             claim: slug("x"),
@@ -135,7 +138,7 @@ async fn a_request_that_does_not_come_whole_in_time_ends_and_makes_room() {
     for path in [RESOLVE, WATCH, WAIT] {
         let mut slow = RawCall::announce(world.channel_as(ADMIN), path, 900_000, HALF).await;
         assert_eq!(limit(&slow.status().await), "limits.request_ms", "{path}");
-        finds_room(world.channel_as(ADMIN)).await;
+        wait_for_capacity(world.channel_as(ADMIN)).await;
     }
     let mut slow = RawCall::announce(world.channel_as_nobody(), ENROLL, 60_000, 1_000).await;
     assert_eq!(limit(&slow.status().await), "limits.request_ms");
@@ -155,7 +158,7 @@ async fn whoever_sends_slowly_uses_up_its_own_share_and_nobody_elses() {
         limit(&first_of(&mut slow).await),
         "limits.request_bytes_per_principal"
     );
-    finds_room(other).await;
+    wait_for_capacity(other).await;
 }
 
 #[tokio::test]
@@ -172,7 +175,7 @@ async fn a_session_weighs_what_of_a_message_is_there_and_nothing_once_it_is_whol
             }],
             ..Default::default()
         };
-        up.send(said(Up::Hello(hello))).await.unwrap();
+        up.send(session_request(Up::Hello(hello))).await.unwrap();
         let mut client = AgentServiceClient::new(agent.clone());
         let mut down = client
             .session(ReceiverStream::new(requests))
@@ -197,7 +200,7 @@ async fn a_session_weighs_what_of_a_message_is_there_and_nothing_once_it_is_whol
 async fn one_without_a_name_may_send_little() {
     let world = TestNode::founded().await;
     let nobody = world.channel_as_nobody();
-    let told = |status: &Status| {
+    let assert_refusal = |status: &Status| {
         assert_eq!(
             (status.code(), reason(status)),
             (Code::InvalidArgument, "BAD_FIELD"),
@@ -212,12 +215,12 @@ async fn one_without_a_name_may_send_little() {
         );
     };
     let mut announced = RawCall::announce(nobody.clone(), ENROLL, 65_537, 0).await;
-    told(&announced.status().await);
+    assert_refusal(&announced.status().await);
     // Many short messages are as long as a long one.
     let mut many = RawCall::begin(nobody, ENROLL).await;
     let short = [0, 0, 0, 0, 2, 10, 0];
     many.body.send(Bytes::from(short.repeat(10_000))).await.unwrap();
-    told(&many.status().await);
+    assert_refusal(&many.status().await);
 }
 
 #[tokio::test]

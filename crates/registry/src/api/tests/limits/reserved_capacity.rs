@@ -11,7 +11,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::request_bodies::RawCall;
-use crate::api::tests::fake_agent::{FakeAgent, said};
+use crate::api::tests::fake_agent::{FakeAgent, session_request};
 use crate::api::tests::*;
 use crate::config::Limits;
 
@@ -49,7 +49,7 @@ async fn an_agents_heartbeat_is_heard_and_another_session_begins() {
         sequence: 7,
         ..Default::default()
     };
-    hand.up.send(said(Up::Beat(beat))).await.unwrap();
+    hand.up.send(session_request(Up::Beat(beat))).await.unwrap();
     loop {
         if let Down::BeatAck(ack) = hand.next().await {
             assert_eq!(ack.sequence, 7);
@@ -65,7 +65,7 @@ async fn an_agents_heartbeat_is_heard_and_another_session_begins() {
         }],
         ..Default::default()
     };
-    up.send(said(Up::Hello(hello))).await.unwrap();
+    up.send(session_request(Up::Hello(hello))).await.unwrap();
     let mut again = AgentServiceClient::new(agent);
     let session = again.session(ReceiverStream::new(requests)).await;
     let first = session.unwrap().into_inner().message().await.unwrap();

@@ -17,11 +17,12 @@ const WHO: &str = "/reeve.v1.AccessService/WhoAmI";
 const TAIL: &str = "/reeve.v1.AuditService/TailRecords";
 const EACH: &str = "limits.answer_bytes_per_principal";
 /// Questions at once, and about how many bytes the answer to them has.
-const ASKED: usize = 1_000;
-const ONE: usize = 42 * ASKED;
+const REQUESTS: usize = 1_000;
+const ONE: usize = 42 * REQUESTS;
 
 fn batch() -> v1::BatchResolveRequest {
-    let claims = (0..ASKED).map(|number| slug(&format!("a-hospital-with-a-long-name-{number:04}")).unwrap());
+    let claims =
+        (0..REQUESTS).map(|number| slug(&format!("a-hospital-with-a-long-name-{number:04}")).unwrap());
     v1::BatchResolveRequest {
         claims: claims.collect(),
         ..Default::default()
@@ -85,17 +86,17 @@ async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
         is_refused(&refused.expect_err("nobody counts what is not read"), EACH);
         assert_eq!(
             read(other).await.unwrap(),
-            ASKED,
+            REQUESTS,
             "another principal has its own share"
         );
 
         // To read is to make room, and so is to end the call.
         let first = unread.remove(0).message().await.unwrap().unwrap();
-        assert_eq!(first.items.len(), ASKED);
-        finds_room(&stuck).await;
+        assert_eq!(first.items.len(), REQUESTS);
+        wait_for_capacity(&stuck).await;
         let again = ask(&stuck).await.unwrap();
         drop((unread, again));
-        finds_room(&world.channel_as(ADMIN)).await;
+        wait_for_capacity(&world.channel_as(ADMIN)).await;
     }
 }
 
@@ -118,13 +119,17 @@ async fn a_small_answer_keeps_its_place_until_it_is_read() {
         &refused.expect_err("nobody counts them"),
         "limits.calls_per_principal",
     );
-    assert_eq!(read(other).await.unwrap(), ASKED, "another principal has its own");
+    assert_eq!(
+        read(other).await.unwrap(),
+        REQUESTS,
+        "another principal has its own"
+    );
 
     let first = unread.remove(0).message().await.unwrap().unwrap();
     assert_eq!(first.principal.unwrap().id, ADMIN);
-    finds_room(&stuck).await;
+    wait_for_capacity(&stuck).await;
     drop(unread);
-    finds_room(&world.channel_as(ADMIN)).await;
+    wait_for_capacity(&world.channel_as(ADMIN)).await;
 }
 
 #[tokio::test]
@@ -149,26 +154,30 @@ async fn a_stream_that_is_over_keeps_its_place_until_its_last_word_is_read() {
     let begun = Instant::now();
     while let Err(refused) = ask_record(&stuck).await {
         is_refused(&refused, "limits.streams_per_principal");
-        assert!(begun.elapsed() < PATIENCE, "what was read is still counted");
+        assert!(begun.elapsed() < TIMEOUT, "what was read is still counted");
     }
 }
 
 fn is_refused(refused: &Status, limit: &str) {
-    let said = info(refused);
+    let details = info(refused);
     assert_eq!(
-        (refused.code(), reason(refused), said.metadata["limit"].as_str()),
+        (
+            refused.code(),
+            reason(refused),
+            details.metadata["limit"].as_str()
+        ),
         (Code::ResourceExhausted, "RATE_LIMITED", limit),
         "{refused}"
     );
-    assert!(said.retry_after.is_some_and(|after| !after.is_zero()));
+    assert!(details.retry_after.is_some_and(|after| !after.is_zero()));
 }
 
 /// The node hears a moment later that room was made.
-async fn finds_room(channel: &Channel) {
+async fn wait_for_capacity(channel: &Channel) {
     let begun = Instant::now();
     while let Err(refused) = read(channel.clone()).await {
         assert_eq!(reason(&refused), "RATE_LIMITED", "{refused}");
-        assert!(begun.elapsed() < PATIENCE, "what was let go is still counted");
+        assert!(begun.elapsed() < TIMEOUT, "what was let go is still counted");
     }
 }
 
@@ -180,12 +189,12 @@ async fn a_connection_whose_answer_nobody_takes_is_closed_and_others_go_on() {
     };
     let world = TestNode::with_limits(limits).await;
     let reads = world.channel_as(ADMIN);
-    assert_eq!(read(reads.clone()).await.unwrap(), ASKED);
+    assert_eq!(read(reads.clone()).await.unwrap(), REQUESTS);
 
     let (stuck, also_stuck) = (world.narrow_channel_as(ADMIN), world.narrow_channel_as(ADMIN));
     is_closed(&stuck, ask(&stuck).await.unwrap()).await;
     is_closed(&also_stuck, ask_little(&also_stuck).await.unwrap()).await;
-    assert_eq!(read(reads).await.unwrap(), ASKED);
+    assert_eq!(read(reads).await.unwrap(), REQUESTS);
 }
 
 /// A watch on the same connection notices that it ends.
@@ -196,7 +205,7 @@ async fn is_closed<A>(stuck: &Channel, mut unread: Streaming<A>) {
         .unwrap()
         .into_inner();
     let ended = async { while let Ok(Some(_)) = beside.message().await {} };
-    tokio::time::timeout(PATIENCE, ended)
+    tokio::time::timeout(TIMEOUT, ended)
         .await
         .expect("its connection stays open");
     assert!(unread.message().await.is_err(), "it came to its end");

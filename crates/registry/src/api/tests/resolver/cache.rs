@@ -41,7 +41,7 @@ async fn only_who_names_the_ca_is_not_sent_it_and_both_calls_say_the_same() {
     let named = digest::of_bytes(&[whole.server_ca_pem.as_bytes()]).to_vec();
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     for (known, expected) in [(named, &lean), (vec![7; 32], &whole), (vec![], &whole)] {
-        let alone = v1::ResolveRequest {
+        let single = v1::ResolveRequest {
             known_ca_pem_sha256: known.clone(),
             ..resolve("cho-ray")
         };
@@ -50,9 +50,9 @@ async fn only_who_names_the_ca_is_not_sent_it_and_both_calls_say_the_same() {
             known_ca_pem_sha256: known,
             ..Default::default()
         };
-        let alone = resolver.resolve(alone).await.unwrap().into_inner();
+        let single = resolver.resolve(single).await.unwrap().into_inner();
         let among = resolver.batch_resolve(among).await.unwrap().into_inner();
-        assert_eq!(alone.resolution.as_ref(), Some(expected));
+        assert_eq!(single.resolution.as_ref(), Some(expected));
         assert_eq!(among.items[0].resolution.as_ref(), Some(expected));
     }
 }

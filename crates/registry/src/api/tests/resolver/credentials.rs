@@ -107,7 +107,7 @@ async fn what_a_service_may_not_see_is_answered_as_what_is_not_there() {
     let scoped = enrol(&world, v1::Role::Service, "ehr", &["cho-ray"]).await;
     let mut resolver = ResolverServiceClient::new(scoped);
     assert!(resolver.resolve(resolve("cho-ray")).await.is_ok());
-    let told = |status: Status, name: &str| {
+    let normalized = |status: Status, name: &str| {
         (
             status.code(),
             status.message().replace(name, "*"),
@@ -116,7 +116,7 @@ async fn what_a_service_may_not_see_is_answered_as_what_is_not_there() {
     };
     let there = resolver.resolve(resolve("bach-mai")).await.unwrap_err();
     let nowhere = resolver.resolve(resolve("nowhere")).await.unwrap_err();
-    assert_eq!(told(there, "bach-mai"), told(nowhere, "nowhere"));
+    assert_eq!(normalized(there, "bach-mai"), normalized(nowhere, "nowhere"));
     let missing = "t_0123456789ab";
     let mut ask = async |tenant: &str| {
         let request = v1::GetCredentialRequest {
@@ -127,7 +127,7 @@ async fn what_a_service_may_not_see_is_answered_as_what_is_not_there() {
     };
     let there = ask(&foreign).await.unwrap_err();
     let nowhere = ask(missing).await.unwrap_err();
-    assert_eq!(told(there, &foreign), told(nowhere, missing));
+    assert_eq!(normalized(there, &foreign), normalized(nowhere, missing));
     assert!(ask(&own).await.is_ok());
 
     let both = v1::BatchResolveRequest {

@@ -22,7 +22,7 @@ async fn watch(channel: Channel) -> Streaming<v1::WatchResponse> {
 }
 
 async fn next(watch: &mut Streaming<v1::WatchResponse>) -> Event {
-    let message = tokio::time::timeout(PATIENCE, watch.message()).await;
+    let message = tokio::time::timeout(TIMEOUT, watch.message()).await;
     let message = message.expect("the stream is silent").unwrap();
     message.expect("the stream goes on").event.unwrap()
 }

@@ -4,13 +4,13 @@ use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::session_request::{Health, Message as Up};
 
-use crate::api::tests::fake_agent::{FakeAgent, ONBOARD, onboarding, said, wait_for};
+use crate::api::tests::fake_agent::{FakeAgent, ONBOARD, onboarding, session_request, wait_for};
 use crate::api::tests::*;
 
 /// What each call says of a tenant: a reason, or that it is there.
-async fn told(world: &TestNode, require_ready: bool) -> [&'static str; 2] {
+async fn resolve_outcomes(world: &TestNode, require_ready: bool) -> [&'static str; 2] {
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
-    let alone = v1::ResolveRequest {
+    let single = v1::ResolveRequest {
         claim: slug("cho-ray"),
         require_ready,
         ..Default::default()
@@ -20,16 +20,16 @@ async fn told(world: &TestNode, require_ready: bool) -> [&'static str; 2] {
         require_ready,
         ..Default::default()
     };
-    let alone = resolver.resolve(alone).await;
+    let single = resolver.resolve(single).await;
     let among = resolver.batch_resolve(among).await.unwrap().into_inner();
     let item = &among.items[0];
     assert_ne!(item.resolution.is_some(), item.reason != 0, "{item:?}");
     let among = match &item.resolution {
         Some(there) if there.write.is_some() => "there",
         Some(_) => "there, without a host",
-        None => reeve_proto::error::word(item.reason()),
+        None => reeve_proto::error::reason_name(item.reason()),
     };
-    [alone.map_or_else(|status| reason(&status), |_| "there"), among]
+    [single.map_or_else(|status| reason(&status), |_| "there"), among]
 }
 
 /// Says that the tenant's services are turned away, until it is written down.
@@ -49,7 +49,7 @@ async fn turned_away(world: &TestNode, hand: &mut FakeAgent, tenant: &str) {
         tenants: vec![health],
         ..Default::default()
     };
-    hand.up.send(said(Up::Health(health))).await.unwrap();
+    hand.up.send(session_request(Up::Health(health))).await.unwrap();
     wait_for(world, |state| {
         state.tenants.values().any(|tenant| tenant.unready.is_some())
     })
@@ -60,14 +60,14 @@ async fn turned_away(world: &TestNode, hand: &mut FakeAgent, tenant: &str) {
 async fn one_tenant_has_one_reason_in_both_calls_and_not_serving_comes_first() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     // While it is made it does not serve yet.
-    assert_eq!(told(&world, true).await, ["TENANT_NOT_SERVING"; 2]);
+    assert_eq!(resolve_outcomes(&world, true).await, ["TENANT_NOT_SERVING"; 2]);
     hand.carry_out(&ONBOARD).await;
     wait_for(&world, |state| state.open.is_empty()).await;
-    assert_eq!(told(&world, true).await, ["there"; 2]);
+    assert_eq!(resolve_outcomes(&world, true).await, ["there"; 2]);
 
     turned_away(&world, &mut hand, &created.tenant.unwrap().id).await;
-    assert_eq!(told(&world, false).await, ["there"; 2]);
-    assert_eq!(told(&world, true).await, ["TENANT_NOT_READY"; 2]);
+    assert_eq!(resolve_outcomes(&world, false).await, ["there"; 2]);
+    assert_eq!(resolve_outcomes(&world, true).await, ["TENANT_NOT_READY"; 2]);
 
     let fence = v1::FenceGroupRequest {
         request_id: id(),
@@ -86,7 +86,7 @@ async fn one_tenant_has_one_reason_in_both_calls_and_not_serving_comes_first() {
             .values()
             .any(|tenant| tenant.unready.is_some())
     );
-    assert_eq!(told(&world, true).await, ["TENANT_NOT_SERVING"; 2]);
-    let shown = told(&world, false).await;
+    assert_eq!(resolve_outcomes(&world, true).await, ["TENANT_NOT_SERVING"; 2]);
+    let shown = resolve_outcomes(&world, false).await;
     assert_eq!(shown, ["TENANT_NOT_SERVING", "there, without a host"]);
 }

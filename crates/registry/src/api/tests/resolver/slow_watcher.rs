@@ -24,15 +24,15 @@ async fn watch(channel: Channel, after_revision: u64) -> Streaming<v1::WatchResp
 /// Reads changes until one ends the stream, or so many new tenants have been heard of; the last word, if it came.
 async fn read(
     watch: &mut Streaming<v1::WatchResponse>,
-    heard: &mut Vec<(u64, String)>,
+    received: &mut Vec<(u64, String)>,
     wanted: usize,
 ) -> Option<u64> {
-    while heard.len() < wanted {
-        let message = tokio::time::timeout(PATIENCE, watch.message()).await;
+    while received.len() < wanted {
+        let message = tokio::time::timeout(TIMEOUT, watch.message()).await;
         match message.expect("silence").unwrap().unwrap().event.unwrap() {
             Event::Delta(delta) => {
                 assert_eq!((delta.changed.len(), delta.removed_tenant_ids.len()), (1, 0));
-                heard.push((delta.revision, delta.changed[0].tenant_id.clone()));
+                received.push((delta.revision, delta.changed[0].tenant_id.clone()));
             }
             Event::Lagged(lagged) => return Some(lagged.resume_after_revision),
             Event::Bookmark(_) => {}
@@ -62,15 +62,15 @@ async fn a_slow_watcher_is_told_and_resumes_while_others_hear_everything() {
     created.unwrap();
     assert_eq!(lagged, None, "nobody held it up");
 
-    let mut heard = Vec::new();
-    let resume_after = read(&mut slow, &mut heard, CHANGES)
+    let mut received = Vec::new();
+    let resume_after = read(&mut slow, &mut received, CHANGES)
         .await
         .expect("it was not told");
     assert_eq!(
-        heard.last().map_or(after, |(revision, _)| *revision),
+        received.last().map_or(after, |(revision, _)| *revision),
         resume_after
     );
     let mut again = watch(world.channel_as(ADMIN), resume_after).await;
-    assert_eq!(read(&mut again, &mut heard, CHANGES).await, None);
-    assert_eq!(heard, all, "nothing is missing, and nothing came twice");
+    assert_eq!(read(&mut again, &mut received, CHANGES).await, None);
+    assert_eq!(received, all, "nothing is missing, and nothing came twice");
 }

@@ -10,7 +10,7 @@ use crate::api::tests::fake_agent::{ONBOARD, onboarding, resolve, wait_for};
 use crate::api::tests::*;
 
 async fn next(watch: &mut Streaming<v1::WatchResponse>) -> Result<Event, Status> {
-    let message = tokio::time::timeout(PATIENCE, watch.message())
+    let message = tokio::time::timeout(TIMEOUT, watch.message())
         .await
         .expect("the stream is silent")?;
     Ok(message.expect("the stream goes on").event.expect("an event"))
@@ -104,7 +104,7 @@ async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
 #[tokio::test]
 async fn a_start_behind_the_history_is_told_to_begin_again() {
     let world = TestNode::founded().await;
-    world.rooms.hub.restart_after(reeve_domain::Revision(50));
+    world.node.hub.restart_after(reeve_domain::Revision(50));
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     let old = v1::WatchRequest {
         after_revision: 7,
@@ -144,7 +144,7 @@ async fn a_revoked_watcher_hears_so_and_no_more() {
         .await
         .unwrap();
     let ended = loop {
-        match tokio::time::timeout(PATIENCE, watch.message())
+        match tokio::time::timeout(TIMEOUT, watch.message())
             .await
             .expect("the stream goes on")
         {
@@ -196,7 +196,7 @@ async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
     let gone = reeve_domain::TenantId::parse("t_000000000000").unwrap();
     let upcoming = world.state().revision.next();
     world
-        .rooms
+        .node
         .hub
         .publish(upcoming, vec![reeve_domain::Event::Gone(gone)]);
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
@@ -286,7 +286,7 @@ async fn a_limited_watcher_hears_of_its_own_tenants_beside_those_who_hear_of_all
     };
     tenants.suspend_tenant(suspend).await.unwrap();
 
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     for stream in &mut streams {
         let (mut slugs, mut has_served) = (Vec::new(), false);
         loop {
@@ -302,9 +302,9 @@ async fn a_limited_watcher_hears_of_its_own_tenants_beside_those_who_hear_of_all
                 has_served |= changed.write.is_some();
             }
         }
-        heard.push(slugs);
+        received.push(slugs);
     }
-    assert!(heard[0].iter().all(|slug| slug == "cho-ray"), "{heard:?}");
-    assert!(heard[1].contains(&"bach-mai".to_owned()));
-    assert_eq!(heard[1], heard[2]);
+    assert!(received[0].iter().all(|slug| slug == "cho-ray"), "{received:?}");
+    assert!(received[1].contains(&"bach-mai".to_owned()));
+    assert_eq!(received[1], received[2]);
 }

@@ -3,7 +3,7 @@
 use reeve_proto::v1::session_request::{Findings, Message as Up};
 use reeve_proto::v1::session_response::{FindingsAck, Message as Down};
 
-use crate::api::tests::fake_agent::{FakeAgent, said};
+use crate::api::tests::fake_agent::{FakeAgent, session_request};
 use crate::api::tests::*;
 
 /// Tells a round that found one thing of this name; the answer to it.
@@ -18,7 +18,10 @@ async fn found(hand: &mut FakeAgent, round: u64, subject: String) -> FindingsAck
         found: vec![found],
         scope: None,
     };
-    hand.up.send(said(Up::Findings(findings))).await.unwrap();
+    hand.up
+        .send(session_request(Up::Findings(findings)))
+        .await
+        .unwrap();
     loop {
         if let Down::FindingsAck(ack) = hand.next().await {
             return ack;

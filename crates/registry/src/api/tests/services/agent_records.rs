@@ -11,11 +11,11 @@ use crate::api::tests::fake_agent::{ONBOARD, onboarding, wait_for};
 use crate::api::tests::*;
 
 /// The tenants that a look finds to be told anew, each with its revision.
-fn look(told: &mut DeliveredRecords, state: &State) -> Vec<(TenantId, Revision)> {
+fn pending_records(delivered: &mut DeliveredRecords, state: &State) -> Vec<(TenantId, Revision)> {
     let agent = Name::parse("vn-1").unwrap();
     let group = state.group_of_agent(&agent).unwrap();
-    let lacking = told.lacking(state, group).into_iter().flatten();
-    let tenants = lacking.filter_map(|(revision, said)| match said {
+    let lacking = delivered.lacking(state, group).into_iter().flatten();
+    let tenants = lacking.filter_map(|(revision, body)| match body {
         StatementBody::Hosts(hosted) => Some((hosted.id, revision)),
         StatementBody::Group(_) | StatementBody::Gone(_) => None,
     });
@@ -29,13 +29,13 @@ async fn a_host_is_told_again_only_of_what_its_record_holds() {
     let id = TenantId::parse(&created.tenant.unwrap().id).unwrap();
     let is_free = |state: &State| state.tenants[&id].operation.is_none();
     wait_for(&world, is_free).await;
-    let mut told = DeliveredRecords::parse(&[]).unwrap();
+    let mut delivered = DeliveredRecords::parse(&[]).unwrap();
     assert_eq!(
-        look(&mut told, &world.state()).len(),
+        pending_records(&mut delivered, &world.state()).len(),
         1,
         "the first look tells all"
     );
-    assert!(look(&mut told, &world.state()).is_empty());
+    assert!(pending_records(&mut delivered, &world.state()).is_empty());
 
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     let renamed = v1::UpdateTenantRequest {
@@ -52,7 +52,7 @@ async fn a_host_is_told_again_only_of_what_its_record_holds() {
     tenants.update_tenant(renamed).await.unwrap();
     assert!(world.state().tenants[&id].modified > before);
     assert!(
-        look(&mut told, &world.state()).is_empty(),
+        pending_records(&mut delivered, &world.state()).is_empty(),
         "no record has its display name"
     );
 
@@ -64,20 +64,16 @@ async fn a_host_is_told_again_only_of_what_its_record_holds() {
     };
     tenants.suspend_tenant(suspended).await.unwrap();
     let now = world.state().tenants[&id].modified;
-    assert_eq!(look(&mut told, &world.state()), [(id.clone(), now)]);
+    assert_eq!(
+        pending_records(&mut delivered, &world.state()),
+        [(id.clone(), now)]
+    );
 }
 
 #[tokio::test]
 async fn sessions_are_woken_by_work_and_by_nothing_else() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
-    let wakes = |since| {
-        world
-            .rooms
-            .consensus
-            .wait_for_work(since)
-            .now_or_never()
-            .is_some()
-    };
+    let wakes = |since| world.node.consensus.wait_for_work(since).now_or_never().is_some();
     let before = world.state().revision;
     hand.carry_out(&ONBOARD).await;
     assert!(wakes(before), "steps have ended");

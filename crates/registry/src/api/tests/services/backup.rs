@@ -22,7 +22,7 @@ async fn start() -> (TestNode, FakeAgent, Channel) {
     let steps = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
     let mut agent = FakeAgent::dial_with(
         channel.clone(),
-        steps.map(|goal| goal.word().to_owned()).collect(),
+        steps.map(|goal| goal.as_str().to_owned()).collect(),
     )
     .await;
     wait_for(&world, |state| {

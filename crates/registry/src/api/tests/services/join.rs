@@ -88,7 +88,7 @@ async fn a_token_brings_in_one_request_once_and_a_lost_answer_may_be_asked_again
         (refused.code(), reason(&refused)),
         (Code::PermissionDenied, "PERMISSION_DENIED")
     );
-    let page = world.rooms.metrics.page().unwrap();
+    let page = world.node.metrics.page().unwrap();
     for reason in ["TOKEN_USED", "PERMISSION_DENIED"] {
         let counted = format!("reeve_auth_failures_total{{reason=\"{reason}\"}} 1\n");
         assert!(page.contains(&counted), "{counted} is missing in\n{page}");
@@ -139,9 +139,9 @@ async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll
     let stolen = ["node.crt", "node.pem"].map(|name| std::fs::read(path(name)).unwrap());
 
     // Where nobody answers, its folder may be all that is left of the cluster.
-    let mut alone = config.clone();
-    alone.seeds.api = vec!["127.0.0.1:1".into()];
-    rejoin::rejoin(&alone, None).await.unwrap_err();
+    let mut single_node = config.clone();
+    single_node.seeds.api = vec!["127.0.0.1:1".into()];
+    rejoin::rejoin(&single_node, None).await.unwrap_err();
     rejoin::check(&config.data_dir).unwrap();
     assert_eq!(Consensus::owner_of(&config.data_dir).unwrap(), 2);
 
@@ -326,7 +326,7 @@ async fn a_token_opens_only_the_door_it_was_made_for() {
 async fn every_certificate_is_written_down_with_its_serial() {
     let world = TestNode::founded().await;
     enrol(&world, v1::Role::Auditor, "minh", &[]).await;
-    let records = world.rooms.archive.records("fleet", 1, 100).unwrap();
+    let records = world.node.archive.records("fleet", 1, 100).unwrap();
     let shown: Vec<_> = records
         .iter()
         .map(|r| reeve_domain::audit::decode(&r.canonical).unwrap())

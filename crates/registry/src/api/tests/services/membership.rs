@@ -44,18 +44,18 @@ async fn a_node_leaves_only_when_it_is_the_one_that_is_meant_and_not_the_last() 
 async fn a_node_says_how_it_is() {
     let world = TestNode::founded().await;
     let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));
-    let asked = v1::GetClusterRequest::default();
-    let said = cluster.get_cluster(asked).await.unwrap().into_inner();
-    assert_eq!(said.state_hash, "", "nobody asked for it");
-    let asked = v1::GetClusterRequest {
+    let request = v1::GetClusterRequest::default();
+    let response = cluster.get_cluster(request).await.unwrap().into_inner();
+    assert_eq!(response.state_hash, "", "nobody asked for it");
+    let request = v1::GetClusterRequest {
         with_state_hash: true,
         ..Default::default()
     };
-    let hashed = cluster.get_cluster(asked).await.unwrap().into_inner();
+    let hashed = cluster.get_cluster(request).await.unwrap().into_inner();
     assert_eq!(hashed.state_hash, hex::encode(world.state().hash()));
-    let vitals = said.vitals.unwrap();
-    assert_eq!(vitals.program_version, env!("CARGO_PKG_VERSION"));
-    assert!(vitals.hears_quorum && vitals.archive_whole && vitals.audit_chains_whole);
-    assert!(vitals.last_index > 0 && vitals.fsync_p99.is_some());
-    assert!(vitals.now.is_some() && vitals.backup_every.is_none() && !vitals.disk_full);
+    let stats = response.vitals.unwrap();
+    assert_eq!(stats.program_version, env!("CARGO_PKG_VERSION"));
+    assert!(stats.hears_quorum && stats.archive_whole && stats.audit_chains_whole);
+    assert!(stats.last_index > 0 && stats.fsync_p99.is_some());
+    assert!(stats.now.is_some() && stats.backup_every.is_none() && !stats.disk_full);
 }

@@ -97,7 +97,7 @@ async fn until<T>(mut step: impl AsyncFnMut() -> Option<T>) -> T {
         if let Some(found) = step().await {
             return found;
         }
-        assert!(begun.elapsed() < PATIENCE, "it did not come true");
+        assert!(begun.elapsed() < TIMEOUT, "it did not come true");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -287,7 +287,7 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
         one.send(upstream.clone()).await.unwrap();
         two.send(behind.clone()).await.unwrap();
         let mut shown = status(&node).await;
-        let page = node.rooms.metrics.page().unwrap();
+        let page = node.node.metrics.page().unwrap();
         let is_exported = page.contains("reeve_standby_slot_lost{group=\"vn-1\",agent=\"vn-2\"} 1\n");
         assert!(!shown.quorum.unwrap().standbys.contains(&"vn-9".to_owned()));
         shown

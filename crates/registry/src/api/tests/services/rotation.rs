@@ -144,12 +144,12 @@ async fn who_holds_a_credential_is_listed_until_it_says_that_it_does_not() {
     admin.rotate_credential(rotate("cho-ray", false)).await.unwrap();
     hand.carry_out(&["prepare_login"]).await;
     let mut list = async |include_clients| {
-        let asked = v1::ListCredentialsRequest {
+        let request = v1::ListCredentialsRequest {
             tenant: "cho-ray".into(),
             include_clients,
             ..Default::default()
         };
-        let mut answer = admin.list_credentials(asked).await.unwrap().into_inner();
+        let mut answer = admin.list_credentials(request).await.unwrap().into_inner();
         assert_eq!(answer.credentials.len(), 1);
         answer.credentials.remove(0)
     };

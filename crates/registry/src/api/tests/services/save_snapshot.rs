@@ -15,8 +15,8 @@ async fn an_admin_takes_a_whole_copy_and_is_written_down_first() {
     let world = TestNode::founded().await;
     enrol(&world, v1::Role::Service, "ehr", &[]).await;
     let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));
-    let asked = cluster.save_snapshot(v1::SaveSnapshotRequest {}).await;
-    let mut stream = asked.unwrap().into_inner();
+    let response = cluster.save_snapshot(v1::SaveSnapshotRequest {}).await;
+    let mut stream = response.unwrap().into_inner();
     let about = stream.message().await.unwrap().unwrap().about.unwrap();
     let (mut file, mut last) = (Vec::new(), v1::SaveSnapshotResponse::default());
     while let Some(piece) = stream.message().await.unwrap() {

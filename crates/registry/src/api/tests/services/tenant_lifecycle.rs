@@ -10,7 +10,7 @@ use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 use reeve_proto::v1::watch_response::Event;
 use tonic::Code;
 
-use crate::api::tests::fake_agent::{ONBOARD, onboarding, resolve, said, wait_for};
+use crate::api::tests::fake_agent::{ONBOARD, onboarding, resolve, session_request, wait_for};
 use crate::api::tests::*;
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn a_tenant_is_onboarded_resolved_suspended_and_taken_out() {
     // The watcher hears of it, in order, and never of a host that does not serve.
     let mut last = 0;
     loop {
-        let event = tokio::time::timeout(PATIENCE, watch.next())
+        let event = tokio::time::timeout(TIMEOUT, watch.next())
             .await
             .unwrap()
             .unwrap()
@@ -181,7 +181,7 @@ async fn an_agent_hears_what_is_fenced_and_what_is_fresh() {
         sequence: 9,
         ..Default::default()
     };
-    hand.up.send(said(Up::Beat(beat))).await.unwrap();
+    hand.up.send(session_request(Up::Beat(beat))).await.unwrap();
     let Down::BeatAck(ack) = hand.next().await else {
         panic!("no answer to a beat")
     };

@@ -23,6 +23,7 @@ use crate::identity::IdentityFiles;
 use crate::identity::hostnames::CertificateHostnames;
 use crate::isolation_loop::{self, HostedTenants};
 use crate::link::Link;
+use crate::panics;
 use crate::postgres::config::tuning::task::Tuner;
 use crate::postgres::{self, Instance};
 use crate::records::{RecordStore, RecordWriter};
@@ -61,6 +62,7 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
 
 /// Runs until it is told to stop. PostgreSQL stops with it; after SIGUSR1 or a crash, the next agent adopts it.
 pub async fn run(config: Config) -> anyhow::Result<()> {
+    panics::exit_on_panic();
     let files = IdentityFiles::of(&config.data_dir);
     if !files.are_there() {
         bail!("this agent has no identity yet; run `reeve-agent --config … join --token-file …` first");

@@ -23,6 +23,7 @@ pub mod identity;
 pub mod isolation_loop;
 pub mod link;
 mod mutant;
+mod panics;
 pub mod pitr;
 pub mod postgres;
 pub mod records;

@@ -22,19 +22,19 @@ use reeve_proto::v1::{
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tracing::{debug, info, warn};
+use tracing::{Instrument, debug, error_span, info, warn};
 
 use crate::backoff::Backoff;
 use crate::checks::health::{DatabaseHealth, HealthChecker};
 use crate::checks::isolation::IsolationChecker;
 use crate::config::AdvertisedEndpoint;
-use crate::executor::StepExecutor;
+use crate::executor::{self, StepExecutor};
 use crate::identity::hostnames::CertificateHostnames;
 use crate::postgres::Liveness;
 use crate::postgres::config::tuning::task::Tuner;
 use crate::records::RecordWriter;
 use crate::replication::Status;
-use crate::{backup, steps};
+use crate::steps::kind::{RunsOn, StepKind, Timeout};
 
 const BEAT: Duration = Duration::from_secs(1);
 /// Without an acknowledged heartbeat for so long, the node is left.
@@ -311,12 +311,19 @@ impl Link {
         if !self.running.lock().insert(running_key.clone()) {
             return;
         }
-        if steps::is_long(&order.name) {
+        let kind = StepKind::parse(&order.name);
+        if matches!(&kind, Ok(kind) if kind.spec().timeout == Timeout::NoProgress) {
             self.executor.progress.add(&step_key);
         }
+        // At the highest level, so that no log filter leaves the id out of a line that it lets through.
+        let span = error_span!("operation", operation_id = step_key.operation_id);
         let link = self.clone();
-        tokio::spawn(async move {
-            match link.perform_as_primary(&order).await {
+        let task = async move {
+            let performed = match kind {
+                Ok(kind) => link.perform_as_primary(kind, &order).await,
+                Err(error) => Ok(executor::rejected(&order, error)),
+            };
+            match performed {
                 Ok(report) => {
                     link.unacknowledged.lock().insert(key.clone(), report);
                 }
@@ -327,11 +334,12 @@ impl Link {
             }
             link.running.lock().remove(&running_key);
             link.finished.notify_one();
-        });
+        };
+        tokio::spawn(task.instrument(span));
     }
 
-    async fn perform_as_primary(&self, order: &StepOrder) -> io::Result<StepReport> {
-        if !backup::runs_on_standby(&order.name) {
+    async fn perform_as_primary(&self, kind: StepKind, order: &StepOrder) -> io::Result<StepReport> {
+        if kind.spec().runs_on == RunsOn::Primary {
             let promoted = tokio::time::timeout(PROMOTION_TIMEOUT, self.executor.host.wait_until_primary());
             promoted
                 .await
@@ -341,7 +349,7 @@ impl Link {
         if order.epoch < self.replication.borrow().epoch {
             return Err(io::Error::other("the step is from before the last election"));
         }
-        self.executor.perform(order).await
+        self.executor.perform(kind, order).await
     }
 
     async fn facts(&self) -> (MemberFacts, u32) {
@@ -371,7 +379,7 @@ impl Link {
             config: Some(convert::config_status(&self.tuner.status())),
             icu_locales: true,
             replication: true,
-            steps: steps::announced(),
+            steps: StepKind::announced(),
         };
         (facts, health.connections)
     }

@@ -27,16 +27,6 @@ pub(crate) use self::side::SideDatabase;
 use crate::postgres::Error;
 use crate::steps::{Context, Outcome, Proof, StepResult};
 
-pub const STEPS: [&str; 7] = [
-    "take_backup",
-    "verify_backup",
-    "delete_backups",
-    "load_database",
-    "swap_database",
-    "drop_side_database",
-    "export_database",
-];
-
 /// What these steps need in addition to a step's context.
 pub struct Services {
     pub api: Api,
@@ -45,24 +35,10 @@ pub struct Services {
     pub pitr: crate::pitr::Pitr,
 }
 
-pub(crate) fn runs_on_standby(step: &str) -> bool {
-    step == "take_backup"
-}
-
-/// Whether the step changes neither the tenant's roles nor its database, so that other steps may run meanwhile.
-pub(crate) fn runs_without_tenant_lock(step: &str) -> bool {
-    STEPS.contains(&step) && step != "swap_database"
-}
-
-/// Whether what the step did must survive a failover before it is reported. True of all steps that are not these.
-pub(crate) fn needs_quorum(step: &str) -> bool {
-    !matches!(
-        step,
-        "take_backup" | "verify_backup" | "delete_backups" | "export_database"
-    )
-}
-
-pub(crate) async fn forward(services: &Services, context: &Context<'_>) -> StepResult {
+pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
+    let Some(services) = context.backups else {
+        return Err(bad_order("this agent was started without backups"));
+    };
     match context.input {
         Some(Input::TakeBackup(order)) => take::take(services, context, order).await,
         Some(Input::VerifyBackup(backup)) => read_back(services, context, backup).await,

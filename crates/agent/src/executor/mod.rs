@@ -17,6 +17,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
 use reeve_domain::TenantId;
+use reeve_domain::operation::Goal;
 use reeve_domain::values::Cidr;
 use reeve_proto::convert::time::length;
 use reeve_proto::v1::step_key::Direction;
@@ -37,7 +38,9 @@ use crate::failpoint::{self, Failpoint};
 use crate::postgres::identifiers::{Ident, RoleSuffix};
 use crate::postgres::{self, Instance};
 use crate::schema::{Channel, PushedChannels, folders};
+use crate::steps::kind::{Lock, RunsOn, StepKind, Timeout};
 use crate::steps::{self, Context, Outcome, TenantSpec};
+use crate::{mutant, panics};
 
 /// Tenants worked on at once.
 const TENANTS_MAX: usize = 64;
@@ -156,7 +159,7 @@ impl StepFailure {
 
     /// How soon to look again, where PostgreSQL is starting, stopping, not to be reached or without room. None: it
     /// costs a try, for it is no such trouble, or waiting may do harm.
-    fn pause(&self, step: &str) -> Option<Duration> {
+    fn pause(&self, kind: StepKind) -> Option<Duration> {
         if self.outcome != WireOutcome::Retry {
             return None;
         }
@@ -164,9 +167,9 @@ impl StepFailure {
             "CONNECTION" | "SCHEMA_FETCH" | "57P01" | "57P02" | "57P03" => Some(AWAY_PAUSE),
             code if code.starts_with("08") => Some(AWAY_PAUSE),
             // A probe comes in with the tenant's own login, which its services may keep full for as long as they like.
-            "53300" if step != "probe" => Some(AWAY_PAUSE),
+            "53300" if kind.goal() != Goal::Probe => Some(AWAY_PAUSE),
             // A tenant's file may be what fills the disk: it is not run over and over.
-            "53100" | "58030" if !steps::runs_files(step, false) => Some(DISK_PAUSE),
+            "53100" | "58030" if !kind.runs_files(false) => Some(DISK_PAUSE),
             _ => None,
         }
     }
@@ -227,7 +230,7 @@ impl StepExecutor {
 
     /// Carries one order out, or answers from the journal. An error means that nothing may be reported. What is reported
     /// as done is in the journal.
-    pub async fn perform(&self, order: &StepOrder) -> io::Result<StepReport> {
+    pub async fn perform(&self, kind: StepKind, order: &StepOrder) -> io::Result<StepReport> {
         let Some(key) = &order.key else {
             return Err(io::Error::other("the step has no key"));
         };
@@ -259,9 +262,14 @@ impl StepExecutor {
                 "a newer step of this operation has superseded this one",
             ));
         }
-        let result = match backup::runs_on_standby(&order.name) {
-            true => Some(self.execute(order, key).await),
-            false => self.host.while_primary(self.execute(order, key)).await,
+        let execution = async {
+            let result = panics::contain(self.execute(kind, order, key)).await;
+            let why = "the agent panicked in this step; its log has the place";
+            result.unwrap_or_else(|| Err(StepFailure::retry("STEP_FAILED", why)))
+        };
+        let result = match kind.spec().runs_on {
+            RunsOn::AnyMember => Some(execution.await),
+            RunsOn::Primary => self.host.while_primary(execution).await,
         };
         let result = result.unwrap_or_else(|| {
             let why = "this member is not the primary; the step is repeated on the one that is";
@@ -279,7 +287,7 @@ impl StepExecutor {
             return Ok(report(order, Err(not_kept("the outcome", &error))));
         }
         failpoint::at(
-            &order.name,
+            kind.name(),
             key.direction() == Direction::Undo,
             Failpoint::Journaled,
         )
@@ -317,7 +325,7 @@ impl StepExecutor {
             let tenant = unplaced(tenant, login.slot);
             let progress = Progress::default();
             let context = self.context(&tenant, Some(&login), &progress);
-            let probed = steps::forward("probe", &context).await.map(drop);
+            let probed = steps::forward(Goal::Probe, &context).await.map(drop);
             // What a step had proved is older.
             self.proved.lock().remove(&tenant.id);
             probed
@@ -346,7 +354,12 @@ impl StepExecutor {
                 Err(error) => return Err(postgres::Error::retry("REGISTRY", error)),
             }
             let mut proof = Vec::new();
-            for step in ["close_doors", "drop_database", "drop_roles", "prove_absence"] {
+            for step in [
+                Goal::CloseDoors,
+                Goal::DropDatabase,
+                Goal::DropRoles,
+                Goal::ProveAbsence,
+            ] {
                 steps::own_nothing_elsewhere(&self.host, tenant).await?;
                 let (Outcome::Done(done) | Outcome::AlreadyTrue(done)) =
                     steps::forward(step, &context).await?;
@@ -384,12 +397,17 @@ impl StepExecutor {
         touched.map(|(id, _)| id.clone()).collect()
     }
 
-    async fn execute(&self, order: &StepOrder, key: &StepKey) -> Result<Outcome, StepFailure> {
+    async fn execute(
+        &self,
+        kind: StepKind,
+        order: &StepOrder,
+        key: &StepKey,
+    ) -> Result<Outcome, StepFailure> {
         let tenant = spec(order)?;
         let undo = key.direction() == Direction::Undo;
         wait_until_due(order).await;
 
-        let queue = self.lock_for(&order.name, key, &tenant.id);
+        let queue = self.lock_for(kind.spec().lock, key, &tenant.id);
         let _guard = queue.mutex.lock().await;
         let _noting = StepEndGuard(&queue);
         // It may have waited while the operation turned back, or came to another try.
@@ -400,51 +418,55 @@ impl StepExecutor {
             return Err(StepFailure::retry("STOPPING", "the agent is stopping"));
         };
         let (limit, progress) = (limit_of(order), self.progress.of(key));
-        failpoint::at(&order.name, undo, Failpoint::Before).await;
+        failpoint::at(kind.name(), undo, Failpoint::Before).await;
+        if key.step == 0 && key.attempt == 1 {
+            mutant::panic_if_active(mutant::PANIC_IN_STEP);
+        }
         let result = tokio::select! {
-            result = self.run_with_retries(order, &tenant, undo, limit, &progress) => result,
-            () = self.latest.superseded(key, order.epoch), if backup::runs_without_tenant_lock(&order.name) || order.name == "check_drift" => {
+            result = self.run_with_retries(kind, order, &tenant, undo, limit, &progress) => result,
+            () = self.latest.superseded(key, order.epoch), if kind.spec().lock != Lock::Tenant => {
                 Err(StepFailure::superseded())
             }
             // Every other step is over within a minute: what follows waits for it.
-            () = self.latest.superseded(key, order.epoch), if steps::runs_files(&order.name, undo) => {
+            () = self.latest.superseded(key, order.epoch), if kind.runs_files(undo) => {
                 Err(self.give_up(&tenant.id).await)
             }
         };
         if result.is_ok() {
-            self.note_reached(&order.name, undo, &tenant.id);
+            self.note_reached(kind.goal(), undo, &tenant.id);
         }
-        failpoint::at(&order.name, undo, Failpoint::After).await;
+        failpoint::at(kind.name(), undo, Failpoint::After).await;
         result
     }
 
-    /// A backup must not hold up a rotation or the isolation checks, so it only waits for its own operation.
-    fn lock_for(&self, step: &str, key: &StepKey, tenant: &TenantId) -> Arc<TenantLock> {
-        // A drift check only reads its tenant. It changes the shadow database, which the isolation check then skips.
-        if step == "check_drift" {
-            return self.tenants.lock().entry(steps::shadow_id()).or_default().clone();
+    fn lock_for(&self, lock: Lock, key: &StepKey, tenant: &TenantId) -> Arc<TenantLock> {
+        match lock {
+            Lock::Tenant => {
+                self.ordered.lock().insert(tenant.clone(), false);
+                self.tenants.lock().entry(tenant.clone()).or_default().clone()
+            }
+            // The isolation check skips the shadow database while this is held.
+            Lock::Shadow => self.tenants.lock().entry(steps::shadow_id()).or_default().clone(),
+            Lock::Operation => {
+                let mut operations = self.operations.lock();
+                operations.retain(|_, lock| lock.strong_count() > 0);
+                let entry = operations.entry(key.operation_id.clone()).or_default();
+                let lock = entry.upgrade().unwrap_or_default();
+                *entry = Arc::downgrade(&lock);
+                lock
+            }
         }
-        if !backup::runs_without_tenant_lock(step) {
-            self.ordered.lock().insert(tenant.clone(), false);
-            return self.tenants.lock().entry(tenant.clone()).or_default().clone();
-        }
-        let mut operations = self.operations.lock();
-        operations.retain(|_, lock| lock.strong_count() > 0);
-        let entry = operations.entry(key.operation_id.clone()).or_default();
-        let lock = entry.upgrade().unwrap_or_default();
-        *entry = Arc::downgrade(&lock);
-        lock
     }
 
     /// What those who look must know of a step that reached its goal.
-    fn note_reached(&self, step: &str, undo: bool, tenant: &TenantId) {
-        match step {
+    fn note_reached(&self, goal: Goal, undo: bool, tenant: &TenantId) {
+        match goal {
             // Else it would be missed here until the registry says that it is gone.
-            "prove_absence" => drop(self.ordered.lock().insert(tenant.clone(), true)),
+            Goal::ProveAbsence => drop(self.ordered.lock().insert(tenant.clone(), true)),
             // After a move, or a failed one, the tenant is on another group.
-            "drop_roles" => drop(self.ordered.lock().remove(tenant)),
-            "create_roles" if undo => drop(self.ordered.lock().remove(tenant)),
-            "probe" if !undo => drop(self.proved.lock().insert(tenant.clone())),
+            Goal::DropRoles => drop(self.ordered.lock().remove(tenant)),
+            Goal::CreateRoles if undo => drop(self.ordered.lock().remove(tenant)),
+            Goal::Probe if !undo => drop(self.proved.lock().insert(tenant.clone())),
             _ => {}
         }
     }
@@ -461,6 +483,7 @@ impl StepExecutor {
     /// Within the step's time a PostgreSQL that is away, on its way or full is waited for: it costs no try.
     async fn run_with_retries(
         &self,
+        kind: StepKind,
         order: &StepOrder,
         tenant: &TenantSpec,
         undo: bool,
@@ -473,15 +496,18 @@ impl StepExecutor {
         loop {
             let result = tokio::select! {
                 biased;
-                result = Box::pin(self.step(order, tenant, undo, progress)) => result,
+                result = Box::pin(self.step(kind, order, tenant, undo, progress)) => result,
                 () = progress.stalled(began, limit) => {
-                    let what = if steps::is_long(&order.name) { "made no progress" } else { "did not finish" };
+                    let what = match kind.spec().timeout {
+                        Timeout::NoProgress => "made no progress",
+                        Timeout::Total => "did not finish",
+                    };
                     Err(StepFailure::retry("TIMEOUT", format!("{what} within {} s", limit.as_secs())))
                 }
             };
             let pause = match &result {
                 Ok(_) => None,
-                Err(failure) => failure.pause(&order.name),
+                Err(failure) => failure.pause(kind),
             };
             match pause {
                 Some(pause) if Instant::now() + pause < retry_until => tokio::time::sleep(pause).await,
@@ -508,25 +534,27 @@ impl StepExecutor {
             leaked: false,
             ends_all: false,
             input: None,
+            backups: self.backups.as_ref(),
             progress,
         }
     }
 
     async fn step(
         &self,
+        kind: StepKind,
         order: &StepOrder,
         tenant: &TenantSpec,
         undo: bool,
         progress: &Progress,
     ) -> Result<Outcome, StepFailure> {
-        let login = match steps::needs(&order.name, undo, tenant) {
+        let login = match steps::needs(kind.goal(), undo, tenant) {
             Some(wanted) => {
                 let fetched = self.credentials.fetch(&tenant.id, wanted).await;
                 Some(fetched.map_err(|e| StepFailure::retry("CREDENTIAL", e))?)
             }
             None => None,
         };
-        let pushed = self.pushed_channel(order, undo).await;
+        let pushed = self.pushed_channel(kind, order, undo).await;
         let context = Context {
             pushed: pushed.map_err(StepFailure::from)?,
             timeout: limit_of(order) / 3,
@@ -535,18 +563,11 @@ impl StepExecutor {
             input: order.input.as_ref(),
             ..self.context(tenant, login.as_ref(), progress)
         };
-        let backups = self
-            .backups
-            .as_ref()
-            .filter(|_| backup::STEPS.contains(&order.name.as_str()));
-        let result = match (backups, undo) {
-            (Some(_), true) => backup::undo(&context).await,
-            (Some(services), false) => backup::forward(services, &context).await,
-            (None, true) => steps::undo(&order.name, &context).await,
-            (None, false) => steps::forward(&order.name, &context).await,
+        let outcome = match undo {
+            true => steps::undo(kind.goal(), &context).await?,
+            false => steps::forward(kind.goal(), &context).await?,
         };
-        let outcome = result?;
-        if self.host.has_standbys() && backup::needs_quorum(&order.name) {
+        if self.host.has_standbys() && kind.spec().waits_for_quorum {
             self.host.wait_for_quorum().await?;
         }
         Ok(outcome)
@@ -555,16 +576,14 @@ impl StepExecutor {
     /// The tenant's files from the registry, if the step runs files and the channel was pushed.
     async fn pushed_channel(
         &self,
+        kind: StepKind,
         order: &StepOrder,
         undo: bool,
     ) -> Result<Option<Arc<Channel>>, postgres::Error> {
-        let is_needed = steps::runs_files(&order.name, undo)
-            || steps::SCHEMA_STEPS.contains(&order.name.as_str())
-            || (order.name == "load_database" && !undo);
         let tenant = order
             .tenant
             .as_ref()
-            .filter(|tenant| is_needed && tenant.schema_revision > 0);
+            .filter(|tenant| kind.needs_files(undo) && tenant.schema_revision > 0);
         let (Some(tenant), Some(pushed)) = (tenant, &self.pushed) else {
             return Ok(None);
         };
@@ -652,6 +671,11 @@ fn unplaced(tenant: &TenantId, active_slot: Slot) -> TenantSpec {
     }
 }
 
+/// The report for an order whose step this agent does not know.
+pub(crate) fn rejected(order: &StepOrder, error: postgres::Error) -> StepReport {
+    report(order, Err(error.into()))
+}
+
 fn report(order: &StepOrder, result: Result<Outcome, StepFailure>) -> StepReport {
     let mut report = StepReport {
         key: order.key.clone(),
@@ -696,7 +720,7 @@ mod tests {
 
     #[test]
     fn what_passes_by_itself_is_waited_for_unless_waiting_does_harm() {
-        let pause = |code, step| StepFailure::retry(code, "no").pause(step);
+        let pause = |code, step| StepFailure::retry(code, "no").pause(StepKind::parse(step).unwrap());
         for code in ["CONNECTION", "08006", "57P03", "53300"] {
             assert_eq!(pause(code, "migrate"), Some(AWAY_PAUSE), "{code}");
         }
@@ -707,7 +731,7 @@ mod tests {
         assert_eq!(pause("53300", "probe"), None, "the login may stay full");
         assert_eq!(pause("55P03", "create_roles"), None);
         assert_eq!(
-            StepFailure::failed("CONNECTION", "no").pause("create_roles"),
+            StepFailure::failed("CONNECTION", "no").pause(StepKind::parse("create_roles").unwrap()),
             None
         );
     }

@@ -221,6 +221,7 @@ impl IdentityFiles {
         host: Instance,
         names: CertificateHostnames,
     ) {
+        crate::mutant::panic_if_active(crate::mutant::PANIC_IN_RENEWAL);
         let mut has_failed = false;
         loop {
             let left = until_half_life(&credentials, SystemTime::now());

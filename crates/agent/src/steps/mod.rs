@@ -4,7 +4,7 @@
 //! create_roles ─► create_database ─► open_doors ─► migrate ─► seed ─► probe ─► audit   (forwards)
 //! drop_roles   ◄─ drop_database   ◄─ close_doors ◄─ a failure at any of them           (back), then prove_absence
 //! ```
-//! Safe to say again after any crash.
+//! Each can be repeated after a crash. [`kind`] says how the executor treats it.
 
 mod absence;
 mod change_schema;
@@ -14,6 +14,7 @@ mod escape_probe;
 mod grants;
 mod hba;
 mod isolation_check;
+pub mod kind;
 mod locale;
 pub(crate) mod migrate;
 mod migration_role;
@@ -38,6 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_domain::TenantId;
+use reeve_domain::operation::Goal;
 use reeve_domain::values::Cidr;
 use reeve_proto::v1::{step_order, step_report};
 
@@ -81,6 +83,7 @@ pub struct Context<'a> {
     /// The doors are changed, also when no session that is inside may stay.
     pub ends_all: bool,
     pub input: Option<&'a step_order::Input>,
+    pub backups: Option<&'a backup::Services>,
     pub progress: &'a Progress,
 }
 
@@ -118,30 +121,13 @@ impl Proof {
 
 pub(crate) type StepResult = Result<Outcome, postgres::Error>;
 
-/// The steps that migrate and check a database that is in use. They need the channel's files in both directions.
-pub(crate) const SCHEMA_STEPS: [&str; 2] = ["change_schema", "check_drift"];
-
-/// The steps that the registry orders only from an agent that lists them.
-pub fn announced() -> Vec<String> {
-    let names = backup::STEPS
-        .into_iter()
-        .chain(SCHEMA_STEPS)
-        .chain(relocate::STEPS);
-    names.map(str::to_owned).collect()
-}
-
-/// Whether heartbeats list the step, so that only the agent times it out.
-pub fn is_long(name: &str) -> bool {
-    backup::STEPS.contains(&name) || SCHEMA_STEPS.contains(&name)
-}
-
 /// The login that a step must be given.
-pub fn needs(name: &str, undo: bool, tenant: &TenantSpec) -> Option<CredentialSelector> {
-    match name {
-        "close_doors" if undo => Some(CredentialSelector::InForce),
-        _ if undo => None,
-        "create_roles" | "probe" | "retire_login" => Some(CredentialSelector::InForce),
-        "prepare_login" => Some(CredentialSelector::Next {
+pub fn needs(goal: Goal, undo: bool, tenant: &TenantSpec) -> Option<CredentialSelector> {
+    match (goal, undo) {
+        (Goal::CloseDoors, true) | (Goal::CreateRoles | Goal::Probe | Goal::RetireLogin, false) => {
+            Some(CredentialSelector::InForce)
+        }
+        (Goal::PrepareLogin, false) => Some(CredentialSelector::Next {
             slot: tenant.active_slot.other(),
             version: tenant.credential_version + 1,
         }),
@@ -149,57 +135,79 @@ pub fn needs(name: &str, undo: bool, tenant: &TenantSpec) -> Option<CredentialSe
     }
 }
 
-/// Whether it runs files of the tenant's schema, which take as long as they take.
-pub fn runs_files(name: &str, undo: bool) -> bool {
-    !undo && matches!(name, "migrate" | "seed" | "change_schema")
-}
-
 /// Makes a step's goal true.
-pub async fn forward(name: &str, context: &Context<'_>) -> StepResult {
-    match name {
-        "create_roles" => roles::create(context).await,
-        "create_database" => database::create(context).await,
-        "open_doors" => hba::open(context).await,
-        "migrate" => migrate::migrate(context).await,
-        "seed" => migrate::seed(context).await,
-        "change_schema" => change_schema::forward(context).await,
-        "check_drift" => drift::forward(context).await,
-        "probe" => probe::probe(context).await,
-        "audit" => isolation_check::audit(context).await,
-        "change_doors" => hba::change(context).await,
-        "prepare_login" => rotate::prepare(context).await,
-        "retire_login" => rotate::retire(context).await,
-        "close_doors" => hba::close(context).await,
-        "freeze_writes" => relocate::freeze(context).await,
-        "retire_database" => relocate::retire(context).await,
-        "drop_database" => database::drop(context).await,
-        "drop_roles" => roles::drop(context).await,
-        "prove_absence" => absence::prove(context).await,
-        _ => Err(postgres::Error::permanent(
-            "UNKNOWN_STEP",
-            format!("this agent does not support the step {name}"),
-        )),
+pub async fn forward(goal: Goal, context: &Context<'_>) -> StepResult {
+    match goal {
+        Goal::CreateRoles => roles::create(context).await,
+        Goal::CreateDatabase => database::create(context).await,
+        Goal::OpenDoors => hba::open(context).await,
+        Goal::Migrate => migrate::migrate(context).await,
+        Goal::Seed => migrate::seed(context).await,
+        Goal::ChangeSchema => change_schema::forward(context).await,
+        Goal::CheckDrift => drift::forward(context).await,
+        Goal::Probe => probe::probe(context).await,
+        Goal::Audit => isolation_check::audit(context).await,
+        Goal::ChangeDoors => hba::change(context).await,
+        Goal::PrepareLogin => rotate::prepare(context).await,
+        Goal::RetireLogin => rotate::retire(context).await,
+        Goal::CloseDoors => hba::close(context).await,
+        Goal::FreezeWrites => relocate::freeze(context).await,
+        Goal::RetireDatabase => relocate::retire(context).await,
+        Goal::DropDatabase => database::drop(context).await,
+        Goal::DropRoles => roles::drop(context).await,
+        Goal::ProveAbsence => absence::prove(context).await,
+        Goal::TakeBackup
+        | Goal::VerifyBackup
+        | Goal::DeleteBackups
+        | Goal::LoadDatabase
+        | Goal::SwapDatabase
+        | Goal::DropSideDatabase
+        | Goal::ExportDatabase => Box::pin(backup::forward(context)).await,
+        Goal::Activate
+        | Goal::Release
+        | Goal::KeepDoors
+        | Goal::PublishCredential
+        | Goal::DrainClients
+        | Goal::SwitchGroup => Err(kind::unsupported(goal.as_str())),
     }
 }
 
-/// Takes back what a step left.
-pub async fn undo(name: &str, context: &Context<'_>) -> StepResult {
-    match name {
-        "create_roles" => roles::drop(context).await,
-        "create_database" => database::drop(context).await,
-        "open_doors" => hba::close(context).await,
-        "close_doors" => hba::reopen(context).await,
-        "freeze_writes" => relocate::unfreeze(context).await,
-        // The order says what the tenant's own list is still.
-        "change_doors" => hba::set(context).await,
-        "prepare_login" => rotate::take_back(context).await,
-        "change_schema" => change_schema::undo(context).await,
-        "check_drift" => drift::undo(context).await,
-        "migrate" | "seed" | "probe" | "audit" => Ok(Outcome::AlreadyTrue(Proof::of("nothing to undo"))),
-        "prove_absence" => absence::prove(context).await,
-        _ => Err(postgres::Error::permanent(
+/// Removes what a step left.
+pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
+    match goal {
+        Goal::CreateRoles => roles::drop(context).await,
+        Goal::CreateDatabase => database::drop(context).await,
+        Goal::OpenDoors => hba::close(context).await,
+        Goal::CloseDoors => hba::reopen(context).await,
+        Goal::FreezeWrites => relocate::unfreeze(context).await,
+        // The order of an undo carries the tenant's unchanged allowlist.
+        Goal::ChangeDoors => hba::set(context).await,
+        Goal::PrepareLogin => rotate::take_back(context).await,
+        Goal::ChangeSchema => change_schema::undo(context).await,
+        Goal::CheckDrift => drift::undo(context).await,
+        Goal::Migrate | Goal::Seed | Goal::Probe | Goal::Audit => {
+            Ok(Outcome::AlreadyTrue(Proof::of("nothing to undo")))
+        }
+        Goal::ProveAbsence => absence::prove(context).await,
+        Goal::TakeBackup
+        | Goal::VerifyBackup
+        | Goal::DeleteBackups
+        | Goal::LoadDatabase
+        | Goal::SwapDatabase
+        | Goal::DropSideDatabase
+        | Goal::ExportDatabase => backup::undo(context).await,
+        Goal::RetireLogin
+        | Goal::RetireDatabase
+        | Goal::DropDatabase
+        | Goal::DropRoles
+        | Goal::Activate
+        | Goal::Release
+        | Goal::KeepDoors
+        | Goal::PublishCredential
+        | Goal::DrainClients
+        | Goal::SwitchGroup => Err(postgres::Error::permanent(
             "UNKNOWN_STEP",
-            format!("this agent cannot undo {name}"),
+            format!("this agent cannot undo {}", goal.as_str()),
         )),
     }
 }

@@ -12,8 +12,6 @@ use crate::backup::SideDatabase;
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::postgres::{Error, Instance, Statement};
 
-pub(super) const STEPS: [&str; 2] = ["freeze_writes", "retire_database"];
-
 /// The comment on a frozen login. With it, the isolation check accepts the read-only default.
 const FROZEN: &str = "reeve: read-only for a move";
 /// For transactions that are open when sessions must reconnect.

@@ -19,7 +19,7 @@ use reeve_proto::v1::step_report::Outcome;
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::allowlist::elsewhere;
-use crate::fixture::{FORWARD, FixedCredential, TestInstance, TestTenant, order};
+use crate::fixture::{FORWARD, FixedCredential, TestInstance, TestTenant, order, perform};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const NOT_ADMITTED: &str = "28000";
@@ -214,17 +214,13 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
         })),
         instance.allowed(),
     );
-    let refused = executor
-        .perform(&order(&tenant, (0, "audit"), 1, TIMEOUT))
-        .await?;
+    let refused = perform(&executor, &order(&tenant, (0, "audit"), 1, TIMEOUT)).await?;
     assert_eq!(
         (refused.outcome(), refused.code.as_str()),
         (Outcome::Retry, "NOT_PRIMARY")
     );
     host.set_mode(Mode::Primary).await?;
-    let checked = executor
-        .perform(&order(&tenant, (0, "audit"), 2, TIMEOUT))
-        .await?;
+    let checked = perform(&executor, &order(&tenant, (0, "audit"), 2, TIMEOUT)).await?;
     assert_eq!(checked.outcome(), Outcome::Done, "{checked:?}");
     host.admit(Allowlists::new(), Blocked::default())?;
     assert_eq!(host.all_hba_rules(), listing(&[&tenant]));

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use reeve_agent::postgres::identifiers::RoleSuffix;
 use reeve_agent::postgres::{HbaProbe, HbaProbeResult, Instance};
 use reeve_agent::repair;
-use reeve_agent::steps::{Outcome, undo};
+use reeve_agent::steps::Outcome;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::Rule;
 use reeve_domain::values::Cidr;
@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Barrier;
 
-use crate::fixture::{self, FORWARD, TestInstance, TestTenant, allowed};
+use crate::fixture::{self, FORWARD, TestInstance, TestTenant, allowed, undo};
 
 fn cidrs(all: &[&str]) -> Vec<Cidr> {
     all.iter().map(|cidr| Cidr::parse(cidr).unwrap()).collect()

@@ -7,11 +7,11 @@ use std::time::Duration;
 use reeve_agent::credentials::{Login, Slot};
 use reeve_agent::postgres::identifiers::{Ident, RoleSuffix};
 use reeve_agent::postgres::{Instance, random_password, verifier};
-use reeve_agent::steps::{Context, Outcome, forward, undo};
+use reeve_agent::steps::{Context, Outcome};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
 
-use crate::fixture::{FORWARD, TestInstance, TestTenant};
+use crate::fixture::{FORWARD, TestInstance, TestTenant, forward, undo};
 
 /// Nothing here takes longer, unless it hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);

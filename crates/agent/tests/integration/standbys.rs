@@ -12,7 +12,7 @@ use reeve_agent::executor::StepExecutor;
 use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
 use reeve_agent::postgres::{STANDBY, StandbyConfig, random_password, verifier};
-use reeve_agent::steps::{Outcome, undo};
+use reeve_agent::steps::Outcome;
 use reeve_domain::values::Cidr;
 use reeve_proto::v1::step_report::Outcome as Reported;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
@@ -20,7 +20,9 @@ use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use crate::fixture::{self, FORWARD, FixedCredential, TestInstance, TestTenant, free_port, order};
+use crate::fixture::{
+    self, FORWARD, FixedCredential, TestInstance, TestTenant, free_port, order, perform, undo,
+};
 
 /// Turned away for its password: the login has none, or another one.
 const WRONG_PASSWORD: &str = "28P01";
@@ -307,7 +309,7 @@ async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_
     );
     let step = (0, "prepare_login");
     let mut request = order(&ward.case, step, 1, Duration::from_secs(6));
-    let behind = executor.perform(&request).await.unwrap();
+    let behind = perform(&executor, &request).await.unwrap();
     assert_eq!(
         (behind.outcome(), behind.code.as_str()),
         (Reported::Retry, "STANDBY_BEHIND"),
@@ -315,7 +317,7 @@ async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_
     );
     request = order(&ward.case, step, 2, Duration::from_secs(6));
     request.leaked = true;
-    let report = executor.perform(&request).await.unwrap();
+    let report = perform(&executor, &request).await.unwrap();
     assert_eq!(report.outcome(), Reported::AlreadyTrue, "{report:?}");
     let named = "standby ward at 127.0.0.1: behind; the step did not wait for it";
     assert!(report.proof.iter().any(|line| line == named), "{report:?}");

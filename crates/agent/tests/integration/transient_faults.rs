@@ -18,7 +18,7 @@ use sqlx::{Connection, PgConnection};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use crate::fixture::{self, FORWARD, FixedCredential, TestInstance, TestTenant, allowed, order};
+use crate::fixture::{self, FORWARD, FixedCredential, TestInstance, TestTenant, allowed, order, perform};
 
 /// A file system in memory, small enough to be filled; it ends with this value. It takes root.
 struct SmallDisk(PathBuf);
@@ -89,7 +89,7 @@ async fn a_full_disk_is_said_and_nothing_is_lost_or_left() {
     // Nor can anything be taken away while there is no room; afterwards it can, and nothing is left.
     disk.fill();
     // It may work: then it is done already.
-    let _ = reeve_agent::steps::undo("create_database", &late.context()).await;
+    let _ = crate::fixture::undo("create_database", &late.context()).await;
     disk.clear();
     bench.host.ensure_running().await.unwrap();
     late.undo_all().await;
@@ -108,8 +108,7 @@ async fn a_step_that_hangs_ends_with_its_time_says_so_and_leaves_no_session_behi
     let holder = hold_up(&bench, &case).await;
     let limit = Duration::from_secs(2);
     let began = Instant::now();
-    let hung: StepReport = executor
-        .perform(&order(&case, (3, "migrate"), 1, limit))
+    let hung: StepReport = perform(&executor, &order(&case, (3, "migrate"), 1, limit))
         .await
         .unwrap();
     assert!(began.elapsed() >= limit, "it had its time");
@@ -117,15 +116,13 @@ async fn a_step_that_hangs_ends_with_its_time_says_so_and_leaves_no_session_behi
     assert_eq!(hung.code, "TIMEOUT");
     assert_eq!(hung.error, "did not finish within 2 s");
     // Asked again, the journal answers: it is not done twice.
-    let again = executor
-        .perform(&order(&case, (3, "migrate"), 1, limit))
+    let again = perform(&executor, &order(&case, (3, "migrate"), 1, limit))
         .await
         .unwrap();
     assert_eq!(again, hung);
 
     holder.close().await.unwrap();
-    let done = executor
-        .perform(&order(&case, (3, "migrate"), 2, limit * 30))
+    let done = perform(&executor, &order(&case, (3, "migrate"), 2, limit * 30))
         .await
         .unwrap();
     assert_eq!(done.outcome(), Reported::AlreadyTrue, "{done:?}");
@@ -148,9 +145,9 @@ async fn a_step_that_hangs_is_given_up_once_its_operation_turns_back() {
 
     let rolls_back = async {
         while migrating(&bench).await == 0 {}
-        executor.perform(&back).await.unwrap()
+        perform(&executor, &back).await.unwrap()
     };
-    let both = async { tokio::join!(executor.perform(&hangs), rolls_back) };
+    let both = async { tokio::join!(perform(&executor, &hangs), rolls_back) };
     let both = tokio::time::timeout(Duration::from_secs(60), both).await;
     let (hung, undone) = both.expect("what hung was waited for");
     let hung = hung.unwrap();
@@ -238,7 +235,7 @@ async fn an_outcome_that_the_agents_own_disk_does_not_take_is_never_said_to_be_d
     let limit = Duration::from_secs(3);
     let ask = |step, attempt| {
         let (executor, order) = (executor.clone(), order(&case, step, attempt, limit));
-        async move { executor.perform(&order).await.unwrap() }
+        async move { perform(&executor, &order).await.unwrap() }
     };
     // Not even that there is a new epoch can be kept: nothing is done.
     disk.fill();
@@ -333,7 +330,7 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
 const MINUTE: Duration = Duration::from_secs(60);
 
 async fn try_again(executor: Arc<StepExecutor>, order: StepOrder) -> StepReport {
-    executor.perform(&order).await.unwrap()
+    perform(&executor, &order).await.unwrap()
 }
 
 /// A first try ends within its time, and says why.
@@ -344,7 +341,7 @@ async fn is_waited_for_in_vain(
     why: (&str, &str),
 ) {
     let (limit, began) = (Duration::from_secs(3), Instant::now());
-    let refused = executor.perform(&order(case, step, 1, limit)).await.unwrap();
+    let refused = perform(executor, &order(case, step, 1, limit)).await.unwrap();
     assert_eq!(
         (refused.outcome(), refused.code.as_str(), refused.error.as_str()),
         (Reported::Retry, why.0, why.1)

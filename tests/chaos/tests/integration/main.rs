@@ -1,5 +1,6 @@
 //! Fault injection against real processes.
 
+mod agent_panics;
 mod demo_and_dev;
 mod disk;
 mod divergence;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal};
-use tracing::error;
+use tracing::{Instrument, error};
 
 /// Time to tell its client why.
 const FAREWELL: Duration = Duration::from_millis(250);
@@ -19,12 +19,13 @@ const DESCRIPTORS_MAX: i32 = 64;
 pub(crate) fn end(pid: i32) -> io::Result<()> {
     let process = pidfd_open(Pid::from_raw(pid).ok_or(Errno::SRCH)?, PidfdFlags::empty())?;
     pidfd_send_signal(&process, Signal::TERM)?;
-    tokio::spawn(async move {
+    let disconnect = async move {
         tokio::time::sleep(FAREWELL).await;
         if let Err(error) = cut(&process) {
             error!(pid, %error, "a session does not terminate, and its connection cannot be closed: stop its client");
         }
-    });
+    };
+    tokio::spawn(disconnect.in_current_span());
     Ok(())
 }
 

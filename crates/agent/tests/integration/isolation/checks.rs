@@ -30,7 +30,9 @@ use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::time::Instant;
 
-use crate::fixture::{FORBIDDEN, FORWARD, FixedCredential, TestInstance, TestTenant, allowed, order};
+use crate::fixture::{
+    FORBIDDEN, FORWARD, FixedCredential, TestInstance, TestTenant, allowed, order, perform,
+};
 use crate::violations::{SEEDS, Seed};
 
 /// Two hospitals side by side.
@@ -876,7 +878,7 @@ async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
     // Nobody has a turn: what is known is what a scan has proved.
     let (checker, rounds) = go_round(0);
     let scan = order(&pair.a, (1, "probe"), 1, Duration::from_secs(30));
-    let scanned = executor.perform(&scan).await.unwrap();
+    let scanned = perform(&executor, &scan).await.unwrap();
     assert_eq!(scanned.outcome(), Reported::Done, "{scanned:?}");
     until_reported(&checker, "a scan", |round| round.scope.probed.contains(a)).await;
     rounds.abort();

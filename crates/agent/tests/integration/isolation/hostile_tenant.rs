@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use reeve_agent::credentials::{Login, Slot};
 use reeve_agent::postgres::{Instance, random_password};
-use reeve_agent::steps::{Context, forward};
+use reeve_agent::steps::Context;
 use sqlx::{AssertSqlSafe, PgConnection};
 
-use crate::fixture::{self, TestInstance, TestTenant};
+use crate::fixture::{self, TestInstance, TestTenant, forward};
 
 /// Nothing here takes longer, unless it hangs.
 const TIMEOUT: Duration = Duration::from_secs(120);

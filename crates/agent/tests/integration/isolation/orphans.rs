@@ -12,7 +12,7 @@ use reeve_agent::executor::journal::Journal;
 use reeve_agent::postgres::identifiers::RoleSuffix;
 use reeve_domain::TenantId;
 
-use crate::fixture::{FORWARD, TestInstance, TestTenant, allowed, order};
+use crate::fixture::{FORWARD, TestInstance, TestTenant, allowed, order, perform};
 
 /// A registry that knows of no tenant.
 struct EmptyRegistry;
@@ -171,7 +171,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
     // Without its roles it may have moved, so the registry decides whether it belongs here, until it is proved to be gone.
     for (step, is_gone) in [((2, "drop_roles"), None), ((3, "prove_absence"), Some(&true))] {
         let request = order(&case, step, 1, Duration::from_secs(30));
-        let reported = executor.perform(&request).await.unwrap();
+        let reported = perform(&executor, &request).await.unwrap();
         assert!(reported.error.is_empty(), "{reported:?}");
         assert_eq!(executor.ordered().get(&id), is_gone, "{}", step.1);
     }

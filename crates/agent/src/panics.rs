@@ -1,0 +1,37 @@
+//! Ends the process when one of the agent's tasks or threads panics.
+//!
+//! Tokio would drop the task and go on, and an agent without its certificate renewal or its lease would look healthy. The
+//! service manager starts the agent again, and it adopts the PostgreSQL that kept running.
+
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt;
+
+/// `EX_SOFTWARE` of `sysexits.h`.
+const EXIT_CODE: i32 = 70;
+
+tokio::task_local! {
+    static CONTAINED: ();
+}
+
+/// From now on, any panic outside [`contain`] ends the process.
+pub(crate) fn exit_on_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        if CONTAINED.try_with(|_| ()).is_err() {
+            tracing::error!("the agent exits after a panic; PostgreSQL keeps running");
+            #[allow(clippy::disallowed_methods, reason = "an orderly exit would stop PostgreSQL")]
+            std::process::exit(EXIT_CODE);
+        }
+    }));
+}
+
+/// Returns `None` if `work` panics. For steps: the registry would order one again after each restart, so one tenant's
+/// step could keep the agent down.
+pub(crate) async fn contain<T>(work: impl Future<Output = T>) -> Option<T> {
+    CONTAINED
+        .scope((), AssertUnwindSafe(work).catch_unwind())
+        .await
+        .ok()
+}

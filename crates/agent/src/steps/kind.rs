@@ -1,0 +1,205 @@
+//! The steps that an agent runs, and for each its lock, its timeout and where it runs.
+
+use std::fmt;
+
+use reeve_domain::operation::Goal;
+
+use crate::postgres::Error;
+
+/// A step that this agent supports. An order's name is parsed into it once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StepKind {
+    goal: Goal,
+    spec: StepSpec,
+}
+
+/// How the executor treats a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StepSpec {
+    pub lock: Lock,
+    pub timeout: Timeout,
+    pub runs_on: RunsOn,
+    /// Whether what it did must be on the standbys before it is reported.
+    pub waits_for_quorum: bool,
+    pub files: ChannelFiles,
+}
+
+/// What a step excludes while it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lock {
+    /// The tenant's other steps, and its isolation checks.
+    Tenant,
+    /// Only the steps of its own operation, so that a backup does not hold up a rotation.
+    Operation,
+    /// The shadow database, which a drift check changes. The tenant is only read.
+    Shadow,
+}
+
+/// What the order's time limit applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Timeout {
+    /// The whole step. The registry times it out too.
+    Total,
+    /// The time since its last progress. Heartbeats list the step, so only the agent times it out.
+    NoProgress,
+}
+
+/// Which member of a group may run a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunsOn {
+    Primary,
+    AnyMember,
+}
+
+/// What a step does with the files of its tenant's channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChannelFiles {
+    Unused,
+    /// Reads them, but not in its undo.
+    Read,
+    /// Reads them in its undo too.
+    ReadBothWays,
+    /// Runs them in the tenant's database. The undo does not need them.
+    Run,
+    /// Runs them in the tenant's database, and reads them in its undo.
+    RunAndReadInUndo,
+}
+
+impl StepKind {
+    /// Fails for a step of a later release, and for one that the registry runs itself.
+    pub fn parse(name: &str) -> Result<StepKind, Error> {
+        let kind = StepKind::all().find(|kind| kind.name() == name);
+        kind.ok_or_else(|| unsupported(name))
+    }
+
+    /// The steps that the registry orders only from an agent that lists them.
+    pub fn announced() -> Vec<String> {
+        let kinds = StepKind::all().filter(|kind| kind.goal.must_be_announced());
+        kinds.map(|kind| kind.name().to_owned()).collect()
+    }
+
+    fn all() -> impl Iterator<Item = StepKind> {
+        let kind = |goal| spec_of(goal).map(|spec| StepKind { goal, spec });
+        Goal::ALL.into_iter().filter_map(kind)
+    }
+
+    pub fn goal(self) -> Goal {
+        self.goal
+    }
+
+    pub fn name(self) -> &'static str {
+        self.goal.as_str()
+    }
+
+    pub fn spec(self) -> StepSpec {
+        self.spec
+    }
+
+    /// Whether it runs the tenant's own SQL, which takes as long as it takes.
+    pub fn runs_files(self, undo: bool) -> bool {
+        !undo
+            && matches!(
+                self.spec.files,
+                ChannelFiles::Run | ChannelFiles::RunAndReadInUndo
+            )
+    }
+
+    /// Whether a pushed channel must be fetched before it runs.
+    pub fn needs_files(self, undo: bool) -> bool {
+        match self.spec.files {
+            ChannelFiles::Unused => false,
+            ChannelFiles::Read | ChannelFiles::Run => !undo,
+            ChannelFiles::ReadBothWays | ChannelFiles::RunAndReadInUndo => true,
+        }
+    }
+}
+
+impl fmt::Display for StepKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// `None`: the registry runs it. There is no wildcard, so that a new step does not compile until it has a row.
+fn spec_of(goal: Goal) -> Option<StepSpec> {
+    use ChannelFiles::{Read, ReadBothWays, Run, RunAndReadInUndo, Unused};
+    use Lock::{Operation, Shadow, Tenant};
+    use RunsOn::{AnyMember, Primary};
+    use Timeout::{NoProgress, Total};
+
+    let (lock, timeout, runs_on, waits_for_quorum, files) = match goal {
+        Goal::CreateRoles
+        | Goal::CreateDatabase
+        | Goal::OpenDoors
+        | Goal::Probe
+        | Goal::Audit
+        | Goal::ChangeDoors
+        | Goal::PrepareLogin
+        | Goal::RetireLogin
+        | Goal::CloseDoors
+        | Goal::FreezeWrites
+        | Goal::RetireDatabase
+        | Goal::DropDatabase
+        | Goal::DropRoles
+        | Goal::ProveAbsence => (Tenant, Total, Primary, true, Unused),
+        Goal::Migrate | Goal::Seed => (Tenant, Total, Primary, true, Run),
+        Goal::ChangeSchema => (Tenant, NoProgress, Primary, true, RunAndReadInUndo),
+        Goal::CheckDrift => (Shadow, NoProgress, Primary, true, ReadBothWays),
+        Goal::TakeBackup => (Operation, NoProgress, AnyMember, false, Unused),
+        Goal::VerifyBackup => (Operation, NoProgress, Primary, false, Unused),
+        Goal::DeleteBackups => (Operation, NoProgress, Primary, false, Unused),
+        Goal::ExportDatabase => (Operation, NoProgress, Primary, false, Unused),
+        Goal::LoadDatabase => (Operation, NoProgress, Primary, true, Read),
+        Goal::DropSideDatabase => (Operation, NoProgress, Primary, true, Unused),
+        Goal::SwapDatabase => (Tenant, NoProgress, Primary, true, Unused),
+        Goal::Activate
+        | Goal::Release
+        | Goal::KeepDoors
+        | Goal::PublishCredential
+        | Goal::DrainClients
+        | Goal::SwitchGroup => return None,
+    };
+    Some(StepSpec {
+        lock,
+        timeout,
+        runs_on,
+        waits_for_quorum,
+        files,
+    })
+}
+
+pub(super) fn unsupported(name: &str) -> Error {
+    Error::permanent(
+        "UNKNOWN_STEP",
+        format!("this agent does not support the step {name}"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_parses_only_if_an_agent_runs_the_step() {
+        assert_eq!(StepKind::parse("open_doors").unwrap().goal(), Goal::OpenDoors);
+        for name in ["activate", "Probe", "a_later_step", ""] {
+            assert_eq!(
+                StepKind::parse(name).unwrap_err().code(),
+                "UNKNOWN_STEP",
+                "{name}"
+            );
+        }
+    }
+
+    /// A registry of release 0.1 orders these only from an agent that lists them.
+    #[test]
+    fn the_steps_of_release_0_1_are_announced() {
+        let announced = StepKind::announced();
+        let released = "take_backup verify_backup delete_backups load_database swap_database drop_side_database \
+            export_database change_schema check_drift freeze_writes retire_database";
+        for name in released.split(' ') {
+            assert!(announced.iter().any(|step| step == name), "{name}");
+        }
+        assert!(!announced.iter().any(|step| step == "create_roles"));
+    }
+}

@@ -18,7 +18,7 @@ use crate::output::format::OutputFormat;
 use crate::output::meter::Meter;
 use crate::output::page::folded;
 use crate::output::views::operation::{FinishedOperation, Operation};
-use crate::output::{Show, plain, took};
+use crate::output::{Show, plain, step_label, took};
 use crate::session::{Colour, Session};
 
 const FAILED: &str = "✗";
@@ -300,7 +300,11 @@ fn change(step: &v1::Step) -> ProgressLine {
     if let Some(proof) = step.proof.last().filter(|_| is_over && step.error.is_empty()) {
         description = format!("{description:<6}  {proof}");
     }
-    let text = format!("{:<18} {:<16} {description}", step.name, step.addressee);
+    let text = format!(
+        "{:<18} {:<16} {description}",
+        step_label(&step.name),
+        step.addressee
+    );
     ProgressLine {
         mark,
         colour,
@@ -340,7 +344,7 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_goes_on_below_the_last_column() {
-        let text = "create_roles       agent/vn-1       206 ms  roles: group, owner, two logins";
+        let text = "create roles       agent/vn-1       206 ms  roles: group, owner, two logins";
         assert_eq!(fitted(text, None), text);
         assert_eq!(fitted(text, Some(80)), text);
         let below = "\n                                       owner, two logins";

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::failure::Failure;
 
-pub use humanize::{ago_ms, bytes, plain, rough, time, to_the_second, took};
+pub use humanize::{ago_ms, bytes, plain, rough, step_label, time, to_the_second, took};
 pub use page::{Page, PageOptions, col, cut, pairs, spare, table, wide, wrap};
 
 /// A result.

@@ -102,7 +102,7 @@ ended      2026-11-23T22:15:03.1Z
 took       3.1 s
 
 STEP          BY          STATE   ATTEMPT  TOOK   ERROR
-create_roles  agent/vn-1  undone  -        42 ms  -
+create roles  agent/vn-1  undone  -        42 ms  -
 migrate       agent/vn-1  failed  -        42 ms  V3: no such table";
     assert_eq!(Operation::from(operation()).table(), expected);
 
@@ -110,7 +110,7 @@ migrate       agent/vn-1  failed  -        42 ms  V3: no such table";
     proved.steps[0].proof = vec!["roles: five are there".into(), "none has an attribute".into()];
     proved.steps[1].proof = vec!["V1 applied".into()];
     let log = "\n
-create_roles  roles: five are there
+create roles  roles: five are there
               none has an attribute
 migrate       V1 applied";
     assert_eq!(Operation::from(proved).table(), format!("{expected}{log}"));

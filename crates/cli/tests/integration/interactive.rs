@@ -104,7 +104,13 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
         let (code, text) = watching.ended()?;
         ensure!(code == Some(0), "{code:?} {text}");
         fits(&text, width.into())?;
-        for step in ["create_roles", "create_database", "migrate", "audit", "activate"] {
+        for step in [
+            "create roles",
+            "create database",
+            "migrate",
+            "check isolation",
+            "activate",
+        ] {
             ensure!(text.contains(&format!("✓ {step}")), "{step} at {width}:\n{text}");
         }
     }

@@ -5,7 +5,8 @@ use serde::Serialize;
 
 use crate::output::meter::StepProgress;
 use crate::output::{
-    Freshness, Page, Show, col, cut, lines, pairs, plain, spare, table, time, to_the_second, took, wide, wrap,
+    Freshness, Page, Show, col, cut, lines, pairs, plain, spare, step_label, table, time, to_the_second,
+    took, wide, wrap,
 };
 
 #[derive(Clone, Debug, Serialize)]
@@ -132,7 +133,7 @@ impl Operation {
                 String::new()
             };
             vec![
-                step.name.clone(),
+                step_label(&step.name),
                 step.addressee.clone(),
                 step.state.clone(),
                 attempt,
@@ -161,7 +162,7 @@ impl Operation {
     fn log(&self) -> Page {
         let proved = self.steps.iter().filter(|step| !step.proof.is_empty());
         let rows: Vec<_> = proved
-            .map(|step| vec![step.name.clone(), step.proof.join("\n")])
+            .map(|step| vec![step_label(&step.name), step.proof.join("\n")])
             .collect();
         match rows.is_empty() {
             true => Page::default(),

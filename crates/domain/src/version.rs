@@ -28,7 +28,7 @@ pub struct Versions {
 
 impl Versions {
     /// What this program knows.
-    pub const KNOWN: Versions = Versions { min: OLDEST, max: 9 };
+    pub const KNOWN: Versions = Versions { min: OLDEST, max: 10 };
 
     /// Whether a cluster at this version may be taken part in.
     pub fn holds(self, version: u32) -> bool {
@@ -73,6 +73,8 @@ pub const REPLICATION: u32 = 9;
 pub const BACKUPS: u32 = 9;
 /// Since here tenants can be migrated while they are in use.
 pub const MIGRATIONS: u32 = 9;
+/// Since here restores are compared with their backups, a whole server can be recovered, and a region can have a second store.
+pub const CHECKED_RESTORES: u32 = 10;
 
 /// Layouts of a log entry, and since which version each is written.
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];

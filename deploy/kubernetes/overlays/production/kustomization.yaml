@@ -9,7 +9,7 @@ resources:
 images:
   - name: reeve
     newName: registry.example/reeve
-    newTag: 0.1.0
+    newTag: 0.2.0
 patches:
   - path: settings.yaml
   - target: { kind: StatefulSet, name: reeve-db }

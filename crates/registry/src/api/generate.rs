@@ -15,7 +15,7 @@ use crate::authority::Authority;
 /// The version of a new tenant's credential.
 const VERSION_FIRST: u64 = 1;
 
-/// An order with everything in it that must not be decided twice.
+/// Builds the create command, with all ids and secrets generated in advance.
 pub(super) fn tenant(authority: &Authority, wanted: NewTenantSpec) -> Result<Create, Status> {
     let identity = identity(authority)?;
     Ok(Create {

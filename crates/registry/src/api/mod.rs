@@ -45,15 +45,15 @@ pub use middleware::forward::ForwardedCallExecutor;
 
 const HEALTH_BYTES_MAX: usize = 4 << 10;
 
-/// How the doors are kept.
+/// Options of the API server.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     pub limits: Limits,
-    /// Whether the empty call is served, which only measuring needs.
+    /// Whether to serve the empty call, which only benchmarks need.
     pub empty: bool,
 }
 
-/// Why the doors could not be built.
+/// Why the routes could not be built.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The descriptors that this program carries cannot be read.
@@ -75,9 +75,9 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         .fold(builder, |builder, name| builder.with_service_name(name))
 }
 
-/// All services of port 7400, for a server whose connections say who their peer is.
+/// All services of port 7400, for a server whose connections carry the peer's identity.
 ///
-/// Once `leaving` is cancelled, what is open for as long as its caller likes ends; calls go on to their ends.
+/// Once `shutdown` is cancelled, open-ended calls end; other calls run to completion.
 pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) -> Result<Routes, Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
     tokio::spawn(services::health::run(reporter, node.consensus.clone()));
@@ -93,7 +93,7 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
     }
     let context_of = || ctx.clone();
     let resolver = Arc::new(services::resolver::ResolverHandler::new(context_of()));
-    // Nobody needs to be known to ask for health, and none of its questions is long.
+    // Health checks need no authentication, and their requests are small.
     let routes = Routes::new(health.max_decoding_message_size(HEALTH_BYTES_MAX))
         .add_service(reflection.max_decoding_message_size(request_bytes))
         .add_service(reflection_v1alpha.max_decoding_message_size(request_bytes))
@@ -136,7 +136,7 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
             BackupServiceServer,
             services::backup::BackupHandler { ctx: context_of() }
         ))
-        // A push may be larger than other requests; `room` holds each call to its own limit.
+        // A push may be larger than other requests; `concurrency` applies each call's own limit.
         .add_service(
             SchemaServiceServer::new(services::schema::SchemaHandler { ctx: context_of() })
                 .max_decoding_message_size(request_bytes.max(MESSAGE_BYTES_MAX)),

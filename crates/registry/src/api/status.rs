@@ -12,13 +12,13 @@ use tonic::{Code, Status};
 
 use crate::policy::Denied;
 
-/// Between two tries of a caller that came while there was no leader.
+/// The retry delay suggested while there is no leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(250);
 
-/// Groups whose obstacle a message names.
+/// The most groups whose obstacle a message names.
 const GROUPS_NAMED_MAX: usize = 5;
 
-/// Says of a refusal that it was decided by a State that may be old, as `Freshness.stale` says of an answer.
+/// Marks an error as based on a possibly stale State, as `Freshness.stale` marks a response.
 pub(super) const STALE: (&str, &str) = ("stale", "true");
 
 impl From<Denied> for Status {
@@ -33,7 +33,7 @@ impl From<Denied> for Status {
     }
 }
 
-/// A refusal of the state machine, and what State can say of its cause.
+/// Converts a refusal of the state machine, adding what State shows about its cause.
 pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
     let status = match refusal {
         Refusal::NoCapacity { region, class } => {
@@ -92,7 +92,7 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
 /// Why no group of a region takes a new database, group by group, and what to do about it.
 fn no_capacity_message(state: &State, region: &Name, class: Class) -> String {
     let class_name = class.as_str();
-    // The refusal may be an answer that was remembered.
+    // The refusal may be the stored response to an earlier attempt.
     let there = state.groups.values().filter(|group| &group.region == region);
     if there.count() > obstacles(state, region, class).count() {
         return format!(
@@ -119,7 +119,7 @@ pub(super) fn no_tenant(text: &str) -> Status {
     error::refusal(&Refusal::TenantNotFound(text.to_owned()))
 }
 
-/// The same, and as of when: a client may remember it until something newer is known.
+/// Like `no_tenant`, with the revision: a client may cache the error until it sees a newer one.
 pub(super) fn no_tenant_at(text: &str, revision: Revision, is_stale: bool) -> Status {
     let message = Refusal::TenantNotFound(text.to_owned()).to_string();
     let revision = revision.to_string();
@@ -128,7 +128,7 @@ pub(super) fn no_tenant_at(text: &str, revision: Revision, is_stale: bool) -> St
     error::status(Reason::TenantNotFound, message, &metadata)
 }
 
-/// Nobody decided in time.
+/// No leader decided the request in time.
 pub(super) fn no_leader() -> Status {
     let message = "no leader was found in time; retry with the same request_id";
     error::retry(Reason::NoLeader, message, LEADER_PAUSE)
@@ -145,14 +145,14 @@ pub(super) fn behind(message: impl Into<String>) -> Status {
     error::retry(Reason::NotCaughtUp, message, LEADER_PAUSE)
 }
 
-/// Something of ours is broken; the cause is in this node's log and not in the answer.
+/// An internal error. The cause goes to this node's log, not into the response.
 pub(super) fn internal(what: &str, cause: &(dyn std::error::Error + 'static)) -> Status {
     tracing::error!(what, cause, "a call failed");
     error::status(Reason::Internal, format!("{what}; see this node's log"), &[])
 }
 
-/// A request that could not be read says so as every refusal does, in the field `request`. It was read by the library
-/// that all calls go through, which calls it a defect of the node's; what is one indeed says more than that.
+/// Converts tonic's bare error for an undecodable request into a field error on `request`. tonic reports it as an
+/// internal error; real internal errors have a reason and stay unchanged.
 pub(super) fn unreadable(status: Status) -> Status {
     let is_bare = error::info(&status).reason == Reason::Unspecified;
     match status.code() {
@@ -164,8 +164,8 @@ pub(super) fn unreadable(status: Status) -> Status {
     }
 }
 
-/// The library says nothing of a call that it does not know, and why of a body that it does not unpack. What the
-/// caller could do instead stays beside it.
+/// tonic gives no message for an unknown method, and gives one for an unsupported compression. Its metadata, which
+/// lists the accepted encodings, is kept.
 fn not_offered(status: &Status) -> Status {
     let message = match status.message() {
         "" => {
@@ -178,7 +178,7 @@ fn not_offered(status: &Status) -> Status {
     refusal
 }
 
-/// An answer that does not belong to its command: a defect of ours.
+/// The error for a response type that does not match its command, which is a bug.
 pub(super) fn odd_answer(what: &'static str) -> Status {
     tracing::error!(what, "the state machine returned an unexpected response type");
     error::status(

@@ -11,19 +11,19 @@ use reeve_proto::codec::Protobuf;
 use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
 
-/// What answers one call.
+/// The handler of one unary RPC.
 #[tonic::async_trait]
 pub(super) trait UnaryHandler: Send + Sync + 'static {
     const RPC: Rpc;
     type Asked: Message + Default + 'static;
-    /// On the wire it is the call's response.
+    /// Must encode as the RPC's response message.
     type Answer: Message + 'static;
 
     async fn answer(self: Arc<Self>, request: Request<Self::Asked>)
     -> Result<Response<Self::Answer>, Status>;
 }
 
-/// Serves it, before any generated service.
+/// Adds the handler's route, which takes precedence over the generated service.
 pub(super) fn route<U: UnaryHandler>(router: Router, handler: Arc<U>, request_bytes: usize) -> Router {
     let serve = move |request: axum::extract::Request| async move {
         let mut grpc =

@@ -39,11 +39,11 @@ use crate::node::context::NodeContext;
 use crate::policy::{self, Denied, Intent, Permit};
 use reeve_consensus::{PublishedState, ReadConsistency, ReadView, RemovalPermit, Unavailable};
 
-/// A node without word from a quorum for so long says so unasked.
+/// After this long without contact with a quorum, a node marks its responses as stale even if the caller set no bound.
 const FRESH_MAX: Duration = Duration::from_secs(10);
-/// A certificate proves that its holder was enrolled; a node that does not know it yet asks once.
+/// Timeout of the one linearizable read that a node makes when it does not know a certificate's principal yet.
 const RECOGNISE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two tries of the archive's own repair.
+/// The retry delay suggested while the archive repairs itself.
 pub(super) const ARCHIVE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Shared by all handlers of one node; cheap to clone.
@@ -52,20 +52,20 @@ pub(super) struct HandlerContext {
     pub node: NodeContext,
     pub rate_limits: Arc<RateLimits>,
     pub concurrency: Arc<ConcurrencyLimiter>,
-    /// Turns to send a whole listing.
+    /// Permits to send an initial listing.
     pub listings: FairSemaphore,
-    /// The turn to sign records for an agent.
+    /// Held while signing records for an agent.
     pub signing: Arc<Mutex<()>>,
     pub hashes: StateHashCache,
     pub content_hashes: StateHashCache,
     pub newest: OperationIndex,
     relay: WakerRelay,
     linearizing: ReadBatcher<ReadView>,
-    /// This node is about to stop.
+    /// Cancelled when this node is about to stop.
     pub shutdown: CancellationToken,
 }
 
-/// The State of one moment.
+/// An immutable snapshot of State.
 #[derive(Clone, Debug)]
 pub(super) struct StateView(Arc<PublishedState>);
 
@@ -78,7 +78,7 @@ impl Deref for StateView {
 }
 
 impl StateView {
-    /// With the log entry that it goes up to.
+    /// The State with the index of its last applied log entry.
     pub(super) fn published(&self) -> Arc<PublishedState> {
         self.0.clone()
     }
@@ -91,15 +91,15 @@ pub(super) struct StateRead {
     pub freshness: v1::Freshness,
 }
 
-/// What a proposal brought, and a State that has it.
+/// A proposal's result, and a State that includes the change.
 pub(super) struct ProposalOutcome {
     pub answer: Answer,
-    /// The change's own; the State may hold later ones.
+    /// The revision of the change. `state` may include later changes.
     pub revision: Revision,
     pub state: StateView,
 }
 
-/// What is seen of agents now.
+/// The current liveness of agents.
 pub(super) struct LivenessView {
     pub state: StateView,
     pub liveness: AgentLiveness,
@@ -139,14 +139,14 @@ impl HandlerContext {
         }
     }
 
-    /// The call that the door let in, and what it asks.
+    /// Splits a request into the call that the middleware admitted and its message.
     pub(super) fn admit<T>(&self, request: Request<T>) -> Result<(AdmittedCall, T), Status> {
         let (_, mut extensions, wire) = request.into_parts();
         let call = extensions.remove::<AdmittedCall>().ok_or(Denied::NoIdentity)?;
         Ok((call, wire))
     }
 
-    /// Counts a refusal for coming too fast, or for too many at once.
+    /// Counts a rejection by a rate or concurrency limit.
     pub(super) fn counted<T>(&self, class: LimitClass, checked: Result<T, Status>) -> Result<T, Status> {
         if checked.is_err() {
             self.node.metrics.too_much(class.as_str());
@@ -154,7 +154,8 @@ impl HandlerContext {
         checked
     }
 
-    /// The caller is known and its role holds the action. Who joined a moment ago may be new to this node.
+    /// Checks that the caller is known and its role allows the action. If the caller is unknown, catches up first: this
+    /// node may not have applied a recent enrollment.
     pub(super) async fn recognise(&self, call: &AdmittedCall) -> Result<(), Status> {
         match policy::authorize_role(&self.state(), &call.caller, call.action()) {
             Ok(_) => Ok(()),
@@ -173,12 +174,12 @@ impl HandlerContext {
         }
     }
 
-    /// The State of now, as this node has it.
+    /// This node's current State.
     pub(super) fn state(&self) -> StateView {
         StateView(self.node.consensus.published())
     }
 
-    /// The State of now when it holds what is looked for; otherwise one that nobody is ahead of.
+    /// Returns the current State if it satisfies `holds`; otherwise makes a linearizable read.
     pub(super) async fn state_with(
         &self,
         call: &AdmittedCall,
@@ -191,7 +192,7 @@ impl HandlerContext {
         Ok(self.read(call, ReadConsistency::Linearizable).await?.state)
     }
 
-    /// A State as fresh as asked, or flagged when a bound does not hold.
+    /// Reads State at the requested level. The result is marked stale if it exceeds the staleness bound.
     pub(super) async fn read(
         &self,
         call: &AdmittedCall,
@@ -210,7 +211,8 @@ impl HandlerContext {
         Ok(self.reading(StateView(view.published), view.staleness, view.stale))
     }
 
-    /// Waits for consensus. A call that was handed on runs on its very thread, and must not need the calls' one.
+    /// Waits for consensus. A forwarded call runs on the consensus thread and must not depend on the API thread, so it
+    /// bypasses the relay.
     async fn wait<F: Future + Unpin>(&self, call: &AdmittedCall, work: F) -> F::Output {
         match call.is_forwarded {
             true => work.await,
@@ -218,9 +220,9 @@ impl HandlerContext {
         }
     }
 
-    /// What this node has, at once.
+    /// Reads this node's State without waiting.
     pub(super) fn stale(&self) -> StateRead {
-        // The age last: who is stopped for a while between the two has an older view, and says so.
+        // Read the age last, so that a pause between the two reads is included in the reported staleness.
         let state = self.state();
         let staleness = self.node.consensus.age_of(&state.0);
         let freshness = self.freshness(state.revision, staleness);
@@ -231,7 +233,7 @@ impl HandlerContext {
         }
     }
 
-    /// What this node says of itself unasked.
+    /// The freshness that this node reports when the caller set no staleness bound.
     pub(super) fn freshness(&self, revision: Revision, staleness: Option<Duration>) -> v1::Freshness {
         let stale = staleness.is_none_or(|staleness| staleness > FRESH_MAX);
         convert::freshness(revision, staleness, stale, self.node.node_id)
@@ -256,15 +258,16 @@ impl HandlerContext {
         self.reach(revision.next()).await;
     }
 
-    /// What makes this change happen once.
+    /// Builds the request's idempotency key.
     pub(super) fn key<R: CanonicalRequest>(&self, call: &AdmittedCall, wire: &R) -> Result<Key, BadField> {
-        // While nothing changes, log time stands still: what would be forgotten with the next change counts as forgotten.
+        // Log time stands still without writes. Use the wall clock too, so that an id that the next write would expire
+        // counts as expired.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = self.state().clock.max(Stamp(wall.as_millis() as u64));
         idempotency::key(call.rpc, wire, now)
     }
 
-    /// Proposes, and answers with a State that has the change.
+    /// Proposes a command, and returns a State that includes the change.
     pub(super) async fn propose(
         &self,
         call: &AdmittedCall,
@@ -286,7 +289,7 @@ impl HandlerContext {
         })
     }
 
-    /// Lets a node leave, in its turn.
+    /// Proposes a node's removal while the caller holds the removal permit.
     pub(super) async fn propose_with_permit(
         &self,
         call: &AdmittedCall,
@@ -303,13 +306,14 @@ impl HandlerContext {
         answer.map(drop)
     }
 
-    /// The turn to let a node leave.
+    /// Waits for the permit that serializes node removals.
     pub(super) async fn removal_permit(&self, call: &AdmittedCall) -> Result<RemovalPermit, Status> {
         let removal_permit = self.node.consensus.removal_permit(call.deadline).await;
         removal_permit.map_err(unavailable)
     }
 
-    /// The same, or only what would come of it: every refusal that can be foreseen, and a State that nobody else sees.
+    /// Like `propose`, but with `validate_only` it returns any foreseeable refusal, or the result on a private copy of
+    /// State.
     pub(super) async fn propose_or_dry_run(
         &self,
         call: &AdmittedCall,
@@ -336,7 +340,7 @@ impl HandlerContext {
         })
     }
 
-    /// What is seen of agents now: the leader's memory, wherever this node stands.
+    /// The current liveness of agents, from the leader's memory, whichever node this is.
     pub(super) async fn liveness(&self) -> LivenessView {
         let liveness = self.node.liveness.read().await;
         let state = self.state();
@@ -347,7 +351,7 @@ impl HandlerContext {
         }
     }
 
-    /// Passes a heartbeat on; whether the leader heard it.
+    /// Forwards a heartbeat, and returns whether the leader received it.
     pub(super) async fn record_heartbeat(&self, beat: AgentHeartbeat) -> bool {
         self.node.liveness.report(beat).await
     }
@@ -365,7 +369,7 @@ impl HandlerContext {
         self.archived(move || archive.operation(&id)).await
     }
 
-    /// Reads the archive off the threads that answer.
+    /// Reads the archive on a blocking thread, so that request threads stay free.
     pub(super) async fn archived<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, ArchiveError> + Send + 'static,
@@ -397,7 +401,6 @@ impl HandlerContext {
         Ok((known.of, known.hash))
     }
 
-    /// This node.
     pub(super) fn node_id(&self) -> NodeId {
         self.node.node_id
     }

@@ -1,7 +1,7 @@
 //! An index of operations, newest first, updated from State so that a page can start at any key.
 //!
 //! ```text
-//! last looked at ─► what differs from the State of now ─► order ─► a page of it
+//! last indexed State ─► diff with the current State ─► order ─► a page of it
 //! ```
 
 use std::cmp::Reverse;
@@ -16,7 +16,7 @@ use reeve_domain::{Operation, OperationId, Stamp};
 
 type Operations = OrdMap<OperationId, Arc<Operation>>;
 
-/// Where an operation stands in a listing.
+/// An operation's position in a listing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OperationSortKey(Reverse<Stamp>, OperationId);
 
@@ -45,7 +45,7 @@ impl fmt::Display for OperationSortKey {
     }
 }
 
-/// The order of what was looked at last. Cheap to clone.
+/// The sort order of the operations that were last indexed. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct OperationIndex(Arc<Mutex<IndexState>>);
 
@@ -56,7 +56,7 @@ struct IndexState {
 }
 
 impl OperationIndex {
-    /// The order of these operations. It costs as much as what changed since the last look.
+    /// Returns the order of these operations. The cost is proportional to the changes since the last call.
     pub(crate) fn of(&self, operations: &Operations) -> OrdSet<OperationSortKey> {
         let mut known = self.0.lock();
         let IndexState { of, order } = &mut *known;
@@ -80,7 +80,7 @@ impl OperationIndex {
     }
 }
 
-/// The operations behind one, in order.
+/// The operations that follow `after`, in order.
 pub(crate) fn behind<'a>(
     operations: &'a Operations,
     order: &'a OrdSet<OperationSortKey>,

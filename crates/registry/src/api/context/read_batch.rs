@@ -1,10 +1,10 @@
 //! Merges concurrent linearizable reads into one request to consensus.
 //!
 //! ```text
-//! the first opens a party ─► lets all others run that have come ─► closes it ─► asks consensus ─► hands the view round
+//! first read opens a batch ─► yields so that others join ─► closes it ─► asks consensus ─► shares the view
 //! ```
-//! Alone, the first of them would wake consensus for a round of its own, and all others would wait for a second one.
-//! Nobody joins once the question is asked: its answer could miss what was acknowledged before that one came.
+//! Without batching, the first read would start its own round and the others would wait for a second one. No read joins
+//! after the request is sent: the result could miss a write acknowledged before that read arrived.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,22 +13,22 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// A round costs all nodes about as much as so many answers do. After a party of as many the next one stays open until the
-/// runtime's clock ticks, within a millisecond; who reads alone waits for no clock.
+/// A round costs the cluster about as much as this many responses. After a batch this large, the next one stays open
+/// until the runtime's timer ticks (within a millisecond). A lone read does not wait for the timer.
 const MANY: usize = 8;
 const TICK: Duration = Duration::from_micros(1);
 
-/// Who asks for whom; cheap to clone.
+/// Groups concurrent reads into batches. Cheap to clone.
 pub(crate) struct ReadBatcher<T>(Arc<Mutex<BatcherState<T>>>);
 
 struct BatcherState<T> {
     open: Option<ReadBatch<T>>,
-    /// Whether the last one had many guests.
+    /// Whether the last batch had at least `MANY` guests.
     are_large: bool,
 }
 
 struct ReadBatch<T> {
-    /// When its host gives up.
+    /// The deadline of the host, the read that opened the batch.
     deadline: Instant,
     guests: Vec<oneshot::Sender<T>>,
 }
@@ -39,11 +39,11 @@ enum BatchRole<'a, T> {
         expects_many: bool,
     },
     Guest(oneshot::Receiver<T>),
-    /// It cannot wait as long as the host may.
+    /// The read's deadline is earlier than the host's, so it does not join.
     Alone,
 }
 
-/// A host that is gone leaves no party open.
+/// Closes the batch if its host is dropped.
 struct OpenBatchGuard<'a, T>(Option<&'a ReadBatcher<T>>);
 
 impl<T> OpenBatchGuard<'_, T> {
@@ -77,8 +77,8 @@ impl<T> Clone for ReadBatcher<T> {
 }
 
 impl<T: Clone> ReadBatcher<T> {
-    /// The answer to a question that was asked after this call began, by it or by another. `ask` does nothing until it is
-    /// waited for, and ends by the deadline. Guests of a host that fails or leaves ask for themselves.
+    /// Returns the result of a request that this call or another sent after this call began. `ask` must be lazy and
+    /// finish by the deadline. If the host fails or is dropped, each guest runs its own `ask`.
     pub(crate) async fn answer<E>(
         &self,
         deadline: Instant,
@@ -96,7 +96,7 @@ impl<T: Clone> ReadBatcher<T> {
                 let guests = open.close().map(|party| party.guests);
                 let answer = ask.await?;
                 for guest in guests.into_iter().flatten() {
-                    // It may have left.
+                    // The guest may have been dropped.
                     drop(guest.send(answer.clone()));
                 }
                 Ok(answer)
@@ -142,7 +142,7 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Answers how many have asked, itself included.
+    /// Returns the number of calls so far, including this one.
     async fn ask(calls: &AtomicU64) -> Result<u64, ()> {
         Ok(calls.fetch_add(1, Ordering::Relaxed) + 1)
     }

@@ -3,8 +3,8 @@
 //! Any number of concurrent requests cost at most two computations, whatever changes meanwhile.
 //!
 //! ```text
-//! ask ─► known is no older than mine? ─► it
-//!                  └ no: wait until none is under way ─► look again ─► reckon the State of now, for all who wait
+//! ask ─► cached hash is recent enough? ─► return it
+//!                  └ no: wait until none is running ─► check again ─► hash the current State for all waiters
 //! ```
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use reeve_consensus::PublishedState;
 
 type HashFn = dyn Fn(&State) -> [u8; 32] + Send + Sync;
 
-/// The last hash that was asked for.
+/// Caches the most recently computed hash.
 #[derive(Clone)]
 pub(crate) struct StateHashCache {
     known: Arc<Mutex<Option<HashedState>>>,
@@ -39,7 +39,7 @@ impl StateHashCache {
         }
     }
 
-    /// The hash of a State that is no older than this one, and that State. `now` is looked at when the turn has come.
+    /// Returns the hash of a State no older than `state`, with that State. `now` is called once the lock is held.
     pub(crate) async fn of(
         &self,
         state: &Arc<PublishedState>,
@@ -51,7 +51,7 @@ impl StateHashCache {
         }
         let reckon = self.reckon.clone();
         let of = newer(now(), state.clone());
-        // The turn goes along: whoever asked may leave, and still there is only one under way.
+        // The task owns the lock, so only one computation runs even if the caller is dropped.
         let reckoned = tokio::task::spawn_blocking(move || {
             let hash = reckon(&of.state);
             guard.insert(HashedState { of, hash }).clone()
@@ -81,7 +81,7 @@ mod tests {
 
     use super::*;
 
-    /// A State after so many changes.
+    /// A State after `changes` changes.
     fn after(changes: u64) -> Arc<PublishedState> {
         let state = State {
             revision: reeve_domain::Revision(changes),
@@ -93,7 +93,7 @@ mod tests {
         })
     }
 
-    /// Hashes that say when they begin one, and wait for a word before they end it.
+    /// A cache that signals when a computation starts, and finishes it only when the test allows.
     fn slow() -> (StateHashCache, mpsc::Receiver<u64>, mpsc::Sender<()>) {
         let (begun, begins) = mpsc::channel();
         let (go, goes) = mpsc::channel::<()>();
@@ -149,7 +149,7 @@ mod tests {
             assert!(request.await.unwrap_err().is_cancelled());
         }
         let last = tokio::spawn(async move { hashes.of(&after(4), || after(4)).await.unwrap() });
-        // It waits in vain for a second one to begin; there is nothing else that it could wait for.
+        // The test expects that no second computation starts, so it can only wait for a timeout.
         let second = tokio::task::block_in_place(|| begins.recv_timeout(Duration::from_millis(300)));
         assert!(second.is_err(), "one is under way");
         go.send(()).unwrap();

@@ -3,8 +3,8 @@
 //! ```text
 //! consensus wakes a, b, c ─► one queue ─► the relay wakes a, b, c ─► their connection sends three answers at once
 //! ```
-//! A runtime takes what was woken from outside only when it has nothing of its own to do. So each call would be followed
-//! by its connection, and each answer would cost a TLS record and a system call, on both sides.
+//! A runtime polls tasks woken from another thread only when its local queue is empty. Without the relay the connection
+//! would run after each call, and each response would cost a TLS record and a system call on both sides.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -13,10 +13,10 @@ use std::task::{Context, Wake, Waker};
 
 use tokio::sync::mpsc;
 
-/// Calls that are woken in one go. The queue needs no bound of its own: each call that waits has a seat.
+/// The most calls woken in one batch. The queue needs no bound: each waiting call holds a concurrency permit.
 const AT_ONCE_MAX: usize = 1_024;
 
-/// The way to the task that wakes. It ends with the last of these.
+/// A handle to the relay task, which ends when the last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct WakerRelay(mpsc::UnboundedSender<Waker>);
 
@@ -39,7 +39,7 @@ impl Wake for RelayedWaker {
 }
 
 impl WakerRelay {
-    /// Begins it where the calls run.
+    /// Spawns the relay task. Call it on the runtime that runs the calls.
     pub(crate) fn begin() -> WakerRelay {
         let (relay, mut woken) = mpsc::unbounded_channel();
         tokio::spawn(async move {
@@ -51,7 +51,7 @@ impl WakerRelay {
         WakerRelay(relay)
     }
 
-    /// Waits for what another thread brings about.
+    /// Awaits a future that another thread completes.
     pub(crate) async fn wait<F: Future + Unpin>(&self, mut work: F) -> F::Output {
         poll_fn(|context| {
             let via = Waker::from(Arc::new(RelayedWaker {
@@ -72,7 +72,7 @@ mod tests {
 
     const CALLS: usize = 20;
 
-    /// How many answers a connection finds each time that it looks, when another thread has ended all calls at once.
+    /// How many responses a connection finds on each poll after another thread has completed all calls at once.
     async fn sent_together(relay: Option<WakerRelay>) -> Vec<usize> {
         let (answer, mut answers) = mpsc::unbounded_channel();
         let connection = tokio::spawn(async move {

@@ -18,7 +18,7 @@ use crate::api::status;
 use crate::authority::IssueError;
 use crate::policy::{self, CERTIFICATE_ISSUE, Intent};
 
-/// For a service, a person, or an agent's calls.
+/// Issues a client certificate for a service, a person or an agent.
 pub(crate) async fn client(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -28,7 +28,7 @@ pub(crate) async fn client(
     issue(ctx, call, principal, csr, Usage::Client).await
 }
 
-/// For a registry node.
+/// Issues a certificate for a registry node.
 pub(crate) async fn node(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -39,7 +39,7 @@ pub(crate) async fn node(
     issue(ctx, call, principal, csr, Usage::node_at(addresses)).await
 }
 
-/// For the PostgreSQL beside an agent.
+/// Issues a certificate for an agent's PostgreSQL instance.
 pub(crate) async fn postgres(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -88,7 +88,7 @@ fn not_signed(error: IssueError) -> Status {
     }
 }
 
-/// Without its record committed, a certificate stays here and is forgotten.
+/// Commits the audit record. If that fails, the certificate is discarded and never returned.
 async fn record(ctx: &HandlerContext, call: &AdmittedCall, witness: AuditOnly) -> Result<(), Status> {
     let state = ctx.state();
     let permit = match call.caller.spiffe() {

@@ -1,9 +1,9 @@
 //! Redeems a join token, in the same way for nodes, agents, services and people.
 //!
 //! ```text
-//! token + CSR ─► redeem (one command, once) ─► witness "certificate.issue" ─► certificate
+//! token + CSR ─► redeem (one command, once) ─► audit-log "certificate.issue" ─► certificate
 //!      ▲
-//!      └─ vouch: of a node that comes back, its old certificate is as good as an admin's word
+//!      └─ vouch: a rejoining node's old certificate replaces an admin's approval
 //! ```
 
 use std::collections::BTreeSet;
@@ -25,18 +25,18 @@ use crate::api::request::parse;
 use crate::api::status;
 use crate::policy::{self, Intent};
 
-/// What somebody without a certificate shows.
+/// The join token that a caller without a certificate presents.
 pub(crate) struct PresentedToken(RedeemToken);
 
-/// Who came in.
+/// The result of redeeming a token.
 pub(crate) struct Enrollment {
     pub redeemed: RedeemedToken,
     pub state: StateView,
 }
 
 impl PresentedToken {
-    /// Reads a token. `asked` is all that the same try would ask again: another CSR is another try.
-    /// A token that cannot be one is as invalid as one that nobody minted.
+    /// Parses a token. `request_parts` is what a retry repeats: a different CSR is a different attempt. A malformed
+    /// token gets the same error as one that was never created.
     pub(crate) fn parse(
         id: &str,
         secret: &str,
@@ -58,21 +58,22 @@ impl PresentedToken {
         }))
     }
 
-    /// Whom the token is for, as far as this node knows.
+    /// The name that the token was created for, according to this node's State.
     pub(crate) fn is_for<'a>(&self, state: &'a State) -> Option<&'a Name> {
         let token = state.tokens.get(&self.0.id)?;
         (token.secret_hash == self.0.secret_hash).then_some(&token.name)
     }
 
-    /// Says where a new node is.
+    /// Sets the addresses of a joining node.
     pub(crate) fn at(mut self, addresses: NodeAddresses) -> PresentedToken {
         self.0.node = Some(addresses);
         self
     }
 }
 
-/// Writes down the token that a node drew for itself, when it shows the certificate of its former id, and says which that
-/// is. Without rights that one has left the roll: then the token was written down before, or an admin has to make one.
+/// Registers the token that a rejoining node generated, if the node presents the certificate of its former id, and
+/// returns that id. If that id has no rights it was removed: then the token is already registered, or an admin must
+/// create one.
 pub(crate) async fn vouch(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -92,7 +93,7 @@ pub(crate) async fn vouch(
         region: None,
         group: None,
         tenants: BTreeSet::new(),
-        // It is spent at once, and a lost answer can be asked for as long.
+        // The token is redeemed at once. The TTL is how long the node can retry after a lost response.
         ttl_ms: TOKEN_TTL_MS_MAX,
         former: Some(former),
     };
@@ -101,7 +102,7 @@ pub(crate) async fn vouch(
     Ok(Some(former))
 }
 
-/// Spends the token. The principal exists from now on; its certificate is still to be made.
+/// Redeems the token, which creates the principal. Its certificate is issued afterwards.
 pub(crate) async fn redeem(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -1,9 +1,9 @@
 //! Limits a request body: its bytes in flight, the size of each message and the time it takes to arrive.
 //!
 //! ```text
-//! network ─► Incoming: announced too long? ─► room for its bytes? ─► here in time? ─► tonic ─► handler
+//! network ─► LimitedBody: declared too long? ─► bytes within the limit? ─► in time? ─► tonic ─► handler
 //! ```
-//! A request is given back when it was answered; in a stream of messages, each is given back when it is whole.
+//! A request's bytes are released once it is answered. In a stream, each message's are released once it is complete.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,30 +21,30 @@ use tonic::Status;
 
 use super::concurrency::{CALL_PAUSE, refuse};
 
-/// What stands before each message: a flag, and four bytes of length.
+/// The prefix of each message: a flag and a four-byte length.
 const HEAD_BYTES: usize = 5;
 
-/// The room that a request's bytes take, until all who hold it are done.
+/// Reserves a request's bytes until the last clone is dropped.
 pub(crate) type BytesPermit = Arc<Mutex<KeyedPermit<Arc<str>>>>;
 
-/// What a body may be.
+/// The limits on one request body.
 #[derive(Clone)]
 pub(crate) struct BodyLimits {
     /// The longest message.
     pub message: PermitLimit,
-    /// How long the whole body may take; none when it goes on for as long as its caller likes.
+    /// How long the whole body may take to arrive. `None` for an open-ended stream.
     pub timeout: Option<PermitLimit>,
-    /// Where its bytes are counted; none where so few calls are let in that they need not be.
+    /// Accounts for the body's bytes. `None` where so few calls are admitted that no accounting is needed.
     pub weight: Option<BytesPermit>,
 }
 
 impl BodyLimits {
-    /// Whether it is one message and then ends.
+    /// Whether the body is a single message.
     fn is_one(&self) -> bool {
         self.timeout.is_some()
     }
 
-    /// What is left of it holds its callers to these terms.
+    /// Wraps the body so that these limits are enforced as it is read.
     pub(crate) fn hold(self, body: Body) -> Body {
         let until = self
             .timeout
@@ -85,12 +85,12 @@ struct LimitedBody {
     messages: MessageFraming,
     seen: usize,
     until: Option<Instant>,
-    /// Set at the first wait: what is here at once needs none.
+    /// Set on the first wait: a body that is available at once needs no timer.
     alarm: Option<Pin<Box<Sleep>>>,
 }
 
 impl LimitedBody {
-    /// Counts what came.
+    /// Counts a received chunk against the limits.
     fn take(&mut self, chunk: &[u8]) -> Result<(), Status> {
         let most = self.terms.message.most;
         self.seen += chunk.len();
@@ -111,13 +111,13 @@ impl LimitedBody {
             .map_err(|full| refuse(full, CALL_PAUSE))
     }
 
-    /// Whether its time is over. Only a body that was waited for before is asked: one look at the clock is one too many
-    /// for those that are here at once.
+    /// Whether the timeout has expired. Checked only after a wait, which saves reading the clock for bodies that are
+    /// available at once.
     fn is_late(&self) -> bool {
         self.alarm.is_some() && self.until.is_some_and(|until| Instant::now() >= until)
     }
 
-    /// Waits for more of it, and no longer than it may take.
+    /// Polls the timeout while waiting for more of the body.
     fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(until) = self.until else {
             return Poll::Pending;
@@ -161,20 +161,20 @@ impl http_body::Body for LimitedBody {
     }
 }
 
-/// Where messages begin and end in what comes.
+/// Tracks message boundaries in the incoming bytes.
 #[derive(Default)]
 struct MessageFraming {
-    /// Bytes of a message that is not whole, its head included.
+    /// Bytes received of the incomplete message, including its prefix.
     held: usize,
     length: usize,
 }
 
 impl MessageFraming {
-    /// Takes the next bytes; false when they announce a message that is longer than it may be.
+    /// Consumes the next bytes. Returns false if they declare a message longer than `most`.
     fn take(&mut self, mut chunk: &[u8], most: usize) -> bool {
         while let Some(first) = chunk.first() {
             if self.held < HEAD_BYTES {
-                // The first byte of a head is its flag.
+                // The first byte of the prefix is the flag.
                 self.length = match self.held {
                     0 => 0,
                     _ => (self.length << 8) | usize::from(*first),

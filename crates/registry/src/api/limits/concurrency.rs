@@ -1,10 +1,10 @@
 //! Limits the calls in flight and their bytes, open streams and agent sessions.
 //!
 //! ```text
-//! door ─► which kind? ─► a seat for its principal ─► handler ─► answer ─► its last byte is on the wire: the seat is free
-//!            └ a call: its bytes are counted as they come in       full ─► RESOURCE_EXHAUSTED, and when to come back
+//! call ─► which kind? ─► a permit for its principal ─► handler ─► response ─► last byte sent: permit released
+//!            └ a call: its bytes are counted as they come in       full ─► RESOURCE_EXHAUSTED, and a retry delay
 //! ```
-//! So nobody has more answers lying here than seats. What a large one takes is counted beside it (`answer`).
+//! So a caller never has more unsent responses than permits. Large ones also count against a byte limit (`response`).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,9 +26,9 @@ use super::body::{BodyLimits, BytesPermit};
 use super::response::{ResponseLimits, SMALL_BYTES_MAX, tie};
 use crate::config::Limits;
 
-/// Calls end soon, so a place is free soon.
+/// The retry delay for calls. They end soon, so a permit is free soon.
 pub(crate) const CALL_PAUSE: Duration = Duration::from_millis(100);
-/// Streams and connections stay.
+/// The retry delay for streams and connections, which are long-lived.
 const STREAM_PAUSE: Duration = Duration::from_secs(2);
 /// An agent has one report and one request for its admission under way, and perhaps some that it gave up on.
 const REPLICATION_CALLS_PER_AGENT: usize = 16;
@@ -38,7 +38,7 @@ const PUSH_BYTES: PermitLimit = PermitLimit {
     most: reeve_pki::connector::MESSAGE_BYTES_MAX,
 };
 
-/// What a call takes while it is under way.
+/// Determines which limits apply to a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallKind {
     Call,
@@ -46,17 +46,17 @@ pub(crate) enum CallKind {
     Page,
     /// A schema push, whose list of files may be larger than other requests.
     Push,
-    /// Shows a join token, and perhaps no certificate.
+    /// Presents a join token, possibly without a certificate.
     Join,
-    /// Asks for health, by anybody's probe.
+    /// A health check, which needs no certificate.
     Health,
-    /// Asks what can be called, or for what cannot be.
+    /// A reflection request, or a call to an unknown method.
     Reflection,
-    /// Keeps an agent or a node among those who are let in.
+    /// Renews the certificate of an agent or a node.
     Renewal,
     /// Renews a primary's lease, or lets a new primary admit clients. No other kind of call can crowd it out.
     Replication,
-    /// Open for as long as its caller likes.
+    /// Stays open until the caller closes it.
     Stream,
     Session,
 }
@@ -95,7 +95,7 @@ impl CallKind {
         }
     }
 
-    /// Whether it may go on for as long as its caller likes.
+    /// Whether the call may stay open indefinitely.
     fn stays(self) -> bool {
         match self {
             CallKind::Call
@@ -104,13 +104,13 @@ impl CallKind {
             | CallKind::Join
             | CallKind::Renewal
             | CallKind::Replication => false,
-            // Health can be watched, and reflection is asked question by question.
+            // Health can be watched, and reflection is a stream of requests.
             CallKind::Health | CallKind::Reflection | CallKind::Stream | CallKind::Session => true,
         }
     }
 }
 
-/// All seats of one node.
+/// All concurrency limits of one node.
 pub(crate) struct ConcurrencyLimiter {
     calls: KeyedSemaphore<Arc<str>>,
     joins: KeyedSemaphore<Arc<str>>,
@@ -119,11 +119,11 @@ pub(crate) struct ConcurrencyLimiter {
     replication: KeyedSemaphore<Arc<str>>,
     streams: KeyedSemaphore<Arc<str>>,
     sessions: KeyedSemaphore<Arc<str>>,
-    /// Of requests on their way in.
+    /// Bytes of incoming requests.
     bytes: KeyedSemaphore<Arc<str>>,
-    /// The same of agents and nodes: no flood of other callers' requests takes them.
+    /// Bytes of incoming requests from agents and nodes, kept apart so that other callers cannot exhaust them.
     bytes_of_agents: KeyedSemaphore<Arc<str>>,
-    /// Of large answers on their way out.
+    /// Bytes of large outgoing responses.
     answers: KeyedSemaphore<Arc<str>>,
     response_timeout: Duration,
     bytes_each: PermitLimit,
@@ -131,11 +131,11 @@ pub(crate) struct ConcurrencyLimiter {
     timeout: PermitLimit,
 }
 
-/// A place in the room, until it is dropped.
+/// A call's concurrency permit, released on drop.
 pub(crate) struct CallPermit {
     kind: CallKind,
     terms: BodyLimits,
-    /// Of a call that has one answer.
+    /// Set for a call with a single response.
     answer: Option<ResponseLimits>,
     seat: KeyedPermit<Arc<str>>,
 }
@@ -215,7 +215,7 @@ impl ConcurrencyLimiter {
         }
     }
 
-    /// A place for a caller's call: a principal's, or that of the address of one who has no name.
+    /// Takes a permit for a call. `who` is the principal, or the address of an unauthenticated caller.
     pub(crate) fn admit(&self, kind: CallKind, who: &Arc<str>) -> Result<CallPermit, Status> {
         let seats = match kind {
             CallKind::Call | CallKind::Page | CallKind::Push => &self.calls,
@@ -255,7 +255,7 @@ impl ConcurrencyLimiter {
         let counted =
             |bytes: &KeyedSemaphore<Arc<str>>| Some(BytesPermit::new(Mutex::new(bytes.none(who.clone()))));
         let (message, weight) = match kind {
-            // So few are let in, and none may be long.
+            // Few of these are admitted and all are small, so their bytes are not counted.
             CallKind::Join | CallKind::Health | CallKind::Reflection => (self.bytes_joiner, None),
             CallKind::Renewal | CallKind::Replication | CallKind::Session => {
                 (self.bytes_each, counted(&self.bytes_of_agents))
@@ -283,7 +283,8 @@ impl ConcurrencyLimiter {
     }
 }
 
-/// Too many at once; what stands against it, and when to come back. Not all come back at the same moment.
+/// The error for a reached limit. It names the limit and a retry delay, with jitter so that callers do not retry
+/// together.
 pub(crate) fn refuse(full: LimitReached, pause: Duration) -> Status {
     let after = pause.mul_f64(0.5 + rand::random::<f64>());
     let message = format!(
@@ -295,14 +296,14 @@ pub(crate) fn refuse(full: LimitReached, pause: Duration) -> Status {
     error::retry_with(Reason::RateLimited, message, after, &metadata)
 }
 
-/// The same for a connection that found the door full.
+/// Like `refuse`, for a connection beyond the connection limit.
 pub(crate) fn refuse_connection(full: LimitReached) -> Status {
     refuse(full, STREAM_PAUSE)
 }
 
 impl CallPermit {
-    /// Lets a request in on the terms of its kind. What it weighs is given back once it was answered, or, where that may
-    /// go on, as soon as it was read.
+    /// Applies the body limits of the call's kind. The bytes are released once the request is answered or, for an
+    /// open-ended call, as soon as they are read.
     pub(crate) fn let_in(&mut self, request: Request) -> Request {
         if let Some(answer) = &mut self.answer {
             answer.leaves_by(request.extensions().get::<Peer>());
@@ -317,9 +318,9 @@ impl CallPermit {
         request.map(|body| terms.hold(body))
     }
 
-    /// Keeps the place, and nothing else of it, until the last byte of the answer was sent or its caller is gone.
+    /// Keeps only the concurrency permit, until the response's last byte is sent or the caller disconnects.
     pub(crate) fn hold(self, response: Response) -> Response {
-        // A refusal is all head.
+        // An error response has only headers.
         if response.body().is_end_stream() {
             return response;
         }
@@ -334,7 +335,7 @@ impl CallPermit {
     }
 }
 
-/// What goes on for as long as its caller likes. HTTP/2 may hold its last words when it is over.
+/// The body of an open-ended response. HTTP/2 may still buffer its last messages after it ends.
 struct StreamBody {
     body: axum::body::Body,
     seat: Arc<KeyedPermit<Arc<str>>>,

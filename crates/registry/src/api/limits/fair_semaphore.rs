@@ -1,7 +1,7 @@
 //! A first-in, first-out semaphore in which no single principal can hold every permit.
 //!
 //! ```text
-//! ask ─► the line of one's own principal (so many of it at once) ─► the line of all ─► a turn, until it is dropped
+//! take ─► the principal's own queue (up to its share) ─► the shared queue ─► a permit, until it is dropped
 //! ```
 
 use std::collections::HashMap;
@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
-/// Turns of one node. Cheap to clone.
+/// The permits of one node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct FairSemaphore {
     all: Arc<Semaphore>,
@@ -18,7 +18,6 @@ pub(crate) struct FairSemaphore {
     lines: Arc<Mutex<HashMap<Arc<str>, Weak<Semaphore>>>>,
 }
 
-/// One turn.
 pub(crate) struct FairPermit {
     _all: OwnedSemaphorePermit,
     _own: OwnedSemaphorePermit,
@@ -33,7 +32,7 @@ impl FairSemaphore {
         }
     }
 
-    /// Waits for a turn. Of one principal, no more than its share stand in the line of all.
+    /// Waits for a permit. A principal has at most its share of places in the shared queue.
     pub(crate) async fn take(&self, who: &Arc<str>) -> Result<FairPermit, AcquireError> {
         let own = self.line_of(who).acquire_owned().await?;
         let all = self.all.clone().acquire_owned().await?;
@@ -45,7 +44,7 @@ impl FairSemaphore {
         if let Some(line) = lines.get(who).and_then(Weak::upgrade) {
             return line;
         }
-        // Nobody stands in those; a new one comes seldom enough to look at all.
+        // Drop unused queues. New ones are rare enough to scan them all.
         lines.retain(|_, line| line.strong_count() > 0);
         let line = Arc::new(Semaphore::new(self.each));
         lines.insert(who.clone(), Arc::downgrade(&line));
@@ -71,7 +70,7 @@ mod tests {
         for waiter in &mut waiting {
             assert!(futures::poll!(waiter.as_mut()).is_pending());
         }
-        // The greedy one has not got them all.
+        // The greedy principal does not hold every permit.
         let others = tokio::time::timeout(TIMEOUT, semaphore.take(&other))
             .await
             .unwrap();

@@ -14,12 +14,12 @@ use tonic::Status;
 
 use crate::config::{Rate, Rates};
 
-/// Buckets kept of one class; idle ones make room, and when none is idle newcomers wait.
+/// The most buckets per class. Idle ones are evicted; if none is idle, new callers must wait.
 const KEYS_MAX: usize = 100_000;
-/// Calls between two countings.
+/// Calls between two counts of the buckets.
 const COUNT_EVERY: u64 = 1_024;
 
-/// What is counted together when it is turned away for being too much.
+/// The class under which a rejection by a limit is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LimitClass {
     Read,
@@ -27,9 +27,9 @@ pub(crate) enum LimitClass {
     /// Passwords and rights.
     Secret,
     Join,
-    /// Health, and what can be called.
+    /// Health checks and reflection.
     Probe,
-    /// All calls of a connection that found the door full.
+    /// All calls on a connection beyond the connection limit.
     Connection,
 }
 
@@ -51,7 +51,7 @@ impl LimitClass {
         }
     }
 
-    /// As metrics name it.
+    /// The metric label.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             LimitClass::Read => "read",
@@ -82,7 +82,7 @@ impl RateLimits {
         }
     }
 
-    /// Takes a drop from the bucket of a known caller.
+    /// Takes a token from an authenticated caller's bucket.
     pub(crate) fn check_principal(&self, id: &Arc<str>, action: Action) -> Result<(), Status> {
         match LimitClass::of(action) {
             LimitClass::Secret => self.secret.check(id),
@@ -91,7 +91,7 @@ impl RateLimits {
         }
     }
 
-    /// Takes a drop from the bucket of an address that shows a join token.
+    /// Takes a token from the bucket of an address that is trying to join.
     pub(crate) fn check_address(&self, address: IpAddr) -> Result<(), Status> {
         self.join.check(&address)
     }

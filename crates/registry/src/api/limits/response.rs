@@ -1,11 +1,11 @@
 //! Holds a call's permits until its response is sent, and disconnects a caller that does not read it.
 //!
 //! ```text
-//! let in ─► handler ─► large? room for all of it ─► HTTP/2 holds it ─► wire ─► its place and its room are free again
-//!                             └ RESOURCE_EXHAUSTED         └ not gone in time: the connection is closed
+//! admit  ─► handler ─► large? reserve its bytes  ─► HTTP/2 holds it ─► wire ─► both permits are released
+//!                             └ RESOURCE_EXHAUSTED         └ not sent in time: the connection is closed
 //! ```
-//! HTTP/2 takes an answer whole, however little of it its caller has room for. So place and room go with the bytes, not
-//! with the call.
+//! HTTP/2 buffers a whole response, however small the caller's window is. So the permits are tied to the bytes, not to
+//! the call.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use tonic::Status;
 
 use super::concurrency::{CALL_PAUSE, refuse};
 
-/// An answer that is no longer is bounded by its place alone. One that may be large counts as this much until it is
-/// known how long it is.
+/// A response up to this size is limited only by its call's permit. A possibly large one reserves this much until its
+/// size is known.
 pub(crate) const SMALL_BYTES_MAX: usize = 16 << 10;
 
-/// The room that an answer takes if it is large, and by which connection it leaves.
+/// The bytes reserved for a large response, and the connection that carries it.
 pub(crate) struct ResponseLimits {
     bytes_permit: KeyedPermit<Arc<str>>,
     timeout: Duration,
@@ -34,7 +34,8 @@ pub(crate) struct ResponseLimits {
 }
 
 impl ResponseLimits {
-    /// Takes so much room for now: who has left too many untaken is refused before anything was done.
+    /// Reserves `bytes` in advance, so that a caller with too many unread responses is rejected before any work is
+    /// done.
     pub(crate) fn begin(
         semaphore: &KeyedSemaphore<Arc<str>>,
         who: &Arc<str>,
@@ -50,12 +51,12 @@ impl ResponseLimits {
         })
     }
 
-    /// It will leave by this connection.
+    /// Records the connection that carries the response.
     pub(crate) fn leaves_by(&mut self, peer: Option<&Peer>) {
         self.line = peer.map(|peer| peer.line.clone());
     }
 
-    /// Has what an answer consists of keep its call's place, and counts it as soon as it is known.
+    /// Ties the call's permit to the response's bytes, and counts them once their size is known.
     pub(crate) fn count(self, body: Body, call_permit: KeyedPermit<Arc<str>>) -> Body {
         Body::new(CountedBody {
             body,
@@ -63,7 +64,7 @@ impl ResponseLimits {
         })
     }
 
-    /// The same bytes; when the last of them is gone, so is what they took.
+    /// Returns the same bytes, which hold the permits until the last of them is dropped.
     fn carry(mut self, bytes: Bytes, call_permit: KeyedPermit<Arc<str>>) -> Result<Bytes, Status> {
         let size = match bytes.len() {
             small if small <= SMALL_BYTES_MAX => 0,
@@ -81,8 +82,8 @@ impl ResponseLimits {
     }
 }
 
-/// Closes a connection that takes an answer too slowly or not at all, and ends with it. One task for each connection: one
-/// for each answer would cost more than many an answer does.
+/// Closes a connection that reads a response too slowly or not at all, and ends with the connection. There is one task
+/// per connection: a task per response would cost more than many responses do.
 async fn watch_for_stall(watch: StallMonitor, timeout: Duration, who: Arc<str>) {
     loop {
         tokio::time::sleep(timeout).await;
@@ -96,7 +97,7 @@ async fn watch_for_stall(watch: StallMonitor, timeout: Duration, who: Arc<str>) 
     }
 }
 
-/// Bytes that something is held for until they are on the wire, or their call is gone.
+/// Keeps `held` alive until the bytes are sent or their call is dropped.
 pub(crate) fn tie<T: Send + 'static>(bytes: Bytes, held: T) -> Bytes {
     Bytes::from_owner(GuardedBytes { bytes, _held: held })
 }
@@ -112,7 +113,7 @@ impl<T> AsRef<[u8]> for GuardedBytes<T> {
     }
 }
 
-/// The body of an answer: one message, which comes as one piece.
+/// A response body of one message, which arrives as one chunk.
 struct CountedBody {
     body: Body,
     answer: Option<(ResponseLimits, KeyedPermit<Arc<str>>)>,

@@ -1,7 +1,7 @@
 //! Admits each call: identifies the RPC and the caller, applies the limits and sets the deadline.
 //!
 //! ```text
-//! path ─► Rpc ─► action ─► Peer ─► bucket ─► seat ─► known, with a role for it ─► a change read whole ─► handler (parse, …)
+//! path ─► Rpc ─► action ─► Peer ─► rate limit ─► permit ─► role check ─► unknown fields (writes) ─► handler
 //! ```
 
 use std::sync::Arc;
@@ -32,16 +32,16 @@ use reeve_consensus::mutant::Mutant;
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 /// The longest deadline that is honoured.
 const DEADLINE_MAX: Duration = Duration::from_secs(30);
-/// The same for calls that wait on purpose.
+/// The longest deadline for calls that wait on purpose.
 const WAIT_MAX: Duration = Duration::from_secs(65);
-/// How long a planted fault keeps a thread: a handful of such calls is longer than followers wait for a heartbeat.
+/// How long an injected fault blocks a thread. A few such calls take longer than followers wait for a heartbeat.
 const HEAVY: Duration = Duration::from_millis(50);
-/// Where a status keeps its reason.
+/// The header that carries a status's error details.
 const DETAILS: &str = "grpc-status-details-bin";
-/// Open to everybody: load balancers show no certificate.
+/// Needs no authentication: load balancers present no certificate.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
-/// A call that was let in. Handlers find it in the request; without it they refuse.
+/// An admitted call. Handlers take it from the request, and reject a request without one.
 #[derive(Clone, Debug)]
 pub(crate) struct AdmittedCall {
     pub rpc: Rpc,
@@ -49,18 +49,18 @@ pub(crate) struct AdmittedCall {
     pub deadline: Instant,
     /// Ties the audit record to the caller's trace; empty without one.
     pub trace_id: String,
-    /// Whether another node took it at its door, for this one to carry out.
+    /// Whether another node received the call and forwarded it to this one.
     pub is_forwarded: bool,
 }
 
 impl AdmittedCall {
-    /// What this call is to policy.
+    /// The policy action of this call.
     pub(crate) fn action(&self) -> Action {
         policy::action(self.rpc)
     }
 }
 
-/// Stands before every handler. The desk is shared: axum makes two copies of a state for each call.
+/// Runs before every handler. The context is in an `Arc` because axum clones its state twice per call.
 pub(crate) async fn admission_middleware(
     State(ctx): State<Arc<HandlerContext>>,
     mut request: Request,
@@ -103,7 +103,7 @@ pub(crate) async fn admission_middleware(
     response
 }
 
-/// Has a call carried out that was let in.
+/// Runs an admitted call.
 async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> Result<Response, Status> {
     let request = match policy::is_change(policy::action(rpc)) {
         true => Box::pin(unknown_fields::whole(rpc, request)).await?,
@@ -116,7 +116,7 @@ async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> 
     })
 }
 
-/// Health, for everybody; reflection, and what does not exist, only for those who are somebody here.
+/// Serves health checks to any caller; reflection and unknown methods only to callers with a certificate.
 async fn unlisted(ctx: &HandlerContext, request: Request, next: Next) -> Response {
     let caller = request.extensions().get::<Peer>().map(Caller::of);
     let (kind, caller) = match caller {
@@ -134,7 +134,7 @@ async fn unlisted(ctx: &HandlerContext, request: Request, next: Next) -> Respons
     }
 }
 
-/// Whose seat a call takes: its principal's, or that of the address of one who has no name.
+/// The key that a call's permit counts against: its principal, or an unauthenticated caller's address.
 fn holder(caller: &Caller) -> Arc<str> {
     match caller.spiffe() {
         Some(_) => caller.id().clone(),
@@ -142,7 +142,7 @@ fn holder(caller: &Caller) -> Arc<str> {
     }
 }
 
-/// What is known of a call before anything is decided.
+/// Collects the call's details, before any check.
 fn call(rpc: Rpc, request: &Request) -> Result<AdmittedCall, Denied> {
     let peer = request.extensions().get::<Peer>().ok_or(Denied::NoIdentity)?;
     Ok(AdmittedCall {
@@ -179,8 +179,9 @@ async fn admit(
     Ok((call, permit))
 }
 
-/// Only what is sent as gRPC is a call. A page of somebody else's can make a browser send a form or plain text here, with
-/// its user's certificate and without asking first; of this content it has to ask, and nobody answers.
+/// Rejects anything but gRPC, which prevents CSRF. A cross-origin page can make a browser send a form or plain text
+/// with the user's certificate and no preflight. The gRPC content type needs a preflight, which this server does not
+/// grant.
 fn no_call(request: &Request) -> Option<StatusCode> {
     if request.method() != Method::POST {
         return Some(StatusCode::METHOD_NOT_ALLOWED);
@@ -196,13 +197,13 @@ fn no_call(request: &Request) -> Option<StatusCode> {
     }
 }
 
-/// A connection that came when the door was full has its calls refused, whatever they are.
+/// Rejects every call on a connection that exceeded the connection limit.
 fn excess(request: &Request) -> Option<Status> {
     let peer = request.extensions().get::<Peer>()?;
     peer.excess.map(concurrency::refuse_connection)
 }
 
-/// How long this call may take: the caller's own wish, within bounds.
+/// The timeout that the caller requested, within bounds.
 fn call_timeout(rpc: Rpc, headers: &HeaderMap) -> Duration {
     let waits = rpc == Rpc::OperationWaitOperation;
     let (default, max) = match waits {
@@ -241,7 +242,7 @@ fn trace_id(headers: &HeaderMap) -> String {
     good.unwrap_or_default().to_owned()
 }
 
-/// A request that was not even read is refused as all others are: whatever a handler refuses has its details.
+/// Adds error details if the request could not be decoded. Errors from handlers already have them.
 fn with_error_details(response: Response) -> Response {
     let is_bare = code_of(response.headers()) != Code::Ok && !response.headers().contains_key(DETAILS);
     match Status::from_header_map(response.headers()) {
@@ -250,7 +251,7 @@ fn with_error_details(response: Response) -> Response {
     }
 }
 
-/// How a call ended, as far as its head tells: a refusal is all head, and a stream that began is fine.
+/// The status code in the response headers. An error has only headers; a stream that has begun counts as OK.
 fn code_of(headers: &HeaderMap) -> Code {
     let status = headers
         .get("grpc-status")
@@ -258,7 +259,7 @@ fn code_of(headers: &HeaderMap) -> Code {
     status.unwrap_or(Code::Ok)
 }
 
-/// Why, as the refusal itself says.
+/// The reason in the error's details.
 fn reason_of(headers: &HeaderMap) -> &'static str {
     let status = Status::from_header_map(headers);
     error::reason_name(status.map_or(Reason::Unspecified, |status| error::info(&status).reason))

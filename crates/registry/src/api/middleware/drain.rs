@@ -13,8 +13,8 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::api::status;
 
-/// Whether a call of this kind waits for something to happen. All others are work, and go on to their ends.
-/// A tail of the audit log is one or the other; it looks for itself.
+/// Whether the call waits for events. Other calls run to completion at shutdown. An audit log tail can be either kind,
+/// so it checks for shutdown itself.
 pub(crate) fn is_open_ended(rpc: Rpc) -> bool {
     matches!(
         rpc,
@@ -34,10 +34,10 @@ pub(crate) async fn attend(run: impl Future<Output = Response>, shutdown: &Cance
     }
 }
 
-/// A stream that ends with a last word.
+/// A stream that ends with a final status at shutdown.
 struct DrainingBody {
     body: Body,
-    /// None once the last word was said.
+    /// `None` once the final status was sent.
     shutdown: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
@@ -49,7 +49,7 @@ impl http_body::Body for DrainingBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        // What is there already goes out first.
+        // Send frames that are ready first.
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             return Poll::Ready(frame);
         }

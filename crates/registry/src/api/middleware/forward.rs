@@ -1,7 +1,7 @@
 //! Forwards calls that only the leader can execute, unchanged, from whichever node received them.
 //!
 //! ```text
-//! caller ─► this node: who, permit ─► Carried ─► the leader: the same handler, so the same checks ─► answer ─► caller
+//! caller ─► this node: authorize ─► ForwardedCall ─► the leader: same handler, same checks ─► response ─► caller
 //! ```
 
 use std::time::Duration;
@@ -26,14 +26,14 @@ use crate::node::context::NodeContext;
 use crate::node::peer_rpc::{ForwardedCall, ForwardedCallHandler, LeaderRequest, LeaderResponse, ask_leader};
 use crate::policy;
 
-/// Whoever handed a call on asks again after this.
+/// The longest timeout of a forwarded call. The forwarding node retries after it.
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
-/// Between two tries while another leader is looked for.
+/// The pause between attempts while there is no leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl HandlerContext {
-    /// Has the leader carry a call out, whoever leads until the caller's deadline. Calls that come here may be carried
-    /// out twice. When another node leads by now, `is_done` says whether that is what was asked for.
+    /// Runs a call on the leader, following leader changes until the deadline, so it may run twice. After a leader
+    /// change, `is_done` decides whether the new leader is itself the requested result.
     pub(crate) async fn at_leader<Q: Message, A: Message + Default>(
         &self,
         call: &AdmittedCall,
@@ -41,7 +41,7 @@ impl HandlerContext {
         is_done: impl Fn(u64) -> bool,
     ) -> Result<A, Status> {
         if call.is_forwarded {
-            // It led when it was asked to, and whoever asked it looks again.
+            // This node lost leadership after the call was forwarded to it. The forwarding node retries.
             return Err(status::no_leader());
         }
         let mut leader = self.leader(call).await?;
@@ -62,7 +62,7 @@ impl HandlerContext {
         }
     }
 
-    /// Has the present leader carry a call out. It is neither held back nor sent again, so it cannot grow old on the way.
+    /// Runs a call on the current leader. It is neither queued nor retried, so it cannot arrive stale.
     pub(crate) async fn at_leader_once<Q: Message, A: Message + Default>(
         &self,
         call: &AdmittedCall,
@@ -100,7 +100,7 @@ impl HandlerContext {
         known.and_then(|now| now.leader).ok_or_else(status::no_leader)
     }
 
-    /// Somebody leads, and did not answer this node in time.
+    /// The error for a known leader that did not respond to this node in time.
     fn silent(&self, leader: u64) -> Status {
         let state = self.state();
         let Some(known) = state.nodes.get(&NodeId(leader)) else {
@@ -116,7 +116,7 @@ impl HandlerContext {
     }
 }
 
-/// Carries out, on the leader, what other nodes were asked.
+/// Executes, on the leader, calls that other nodes forwarded.
 pub struct ForwardedCallExecutor {
     cluster: ClusterHandler,
 }
@@ -132,7 +132,7 @@ impl ForwardedCallExecutor {
 
 #[tonic::async_trait]
 impl ForwardedCallHandler for ForwardedCallExecutor {
-    /// The node that hands a call on says who its caller is, as it does of a proposal; everything else is checked here.
+    /// Trusts the forwarding node for the caller's identity, as for a proposal, and checks everything else here.
     async fn carry(&self, forwarded: ForwardedCall) -> Result<Vec<u8>, Status> {
         let unknown = || Status::unimplemented(format!("{} cannot be forwarded", forwarded.rpc));
         let rpc = Rpc::from_path(&forwarded.rpc).ok_or_else(unknown)?;
@@ -172,7 +172,7 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
     }
 }
 
-/// The node that took it may be of a later release, and know more than this one.
+/// Rejects unknown fields, since the forwarding node may run a later release, and decodes the request.
 fn read<Q: Message + Default>(rpc: Rpc, forwarded: &ForwardedCall) -> Result<Q, Status> {
     unknown_fields::check(rpc, &forwarded.message)?;
     decode(forwarded)
@@ -182,7 +182,7 @@ fn decode<Q: Message + Default>(forwarded: &ForwardedCall) -> Result<Q, Status> 
     Q::decode(forwarded.message.as_slice()).map_err(|error| error::field("message", error))
 }
 
-/// A request as a handler finds it behind the door.
+/// Builds a request as a handler receives it from the middleware.
 pub(crate) fn request<Q>(call: AdmittedCall, wire: Q) -> Request<Q> {
     let mut request = Request::new(wire);
     request.extensions_mut().insert(call);

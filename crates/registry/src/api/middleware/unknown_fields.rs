@@ -1,10 +1,10 @@
 //! Rejects a write request that contains a field unknown to this node.
 //!
 //! ```text
-//! door ─► a change? ─► its body ─► every field known? ─► handler        all other calls go past it
+//! call ─► a write? ─► its body ─► every field known? ─► handler        other calls skip this check
 //! ```
-//! Who reads is answered whatever else was said, and programs of two releases go on talking of themselves. A change without
-//! what was not understood is another one: what was only to be tried would be done.
+//! Reads ignore unknown fields, and so do programs' own reports, which must work across releases. Ignoring a field
+//! changes the meaning of a write: a dry run could be executed for real.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use reeve_proto::{Rpc, error};
 use tonic::Status;
 
-/// The request of a change, if this node knows all of it.
+/// Buffers a write request, and returns it if this node knows all its fields.
 pub(crate) async fn whole(rpc: Rpc, request: Request) -> Result<Request, Status> {
     let (head, body) = request.into_parts();
     let body = body.collect().await;
@@ -23,7 +23,7 @@ pub(crate) async fn whole(rpc: Rpc, request: Request) -> Result<Request, Status>
     Ok(Request::from_parts(head, Body::from(body)))
 }
 
-/// Refuses a message with a field that this node would pass over.
+/// Rejects a message with a field that this node would ignore.
 pub(crate) fn check(rpc: Rpc, message: &[u8]) -> Result<(), Status> {
     match rpc.request().unknown_in(message) {
         Some(field) => Err(error::unknown_field(&field)),
@@ -31,7 +31,7 @@ pub(crate) fn check(rpc: Rpc, message: &[u8]) -> Result<(), Status> {
     }
 }
 
-/// The message in a body. One that is packed or not whole is refused by whoever reads it.
+/// The message in a body. `None` if it is compressed or incomplete; the decoder rejects those.
 fn message(body: &[u8]) -> Option<&[u8]> {
     let (head, rest) = body.split_first_chunk::<5>()?;
     let [0, length @ ..] = *head else {

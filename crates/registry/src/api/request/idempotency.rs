@@ -9,20 +9,20 @@ use reeve_proto::convert::BadField;
 use reeve_proto::{Rpc, v1};
 use uuid::Uuid;
 
-/// A request whose bytes can be written in one way only.
+/// A request with a canonical encoding.
 pub(crate) trait CanonicalRequest: Message + Clone {
-    /// The caller's name for it.
+    /// The id that the caller chose.
     fn request_id(&self) -> &str;
 
-    /// Whether it is only tried. It is the same request when it is meant.
+    /// The dry-run flag. A dry run and the real request count as the same request.
     fn validate_only(&mut self) -> &mut bool;
 
-    /// What the caller had read before. Who repeats a request after a lost answer has read anew, and means the same.
+    /// The etag, which is not hashed: a caller that retries after a lost response may have read a newer one.
     fn etag(&mut self) -> Option<&mut String> {
         None
     }
 
-    /// Takes out what is written in any order, and gives it back in the one order.
+    /// Removes the fields whose encoding order varies, and returns them sorted.
     fn take_unordered(&mut self) -> BTreeMap<String, String> {
         BTreeMap::new()
     }
@@ -138,12 +138,12 @@ impl CanonicalRequest for v1::UpdateTenantRequest {
     }
 }
 
-/// How old an id may be that says when it was made. Its answer is remembered for a day from when it came first; a
-/// caller's clock may be an hour off.
+/// The maximum age of an id with a timestamp. Responses are kept for a day after the first request, and a caller's
+/// clock may be an hour off.
 const AGE_MAX_MS: u64 = REMEMBER_MS - 3_600_000;
 
-/// The key under which the answer is remembered; a change must have one. An id that is too old to be remembered is
-/// refused where that can be seen: it may have been carried out, and must not be once more.
+/// The key under which the response is stored; every write needs one. An id whose timestamp is too old is rejected: the
+/// request may have been executed and forgotten, and must not run again.
 pub(crate) fn key<R: CanonicalRequest>(rpc: Rpc, request: &R, now: Stamp) -> Result<Key, BadField> {
     let id = RequestId::parse(request.request_id()).map_err(|error| BadField::new("request_id", error))?;
     if made(&id).is_some_and(|made| now.millis_since(made) > AGE_MAX_MS) {
@@ -162,7 +162,7 @@ pub(crate) fn key<R: CanonicalRequest>(rpc: Rpc, request: &R, now: Stamp) -> Res
     Ok(Key { id, hash })
 }
 
-/// When an id was made, if it is a UUID that says so (version 7).
+/// The id's timestamp, if it is a UUID that has one (version 7).
 fn made(id: &RequestId) -> Option<Stamp> {
     let (seconds, nanos) = Uuid::try_parse(id.as_str()).ok()?.get_timestamp()?.to_unix();
     Some(Stamp(
@@ -274,7 +274,7 @@ mod tests {
                 "however it is written"
             );
         }
-        // Made a little ahead of this clock, or by a caller who says nothing of when.
+        // Ids slightly ahead of this clock, and ids without a timestamp, are accepted.
         let ahead = uuid::Timestamp::from_unix(uuid::NoContext, NOW.0 / 1_000 + 3_600, 0);
         assert!(check_id(Uuid::new_v7(ahead).to_string()).is_ok());
         assert!(check_id(Uuid::new_v4().to_string()).is_ok());

@@ -13,7 +13,7 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::api::status;
 use crate::policy::{self, Permit, RoleGrant};
 
-/// Holds that a word can name a tenant: it is an id, or a slug.
+/// Checks that the text is a valid tenant id or slug.
 pub(crate) fn check_short_text(field: &str, text: &str) -> Result<(), BadField> {
     match TenantId::parse(text).is_ok() {
         true => Ok(()),
@@ -36,8 +36,8 @@ pub(crate) fn tenant<'a>(
     seen.ok_or_else(|| status::no_tenant(text))
 }
 
-/// The tenant that a change is about, and the permit for it. What was asked before is answered as it was then, also when
-/// its tenant is gone since.
+/// The tenant that a write targets, and the permit for it. A repeated request gets its original response, even if the
+/// tenant was deleted since.
 pub(crate) async fn permit_for(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -58,7 +58,7 @@ pub(crate) async fn permit_for(
     Ok((id, permit))
 }
 
-/// The tenant of an operation that this very request has begun.
+/// The tenant of the operation that an earlier attempt of this request started.
 fn answered(state: &State, call: &AdmittedCall, key: &Key) -> Option<TenantId> {
     let known = state.requests.recall(call.caller.id(), key)?.ok()?;
     match known.outcome.as_ref().ok()? {
@@ -67,7 +67,7 @@ fn answered(state: &State, call: &AdmittedCall, key: &Key) -> Option<TenantId> {
     }
 }
 
-/// The tenant with this very id.
+/// The tenant with this id.
 pub(crate) fn tenant_by_id<'a>(
     state: &'a State,
     grant: &RoleGrant<'_>,
@@ -81,7 +81,7 @@ pub(crate) fn tenant_by_id<'a>(
     seen.ok_or_else(|| status::no_tenant(id.as_str()))
 }
 
-/// The tenant that a claim leads to.
+/// The tenant that holds a claim.
 pub(crate) fn by_claim<'a>(
     state: &'a State,
     grant: &RoleGrant<'_>,

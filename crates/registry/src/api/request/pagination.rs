@@ -10,9 +10,9 @@ use imbl::OrdMap;
 use reeve_domain::digest;
 use reeve_proto::convert::BadField;
 
-/// Entries of a page that does not say.
+/// The page size if the request sets none.
 const SIZE_DEFAULT: usize = 100;
-/// Entries of the largest page; a larger wish is cut to it.
+/// The largest page size; larger requests are capped.
 const SIZE_MAX: usize = 1000;
 const BINDING_BYTES: usize = 16;
 
@@ -60,7 +60,7 @@ impl Page {
     }
 }
 
-/// All entries behind one, in order: a page begins where it begins, and not at the first entry of all.
+/// The entries that follow `after`, in order, without scanning from the first entry.
 pub(crate) fn behind<'a, K: Ord, V>(
     map: &'a OrdMap<K, V>,
     after: Option<&K>,
@@ -69,7 +69,7 @@ pub(crate) fn behind<'a, K: Ord, V>(
     map.range::<_, K>((from, Bound::Unbounded))
 }
 
-/// Reads the key that a page goes on behind.
+/// Parses the key after which a page continues.
 pub(crate) fn key<T, E: ToString>(
     text: Option<&str>,
     parse: impl FnOnce(&str) -> Result<T, E>,
@@ -139,7 +139,7 @@ mod tests {
         static COMPARED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
     }
 
-    /// A key that counts how often it is looked at.
+    /// A key that counts its comparisons.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     struct CountingKey(u32);
 

@@ -18,14 +18,14 @@ const REASON_BYTES_MAX: usize = 500;
 const NETWORK_BYTES_MAX: usize = 63;
 /// The longest etag: an id and a revision.
 const ETAG_BYTES_MAX: usize = 64;
-/// The longest word that a program says of itself.
+/// The longest text that a program may report about itself.
 const SHORT_TEXT_BYTES_MAX: usize = 64;
 /// The longest `host:port`.
 const ADDRESS_BYTES_MAX: usize = 260;
 /// The longest certificate request.
 const CSR_BYTES_MAX: usize = 8 * 1024;
 
-/// A name that stands in the field it is called by.
+/// Parses a name; errors refer to `field`.
 pub(crate) fn name(field: &str, text: &str) -> Result<Name, BadField> {
     Name::parse(text).map_err(|error| BadField::new(field, error))
 }
@@ -57,7 +57,7 @@ pub(crate) fn network(text: String) -> Result<String, BadField> {
     })
 }
 
-/// A SHA-256 that need not be given.
+/// An optional SHA-256.
 pub(crate) fn sha256(field: &str, bytes: &[u8]) -> Result<Option<Hash>, BadField> {
     let why = "must be empty or the 32 raw bytes of a SHA-256, not hex";
     let given = (!bytes.is_empty()).then(|| Hash::try_from(bytes));
@@ -77,13 +77,13 @@ pub(crate) fn slot(text: &str) -> Result<Option<Slot>, BadField> {
     }
 }
 
-/// Why, in the caller's words.
+/// Validates the reason that the caller gave.
 pub(crate) fn reason(text: String) -> Result<String, BadField> {
     convert::line("reason", &text, REASON_BYTES_MAX)?;
     Ok(text)
 }
 
-/// A length of time within bounds, or the default when it is not said.
+/// A duration within bounds, or the default if it is not set.
 pub(crate) fn length(
     field: &str,
     wire: Option<&prost_types::Duration>,
@@ -105,7 +105,7 @@ pub(crate) fn csr(field: &str, pem: &str) -> Result<(), BadField> {
             "must be a PEM certificate request of at most 8 KiB",
         ));
     }
-    // Here and not where it is signed: by then a token would be spent on it.
+    // Check now: by the time it is signed, the token would already be spent.
     ca::check_request(pem).map_err(|error| BadField::new(field, error))
 }
 
@@ -123,7 +123,6 @@ pub(crate) fn address(field: &str, text: String) -> Result<String, BadField> {
     Ok(text)
 }
 
-/// A tenant's name for people.
 pub(crate) fn display_name(text: &str) -> Result<String, BadField> {
     const FIELD: &str = "tenant.display_name";
     if text.is_empty() {
@@ -133,7 +132,7 @@ pub(crate) fn display_name(text: &str) -> Result<String, BadField> {
     Ok(text.to_owned())
 }
 
-/// What a tenant was when it was read; empty is whatever it is.
+/// The tenant's etag when the caller read it. Empty matches any.
 pub(crate) fn etag(field: &str, text: String) -> Result<String, BadField> {
     match visible(&text, ETAG_BYTES_MAX) {
         true => Ok(text),
@@ -144,7 +143,7 @@ pub(crate) fn etag(field: &str, text: String) -> Result<String, BadField> {
     }
 }
 
-/// What harms many at once, or cannot be undone, names its object twice.
+/// An action that is irreversible or affects many tenants must repeat its target in `confirm`.
 pub(crate) fn confirmed(given: &str, wanted: &str, what: &str) -> Result<(), Status> {
     match given == wanted {
         true => Ok(()),
@@ -166,7 +165,7 @@ pub(crate) fn principal(field: &str, text: &str) -> Result<SpiffeId, BadField> {
     })
 }
 
-/// Which of a caller's processes asks; empty counts all of them as one.
+/// Identifies the calling process. If empty, all of the caller's processes count as one.
 pub(crate) fn instance(text: String) -> Result<String, BadField> {
     let is_plain = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
     match text.len() <= INSTANCE_BYTES_MAX && text.bytes().all(is_plain) {
@@ -178,13 +177,13 @@ pub(crate) fn instance(text: String) -> Result<String, BadField> {
     }
 }
 
-/// What somebody writes beside an alert.
+/// A user's note on an alert.
 pub(crate) fn note(text: String) -> Result<String, BadField> {
     convert::line("note", &text, NOTE_BYTES_MAX)?;
     Ok(text)
 }
 
-/// A word that a program says of itself, for the log.
+/// Validates a short text that a program reports about itself, for the log.
 pub(crate) fn short_text(field: &str, text: &str) -> Result<(), BadField> {
     match visible(text, SHORT_TEXT_BYTES_MAX) {
         true => Ok(()),

@@ -13,15 +13,15 @@ use crate::api::context::StateRead;
 use crate::api::status;
 pub(crate) use reeve_consensus::ReadConsistency;
 
-/// How stale an answer may be that is given without a quorum, too, when the caller does not say.
+/// The default staleness bound for reads that are also served without a quorum.
 pub(crate) const BOUND_DEFAULT: Duration = Duration::from_secs(10);
-/// For how long such answers are still given, flagged, without word from a quorum.
+/// How long such reads are still served, marked stale, without contact with a quorum.
 const STALE_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// A bound that is longer than this says nothing.
+/// The largest useful staleness bound.
 const BOUND_MAX: Duration = Duration::from_secs(3600);
 
-/// Reads the level; what is not said is the call's own default.
+/// Parses the level, or returns the call's default if none is set.
 pub(crate) fn level(
     wire: Option<&v1::ReadLevel>,
     default: ReadConsistency,
@@ -42,8 +42,8 @@ pub(crate) fn level(
     })
 }
 
-/// Beyond the grace, or without any word from a quorum, only a caller that asked for STALE gets an answer, or for a
-/// revision that this node has; both are flagged.
+/// After `STALE_MAX`, or if this node never reached a quorum, serves only reads at STALE or for a revision that this
+/// node has. Both are marked stale.
 pub(crate) fn check_staleness(reading: &StateRead, level: ReadConsistency) -> Result<(), Status> {
     let within = reading.staleness.is_some_and(|staleness| staleness <= STALE_MAX);
     let takes_any = matches!(level, ReadConsistency::Stale | ReadConsistency::AtLeast(_));

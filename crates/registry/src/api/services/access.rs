@@ -25,7 +25,7 @@ use crate::api::{generate, status};
 use crate::policy::{self, Intent, RoleGrant};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(600);
-/// Tenants one service may be limited to; more is a fleet.
+/// The most tenants in a service's scope. A service that needs more should have fleet scope.
 const SCOPE_MAX: usize = 10_000;
 const TTL_MAX: Duration = Duration::from_millis(access::TOKEN_TTL_MS_MAX);
 
@@ -67,7 +67,7 @@ impl AccessService for AccessHandler {
             return Err(status::odd_answer("a join token"));
         };
         let minted = answered.state.tokens.get(id);
-        // One that was only tried is nowhere, and lets nobody in.
+        // A dry run's token is not stored and cannot be redeemed, so none is returned.
         let token = match wire.validate_only {
             true => String::new(),
             false => token.to_string(),
@@ -185,7 +185,7 @@ impl AccessService for AccessHandler {
         request: Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::WhoAmIResponse>, Status> {
         let (call, _) = self.ctx.admit(request)?;
-        // However old it is: who looks for what is wrong asks this first.
+        // Serve this however stale State is: it is the first call in troubleshooting.
         let reading = self
             .ctx
             .read(&call, ReadConsistency::Bounded(read_level::BOUND_DEFAULT))
@@ -206,7 +206,7 @@ fn knows_all(state: &State, tenants: &[String]) -> bool {
     tenants.iter().all(|text| state.find_tenant(text).is_ok())
 }
 
-/// What the token shall be good for.
+/// Builds the command that defines what the token grants.
 fn order(
     state: &State,
     grant: &RoleGrant<'_>,
@@ -257,7 +257,7 @@ fn check_new_member(state: &State, order: &MintToken) -> Result<(), Refusal> {
     }
 }
 
-/// Nodes are numbered by the registry; everybody else brings a name.
+/// The registry numbers nodes; every other principal needs a name.
 fn name(role: Role, text: &str) -> Result<Name, BadField> {
     match (role, text) {
         (Role::Node, "") => parse::name("name", "node"),

@@ -83,7 +83,7 @@ impl AlertService for AlertHandler {
 }
 
 impl AlertHandler {
-    /// Changes an alert, or only tries to; what it looks like then.
+    /// Changes an alert, or does a dry run, and returns the resulting alert.
     async fn change(
         &self,
         call: &AdmittedCall,
@@ -106,7 +106,7 @@ impl AlertHandler {
     }
 }
 
-/// Any alert may name tenants: they are for who sees all of them.
+/// Any alert may name tenants, so alerts need access to all tenants.
 fn check(state: &State, call: &AdmittedCall) -> Result<(), Status> {
     if !policy::authorize_role(state, &call.caller, call.action())?.sees_everything() {
         let why = "alerts cover the whole fleet, and your access is limited to some tenants; ask a user with \

@@ -24,9 +24,9 @@ use crate::policy;
 
 /// Records read at once.
 const CHUNK: usize = 256;
-/// Records that wait for the network.
+/// The most records queued for sending.
 const QUEUE_MAX: usize = 64;
-/// Between two looks of a follower that no event woke.
+/// How often a following stream polls when no event wakes it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FLEET: &str = "fleet";
 /// Stands for all shards.
@@ -37,7 +37,7 @@ pub(crate) struct AuditHandler {
     pub ctx: HandlerContext,
 }
 
-/// What one stream still wants.
+/// The position and remaining count of one stream.
 struct TailCursor {
     shard: String,
     /// A sequence number of the shard; for all shards, a revision.
@@ -56,7 +56,7 @@ impl AuditService for AuditHandler {
     ) -> Result<Response<Self::TailRecordsStream>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let mut tail = TailCursor::parse(&wire)?;
-        // What was acknowledged before the call is in the answer.
+        // The response includes everything acknowledged before the call.
         let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
         policy::authorize_role(&reading.state, &call.caller, call.action())?;
         if tail.shard != FLEET && Slug::parse(&tail.shard).is_ok() {
@@ -72,7 +72,7 @@ impl AuditService for AuditHandler {
         let own = self.clone();
         tokio::spawn(async move {
             if let Err(status) = own.run(&call, tail, &send).await {
-                // The reader may be gone, and then nobody is there to be told.
+                // The send fails only if the reader has disconnected.
                 let _ = send.send(Err(status)).await;
             }
         });
@@ -153,7 +153,7 @@ impl AuditHandler {
             let reading = self.ctx.stale();
             policy::authorize_role(&reading.state, &call.caller, call.action())?;
             let head = tail.head(&reading.state);
-            // Only what State's own head confirms: a record is never shown before its change.
+            // Stop at State's head, so that a record is never shown before its change.
             while tail.next <= head && tail.left > 0 {
                 let wanted = CHUNK.min(usize::try_from(head - tail.next + 1).unwrap_or(CHUNK));
                 let found = self.records(&tail.shard, tail.next, wanted).await?;
@@ -165,7 +165,7 @@ impl AuditHandler {
                     .take_while(|(position, _)| *position <= head)
                     .take(usize::try_from(tail.left).unwrap_or(usize::MAX))
                 {
-                    // A reader may take its time, and lose its rights meanwhile.
+                    // A slow reader may lose its rights during the stream.
                     policy::authorize_role(&self.ctx.state(), &call.caller, call.action())?;
                     let message = v1::TailRecordsResponse {
                         record: Some(convert::record(record)),

@@ -19,7 +19,7 @@ impl UnaryHandler for BenchHandler {
     type Asked = v1::EmptyRequest;
     type Answer = v1::EmptyResponse;
 
-    /// Routed, admitted and permitted as a Resolve is, and then answered.
+    /// Is routed, admitted and authorized like Resolve, and returns an empty response.
     async fn answer(
         self: Arc<Self>,
         request: Request<v1::EmptyRequest>,

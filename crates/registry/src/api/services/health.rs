@@ -13,10 +13,10 @@ use super::tenant::TenantHandler;
 use reeve_consensus::Consensus;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Without word from a quorum for so long, changes are not served.
+/// After this long without contact with a quorum, writes are reported as not serving.
 const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// Tells health for as long as consensus runs.
+/// Reports health for as long as consensus runs.
 pub(crate) async fn run(reporter: HealthReporter, consensus: Consensus) {
     let mut leadership = consensus.leadership();
     let mut last_sent = None;

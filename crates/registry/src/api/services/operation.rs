@@ -26,7 +26,7 @@ use crate::watch::WatchItem;
 
 /// The longest wait of one call.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// What an operation waits for may change without an event: an agent falls silent.
+/// What an operation waits for can change without an event, such as when an agent stops responding.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// States of one operation that a slow watcher may leave unread; it then misses some in between.
 const WATCH_QUEUE: usize = 16;
@@ -122,7 +122,7 @@ impl OperationService for OperationHandler {
         let own = self.clone();
         tokio::spawn(async move {
             if let Err(status) = own.follow(&call, &id, &send).await {
-                // The watcher may be gone, and then nobody is there to be told.
+                // The send fails only if the watcher has disconnected.
                 let _ = send.send(Err(status)).await;
             }
         });
@@ -223,7 +223,7 @@ impl OperationService for OperationHandler {
 }
 
 impl OperationHandler {
-    /// Changes an operation, or only tries to; what it looks like then.
+    /// Changes an operation, or does a dry run, and returns the resulting operation.
     async fn change(
         &self,
         call: &AdmittedCall,
@@ -245,7 +245,7 @@ impl OperationHandler {
         found.ok_or_else(|| error::refusal(&Refusal::OperationNotFound(id.to_string())))
     }
 
-    /// The operation when it has ended, or as it is when the time is over.
+    /// Returns the operation once it has ended, or its current state at the deadline.
     async fn ended(
         &self,
         call: &AdmittedCall,
@@ -260,7 +260,7 @@ impl OperationHandler {
             }
             let mut news = match self.ctx.node.hub.watch(reading.state.revision) {
                 Ok(news) => news,
-                // So many changes have passed that what is known now is the better beginning.
+                // The revision is too old to subscribe from, so restart from the current State.
                 Err(_) => {
                     reading = self.ctx.stale();
                     continue;
@@ -278,7 +278,7 @@ impl OperationHandler {
         }
     }
 
-    /// Sends the operation each time it looks different, until it ends.
+    /// Sends the operation whenever it changes, until it ends.
     async fn follow(&self, call: &AdmittedCall, id: &OperationId, send: &WatchSender) -> Result<(), Status> {
         let mut sent = None;
         loop {
@@ -315,7 +315,7 @@ impl OperationHandler {
 
 type WatchSender = mpsc::Sender<Result<v1::WatchOperationResponse, Status>>;
 
-/// The next revision that touched the operation; none when the stream cannot tell any more.
+/// The next revision that changed the operation. `None` if the subscription ended or missed changes.
 async fn about(news: &mut crate::watch::Subscription, id: &OperationId) -> Option<reeve_domain::Revision> {
     loop {
         let WatchItem::Batch(batch) = news.next().await? else {

@@ -24,7 +24,7 @@ use crate::policy::{self, Intent};
 const ALL_REPORTED_MS: u64 = 1_200;
 const REPORT_POLL: Duration = Duration::from_millis(50);
 
-/// Takes a member's report, and answers with what its group should be.
+/// Records a member's report, and returns its group's desired topology.
 pub(crate) async fn sync(
     ctx: &HandlerContext,
     call: &AdmittedCall,

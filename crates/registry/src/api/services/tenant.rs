@@ -269,7 +269,7 @@ fn region_of<'a>(state: &'a State, tenant: &reeve_domain::Tenant) -> Option<&'a 
         .map(|group| &group.region)
 }
 
-/// Reads the state to filter by; one that no tenant on the roll has is a mistake worth hearing of.
+/// Parses the state filter. A state that no listed tenant can have is reported as an error.
 fn filter(wire: &v1::ListTenantsRequest) -> Result<Option<reeve_domain::tenant::Status>, BadField> {
     let wanted = convert::status_from_wire(wire.state());
     if wanted.is_none() && wire.state != v1::tenant::State::Unspecified as i32 {

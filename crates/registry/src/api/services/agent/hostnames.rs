@@ -6,11 +6,10 @@ use reeve_domain::State;
 use reeve_pki::ca;
 use reeve_proto::convert::BadField;
 
-/// Names and addresses of one PostgreSQL.
+/// The most names and addresses of one PostgreSQL instance.
 const HOSTS_MAX: usize = 32;
 const HOST_BYTES_MAX: usize = 253;
 
-/// Reads the names.
 pub(super) fn parse(wire: Vec<String>) -> Result<Vec<String>, BadField> {
     if !(1..=HOSTS_MAX).contains(&wire.len()) {
         return Err(BadField::new("postgres_hosts", "names 1 to 32 hosts"));
@@ -32,8 +31,8 @@ pub(super) fn parse(wire: Vec<String>) -> Result<Vec<String>, BadField> {
     }
 }
 
-/// Refuses the name of a registry node or of another agent's instance: with it one agent could pose as them.
-/// This machine's own names are everybody's: no other machine can be reached by them.
+/// Rejects the name of a registry node or of another agent's instance, which the agent could then impersonate. Any
+/// agent may use loopback names, since they reach no other machine.
 pub(super) fn check_free(state: &State, agent: &str, hosts: &[String]) -> Result<(), BadField> {
     let of = |address: &str| {
         address
@@ -55,7 +54,7 @@ pub(super) fn check_free(state: &State, agent: &str, hosts: &[String]) -> Result
         .chain(instances)
         .filter(|host| !is_own_machine(host))
         .collect();
-    // An address can be spelled in many ways, and a certificate holds what it means.
+    // An address has many spellings, and a certificate stores its parsed value.
     let trim = |host: &str| {
         let bare = host.trim_matches(['[', ']']);
         let address = bare.parse::<IpAddr>();

@@ -42,7 +42,7 @@ impl AgentService for AgentHandler {
             &request_parts,
             JoinKind::Agent,
         )?;
-        // Before the token is spent on names that it cannot have.
+        // Check the names first, so that the token is not spent on names that the agent cannot have.
         let state = self.ctx.state();
         if let Some(name) = shown.is_for(&state) {
             hostnames::check_free(&state, name.as_str(), &hosts)?;

@@ -1,6 +1,6 @@
 //! Selects and signs the tenant and group records that an agent lacks, in revision order.
 //!
-//! The order is a promise: an agent that holds a record of one revision was handed everything before it.
+//! The order is a guarantee: an agent that holds a record at some revision was sent all earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,27 +19,27 @@ use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{HeldRecord, Records};
 use tonic::Status;
 
-/// Between two looks at the least, so that a flood of changes is handed out together.
+/// The shortest pause between scans, so that a burst of changes is sent together.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Of the time of one thread, signing for one agent takes no more than this part: under a flood of changes only the last
-/// of each tenant is signed.
+/// Signing for one agent takes at most 1/`PART` of a thread's time. In a burst of changes, only each tenant's latest is
+/// signed.
 const PART: u32 = 50;
 /// Records in one message.
 const BATCH_MAX: usize = 64;
-/// Records that an agent may say it holds.
+/// The most records that an agent may report holding.
 const HELD_MAX: usize = 50_000;
 
-/// What an agent was told, by its own word and by this session.
+/// The records that an agent has: those it reported, and those this session sent.
 pub(in crate::api) struct DeliveredRecords {
     group: Revision,
     tenants: BTreeMap<TenantId, Revision>,
-    /// What was looked at last.
+    /// The tenants at the last scan.
     seen: Option<OrdMap<TenantId, Arc<Tenant>>>,
 }
 
 impl DeliveredRecords {
-    /// Reads what an agent says that it holds. What it says of things that are gone needs no answer.
+    /// Parses the records that an agent reports holding. Records of deleted objects need no response.
     pub(in crate::api) fn parse(held: &[HeldRecord]) -> Result<DeliveredRecords, BadField> {
         if held.len() > HELD_MAX {
             return Err(BadField::new("held_records", "must name at most 50000 records"));
@@ -67,7 +67,7 @@ impl DeliveredRecords {
         Ok(delivered)
     }
 
-    /// What is newer than what was told, in order and in pieces; it counts as told from now on.
+    /// Returns the records that the agent lacks, in order and in batches, and marks them as delivered.
     pub(in crate::api) fn lacking(
         &mut self,
         state: &State,
@@ -80,7 +80,7 @@ impl DeliveredRecords {
             all.extend(agent_record::of_group(state, group));
         }
         for id in self.candidates(state, group) {
-            // Nearly all, when an agent dials again; and a record is a copy of its tenant.
+            // Skip early: after a reconnect the agent has nearly all records, and building one copies its tenant.
             let known = self.tenants.get(&id).zip(state.tenants.get(&id));
             if known.is_some_and(|(known, tenant)| *known >= tenant.modified) {
                 continue;
@@ -106,7 +106,7 @@ impl DeliveredRecords {
         lacking
     }
 
-    /// Tenants that may have changed for this agent since the last look.
+    /// Tenants that may have changed for this agent since the last scan.
     fn candidates(&self, state: &State, group: &Group) -> BTreeSet<TenantId> {
         let Some(seen) = &self.seen else {
             let placed = state.placed.get(&group.name).into_iter().flatten();
@@ -115,9 +115,9 @@ impl DeliveredRecords {
         let is_elsewhere = |tenant: &Tenant| tenant.placement.group != group.name;
         let changed = seen.diff(&state.tenants).filter_map(|change| match change {
             DiffItem::Add(id, _) | DiffItem::Remove(id, _) => Some(id),
-            // Every agent looks at every change, and most are of other groups.
+            // Every session scans every change, and most concern other groups.
             DiffItem::Update { old, new } if is_elsewhere(old.1) && is_elsewhere(new.1) => None,
-            // What was seen was told.
+            // The record is unchanged since the last scan, so it was already delivered.
             DiffItem::Update { old, new } if agent_record::says_the_same(old.1, new.1) => None,
             DiffItem::Update { new: (id, _), .. } => Some(id),
         });
@@ -129,12 +129,12 @@ impl DeliveredRecords {
     }
 }
 
-/// The time until the next look, after signing took so long.
+/// The pause before the next scan, given how long signing took.
 pub(super) fn pause(signing: Duration) -> Duration {
     (signing * PART).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
-/// Signs a piece with this node's key.
+/// Signs a batch with this node's key.
 pub(super) fn sign(
     state: &State,
     agent: &Name,

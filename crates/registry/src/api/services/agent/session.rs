@@ -1,11 +1,11 @@
 //! One agent's session: sends step orders, and receives reports and heartbeats.
 //!
 //! ```text
-//! agent ── Hello, Beat, StepReport ──► uplink ──► sightings (leader's memory) | commands (log)
-//!                  Findings, Health ──────┴─► lanes, so that no beat waits ──────────┘
+//! agent ── Hello, Beat, StepReport ──► uplink ──► liveness  (leader's memory) | commands (log)
+//!                  Findings, Health ──────┴─► side queues (no beat waits)  ──────────┘
 //!       ◄── Welcome, BeatAck, ReportAck, StepOrder ── outbox ◄── orders ◄── State, whenever work changes
 //! ```
-//! Orders are State: whichever node an agent dials, it hears the steps that are open for it.
+//! Orders are part of State, so an agent receives its open steps from whichever node it connects to.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,22 +37,22 @@ use crate::api::status;
 use crate::controllers::{self, DatabaseSample};
 use crate::policy::{self, Intent};
 
-/// Messages that wait for the agent; a slow one slows its own session down and nobody else's.
+/// The most messages queued for the agent. A slow agent slows only its own session.
 const QUEUE_MAX: usize = 64;
 /// The first message must come within this.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// A session that says nothing for so long is ended; beats come every second.
+/// A session that sends nothing for this long is closed. Heartbeats come every second.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Each report and each transition may take this long to be committed.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A look at the rights even when nothing changed.
+/// How often the agent's rights are checked when nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// One try at one step, sent once on a stream.
+/// One attempt at one step, sent once per stream.
 type StepAttempt = (OperationId, u32, u32, Direction, u64);
 type Outbox = mpsc::Sender<Result<SessionResponse, Status>>;
 
-/// What one session works with.
+/// The context of one agent session.
 #[derive(Clone)]
 pub(super) struct Session {
     ctx: HandlerContext,
@@ -61,7 +61,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Who it is: the certificate says so, and nothing that is sent can say otherwise.
+    /// Identifies the agent by its certificate; no message can override that.
     pub(super) fn begin(ctx: HandlerContext, call: AdmittedCall) -> Result<Session, Status> {
         policy::authorize_role(&ctx.state(), &call.caller, call.action())?;
         let Some(agent) = call.caller.agent() else {
@@ -87,7 +87,7 @@ impl Session {
             };
             tracing::debug!(agent = %self.agent, ?ended, "session ended");
             if let Err(status) = ended {
-                // The agent may be gone, and then nobody is there to be told.
+                // The send fails only if the agent has disconnected.
                 let _ = outbox.send(Err(status)).await;
             }
         });
@@ -120,7 +120,7 @@ impl Session {
 
     async fn welcome(&self, hello: Hello, outbox: &Outbox) -> Result<(), Status> {
         let call = self.call_now();
-        // It may have joined through another node a moment ago.
+        // The agent may have joined through another node a moment ago.
         let state = self
             .ctx
             .state_with(&call, |state| state.group_of_agent(&self.agent).is_some())
@@ -140,7 +140,7 @@ impl Session {
         self.transition(hello.facts.as_ref()).await
     }
 
-    /// Sends each try at an open step once. Most changes are no work for anybody, and wake no session.
+    /// Sends each attempt at an open step once. Most changes create no work, and wake no session.
     async fn orders(&self, outbox: &Outbox) -> Result<(), Status> {
         let mut sent: BTreeSet<StepAttempt> = BTreeSet::new();
         loop {
@@ -163,16 +163,16 @@ impl Session {
                     put(outbox, Down::Order(convert::order(&state, &order, operation))).await?;
                 }
             }
-            // What is closed is never opened again under the same key, so only open ones are remembered.
+            // A closed attempt never reopens under the same key, so only open ones are remembered.
             sent = open;
             let work = self.ctx.node.consensus.wait_for_work(state.revision);
-            // An old State keeps alive all that has changed since.
+            // Holding an old State would keep replaced data in memory.
             drop(state);
             let _ = tokio::time::timeout(POLL_INTERVAL, work).await;
         }
     }
 
-    /// Hands out what the agent is to keep, whenever something of its group changes.
+    /// Sends the records that the agent must store, whenever its group changes.
     async fn records(&self, mut delivered: DeliveredRecords, outbox: &Outbox) -> Result<(), Status> {
         loop {
             let state = self.ctx.state();
@@ -189,8 +189,8 @@ impl Session {
         }
     }
 
-    /// Signs off the threads that answer, one piece at a time for the whole node, and says how long that took. Agents that
-    /// lack all their records at once would keep every caller out for seconds.
+    /// Signs on a blocking thread, one batch at a time per node, and returns how long it took. Otherwise agents that
+    /// all lack their records at once would block every caller for seconds.
     async fn sign(
         &self,
         state: StateView,
@@ -207,7 +207,8 @@ impl Session {
             .map_err(|error| status::internal("signing records", &error))?
     }
 
-    /// Takes what the agent says. What it says again by itself waits for the log beside, so that no beat does.
+    /// Receives the agent's messages. Those that the agent repeats anyway wait for the log in side queues, so that no
+    /// heartbeat does.
     async fn uplink(
         &self,
         mut inbound: Streaming<SessionRequest>,
@@ -227,7 +228,7 @@ impl Session {
         }
     }
 
-    /// Proposes what came of both lanes, each in its order.
+    /// Proposes the messages of both side queues, each queue in order.
     async fn beside(
         &self,
         mut healths: mpsc::Receiver<Health>,
@@ -317,14 +318,14 @@ impl Session {
             .propose(&call, permit, Intent::new(Command::ReportMember(order)))
             .await
         {
-            // Without a leader the next beat brings the same facts again; the session goes on.
+            // Without a leader, keep the session open: the next heartbeat carries the same facts.
             Err(status) if status.code() == Code::Unavailable => Ok(()),
             proposed => proposed.map(drop),
         }
     }
 
-    /// Proposes a report. What is refused for good is acknowledged so; what may yet work ends the stream,
-    /// so that the agent dials again and says it again.
+    /// Proposes a report. A permanent refusal is acknowledged as such. A transient error ends the stream, so that the
+    /// agent reconnects and sends the report again.
     async fn report(&self, wire: StepReport, outbox: &Outbox) -> Result<(), Status> {
         let key = wire.key.clone();
         let call = self.call_now();
@@ -344,7 +345,7 @@ impl Session {
         put(outbox, Down::ReportAck(ReportAck { key, refused })).await
     }
 
-    /// Proposes what State does not know yet of what a round found. Without an acknowledgement the agent says it again.
+    /// Proposes the findings of a round that State lacks. The agent sends them again until they are acknowledged.
     async fn findings(&self, wire: Findings, outbox: &Outbox) -> Result<(), Status> {
         let found = convert::found_from_wire(wire.found)?;
         let scope = convert::scope_from_wire(wire.scope)?;
@@ -356,7 +357,7 @@ impl Session {
             let intent = Intent::new(Command::ReportFindings(order));
             match self.ctx.propose(&call, permit, intent).await {
                 Err(status) if status.code() == Code::Unavailable => return Ok(()),
-                // It would come again just the same.
+                // A retry would be rejected in the same way.
                 Err(status) if is_final(&status) => {
                     tracing::warn!(agent = %self.agent, %status, "an isolation check report was rejected");
                     status.message().clone_into(&mut refused);
@@ -368,7 +369,7 @@ impl Session {
         put(outbox, Down::FindingsAck(FindingsAck { round, refused })).await
     }
 
-    /// Proposes who became ready, or is not any more, and passes on what was measured. All of it is said again in the next
+    /// Proposes changes in tenants' readiness, and forwards the measurements. The agent repeats all of it in the next
     /// round, so nothing is acknowledged.
     async fn health(&self, wire: Health) -> Result<(), Status> {
         let held = Epoch(wire.epoch);
@@ -424,7 +425,7 @@ impl Session {
     }
 }
 
-/// Whether saying it again would bring the same answer: the state machine refused, or it cannot be read.
+/// Whether a retry would fail in the same way: the state machine refused the message, or it is malformed.
 fn is_final(status: &Status) -> bool {
     matches!(
         error::info(status).reason,
@@ -454,7 +455,7 @@ async fn put(outbox: &Outbox, message: Down) -> Result<(), Status> {
     let response = SessionResponse {
         message: Some(message),
     };
-    // A closed outbox ends the session from the outside; there is nothing to add.
+    // A closed outbox means that the session is already ending.
     outbox
         .send(Ok(response))
         .await

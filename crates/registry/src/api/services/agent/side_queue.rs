@@ -1,25 +1,25 @@
 //! A bounded queue for agent messages that wait for the Raft log, so that they delay no heartbeat.
 //!
-//! A lane that is full takes nothing more. It is for what is said again anyway.
+//! A full queue drops new messages, so it is only for messages that the agent repeats anyway.
 
 use tokio::sync::mpsc;
 
-/// Messages that wait in a lane: how the databases fare whose records one agent keeps at the most, and some more.
+/// Fits the health reports for the most databases that one agent keeps records of, with a margin.
 const QUEUE_MAX: usize = 24;
 
-/// Where messages are put.
+/// The sending half of the queue.
 pub(super) struct SideQueue<T>(mpsc::Sender<T>);
 
-/// An empty lane, and where its messages come out.
+/// Creates an empty queue and its receiver.
 pub(super) fn lane<T>() -> (SideQueue<T>, mpsc::Receiver<T>) {
     let (put, waiting) = mpsc::channel(QUEUE_MAX);
     (SideQueue(put), waiting)
 }
 
 impl<T> SideQueue<T> {
-    /// Puts a message in, and never waits; one that finds no room is left out.
+    /// Enqueues without waiting. Drops the message if the queue is full.
     pub(super) fn put(&self, message: T) {
-        // Said again in the next round, when there may be room.
+        // The agent repeats a dropped message in the next round.
         let _ = self.0.try_send(message);
     }
 }

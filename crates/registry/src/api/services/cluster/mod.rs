@@ -30,7 +30,7 @@ pub(crate) struct ClusterHandler {
 
 #[tonic::async_trait]
 impl ClusterService for ClusterHandler {
-    /// Answers from this node's memory unless more is asked: it is what one looks at when the rest is silent.
+    /// Answers from this node's memory by default, because operators use it when other calls fail.
     async fn get_cluster(
         &self,
         request: Request<v1::GetClusterRequest>,
@@ -115,21 +115,22 @@ impl ClusterService for ClusterHandler {
         let permit = policy::for_node_removal(&state, &call.caller, node)?;
         let whole = format!("{}/{node}", state.cluster.name);
         parse::confirmed(&wire.confirm, &whole, "the cluster and the node")?;
-        // Who answers and who has room is known to the leader alone.
+        // Only the leader knows which nodes respond and have free space.
         if !consensus.is_leader() {
             let removed = self.ctx.at_leader(&call, &wire, |_| false).await?;
-            // Who asks this node next finds it gone; unless that is this node, which is told nothing any more.
+            // Catch up, so that the next read here shows the removal. A node that was itself removed gets no more
+            // updates.
             if node.0 != consensus.node_id() {
                 self.ctx.read(&call, ReadConsistency::Linearizable).await?;
             }
             return Ok(Response::new(removed));
         }
-        // Until the answer is there: two that are each dispensable may not leave together.
+        // Hold the permit until the response: two nodes that can each be spared may not both be removable.
         let removal_permit = match wire.validate_only {
             true => None,
             false => Some(self.ctx.removal_permit(&call).await?),
         };
-        // A request that comes again finds the node gone, and is answered as it was the first time.
+        // A repeated request finds the node gone, and gets its original response.
         if self.ctx.state().nodes.contains_key(&node) {
             may_leave(&consensus.voters_now(), node.0, wire.force).map_err(stays)?;
         }
@@ -154,7 +155,7 @@ impl ClusterService for ClusterHandler {
         let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         if !consensus.is_leader() {
-            // From now on it is known who leads: another leader afterwards is what was asked for.
+            // Learn the current leader first, so that a different leader afterwards means that the transfer succeeded.
             self.ctx.read(&call, ReadConsistency::Linearizable).await?;
             let is_transfer_target =
                 |leader: u64| !wire.validate_only && [0, leader].contains(&wire.to_node_id);
@@ -232,8 +233,8 @@ impl ClusterService for ClusterHandler {
 }
 
 impl ClusterHandler {
-    /// Takes the former id of a node that came back off the roll, as an admin would. While the others need its vote it
-    /// stays there, and the answer shows it.
+    /// Removes a rejoined node's former id from the membership, as an admin would. The id stays while the other nodes
+    /// need its vote, and the response shows that.
     async fn remove_former_node(&self, call: &AdmittedCall, former: NodeId, is: NodeId) {
         let order = v1::RemoveNodeRequest {
             request_id: format!("node-{is}-was-{former}"),

@@ -77,7 +77,7 @@ fn positive(gauge: i64) -> u64 {
     u64::try_from(gauge).unwrap_or_default()
 }
 
-/// A moment as gauges tell it; 0 is none.
+/// Converts a gauge's Unix time; 0 means none.
 fn second(seconds: i64) -> Option<prost_types::Timestamp> {
     (seconds > 0).then_some(prost_types::Timestamp { seconds, nanos: 0 })
 }

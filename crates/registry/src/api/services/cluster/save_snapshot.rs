@@ -20,13 +20,13 @@ use crate::archive::LIMIT_MAX;
 use crate::backup::{BackupError, BackupSource, ChunkWriter, Header, header, save};
 use crate::policy::{self, Intent, SNAPSHOT_SAVE};
 
-/// Pieces that wait for the network.
+/// The most chunks queued for sending.
 const QUEUE_MAX: usize = 8;
 
 type Sender = mpsc::Sender<Result<v1::SaveSnapshotResponse, Status>>;
 pub(crate) type Stream = BoxStream<'static, Result<v1::SaveSnapshotResponse, Status>>;
 
-/// Writes down who takes a copy, then streams the State that has that record, and the archive behind it.
+/// Writes the audit record, then streams the State that includes it, followed by the archive.
 pub(crate) async fn stream(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Stream, Status> {
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     let witness = AuditOnly {
@@ -43,7 +43,7 @@ pub(crate) async fn stream(ctx: &HandlerContext, call: &AdmittedCall) -> Result<
     let ctx = ctx.clone();
     tokio::task::spawn_blocking(move || {
         if let Err(error) = write(&ctx, &witnessed.state, &send) {
-            // The caller may be gone, and then nobody is there to be told.
+            // The send fails only if the caller has disconnected.
             let _ = send.blocking_send(Err(to_status(error)));
         }
     });

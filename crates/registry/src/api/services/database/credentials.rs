@@ -18,7 +18,7 @@ use crate::policy::{self, Intent};
 
 const GRACE_DEFAULT: Duration = Duration::from_secs(600);
 
-/// Opens the change of one tenant's credential.
+/// Starts the rotation of one tenant's credential.
 pub(crate) async fn rotate(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -32,7 +32,7 @@ pub(crate) async fn rotate(
         )
         .into());
     }
-    // What is too long is refused where it is written down, and not made shorter here.
+    // The state machine rejects a grace period that is too long, so it is not capped here.
     let grace = parse::length("grace", wire.grace.as_ref(), GRACE_DEFAULT, Duration::MAX)?;
     let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
     let etag = parse::etag("etag", wire.etag)?;

@@ -28,7 +28,7 @@ pub(crate) struct DatabaseHandler {
 /// Which findings are asked for.
 struct FindingFilter {
     tenant: Option<TenantId>,
-    /// The group that the tenant is on: what is everybody's there concerns it, too.
+    /// The tenant's group. Findings about the whole group concern the tenant too.
     placed: Option<Name>,
     group: Option<Name>,
     closed: bool,
@@ -156,7 +156,7 @@ impl DatabaseHandler {
         })
     }
 
-    /// The instances that are asked about; for whom some tenants are hidden, only those of tenants that it sees.
+    /// The instances that match the filter. A caller with limited scope gets only those of its own tenants.
     async fn audited(
         &self,
         state: &State,
@@ -223,7 +223,7 @@ fn wanted(
     })
 }
 
-/// A tenant's findings are for who sees the tenant; all others, which may name any, for who sees everything.
+/// A tenant's findings need access to that tenant. Other findings may name any tenant, so they need access to all.
 fn sees(state: &State, grant: &RoleGrant<'_>, finding: &Finding) -> bool {
     let known = finding.tenant.as_ref().and_then(|id| state.tenants.get(id));
     grant.sees_everything() || known.is_some_and(|tenant| grant.sees(state, tenant))

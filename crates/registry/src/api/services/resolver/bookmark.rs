@@ -12,18 +12,18 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ViewPosition {
     pub revision: Revision,
-    /// All that was committed by then is in it. None: nobody knows.
+    /// The view includes everything committed by this time. `None` if unknown.
     pub as_of: Option<Instant>,
 }
 
-/// The view that the stream has to come to before an age can be told.
+/// Remembers the view that the stream must reach before its age is known.
 #[derive(Debug, Default)]
 pub(super) struct Bookmarks {
     ahead: Option<ViewPosition>,
 }
 
 impl Bookmarks {
-    /// How old what was delivered up to the cursor is, when the node's view is this one. None: nobody knows, yet.
+    /// The age of the stream at `cursor`, given the node's current view. `None` if it is not known yet.
     pub(super) fn age(&mut self, cursor: Revision, view: ViewPosition, now: Instant) -> Option<Duration> {
         let reached = match self.ahead {
             _ if view.revision <= cursor => view,
@@ -39,7 +39,7 @@ impl Bookmarks {
         Some(now.saturating_duration_since(as_of))
     }
 
-    /// Whether a bookmark went out without an age that can be told by now.
+    /// Whether a bookmark was sent without an age that is known now.
     pub(super) fn is_owed(&self, cursor: Revision) -> bool {
         self.ahead.is_some_and(|ahead| ahead.revision <= cursor)
     }

@@ -1,7 +1,7 @@
 //! Caches recently encoded resolutions, because the processes of a service request the same tenants.
 //!
-//! One is sent again only from a State whose claims, groups and tenant are the very ones that it was made of, so it is
-//! what would be made anew. Who may see it is not kept: that is decided for each call.
+//! An entry is reused only if State's claims, groups and tenant are the same objects that it was built from, so it
+//! equals a fresh result. Authorization is not cached: it is checked on each call.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -13,12 +13,12 @@ use reeve_domain::group::Group;
 use reeve_domain::values::{Claim, Name};
 use reeve_domain::{State, Tenant, TenantId};
 
-/// When so many are kept, all are forgotten. Each takes about 500 bytes; one with dozens of claims is not kept, so all take
-/// 16 MB at the very most.
+/// The cache is cleared at this many entries. Each takes about 500 bytes; one with dozens of claims is not cached, so
+/// the total is at most 16 MB.
 const KEPT_MAX: usize = 8_192;
 const BYTES_MAX: usize = 1 << 10;
 
-/// A claim, and the network that it is asked from.
+/// A claim, and the caller's network.
 pub(super) type CacheKey = (Claim, String);
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ struct CacheContents {
 
 struct CachedResolution {
     id: TenantId,
-    /// Keeps its address from being used again, and not its keys.
+    /// Weak, so that it prevents reuse of the tenant's address without keeping its keys in memory.
     tenant: Weak<Tenant>,
     bytes: Bytes,
 }
@@ -45,7 +45,7 @@ impl CacheContents {
 }
 
 impl ResolutionCache {
-    /// The tenant and its resolution in this State, if that is kept.
+    /// The tenant and its resolution in this State, if cached.
     pub(super) fn get<'a>(&self, state: &'a State, question: &CacheKey) -> Option<(&'a Tenant, Bytes)> {
         let kept = self.0.read();
         let answer = kept.answers.get(question).filter(|_| kept.is_of(state))?;
@@ -54,7 +54,7 @@ impl ResolutionCache {
         is_same.then(|| (&**tenant, answer.bytes.clone()))
     }
 
-    /// Keeps what was made of this State.
+    /// Caches a resolution that was built from this State.
     pub(super) fn keep(&self, state: &State, question: CacheKey, id: TenantId, bytes: Bytes) {
         let tenant = state.tenants.get(&id).filter(|_| bytes.len() <= BYTES_MAX);
         let Some(tenant) = tenant.map(Arc::downgrade) else {
@@ -70,7 +70,7 @@ impl ResolutionCache {
         let forgotten = is_over.then(|| std::mem::replace(&mut *kept, empty_contents()));
         kept.answers
             .insert(question, CachedResolution { id, tenant, bytes });
-        // In this order: to free them takes a while, and other calls wait for the lock.
+        // Unlock first: freeing the old entries takes a while, and other calls wait for the lock.
         drop(kept);
         drop(forgotten);
     }
@@ -84,7 +84,7 @@ mod tests {
 
     const BYTES: Bytes = Bytes::from_static(b"there");
 
-    /// A State, and a question whose answer in it is kept.
+    /// A State, and a key whose resolution in it is cached.
     fn kept() -> (State, ResolutionCache, CacheKey, TenantId) {
         let golden = include_str!("../../../../../domain/tests/golden/state.v4/busy.hex");
         let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(after(&hold), None);
         assert!(encoded.get(&state, &(question.0.clone(), "dmz".into())).is_none());
 
-        // Where no other State holds the tenant any more, too.
+        // This also holds when no other State shares the tenant.
         let mut unshared = state;
         hold(&mut unshared);
         assert!(encoded.get(&unshared, &question).is_none());

@@ -21,13 +21,13 @@ use crate::api::status;
 use crate::authority::credential;
 use crate::policy::{self, CREDENTIAL_READ, Denied, Intent, RoleGrant};
 
-/// Which password is to be given.
+/// Which password to return.
 enum PasswordChoice {
-    /// The one in force.
+    /// The active login's password.
     InForce,
-    /// That of the login that rests. It opens nothing once the first change is through.
+    /// The inactive login's password. It stops working once the first rotation is complete.
     Resting,
-    /// The one that is to come, to the agent that prepares it.
+    /// The next password, for the agent that prepares it.
     Next(NextCredential),
 }
 
@@ -48,7 +48,7 @@ impl PasswordChoice {
     }
 }
 
-/// Answers once the record of it is committed.
+/// Returns the password once the audit record is committed.
 pub(super) async fn give(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -82,7 +82,7 @@ pub(super) async fn give(
     };
     let answered = ctx.propose(call, permit, Intent::new(command)).await?;
 
-    // Rights, place and version may have changed before the record was committed.
+    // Rights, placement and version may have changed before the record was committed.
     let state = &answered.state;
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let tenant = lookup::tenant_by_id(state, &grant, &id)?;
@@ -90,7 +90,7 @@ pub(super) async fn give(
     open(ctx, state, tenant, &given)
 }
 
-/// Takes down that a process holds nothing older than a version.
+/// Records that a process holds no credential older than a version.
 pub(super) async fn acknowledge(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -113,7 +113,7 @@ pub(super) async fn acknowledge(
     ctx.propose(call, permit, intent).await.map(drop)
 }
 
-/// What to give, if this caller may have it.
+/// Chooses the password, if this caller may have it.
 fn which(
     state: &State,
     grant: &RoleGrant<'_>,
@@ -162,7 +162,7 @@ fn which(
     })
 }
 
-/// The credential that an open change is to bring.
+/// The credential that a running rotation will install.
 fn next<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a NextCredential> {
     let operation = state.operations.get(tenant.operation.as_ref()?)?;
     match &operation.wanted {
@@ -183,11 +183,11 @@ fn open(
         PasswordChoice::InForce | PasswordChoice::Resting => tenant.credential.sealed(slot),
     };
     let sealed_at = match given {
-        // It was in force one version ago; of a new tenant's two logins both are of the first.
+        // It was active one version ago. Both logins of a new tenant have version 1.
         PasswordChoice::Resting => version.saturating_sub(1).max(1),
         PasswordChoice::InForce | PasswordChoice::Next(_) => version,
     };
-    // The place names tenant, slot and version, so that a swapped envelope does not open.
+    // The AAD names tenant, slot and version, so that a swapped envelope fails to decrypt.
     let aad = credential::aad(&tenant.id, slot, sealed_at);
     let opened = ctx
         .node
@@ -203,7 +203,7 @@ fn open(
     })
 }
 
-/// The node's log has the cause; the caller learns that this node cannot, now.
+/// Logs the cause. The caller learns only that this node cannot decrypt the credential now.
 fn cannot_open(cause: &(dyn std::error::Error + 'static)) -> Status {
     tracing::error!(cause, "cannot decrypt a credential");
     let message = "this node cannot decrypt the credential; try another node, and notify an operator";

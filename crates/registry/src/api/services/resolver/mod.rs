@@ -51,7 +51,7 @@ impl ResolverService for ResolverHandler {
         &self,
         _request: Request<v1::ResolveRequest>,
     ) -> Result<Response<v1::ResolveResponse>, Status> {
-        // Its own route stands before this one.
+        // Unreachable: the route in `resolve_one` takes precedence.
         Err(Status::unimplemented("single resolves are served elsewhere"))
     }
 
@@ -86,7 +86,7 @@ impl ResolverService for ResolverHandler {
             }
             let resolution = resolve::of(state, tenant);
             match wire.require_ready {
-                // As Resolve says it: who does not serve is not asked whether services would come in.
+                // As in Resolve, readiness is checked only for a tenant that is serving.
                 true if !resolution.serves() => Err(Reason::TenantNotServing),
                 true if resolution.unready.is_some() => Err(Reason::TenantNotReady),
                 _ => Ok(shown(&resolution, &network, ca)),
@@ -112,7 +112,7 @@ impl ResolverService for ResolverHandler {
         &self,
         _request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        // Its own route stands before this one.
+        // Unreachable: the route in `watch_codec` takes precedence.
         Err(Status::unimplemented("watches are served elsewhere"))
     }
 
@@ -135,7 +135,7 @@ impl ResolverService for ResolverHandler {
     }
 }
 
-/// A resolution as one network sees it. What does not serve names no host.
+/// A resolution for one network. A tenant that is not serving gets no write endpoint.
 fn shown(resolution: &Resolution, network: &str, server_ca_pem: &str) -> v1::Resolution {
     let mut shown = convert::resolution(resolution, network, server_ca_pem);
     if !resolution.serves() {

@@ -19,7 +19,7 @@ use crate::api::status;
 use crate::api::unary::UnaryHandler;
 use crate::policy::{self, RoleGrant};
 
-/// A `ResolveResponse`: on the wire a message in a message is its bytes.
+/// Encodes as a `ResolveResponse`: on the wire, a nested message is the same as a bytes field.
 #[derive(Message)]
 pub(in crate::api) struct EncodedResponse {
     #[prost(bytes = "bytes", tag = "1")]
@@ -66,7 +66,8 @@ impl UnaryHandler for ResolverHandler {
 }
 
 impl ResolverHandler {
-    /// A resolution without its CA, and the explanation. It is kept when nobody who may see it is refused it, whatever they ask.
+    /// Builds a resolution without its CA, and the explanation. Caches it only if no authorized caller would be
+    /// refused, whatever the request's options.
     fn resolve_uncached(
         &self,
         reading: &StateRead,
@@ -94,7 +95,7 @@ impl ResolverHandler {
     }
 }
 
-/// Two messages behind each other are one with the fields of both.
+/// Appends the CA. Concatenated protobuf messages decode as one with the fields of both.
 fn with_ca(resolution: Bytes, server_ca_pem: &str) -> Bytes {
     if server_ca_pem.is_empty() {
         return resolution;
@@ -106,7 +107,7 @@ fn with_ca(resolution: Bytes, server_ca_pem: &str) -> Bytes {
     [&resolution[..], &ca.encode_to_vec()].concat().into()
 }
 
-/// Only an active tenant with a place to write is resolved.
+/// Only an active tenant with a writable endpoint is resolved.
 fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[String]) -> Result<(), Status> {
     if resolution.serves() {
         return Ok(());
@@ -138,7 +139,7 @@ fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[St
     Err(error::status(Reason::TenantNotServing, message, &metadata))
 }
 
-/// Who asks for it is not sent where nobody comes in.
+/// With `require_ready`, rejects a tenant whose database does not accept its clients.
 fn check_ready(resolution: &Resolution, required: bool) -> Result<(), Status> {
     let Some(unready) = resolution.unready.as_ref().filter(|_| required) else {
         return Ok(());

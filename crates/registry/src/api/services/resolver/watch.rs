@@ -1,12 +1,12 @@
 //! One watcher's stream: `INITIAL* → INITIAL_DONE → DELTA | BOOKMARK`, in revision order, nothing skipped.
 //!
 //! ```text
-//! caught up ─► (a turn) ─► State at r ─► initial* ─► done(r) ─► hub after r ─► delta | bookmark … ─► lagged | compacted | revoked
+//! caught up ─► permit ─► initial* at r ─► done(r) ─► hub after r: delta | bookmark … ─► lagged | compacted | revoked
 //! ```
-//! A watcher believes that what it hears is of now. So a node that hears no quorum, or is not there yet, begins none: whoever
-//! asks is sent to another one.
+//! A watcher treats what it receives as current. So a node that has no quorum or has not caught up starts no stream,
+//! and sends the caller to another node.
 //!
-//! When a node comes back, everybody lists at once: so many listings are sent at a time, and the others wait in order.
+//! When a node restarts, all watchers list at once. A limited number of listings run, and the others wait in order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,36 +37,36 @@ use reeve_consensus::mutant::Mutant;
 const BOOKMARK_DEFAULT: Duration = Duration::from_secs(1);
 const BOOKMARK_MIN: Duration = Duration::from_millis(100);
 const BOOKMARK_MAX: Duration = Duration::from_secs(60);
-/// Messages that wait for the network; behind them waits the cursor in the hub, not memory.
+/// The most messages queued for sending. Beyond that the cursor waits in the hub, which uses no more memory.
 const QUEUE_MAX: usize = 64;
-/// Tenants of a listing between two looks at whoever else wants to run.
+/// Tenants listed between two yields to other tasks.
 const CHUNK: usize = 256;
-/// A listing of which nothing was taken for so long gives up its turn, and so does one that takes longer in all.
+/// A listing loses its permit if the watcher reads nothing for this long, or if it takes `LISTING_MAX` in total.
 const LISTING_STALL: Duration = Duration::from_secs(5);
 const LISTING_MAX: Duration = Duration::from_secs(120);
-/// A node that is behind is waited for so long: another one may be there already.
+/// How long to wait for this node to catch up. Another node may be up to date already.
 const BEHIND_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Sender = mpsc::Sender<Result<WatchFrame, Status>>;
 
-/// What one stream works with.
+/// The context of one watch stream.
 pub(super) struct Watcher {
     ctx: HandlerContext,
     call: AdmittedCall,
     network: String,
     after: Revision,
     bookmark_every: Duration,
-    /// The rights the stream began with; others need another listing.
+    /// The principal's revision when the stream began. Changed rights need a new listing.
     rev: u64,
 }
 
-/// The stream is over.
+/// Why the stream ended.
 enum StreamEnd {
-    /// Nobody listens, or this node stops: there is no last word.
+    /// The watcher disconnected or this node is stopping. No final message is sent.
     Left,
-    /// Too slow; all up to this revision was delivered.
+    /// The watcher was too slow. Everything up to this revision was delivered.
     Lagged(Revision),
-    /// To be begun again from 0; this is the oldest revision that can be had.
+    /// The watcher must restart from 0. This is the oldest available revision.
     Again(Revision),
     Refused(Status),
 }
@@ -103,7 +103,7 @@ impl From<Status> for StreamEnd {
 }
 
 impl Watcher {
-    /// Reads what is wanted, and by whom.
+    /// Parses the request and authorizes the caller.
     pub(super) fn begin(
         ctx: HandlerContext,
         call: AdmittedCall,
@@ -133,7 +133,7 @@ impl Watcher {
                 self.ctx.node.metrics.resynced(reason);
             }
             if let Some(last) = over.final_frame() {
-                // The watcher may be gone, and then nobody is there to be told.
+                // The send fails only if the watcher has disconnected.
                 let _ = send.send(last).await;
             }
         });
@@ -163,18 +163,18 @@ impl Watcher {
                 () = send.closed() => return Err(StreamEnd::Left),
                 item = news.next() => {
                     let batch = batch(item)?;
-                    // The rights of a change's own moment, or later ones.
+                    // Authorize against a State at least as new as the change.
                     self.ctx.reach(batch.revision).await;
                     cursor = batch.revision;
                     match self.delta(&batch)? {
-                        // What concerns others must not keep the stream silent.
+                        // Changes to other tenants must not suppress bookmarks.
                         None if spoke.elapsed() > self.bookmark_every => {
                             Some(own(self.bookmark(cursor, &mut marks)?))
                         }
                         delta => delta,
                     }
                 }
-                // It fires only while no batch is there: what the stream has not seen, nobody has.
+                // Fires only when no batch is pending, so the stream has seen every published change.
                 _ = ticks.tick() => Some(own(self.bookmark(cursor, &mut marks)?)),
             };
             if let Some(frame) = frame {
@@ -187,7 +187,7 @@ impl Watcher {
         }
     }
 
-    /// Waits for a turn to list, and proves meanwhile that the stream lives: nothing was delivered yet.
+    /// Waits for a listing permit. Meanwhile sends bookmarks at revision 0 to show that the stream is alive.
     async fn listing_permit(
         &self,
         send: &Sender,
@@ -205,8 +205,8 @@ impl Watcher {
         }
     }
 
-    /// Returns once this node has all that was committed when it was asked, and what the watcher has. One that started a
-    /// moment ago goes through old changes, which would be taken for new ones.
+    /// Waits until this node has everything committed before the call, and the watcher's revision. A node that just
+    /// started replays old changes, which the watcher would mistake for new ones.
     async fn catch_up(&self) -> Result<(), StreamEnd> {
         let deadline = Instant::now() + BEHIND_TIMEOUT;
         let call = AdmittedCall {
@@ -224,7 +224,8 @@ impl Watcher {
         })
     }
 
-    /// The present state, and a place in the hub right behind it. Its turn may have come long after it caught up.
+    /// Lists the current State, and subscribes from its revision. Checks freshness again, since the permit may come
+    /// long after the catch-up.
     async fn list(&self, send: &Sender) -> Result<(Revision, Subscription), StreamEnd> {
         let reading = self.ctx.stale();
         if reading.freshness.stale {
@@ -260,7 +261,7 @@ impl Watcher {
             .map_err(|compacted| StreamEnd::Again(compacted.oldest))
     }
 
-    /// What one change means for this caller; nothing when it concerns others.
+    /// The delta that this caller may see. `None` if the change concerns only other tenants.
     fn delta(&self, batch: &Arc<Batch>) -> Result<Option<WatchFrame>, StreamEnd> {
         let state = self.ctx.state();
         let grant = self.authorize_role(&state)?;
@@ -295,7 +296,7 @@ impl Watcher {
     }
 
     fn bookmark(&self, cursor: Revision, marks: &mut Bookmarks) -> Result<watch_response::Event, StreamEnd> {
-        // The time first: who is stopped for a while between the two calls the view older than it is.
+        // Read the clock first, so that a pause between the two reads overstates the view's age.
         let now = Instant::now();
         let reading = self.ctx.stale();
         self.authorize_role(&reading.state)?;
@@ -303,7 +304,8 @@ impl Watcher {
             revision: reading.state.revision,
             as_of: reading.staleness.and_then(|age| now.checked_sub(age)),
         };
-        // Never ahead of what was delivered, a stream resumes from here; and never younger.
+        // Never report a revision ahead of what was delivered, since a stream resumes from it, and never understate the
+        // age.
         let age = marks.age(cursor, view, Instant::now());
         let mut freshness = self.ctx.freshness(cursor, age);
         if Mutant::BookmarkAhead.is_planted() {
@@ -314,7 +316,7 @@ impl Watcher {
         }))
     }
 
-    /// The rights of now: revoked ones end the stream, changed ones need another listing.
+    /// Checks the caller's current rights. Revoked rights end the stream; changed ones need a new listing.
     fn authorize_role<'a>(&'a self, state: &'a State) -> Result<RoleGrant<'a>, StreamEnd> {
         let grant =
             policy::authorize_role(state, &self.call.caller, self.call.action()).map_err(Status::from)?;

@@ -1,7 +1,7 @@
 //! The route and codec of Watch: a message that many watchers receive is encoded once and shared.
 //!
 //! ```text
-//! batch ─► wire(network): the first watcher encodes ─► Frame::Shared in every queue     Frame::Own: listings, bookmarks
+//! batch ─► wire(network): the first watcher encodes ─► WatchFrame::Shared in every queue (Own: listings, bookmarks)
 //! ```
 //! tonic's generated service encodes each message for each caller, so this one call has a route and a codec of its own.
 

@@ -16,22 +16,20 @@ use std::path::PathBuf;
 
 use reeve_storage::envelope;
 
-/// Why a key or a sealed thing could not be used.
+/// Why a key or an encrypted value could not be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file is not there, or cannot be read.
     #[error("cannot read {}", path.display())]
     Read {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// The file holds no key.
     #[error("{} must hold 64 hex digits (a 256-bit key); make one with `openssl rand -hex 32`", .0.display())]
     NoKey(PathBuf),
-    /// Others may read the key.
+    /// Other users can read the key file.
     #[error("{} can be read by others; set its mode to 0600", .0.display())]
     TooOpen(PathBuf),
     /// The wrapped key belongs to another root key, cluster or node.

@@ -10,15 +10,15 @@ use zeroize::Zeroizing;
 
 use crate::keys::Error;
 
-/// Gives the root key. Transit engines and cloud key services wrap instead of giving; they come with features.
+/// Provides the root key. Transit engines and cloud key services wrap keys instead; they come with Cargo features.
 pub trait KeyProvider: Send + Sync {
-    /// Tells root keys apart, and says nothing of them.
+    /// Identifies the root key without revealing it.
     fn kid(&self) -> &str;
 
-    /// Seals a secret for its place.
+    /// Encrypts a secret, bound to `aad`.
     fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, Error>;
 
-    /// Opens a secret, when it was sealed for this very place.
+    /// Decrypts a secret, if it was encrypted with the same `aad`.
     fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error>;
 
     /// A secret that is always the same for one purpose: the HMAC-SHA256 of `purpose` under the root key.
@@ -55,7 +55,7 @@ impl RootKey {
 
     /// Takes a 256-bit key.
     pub fn new(key: &[u8; 32]) -> RootKey {
-        // The id tells keys apart and says nothing of the key.
+        // The id identifies the key without revealing it.
         let id = reeve_domain::digest::of_bytes(&[b"reeve root key id", key]);
         RootKey {
             sealer: EnvelopeKey::new(key),

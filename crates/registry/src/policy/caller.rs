@@ -9,21 +9,21 @@ use reeve_domain::digest::Hash;
 use reeve_domain::values::Name;
 use reeve_pki::{Kind, Peer, SpiffeId};
 
-/// One caller. Without an identity it may only show a join token.
+/// One caller. Without an identity it may only present a join token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     spiffe: Option<SpiffeId>,
     /// The identity as State knows it; empty without one.
     id: Arc<str>,
-    /// SHA-256 of the certificate it showed.
+    /// SHA-256 of the certificate that it presented.
     pub certificate: Option<Hash>,
-    /// When that was signed; unknown of one that another node has let in.
+    /// When the certificate was issued. Unknown for a caller that another node authenticated.
     issued: Option<Stamp>,
     pub address: SocketAddr,
 }
 
 impl Caller {
-    /// Takes what the handshake found out.
+    /// The caller that the TLS handshake authenticated.
     pub fn of(peer: &Peer) -> Caller {
         let since = |issued: SystemTime| issued.duration_since(UNIX_EPOCH).unwrap_or_default();
         let stamp = |issued| Stamp(u64::try_from(since(issued).as_millis()).unwrap_or(u64::MAX));
@@ -33,7 +33,7 @@ impl Caller {
         }
     }
 
-    /// Takes what another node found out at its own door.
+    /// A caller that another node authenticated.
     pub fn new(spiffe: Option<SpiffeId>, certificate: Option<Hash>, address: SocketAddr) -> Caller {
         let id = spiffe
             .as_ref()
@@ -49,7 +49,7 @@ impl Caller {
         }
     }
 
-    /// Whether its certificate was signed before then. Certificates tell whole seconds.
+    /// Whether its certificate was issued before `then`. Certificate times are in whole seconds.
     pub(super) fn is_from_before(&self, then: Stamp) -> bool {
         self.issued.is_some_and(|issued| issued.plus_millis(1_000) < then)
     }
@@ -59,7 +59,6 @@ impl Caller {
         &self.id
     }
 
-    /// Who it is.
     pub fn spiffe(&self) -> Option<&SpiffeId> {
         self.spiffe.as_ref()
     }

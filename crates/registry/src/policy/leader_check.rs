@@ -1,7 +1,7 @@
 //! Authorizes every proposal again on the leader, with the same policy and the leader's own State.
 //!
-//! What the other node says of the caller is taken (it saw the certificate); what it says of the action is
-//! not: the action follows from the command itself, so that no proposal can be called something harmless.
+//! The leader trusts the other node for the caller's identity, since that node verified the certificate. It derives the
+//! action from the command itself, so that no proposal can be labelled as a harmless one.
 
 use std::net::SocketAddr;
 
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::policy::{Caller, Denied, Permit, decide};
 use reeve_consensus::{ForwardedProposal, Unavailable};
 
-/// Decides again, as the leader.
+/// Authorizes proposals again on the leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaderCheck;
 
@@ -34,7 +34,7 @@ struct ForwardedCaller {
     has_root_key: bool,
 }
 
-/// Writes down who was seen at this node's door; empty for what no caller asked for.
+/// Encodes the caller that this node authenticated. Empty for a proposal without a caller.
 pub(super) fn pack(permit: &Permit) -> Result<Vec<u8>, Unavailable> {
     match &permit.caller {
         Some(caller) => write(caller, permit.has_root_key),
@@ -42,7 +42,7 @@ pub(super) fn pack(permit: &Permit) -> Result<Vec<u8>, Unavailable> {
     }
 }
 
-/// Writes down who was seen at this node's door.
+/// Encodes the caller that this node authenticated.
 pub fn write_caller(caller: &Caller) -> Result<Vec<u8>, Unavailable> {
     write(caller, false)
 }
@@ -57,14 +57,14 @@ fn write(caller: &Caller, has_root_key: bool) -> Result<Vec<u8>, Unavailable> {
     rmp_serde::to_vec_named(&seen).map_err(|error| Unavailable::Broken(error.to_string()))
 }
 
-/// Who was seen at another node's door.
+/// Decodes the caller that another node authenticated.
 pub fn read_caller(bytes: &[u8]) -> Result<Caller, Refusal> {
     let seen: ForwardedCaller = rmp_serde::from_slice(bytes)
         .map_err(|_| Refusal::Unauthenticated("the forwarded caller".to_owned()))?;
     seen.caller()
 }
 
-/// Whether a permit is for this command: one for another action, or another tenant, is worth nothing.
+/// Whether a permit matches this command's action and tenant.
 pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
     match needs(command) {
         Requirement::Founding | Requirement::Nobody => false,
@@ -92,36 +92,36 @@ pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
     }
 }
 
-/// What a command is to policy.
+/// The authorization that a command requires.
 enum Requirement<'a> {
-    /// The state machine's beginning.
+    /// Bootstrapping the cluster.
     Founding,
-    /// The leader's own loops.
+    /// The leader's controllers.
     Pilot,
-    /// A join token, which the state machine judges itself.
+    /// A join token, which the state machine verifies itself.
     Token,
     Action(Action, Option<&'a TenantId>),
-    /// The leader's own loops as well as who may do this.
+    /// The leader's controllers, or a caller who may do this action.
     PilotOr(Action, Option<&'a TenantId>),
-    /// Who may do this, or this node, when it comes back as a new one.
+    /// A caller who may do this action, or this node when it rejoins under a new id.
     ActionOrNode(Action, NodeId),
     /// A node that was given the root key, or a caller who may do this action.
     RootKeyOr(Option<Action>),
-    /// An agent that speaks of itself.
+    /// An agent that reports about itself.
     Agent(&'a Name),
-    /// A certificate of the caller's own; whose it may be was decided where it was signed.
+    /// The caller's own certificate. Its subject was authorized when it was signed.
     Certificate,
-    /// Nobody may propose it.
+    /// No caller may propose it.
     Nobody,
 }
 
 impl LeaderCheck {
-    /// Lets a proposal pass, or says what the state machine would say.
+    /// Accepts a proposal, or returns the refusal that the state machine would.
     pub fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
         let entry = &proposal.entry;
         let needs = needs(&entry.command);
         match (&entry.actor, needs) {
-            // Apply lets the founder in only before there is anybody.
+            // The state machine accepts the bootstrap actor only before any principal exists.
             (Actor::Founder, Requirement::Founding)
             | (Actor::Pilot, Requirement::Pilot | Requirement::PilotOr(..)) => Ok(()),
             (Actor::Joiner, Requirement::Token | Requirement::Certificate) => Ok(()),
@@ -267,7 +267,7 @@ fn for_migration(order: &migration::Order) -> Requirement<'_> {
     Requirement::Action(Action::ChangeTenant, tenant)
 }
 
-/// Only what is known to happen may be written down as happening.
+/// Only known actions may be written as audit-only records.
 fn witnessed(witness: &AuditOnly) -> Requirement<'_> {
     match (witness.action.as_str(), &witness.tenant) {
         (super::CREDENTIAL_READ, Some(tenant)) => Requirement::Action(Action::ReadCredential, Some(tenant)),
@@ -284,7 +284,7 @@ fn witnessed(witness: &AuditOnly) -> Requirement<'_> {
 fn decided(id: &str, decision: Result<Permit, Denied>) -> Result<(), Refusal> {
     decision.map(drop).map_err(|denied| match denied {
         Denied::NoIdentity | Denied::Unknown(_) => Refusal::Unauthenticated(id.to_owned()),
-        // It was allowed where it was asked, a moment ago.
+        // The receiving node authorized it a moment ago, so the rights have changed since.
         Denied::Revoked(_) | Denied::WrongRole { .. } => Refusal::PrincipalRevoked(id.to_owned()),
         Denied::OutOfScope => Refusal::TenantNotFound("of this id".to_owned()),
     })
@@ -292,7 +292,7 @@ fn decided(id: &str, decision: Result<Permit, Denied>) -> Result<(), Refusal> {
 
 fn unpack(id: &str, proposal: &ForwardedProposal) -> Result<ForwardedCaller, Refusal> {
     let seen: Option<ForwardedCaller> = rmp_serde::from_slice(&proposal.caller).ok();
-    // The actor that will be written down is the one whose certificate was seen.
+    // The recorded actor must be the one whose certificate was verified.
     let own = seen.filter(|seen| {
         seen.spiffe.as_deref() == Some(id) && seen.certificate == proposal.entry.seed.certificate
     });

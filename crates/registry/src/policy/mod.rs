@@ -1,8 +1,8 @@
 //! Authorization: decides who may do what. Every proposal passes through it.
 //!
 //! ```text
-//! rpc ─► action ─► standing (who, which role) ─► Permit (which tenant) ─► propose ─► consensus
-//!                                                                  leader: Gate decides again
+//! rpc ─► action ─► RoleGrant (caller, role)   ─► Permit (which tenant) ─► propose ─► consensus
+//!                                                                  leader: LeaderCheck again
 //! ```
 //! Deliberately absent: another way to make a `Permit`. It has no public field and no other constructor.
 
@@ -24,15 +24,15 @@ pub use permit::{
 pub use propose::{Intent, dry_run, propose, propose_with_permit};
 pub use rpc_actions::{action, is_change};
 
-/// What may be witnessed: written down before it happens.
+/// Audit-only actions are recorded before they happen. This one: a credential is about to be returned.
 pub const CREDENTIAL_READ: &str = "credential.read";
-/// A certificate is about to leave.
+/// A certificate is about to be returned.
 pub const CERTIFICATE_ISSUE: &str = "certificate.issue";
 /// An admin token is about to be created with the root key.
 pub const ADMIN_RECOVER: &str = "admin.recover";
 /// Leadership is about to be handed over.
 pub const LEADER_TRANSFER: &str = "leader.transfer";
-/// A copy of the registry is about to leave through the API.
+/// A snapshot of the registry is about to be sent through the API.
 pub const SNAPSHOT_SAVE: &str = "snapshot.save";
-/// A copy of the registry is about to be kept where the configuration says.
+/// A snapshot of the registry is about to be saved to the configured location.
 pub const SNAPSHOT_KEEP: &str = "snapshot.keep";

@@ -10,10 +10,10 @@ use tokio::time::{Duration, Instant};
 use crate::policy::Caller;
 use reeve_consensus::{Consensus, ReadConsistency, Unavailable};
 
-/// A leader that no quorum confirms within this does not lead.
+/// A node counts as leader only if a quorum confirms it within this time.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Policy said yes to this. Private fields: it is made here and nowhere else.
+/// Proof that policy allowed an action. The fields are private, so only this module can create one.
 #[derive(Clone, Debug)]
 pub struct Permit {
     pub(super) actor: Actor,
@@ -26,19 +26,19 @@ pub struct Permit {
     pub(super) has_root_key: bool,
 }
 
-/// Policy said no.
+/// Why policy denied an action.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// Nobody is known at the other end.
+    /// The caller is unauthenticated.
     #[error("a certificate of this cluster is needed; enroll with a join token first")]
     NoIdentity,
-    /// The certificate is good, and State does not know its name.
+    /// The certificate is valid, but State has no such principal.
     #[error("{0} is not a principal of this cluster; enroll with a join token")]
     Unknown(String),
-    /// All rights were taken away.
+    /// The principal was revoked.
     #[error("{0} was revoked; an admin can enroll it again")]
     Revoked(String),
-    /// The role's table does not hold the action.
+    /// The role does not allow the action.
     #[error("the role {} lacks the permission {}; ask an admin for another role", role.as_str(), action.as_str())]
     WrongRole { role: Role, action: Action },
     /// The tenant is outside the caller's scope: to be answered as if it did not exist.
@@ -46,7 +46,7 @@ pub enum Denied {
     OutOfScope,
 }
 
-/// A known caller whose role holds the action; which tenant is still open.
+/// A known caller whose role allows the action. The tenant is not checked yet.
 #[derive(Clone, Debug)]
 pub struct RoleGrant<'a> {
     principal: &'a Principal,
@@ -55,7 +55,7 @@ pub struct RoleGrant<'a> {
     caller: &'a Caller,
 }
 
-/// Looks the caller up and asks the role's table. It says nothing about any tenant yet.
+/// Looks the caller up and checks its role. Does not check any tenant.
 pub fn authorize_role<'a>(
     state: &'a State,
     caller: &'a Caller,
@@ -85,27 +85,26 @@ pub fn authorize_role<'a>(
 }
 
 impl<'a> RoleGrant<'a> {
-    /// Who it is.
     pub fn principal(&self) -> &'a Principal {
         self.principal
     }
 
-    /// Whether this tenant exists for the caller.
+    /// Whether the caller may see this tenant.
     pub fn sees(&self, state: &State, tenant: &Tenant) -> bool {
         self.sees_placed(state, tenant) && self.in_scope(Some(&tenant.id))
     }
 
-    /// Whether a tenant of this id may exist for the caller; for one that is gone.
+    /// Whether this id is in the caller's scope. For deleted tenants.
     pub fn sees_id(&self, tenant: &TenantId) -> bool {
         self.in_scope(Some(tenant))
     }
 
-    /// Whether no tenant is hidden from the caller: then it sees what all of its kind see.
+    /// Whether the caller may see every tenant. All such callers have the same view.
     pub fn sees_everything(&self) -> bool {
         self.principal.scope == Scope::Fleet && self.principal.role != Role::Agent
     }
 
-    /// The permit for one tenant, or for what concerns none.
+    /// The permit for one tenant, or for an action that concerns no tenant.
     pub fn permit(self, state: &State, tenant: Option<&TenantId>) -> Result<Permit, Denied> {
         let known = tenant.and_then(|id| state.tenants.get(id));
         if known.is_some_and(|tenant| !self.sees_placed(state, tenant)) || !self.in_scope(tenant) {
@@ -141,7 +140,7 @@ impl<'a> RoleGrant<'a> {
     }
 }
 
-/// Decides one request whole: the caller, its role, its scope.
+/// Authorizes a request in one step: the caller, its role and its scope.
 pub fn decide(
     state: &State,
     caller: &Caller,
@@ -151,7 +150,7 @@ pub fn decide(
     authorize_role(state, caller, action)?.permit(state, tenant)
 }
 
-/// For an agent that speaks of its own step, and of nobody else's.
+/// For an agent's report, which must be about its own step.
 pub fn for_step(state: &State, caller: &Caller, report: &Report) -> Result<Permit, Denied> {
     let permit = decide(state, caller, Action::ServeAsAgent, None)?;
     if caller.agent().as_ref() != Some(&report.agent) {
@@ -163,7 +162,7 @@ pub fn for_step(state: &State, caller: &Caller, report: &Report) -> Result<Permi
     Ok(permit)
 }
 
-/// For whoever takes a node off the roll: an admin, or that node itself, which came back as a new one.
+/// For removing a node: the caller is an admin, or the node itself after it rejoined under a new id.
 pub fn for_node_removal(state: &State, caller: &Caller, node: NodeId) -> Result<Permit, Denied> {
     let action = match caller.node() == Some(node.0) {
         true => Action::KnowSelf,
@@ -180,7 +179,7 @@ pub fn for_root_key(state: &State, node: &Caller) -> Result<Permit, Denied> {
     })
 }
 
-/// For somebody without a certificate, who shows a join token; what the token says is checked at apply.
+/// For a caller without a certificate that presents a join token. The state machine verifies the token.
 pub fn for_joiner(state: &State, caller: &Caller) -> Permit {
     Permit {
         actor: Actor::Joiner,
@@ -193,8 +192,8 @@ pub fn for_joiner(state: &State, caller: &Caller) -> Permit {
     }
 }
 
-/// For the pilot, once a quorum has confirmed that this node leads. The term's end ends it: what was proposed
-/// under an older one is turned away by the log.
+/// For the controllers, once a quorum has confirmed that this node leads. The permit expires with the term: the log
+/// rejects proposals from an older term.
 pub async fn for_controller(consensus: &Consensus) -> Result<Permit, Unavailable> {
     let view = consensus
         .read(ReadConsistency::Linearizable, Instant::now() + CONFIRM_TIMEOUT)

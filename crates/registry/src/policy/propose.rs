@@ -12,7 +12,7 @@ use crate::node::context::NodeContext;
 use crate::policy::{Permit, leader_check};
 use reeve_consensus::{Committed, ForwardedProposal, RemovalPermit, Unavailable};
 
-/// What is to be proposed, beside who may.
+/// The content of a proposal, apart from its authorization.
 #[derive(Clone, Debug)]
 pub struct Intent {
     command: Command,
@@ -22,7 +22,7 @@ pub struct Intent {
 }
 
 impl Intent {
-    /// A command without more words.
+    /// A command without a request key, reason or trace id.
     pub fn new(command: Command) -> Intent {
         Intent {
             command,
@@ -32,13 +32,13 @@ impl Intent {
         }
     }
 
-    /// Happens once, however often it is sent.
+    /// Makes the proposal idempotent under this key.
     pub fn once(mut self, key: Key) -> Intent {
         self.request = Some(key);
         self
     }
 
-    /// Why, in the caller's words.
+    /// Sets the reason that the caller gave.
     pub fn because(mut self, reason: String) -> Intent {
         self.reason = reason;
         self
@@ -57,7 +57,7 @@ impl From<Command> for Intent {
     }
 }
 
-/// Proposes, and answers what the state machine made of it. A permit is for one proposal.
+/// Proposes, and returns the state machine's result. A permit covers one proposal.
 pub async fn propose(
     node: &NodeContext,
     permit: Permit,
@@ -67,7 +67,7 @@ pub async fn propose(
     say(node, permit, intent.into(), timeout, None).await
 }
 
-/// The same for a node that leaves, in its turn.
+/// Like `propose`, for a node's removal under the removal permit.
 pub async fn propose_with_permit(
     node: &NodeContext,
     permit: Permit,
@@ -120,8 +120,8 @@ async fn say(
     answer
 }
 
-/// What would happen now, told without proposing it. The state given is only looked at, and the request's id is
-/// remembered by the copy alone: one that was used for something else is refused, and this one can be used afterwards.
+/// Applies the command to a copy of `state`, without proposing it. Only the copy stores the request id: an id used for
+/// another request is refused, and this one stays usable.
 pub fn dry_run(permit: Permit, intent: impl Into<Intent>, state: &State) -> (State, Applied) {
     let mut copy = state.clone();
     let mut entry = entry(permit, intent.into());

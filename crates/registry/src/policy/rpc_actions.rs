@@ -3,8 +3,7 @@
 use reeve_domain::policy::Action;
 use reeve_proto::Rpc;
 
-/// Whether an action changes something because somebody ordered it. All others only look, or are what programs say of
-/// themselves.
+/// Whether an action is a change that a user requested. The others are reads, or programs' reports about themselves.
 pub fn is_change(action: Action) -> bool {
     match action {
         Action::CreateTenant
@@ -33,7 +32,7 @@ pub fn is_change(action: Action) -> bool {
     }
 }
 
-/// The action that a call of this RPC is.
+/// The action that an RPC requires.
 pub fn action(rpc: Rpc) -> Action {
     match rpc {
         Rpc::ResolverResolve | Rpc::ResolverBatchResolve | Rpc::ResolverWatch => Action::ResolveTenant,
@@ -109,7 +108,7 @@ pub fn action(rpc: Rpc) -> Action {
 
         Rpc::AuditTailRecords | Rpc::AuditListShards => Action::ReadAudit,
 
-        // What a Resolve costs before it does anything is measured as what a Resolve is.
+        // It measures the fixed overhead of Resolve, so it is authorized in the same way.
         Rpc::BenchEmpty => Action::ResolveTenant,
 
         Rpc::AgentSession | Rpc::AgentRenew | Rpc::AgentSyncReplication | Rpc::AgentGetAdmission => {

@@ -4,19 +4,18 @@
 
 use std::io;
 
-/// Why the hand could not do it.
+/// Why an action on the instance failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Asking again will not help.
+    /// A retry will not help.
     #[error("{message}")]
     Permanent { code: String, message: String },
-    /// It may work another time.
+    /// A retry may succeed.
     #[error("{message}")]
     Retry { code: String, message: String },
 }
 
 impl Error {
-    /// Asking again will not help.
     pub fn permanent(code: &str, message: impl ToString) -> Error {
         Error::Permanent {
             code: code.to_owned(),
@@ -24,7 +23,6 @@ impl Error {
         }
     }
 
-    /// It may work another time.
     pub fn retry(code: &str, message: impl ToString) -> Error {
         Error::Retry {
             code: code.to_owned(),
@@ -32,24 +30,23 @@ impl Error {
         }
     }
 
-    /// Whether as many are inside as may be: with the login, in the database, or on the instance.
+    /// Whether the connection limit of the role, the database or the instance is reached.
     pub fn is_full(&self) -> bool {
         self.code() == "53300"
     }
 
-    /// SQLSTATE, or a word of ours.
+    /// The SQLSTATE, or one of the agent's own codes.
     pub fn code(&self) -> &str {
         match self {
             Error::Permanent { code, .. } | Error::Retry { code, .. } => code,
         }
     }
 
-    /// Whether asking again is useless.
     pub fn is_permanent(&self) -> bool {
         matches!(self, Error::Permanent { .. })
     }
 
-    /// The same, said of something.
+    /// Prefixes the message with `what`.
     pub fn of(self, what: impl std::fmt::Display) -> Error {
         match self {
             Error::Permanent { code, message } => Error::Permanent {
@@ -63,7 +60,7 @@ impl Error {
         }
     }
 
-    /// The same, and asking again is useless.
+    /// Makes the error permanent.
     pub fn for_good(self) -> Error {
         match self {
             Error::Retry { code, message } | Error::Permanent { code, message } => {
@@ -73,8 +70,8 @@ impl Error {
     }
 }
 
-/// Whether a SQLSTATE passes by itself: connections, resources, locks, shutdowns, serialization, and a database that
-/// somebody else is just making.
+/// Whether a SQLSTATE is transient: connections, resources, locks, shutdowns, serialization, and a database that
+/// another session is creating.
 fn passes(code: &str) -> bool {
     ["08", "40", "53", "57", "58"]
         .iter()
@@ -84,7 +81,7 @@ fn passes(code: &str) -> bool {
         || code == "55006"
 }
 
-/// Of trouble that passes once somebody does something about it: what it is, and what that would be.
+/// The cause and the remedy of an error that lasts until an operator acts.
 fn remedy(code: &str) -> Option<&'static str> {
     match code {
         "53100" => Some("PostgreSQL's disk is full: free space there"),
@@ -94,7 +91,7 @@ fn remedy(code: &str) -> Option<&'static str> {
     }
 }
 
-/// A refusal in words of ours.
+/// Builds an error with the agent's own message, not PostgreSQL's.
 fn refused(code: String, relation: Option<&str>) -> Error {
     let message = match (remedy(&code), relation) {
         (Some(remedy), _) => format!("{remedy} (SQLSTATE {code})"),
@@ -107,7 +104,7 @@ fn refused(code: String, relation: Option<&str>) -> Error {
     }
 }
 
-/// The SQLSTATE with which PostgreSQL refused; none when it did not get so far.
+/// The SQLSTATE that PostgreSQL returned. `None` if the error did not come from the server.
 pub fn sqlstate_of(error: &sqlx::Error) -> Option<String> {
     let refused = error.as_database_error()?;
     refused.code().map(|code| code.into_owned())
@@ -116,7 +113,7 @@ pub fn sqlstate_of(error: &sqlx::Error) -> Option<String> {
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Error {
         let sqlx::Error::Database(db_error) = &error else {
-            // Sockets, TLS and protocol: none of it holds a value.
+            // Socket, TLS and protocol errors contain no tenant data.
             return Error::retry("CONNECTION", "PostgreSQL does not answer: see its log");
         };
         let code = db_error.code().map(|c| c.into_owned()).unwrap_or_default();

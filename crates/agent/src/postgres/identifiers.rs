@@ -13,7 +13,7 @@ impl Ident {
         Ident(tenant.to_string())
     }
 
-    /// A role of the tenant's by its ending: "ddl", "a", "b", "mig".
+    /// A tenant's role with this suffix: "ddl", "a", "b" or "mig".
     pub fn role(tenant: &TenantId, ending: RoleSuffix) -> Ident {
         Ident(format!("{tenant}_{}", ending.as_str()))
     }
@@ -29,7 +29,7 @@ impl Ident {
     }
 }
 
-/// The endings that tenants' roles have.
+/// The suffixes of tenants' role names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleSuffix {
     Ddl,
@@ -39,7 +39,6 @@ pub enum RoleSuffix {
 }
 
 impl RoleSuffix {
-    /// All of them.
     pub const ALL: [RoleSuffix; 4] = [RoleSuffix::Ddl, RoleSuffix::A, RoleSuffix::B, RoleSuffix::Mig];
 
     fn as_str(self) -> &'static str {
@@ -52,7 +51,7 @@ impl RoleSuffix {
     }
 }
 
-/// Any name that a catalog holds, quoted: roles and databases that others made are called as they like.
+/// Quotes any name from a catalog. Roles and databases that the agent did not create can have arbitrary names.
 pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
@@ -62,12 +61,13 @@ pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\0', "").replace('\'', "''"))
 }
 
-/// A statement of ours, made of quoted parts only.
+/// Marks the agent's own SQL, built only from quoted parts, as safe.
 pub(super) fn ours(sql: String) -> AssertSqlSafe<String> {
     AssertSqlSafe(sql)
 }
 
-/// SQL of a tenant's migration files, or sent between them. It runs as the tenant's own migration role and never as a superuser.
+/// SQL of a tenant's migration files, or sent between them. It runs as the tenant's own migration role and never as a
+/// superuser.
 pub(crate) fn tenants_own(sql: String) -> AssertSqlSafe<String> {
     AssertSqlSafe(sql)
 }

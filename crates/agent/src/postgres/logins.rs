@@ -54,13 +54,13 @@ impl DesiredLogins {
 }
 
 impl Instance {
-    /// Each role that may log in, with the sum of its verifier.
+    /// Each role that may log in, with the checksum of its verifier.
     pub fn logins(&self) -> BTreeMap<String, String> {
         self.inner.logins.wanted.lock().clone()
     }
 
-    /// An agent whose folder has no word on logins yet takes those that are there, of tenants whose doors are open: it is
-    /// an earlier version's folder, or one that was lost.
+    /// If the agent's folder has no logins file, adopts the existing logins of tenants that have HBA rules. The folder
+    /// is then from an earlier version, or was lost.
     pub(super) async fn adopt_logins(&self) -> Result<(), Error> {
         if self.inner.logins.path.exists() {
             return Ok(());
@@ -92,7 +92,7 @@ impl Instance {
         Ok(())
     }
 
-    /// From now on this role may log in with this verifier.
+    /// Records that this role may log in with this verifier.
     pub fn want_login(&self, tenant: &TenantId, login: RoleSuffix, verifier: &str) -> Result<(), Error> {
         let role = Ident::role(tenant, login).as_str().to_owned();
         let sum = hex::encode(Sha256::digest(verifier));
@@ -102,7 +102,7 @@ impl Instance {
             .change(|wanted| drop(wanted.insert(role, sum)))?)
     }
 
-    /// From now on this role may not.
+    /// Records that this role may not log in.
     pub fn want_login_gone(&self, tenant: &TenantId, login: RoleSuffix) -> Result<(), Error> {
         let role = Ident::role(tenant, login);
         Ok(self
@@ -111,7 +111,7 @@ impl Instance {
             .change(|wanted| drop(wanted.remove(role.as_str())))?)
     }
 
-    /// From now on no role of the tenant's may.
+    /// Records that none of the tenant's roles may log in.
     pub fn want_no_login(&self, tenant: &TenantId) -> Result<(), Error> {
         let roles = RoleSuffix::ALL.map(|ending| Ident::role(tenant, ending).as_str().to_owned());
         let change = |wanted: &mut BTreeMap<String, String>| wanted.retain(|role, _| !roles.contains(role));

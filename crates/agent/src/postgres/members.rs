@@ -210,7 +210,7 @@ impl Instance {
         self.inner.owner.folder(path, mode)
     }
 
-    /// Waits until no generated file is being written, and keeps it so.
+    /// Blocks writes to the generated files until the guard is dropped.
     pub(crate) async fn lock_files(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.inner.hba_rules.update_lock.lock().await
     }

@@ -39,10 +39,10 @@ pub use standby::{STANDBY, StandbyConfig, StandbyLag};
 
 use self::process::os_user::OsUser;
 
-/// The database that is there to be left alone.
+/// An unused database that no tenant may connect to.
 pub const CANARY: &str = "ctl_canary";
 
-/// How long a look may take, from coming in to the last row.
+/// The timeout of a health check, from connecting to the last row.
 const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Where the instance is, and how it runs.
@@ -54,23 +54,23 @@ pub struct InstanceSettings {
     pub socket_dir: PathBuf,
     pub listen: String,
     pub port: u16,
-    /// Sessions at once, of all tenants together and of the agent.
+    /// The most concurrent sessions, of all tenants and the agent together.
     pub max_connections: u32,
     /// The memory that default settings are sized for. 0: the machine's, or the cgroup's limit.
     pub memory_mb: u64,
     /// The OS user it runs as when this process is root.
     pub run_as: Option<String>,
-    /// Where the agent keeps what the doors should be.
+    /// Where the agent stores the desired HBA rules.
     pub state_dir: PathBuf,
     pub tls: TlsFiles,
-    /// Who may connect to a tenant that lists nobody.
+    /// The allowed ranges for a tenant with an empty allowlist.
     pub default_cidrs: Vec<Cidr>,
     pub standbys: StandbyConfig,
     pub logs: LogRetention,
 }
 
 impl InstanceSettings {
-    /// Where a probe of this machine reaches the instance.
+    /// The host at which a local probe reaches the instance.
     pub fn own_host(&self) -> &str {
         config::listen::probe_host(&self.listen)
     }
@@ -84,8 +84,8 @@ impl InstanceSettings {
         }
     }
 
-    /// The ranges that such a probe comes from. A name is looked up once, as PostgreSQL does it; the machine may go to an
-    /// address of its own by the loopback.
+    /// The ranges that a local probe connects from. A name is resolved once, as PostgreSQL does. The machine may reach
+    /// its own address through the loopback.
     async fn own_ranges(&self) -> Result<Vec<Cidr>, Error> {
         let name = self.own_host();
         let found = tokio::net::lookup_host((name, self.port)).await;
@@ -115,23 +115,23 @@ pub struct TlsFiles {
     pub agent_key: PathBuf,
 }
 
-/// What a look at the instance found.
+/// The result of a health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InstanceHealth {
     pub check: CheckResult,
     pub version: String,
     pub system_identifier: String,
-    /// It takes writes, and replays nobody's.
+    /// It accepts writes and is not in recovery.
     pub is_primary: bool,
-    /// Of its last checkpoint.
+    /// The timeline of its last checkpoint.
     pub timeline: u32,
     pub connections: u32,
-    /// Those of them that wait for their client outside a transaction, and inside one.
+    /// Connections that are idle outside a transaction, and inside one.
     pub idle: u32,
     pub idle_in_transaction: u32,
-    /// How many it takes at the most.
+    /// The value of `max_connections`.
     pub connections_limit: u32,
-    /// How far back the oldest row of any database goes that is not frozen, in transactions.
+    /// The age, in transactions, of the oldest unfrozen row in any database.
     pub xid_age: u32,
 }
 
@@ -143,11 +143,11 @@ pub struct Instance {
 
 struct Inner {
     settings: InstanceSettings,
-    /// From where this machine's own probe comes.
+    /// The ranges that the local probe connects from.
     own_ranges: Vec<Cidr>,
     owner: OsUser,
     bin_dir: PathBuf,
-    /// The process this life started; an adopted one is not our child.
+    /// The postmaster that this agent process started. An adopted one is not its child.
     child: Mutex<Option<Child>>,
     restarts: Mutex<process::postmaster::RestartState>,
     hba_rules: hba::rules::HbaRules,
@@ -158,27 +158,28 @@ struct Inner {
     /// Starting and stopping, one at a time.
     lifecycle_lock: tokio::sync::Mutex<()>,
     stopping: std::sync::atomic::AtomicBool,
-    /// How often this life has started it.
+    /// How often this agent process has started PostgreSQL.
     starts: std::sync::atomic::AtomicU32,
     lock_watchdog: sessions::lock_watchdog::LockWatchdog,
     /// Version and system identifier, once known.
     facts: Mutex<Option<(String, String)>>,
 }
 
-/// What PostgreSQL counts, where nobody counts so far.
 fn saturating_u32(many: i64) -> u32 {
     u32::try_from(many.max(0)).unwrap_or(u32::MAX)
 }
 
 impl Instance {
-    /// For a group's only member: makes the instance when there is none, starts or adopts it, and waits until it answers.
+    /// For a group's only member: makes the instance when there is none, starts or adopts it, and waits until it
+    /// answers.
     pub async fn start(settings: InstanceSettings) -> Result<Instance, Error> {
         let host = Instance::open_dir(settings, false).await?;
         if !host.has_data() {
             host.initdb().await?;
         }
         host.configure()?;
-        // A running server may have loaded rules that refuse the agent. One that is down reads the files when it starts.
+        // A running server may have loaded rules that refuse the agent. One that is down reads the files when it
+        // starts.
         let _ = host.signal_reload();
         host.ensure_running().await?;
         host.end_former_sessions().await?;
@@ -223,17 +224,16 @@ impl Instance {
         host.prepare_socket_dir().await?;
         // Old logs may be what fills the disk.
         host.prune_logs();
-        // First: one that is adopted may let nobody in.
+        // Start the watchdog first: catalog locks in an adopted instance may block all logins.
         host.keep_catalogs_open();
         Ok(host)
     }
 
-    /// The settings it runs by.
     pub fn settings(&self) -> &InstanceSettings {
         &self.inner.settings
     }
 
-    /// How often this life has started it.
+    /// How often this agent process has started PostgreSQL.
     pub fn starts(&self) -> u32 {
         self.inner.starts.load(std::sync::atomic::Ordering::Relaxed)
     }
@@ -243,7 +243,7 @@ impl Instance {
         self.health().await.check == CheckResult::Answered
     }
 
-    /// One look: does it answer, who is it, how many are connected.
+    /// Runs one health check: whether PostgreSQL responds, its identity and its connection counts.
     pub async fn health(&self) -> InstanceHealth {
         let check = match tokio::time::timeout(CHECK_TIMEOUT, self.query_health()).await {
             Ok(Ok(health)) => return health,
@@ -297,7 +297,7 @@ impl Instance {
         })
     }
 
-    /// The control roles, and databases closed to everyone. Once an instance, safe to say again.
+    /// Creates the control roles, and revokes public access to the databases. Needed once per instance; safe to repeat.
     async fn make_control_roles(&self) -> Result<(), Error> {
         let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_roles WHERE rolname = 'ctl_owner'")
             .fetch_one(self)
@@ -316,7 +316,8 @@ impl Instance {
         self.make_canary().await
     }
 
-    /// A database in which nobody ever has anything to do: whoever comes in is found, and every probe knocks at it.
+    /// Creates a database with no legitimate use, so that any session in it is a finding. Every probe tests access to
+    /// it.
     async fn make_canary(&self) -> Result<(), Error> {
         let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_database WHERE datname = $1")
             .bind(CANARY)

@@ -11,7 +11,7 @@ use super::sessions::terminate;
 use super::{Error, Instance};
 
 const POLL: Duration = Duration::from_millis(2);
-/// A session that is still there after this has its signal, and runs no further statement.
+/// A session that remains after this has been signalled, and runs no further statement.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// What an instance is used for.
@@ -36,7 +36,7 @@ impl Instance {
         self.inner.hba_rules.mode.subscribe()
     }
 
-    /// Rewrites `pg_hba.conf`, and has PostgreSQL reload it if it runs. Safe to repeat, and to be repeated after an error.
+    /// Rewrites `pg_hba.conf`, and has PostgreSQL reload it if it runs. Safe to repeat; repeat it after an error.
     ///
     /// Only becoming the primary needs PostgreSQL to answer. Before that, await [`Admission::wait_for`]: from then on,
     /// only steps change tenants' allowlists here.
@@ -57,7 +57,8 @@ impl Instance {
         written
     }
 
-    /// Runs `work` until it ends, or the instance stops being the primary. `None`: it is not the primary, or was not throughout.
+    /// Runs `work` until it ends, or the instance stops being the primary. `None`: it is not the primary, or was not
+    /// throughout.
     pub async fn while_primary<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut mode = self.watch_mode();
         if *mode.borrow_and_update() != Mode::Primary {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CHECK_TIMEOUT, Error, Instance, Mode};
 
-/// As whom they stream. It is made without a password: once a person has given it one, it lets in.
+/// The role that standbys stream as. It is created without a password, and can log in once an operator sets one.
 pub const STANDBY: &str = "ctl_standby";
 
 /// Standbys that you run yourself. Reeve routes no client to them.
@@ -20,8 +20,8 @@ pub struct StandbyConfig {
     pub late: Vec<String>,
 }
 
-/// Who streams now, by name; of two of one name, the one that is further behind. Whoever replays nothing only keeps the
-/// log, and a subscriber is no standby.
+/// The lag of each streaming standby, by name; the larger one if two share a name. Skips WAL receivers that replay
+/// nothing, and logical subscribers.
 const LAGS: &str = "SELECT r.application_name, \
     max(pg_wal_lsn_diff(pg_current_wal_flush_lsn(), r.replay_lsn))::bigint, \
     coalesce(max(extract(epoch FROM r.replay_lag)), 0)::float8 \
@@ -41,13 +41,13 @@ const QUORUM_POLL: Duration = Duration::from_millis(20);
 pub struct StandbyLag {
     /// Its `application_name`.
     pub name: String,
-    /// Of the log, that it has not replayed.
+    /// Bytes of WAL that it has not replayed.
     pub bytes: i64,
     pub seconds: f64,
 }
 
 impl Instance {
-    /// How far those are behind that stream from here, and are not late on purpose.
+    /// The lag of the standbys that stream from this instance, except the intentionally delayed ones.
     pub async fn standby_lags(&self) -> Result<Vec<StandbyLag>, Error> {
         let standbys = &self.inner.settings.standbys;
         if (standbys.from.is_empty() && !self.has_standbys()) || self.mode() != Mode::Primary {
@@ -66,8 +66,8 @@ impl Instance {
 
     /// Waits until everything committed so far would survive a failover.
     ///
-    /// A commit is no proof of that: PostgreSQL reports success when its wait for the standbys is cancelled, and a repeated
-    /// step finds the changes of such a commit already made.
+    /// A commit is no proof of that: PostgreSQL reports success when its wait for the standbys is cancelled, and a
+    /// repeated step finds the changes of such a commit already made.
     pub async fn wait_for_quorum(&self) -> Result<(), Error> {
         let flushed = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text");
         let flushed: String = flushed.fetch_one(self).await?;
@@ -81,7 +81,7 @@ impl Instance {
         Ok(())
     }
 
-    /// The role that they stream as, where the settings let any in.
+    /// Creates the standbys' role, if the settings allow any standby.
     pub(crate) async fn make_standby_role(&self) -> Result<(), Error> {
         if self.inner.settings.standbys.from.is_empty() {
             return Ok(());

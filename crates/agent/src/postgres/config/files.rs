@@ -7,7 +7,7 @@ use crate::postgres::{Error, Instance};
 
 const SUPERUSER: &str = "ctl_agent";
 
-/// What `conf` writes, and what it leaves out, in the words that `pg_settings` has for it.
+/// The settings that `conf` writes or leaves at their defaults, as `pg_settings` shows them.
 const SHOWN: [(&str, &str); 21] = [
     ("ssl", "on"),
     ("ssl_min_protocol_version", "TLSv1.2"),
@@ -45,7 +45,8 @@ impl Instance {
         self.write_hba_file()
     }
 
-    /// The caller holds `doors.turn`, so that the isolation check does not see the file half way through a change.
+    /// The caller holds `hba_rules.update_lock`, so that the isolation check does not see the file half way through a
+    /// change.
     pub(crate) fn write_conf(&self) -> Result<(), Error> {
         let path = self.inner.settings.data_dir.join("postgresql.conf");
         Ok(self.inner.owner.file(&path, self.conf().as_bytes())?)
@@ -67,14 +68,14 @@ impl Instance {
         }
     }
 
-    /// Which OS users may come in over the socket as the superuser or to dump, and which agents may replicate.
+    /// Which OS users may connect over the socket as the superuser or to dump, and which agents may replicate.
     pub(crate) fn idents(&self) -> Result<String, Error> {
         let line = |user: &String| format!("ctl {user} {SUPERUSER}\nctl {user} {DUMP_ROLE}\n");
         let users: String = self.inner.owner.peers()?.iter().map(line).collect();
         Ok(users + &self.replication_ident_lines())
     }
 
-    /// Settings that walls rest on, as a running server shows them.
+    /// The settings that tenant isolation depends on, as a running server shows them.
     pub fn wanted_settings(&self) -> Vec<(&'static str, String)> {
         let settings = &self.inner.settings;
         let file = |name: &str| settings.data_dir.join(name).display().to_string();

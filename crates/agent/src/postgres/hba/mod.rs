@@ -12,13 +12,13 @@ use self::access::{Allowlists, Blocked};
 use super::STANDBY;
 use super::identifiers::{Ident, RoleSuffix};
 
-/// Renders the whole file. Order matters: a tenant's lines, its wall, and at last the wall around everything.
+/// Renders the whole file. Order matters: a tenant's allow rules, its reject rules, and last the final reject rules.
 ///
-/// From `own`, the address that the agent's probe comes from, a tenant's logins may always come: with their password,
-/// over TLS, like everyone else. Standbys stream from where `standbys` says, and nobody else does.
+/// A tenant's logins may always connect from `own`, the address of the agent's probe, with a password and over TLS like
+/// any client. Replication is allowed only from `standbys` and by `member_lines`.
 ///
-/// A blocked tenant keeps only that rule, and it then needs a client certificate too. The agent has one, so its steps and
-/// checks go on, while an application on the same host is refused.
+/// A blocked tenant keeps only the rule for `own`, and it then needs a client certificate too. The agent has one, so
+/// its steps and checks go on, while an application on the same host is refused.
 pub fn render(
     allowlists: &Allowlists,
     blocked: &Blocked,
@@ -35,7 +35,7 @@ pub fn render(
         let role = |ending| Ident::role(tenant, ending);
         let (a, b, mig) = (role(RoleSuffix::A), role(RoleSuffix::B), role(RoleSuffix::Mig));
         let (a, b, mig) = (a.as_str(), b.as_str(), mig.as_str());
-        // The fleet's default counts only for a tenant that lists nobody.
+        // The fleet's default applies only to a tenant with an empty allowlist.
         let from = if cidrs.is_empty() { default_cidrs } else { cidrs };
         // Writing to a String cannot fail.
         let _ = writeln!(text, "local {tenant} {mig} scram-sha-256");

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use crate::postgres::identifiers::{Ident, RoleSuffix};
 use crate::postgres::{Error, InstanceSettings};
 
-/// Who knocks, where, and how.
+/// The parameters of one connection probe.
 #[derive(Clone, Debug)]
 pub struct HbaProbe {
     pub host: String,
@@ -30,14 +30,14 @@ pub struct HbaProbe {
     pub tls: bool,
 }
 
-/// What the door said.
+/// How PostgreSQL responded to the probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HbaProbeResult {
-    /// The rules let this one in, as far as asking for a password.
+    /// The rules admit the connection, and PostgreSQL asks for a password.
     AsksForPassword,
-    /// In without a password.
+    /// Admitted without a password.
     LetIn,
-    /// Turned away, with a SQLSTATE.
+    /// Rejected, with a SQLSTATE.
     Refused(String),
 }
 
@@ -58,7 +58,7 @@ impl HbaProbe {
         }
     }
 
-    /// Knocks once.
+    /// Runs the probe once.
     pub async fn go(&self) -> Result<HbaProbeResult, Error> {
         match tokio::time::timeout(TIMEOUT, self.knock()).await {
             Ok(response) => response,
@@ -71,7 +71,7 @@ impl HbaProbe {
 
     async fn knock(&self) -> Result<HbaProbeResult, Error> {
         let mut socket = TcpStream::connect((self.host.as_str(), self.port)).await?;
-        // A few short words each way: to wait for more of them costs forty milliseconds a knock.
+        // The messages are tiny, and Nagle's algorithm would add 40 ms to each probe.
         socket.set_nodelay(true)?;
         if !self.tls {
             return self.speak(socket).await;

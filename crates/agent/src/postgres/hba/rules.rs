@@ -23,7 +23,8 @@ pub(crate) struct HbaRules {
     wanted: Mutex<Allowlists>,
     access: Mutex<SavedAccess>,
     pub(crate) mode: watch::Sender<Mode>,
-    /// Held while the file is rendered and written. Unlike `turn`, it is never held while waiting for PostgreSQL.
+    /// Held while the file is rendered and written. Unlike `update_lock`, it is never held while waiting for
+    /// PostgreSQL.
     writer: Mutex<Writer>,
     /// One change of the instance's files at a time.
     pub(crate) update_lock: tokio::sync::Mutex<()>,
@@ -42,7 +43,8 @@ const ALLOWLISTS_FILE: &str = "doors.json";
 const IN_FORCE_MAX: Duration = Duration::from_secs(10);
 /// By the server's clock, in microseconds.
 const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8";
-/// When the server that forked this session read its files; only a new session says that, and not when it did so itself.
+/// When the postmaster that forked this session loaded its files. Only a new session shows that, and only until it
+/// reloads them itself.
 const LOADED: &str = "SELECT (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -211,12 +213,13 @@ impl Instance {
             .file(&self.hba_path(), self.hba_text().as_bytes())?)
     }
 
-    /// What a tenant's doors are, if it has any.
+    /// A tenant's allowlist, if it has HBA rules.
     pub fn hba_rules_of(&self, tenant: &TenantId) -> Option<Vec<Cidr>> {
         self.inner.hba_rules.wanted.lock().get(tenant).cloned()
     }
 
-    /// From where a tenant's services may come that lists these: its own, or the default; and this machine's probe.
+    /// The ranges that a tenant with this allowlist may connect from: the list or else the default, and the local
+    /// probe's.
     pub fn lets_in(&self, listed: &[Cidr]) -> Vec<Cidr> {
         let from = if listed.is_empty() {
             &self.inner.settings.default_cidrs
@@ -226,20 +229,20 @@ impl Instance {
         from.iter().chain(&self.inner.own_ranges).cloned().collect()
     }
 
-    /// Whether pg_hba.conf, as it lies on the disk, names the tenant.
+    /// Whether pg_hba.conf on disk names the tenant.
     pub fn hba_names(&self, tenant: &TenantId) -> Result<bool, Error> {
         let text = std::fs::read_to_string(self.hba_path())?;
         Ok(text.contains(tenant.as_str()))
     }
 
-    /// All tenants' doors as they shall be.
+    /// The desired allowlists of all tenants.
     pub fn all_hba_rules(&self) -> BTreeMap<TenantId, Vec<Cidr>> {
         self.inner.hba_rules.wanted.lock().clone()
     }
 
-    /// Which of the generated files do not lie there as they were written.
+    /// The generated files whose content on disk differs from what the agent wrote.
     pub async fn foreign_files(&self) -> Vec<&'static str> {
-        // No door is being changed while they are compared.
+        // Block changes to the HBA rules during the comparison.
         let _guard = self.inner.hba_rules.update_lock.lock().await;
         let _writer = self.inner.hba_rules.writer.lock();
         let settings = &self.inner.settings;
@@ -256,7 +259,8 @@ impl Instance {
         foreign.map(|(name, _)| name).collect()
     }
 
-    /// Opens or closes a tenant's doors: written, checked, reloaded, in force; or everything as it was.
+    /// Sets or removes a tenant's HBA rules: writes, checks and reloads the file, and verifies the effect. Rolls back
+    /// on failure.
     pub async fn set_hba_rules(&self, tenant: &TenantId, cidrs: Option<Vec<Cidr>>) -> Result<(), Error> {
         let _guard = self.inner.hba_rules.update_lock.lock().await;
         let before = self.inner.hba_rules.wanted.lock().clone();
@@ -273,11 +277,11 @@ impl Instance {
         };
         if let Err(error) = changed {
             if !open {
-                // Shut stays shut: the next try proves it.
+                // A removal is not rolled back; the next attempt verifies it.
                 return Err(error.of("the tenant's HBA rules were removed, but that could not be verified"));
             }
             self.inner.hba_rules.keep(before)?;
-            // Where PostgreSQL reads nothing just now, the file that lies there is the former one already.
+            // Even if PostgreSQL cannot reload now, the file on disk is already the previous one.
             return Err(error.of(match self.write_hba().await {
                 Ok(()) => "the previous HBA rules were restored",
                 Err(_) => "the HBA rules are unchanged, and PostgreSQL does not load pg_hba.conf",
@@ -293,7 +297,7 @@ impl Instance {
         if self.check_and_reload().await.is_ok() {
             return Ok(());
         }
-        // What lay there may have locked this agent out: a signal needs no session.
+        // The replaced files may have locked the agent out. A signal needs no session.
         self.signal_reload()?;
         let poll = async {
             while self.check_and_reload().await.is_err() {
@@ -304,13 +308,13 @@ impl Instance {
         waited.map_err(|_| Error::retry("HBA", "the files were restored, but PostgreSQL does not answer"))
     }
 
-    /// Makes the file what is wanted, after a start.
+    /// Rewrites the file with the desired rules, after a start.
     pub(crate) async fn renew_hba_rules(&self) -> Result<(), Error> {
         let _guard = self.inner.hba_rules.update_lock.lock().await;
         self.write_hba().await
     }
 
-    /// Writes the file, has PostgreSQL read it with suspicion, and reloads it; a bad one is taken back.
+    /// Writes the file, has PostgreSQL validate it, and reloads. Restores the previous file if that fails.
     async fn write_hba(&self) -> Result<(), Error> {
         let path = self.hba_path();
         let (access, before) = {
@@ -344,8 +348,8 @@ impl Instance {
         self.wait_until_loaded(written).await
     }
 
-    /// A reload is a signal: a session that begins after it was taken says so, and only then the new rules are those
-    /// that a knock meets.
+    /// A reload is asynchronous. Waits until a new session shows that it happened; only then does a probe test the new
+    /// rules.
     async fn wait_until_loaded(&self, written: i64) -> Result<(), Error> {
         let poll = async {
             loop {
@@ -363,7 +367,7 @@ impl Instance {
         }
     }
 
-    /// A reload is a signal: the rules are in force when a knock at the door says so.
+    /// A reload is asynchronous. Waits until a probe confirms that the rules are in effect.
     async fn wait_until_in_force(&self, tenant: &TenantId, open: bool) -> Result<(), Error> {
         let knock = HbaProbe::at(&self.inner.settings, tenant);
         let poll = async {

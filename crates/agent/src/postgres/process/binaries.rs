@@ -49,7 +49,7 @@ async fn major_version(bin_dir: &Path) -> std::io::Result<Option<String>> {
 }
 
 impl Instance {
-    /// Of its programs.
+    /// The major version of the instance's programs.
     pub(crate) async fn major_version(&self) -> Result<String, Error> {
         Ok(major_version(&self.inner.bin_dir).await?.unwrap_or_default())
     }

@@ -1,32 +1,32 @@
 //! Decides from consecutive health checks whether the instance counts as up.
 //!
 //! ```text
-//! answers ─► up          refuses, is not there ─► down at once          silent ─► as before, SILENT_MAX times; then down
+//! answers ─► up      refuses or is absent ─► down at once      silent ─► as before, SILENT_MAX times; then down
 //! ```
 //!
-//! A server that is busy for a moment, or has no free seat, is not one that is down: nothing would be placed there, and
-//! people would be called.
+//! A server that is briefly busy or has no free connection does not count as down: that would stop placement on it and
+//! page an operator.
 
 use crate::postgres::Error;
 
-/// So many looks in a row that PostgreSQL left without an answer are an answer.
+/// After this many consecutive unanswered checks, PostgreSQL counts as down.
 const SILENT_MAX: u32 = 3;
 
-/// What one look came to.
+/// The result of one health check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CheckResult {
     Answered,
-    /// Nobody is there, or whoever is says that it starts, stops or recovers.
+    /// PostgreSQL is not running, or reports that it is starting, stopping or recovering.
     #[default]
     Refused,
-    /// Nothing in time, or too busy to say more than that.
+    /// PostgreSQL did not respond in time, or is overloaded.
     Silent,
 }
 
 impl CheckResult {
-    /// What a look that went wrong says.
+    /// Classifies a failed check.
     pub(crate) fn failed(error: &Error) -> CheckResult {
-        // No free seat, no memory, no disk; a statement that took too long.
+        // No free connection, memory or disk space; or a statement timeout.
         let is_busy = error.code().starts_with("53") || error.code() == "57014";
         match is_busy {
             true => CheckResult::Silent,
@@ -35,7 +35,7 @@ impl CheckResult {
     }
 }
 
-/// Looks in a row.
+/// Tracks consecutive health checks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Liveness {
     is_up: bool,
@@ -43,7 +43,7 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    /// Takes in one more look, and says whether the instance counts as up.
+    /// Records a check's result, and returns whether the instance counts as up.
     pub fn feel(&mut self, result: CheckResult) -> bool {
         self.silent = match result {
             CheckResult::Silent => self.silent.saturating_add(1),
@@ -76,7 +76,7 @@ mod tests {
             [true, true, true, false]
         );
         assert_eq!(felt(&[Answered, Refused, Answered]), [true, false, true]);
-        // It begins anew with each answer, and who was never up is not so for being silent.
+        // Each response resets the count, and a timeout never makes a down instance count as up.
         assert_eq!(
             felt(&[Answered, Silent, Silent, Answered, Silent, Silent]),
             [true; 6]

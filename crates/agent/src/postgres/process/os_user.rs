@@ -48,7 +48,7 @@ impl OsUser {
         }
     }
 
-    /// Names that may come in over the socket as ctl_agent.
+    /// The OS users that may connect over the socket as ctl_agent.
     pub(crate) fn peers(&self) -> Result<Vec<String>, Error> {
         let mut peers = vec![user_of(rustix::process::geteuid().as_raw())?, self.name.clone()];
         peers.sort();
@@ -65,7 +65,7 @@ impl OsUser {
 
     /// Atomically replaces a file that the instance owns.
     pub(crate) fn file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        // A certificate and its key differ in their endings alone.
+        // Add to the extension: a certificate and its key differ only in theirs.
         let draft = path.with_added_extension("draft");
         AtomicWrite::new(path)
             .temporary(draft)

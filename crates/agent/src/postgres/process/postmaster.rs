@@ -48,7 +48,7 @@ impl Default for RestartState {
     }
 }
 
-/// Whether a process of PostgreSQL's is that, in its own words. One that comes in names its user there before it is asked
+/// Whether a PostgreSQL process's title starts with `what`. A connecting backend shows its user there before it asks
 /// for a password.
 fn is(pid: i32, what: &str) -> bool {
     let title = fs::read(format!("/proc/{pid}/cmdline"));
@@ -62,7 +62,7 @@ impl Instance {
         if let Some((uid, gid)) = self.inner.owner.ids {
             command.uid(uid).gid(gid);
         }
-        // The folder this process stands in may not be the other user's to enter.
+        // PostgreSQL's user may have no access to the agent's working directory.
         command
             .current_dir("/")
             .stdin(Stdio::null())
@@ -126,7 +126,7 @@ impl Instance {
         Ok(())
     }
 
-    /// Starts the instance unless it runs, and waits until it answers. One that an earlier life left is adopted.
+    /// Starts the instance unless it runs, and waits until it answers. Adopts one that an earlier agent process left.
     pub async fn ensure_running(&self) -> Result<(), Error> {
         let _guard = self.inner.lifecycle_lock.lock().await;
         if self.inner.stopping.load(Ordering::SeqCst) {
@@ -142,7 +142,7 @@ impl Instance {
         let mut command = self.command("postgres");
         command.arg("-D").arg(data).args(options);
         command.stdout(log.try_clone()?).stderr(log);
-        // A group of its own: what ends the agent does not end the database.
+        // A separate process group, so that a signal to the agent's group does not stop the database.
         command.process_group(0);
         let child = command.spawn()?;
         let pid = child.id().unwrap_or_default();
@@ -167,14 +167,14 @@ impl Instance {
         matches!(self.inner.restarts.lock().phase, Phase::Running(_)) && self.is_ready()
     }
 
-    /// The postmaster's process, when it lives.
+    /// The postmaster's pid, if it is running.
     pub(super) fn postmaster(&self) -> Option<Pid> {
         self.postmaster_state().map(|(pid, _)| pid)
     }
 
     /// The same, with its state in `/proc`.
     fn postmaster_state(&self) -> Option<(Pid, char)> {
-        // Our own child may have died and wait to be collected.
+        // The child may have exited and not been reaped yet.
         if let Some(child) = self.inner.child.lock().as_mut() {
             let _ = child.try_wait();
         }
@@ -182,15 +182,14 @@ impl Instance {
         // initdb's single-user server writes a negative number.
         let raw: i32 = text.lines().next()?.trim().parse().ok().filter(|raw| *raw > 0)?;
         let pid = Pid::from_raw(raw)?;
-        // "pid (comm) state …": the number may belong to somebody else by now, or to one that is dead and not
-        // collected yet.
+        // "pid (comm) state …": the pid may have been reused, or belong to a zombie.
         let stat = fs::read_to_string(format!("/proc/{raw}/stat")).ok()?;
         let (name, state) = stat.rsplit_once(')')?;
         let state = state.trim_start().chars().next()?;
         (!matches!(state, 'Z' | 'X') && name.ends_with("(postgres")).then_some((pid, state))
     }
 
-    /// Every process that the postmaster has begun, but its logger: whoever comes in is one of them, long before a catalog
+    /// All children of the postmaster except the logger. A connecting backend is listed here long before a catalog
     /// shows it.
     pub fn processes(&self) -> Result<Vec<i32>, Error> {
         // No catalog ever shows the logger.
@@ -204,7 +203,7 @@ impl Instance {
         };
         let pid = pid.as_raw_nonzero();
         let list = || fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-        // Whoever ends while they are listed may take another one off the list: hardly twice.
+        // A process that exits during the read can hide another one. That is unlikely to happen twice.
         let begun = list()? + &list()?;
         Ok(begun
             .split_whitespace()
@@ -212,7 +211,7 @@ impl Instance {
             .collect())
     }
 
-    /// Those of them that are, or want to become, sessions of these roles.
+    /// The processes that are sessions of these roles, or are logging in as them.
     pub fn processes_of(&self, roles: &[Ident]) -> Result<Vec<i32>, Error> {
         let mut its = self.processes()?;
         its.retain(|pid| roles.iter().any(|role| is(*pid, role.as_str())));
@@ -227,8 +226,8 @@ impl Instance {
         }
     }
 
-    /// A postmaster that exits at once is started again, with backoff, and all attempts count as one start: the children
-    /// of a killed postmaster hold its shared memory for a moment.
+    /// A postmaster that exits at once is started again, with backoff, and all attempts count as one start: the
+    /// children of a killed postmaster hold its shared memory for a moment.
     ///
     /// In a group with standbys this only waits: replication starts PostgreSQL there, and never as a primary.
     pub(crate) async fn bring_up(&self) -> Result<(), Error> {
@@ -342,7 +341,7 @@ impl Instance {
         )
     }
 
-    /// Whether the process that this life started is over.
+    /// Whether the postmaster that this agent process started has exited.
     pub(super) fn has_ended(&self) -> bool {
         let mut child = self.inner.child.lock();
         child
@@ -387,7 +386,7 @@ impl Instance {
 
     /// Has PostgreSQL take new certificate files.
     pub async fn reload_tls(&self) -> Result<(), Error> {
-        // Nobody puts the former files back meanwhile.
+        // Keep other tasks from restoring the previous files meanwhile.
         let _guard = self.inner.hba_rules.update_lock.lock().await;
         if !self.has_data() {
             return Ok(());

@@ -1,10 +1,10 @@
 //! Reuses idle admin connections to the `postgres` database, since connecting costs more than most queries.
 //!
 //! ```text
-//! who asks ─► one that rests and answers, or a new one ─┬► it ended well: the session rests
-//!                                                       └► it failed, or was given up: the session is closed
+//! acquire ─► a working idle session, or a new one ──────┬► success: the session returns to the pool
+//!                                                       └► failure or cancellation: the session is closed
 //! ```
-//! Deliberately absent: sessions in tenants' databases, which would be in the way of whoever drops them.
+//! Sessions in tenants' databases are not pooled, because they would block dropping those databases.
 
 use std::fmt;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use crate::postgres::Instance;
 const SHARED: &str = "postgres";
 const REST_MAX: usize = 4;
 const REST_FOR: Duration = Duration::from_secs(60);
-/// Whoever rests has nothing else to do than to answer.
+/// An idle session should respond at once.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Those that rest, each with the moment since when.
+/// The idle sessions, each with the time it became idle.
 pub(crate) struct AdminPool<S = PgConnection>(Mutex<Vec<(Instant, S)>>);
 
 impl<S> AdminPool<S> {
@@ -41,25 +41,25 @@ impl<S> AdminPool<S> {
         }
     }
 
-    /// The last one that came: so the others grow old when fewer are needed.
+    /// Takes the most recently used session, so that the others expire when fewer are needed.
     fn take(&self) -> Option<S> {
         self.0.lock().pop().map(|(_, session)| session)
     }
 
-    /// Closes those that nobody has needed for a while: each holds one of the instance's seats.
+    /// Closes sessions that have been idle too long. Each uses one of the instance's connections.
     pub(crate) fn close_old(&self, now: Instant) {
         self.0.lock().retain(|(since, _)| now - *since < REST_FOR);
     }
 
-    /// Whether there were any.
+    /// Closes all idle sessions, and returns whether there were any.
     pub(crate) fn close_all(&self) -> bool {
         !std::mem::take(&mut *self.0.lock()).is_empty()
     }
 }
 
 impl Instance {
-    /// A control session that may have served others before. Whoever was served well lets it rest again; dropped, it is
-    /// closed, and what it was at work on ends with it.
+    /// An admin session, possibly reused. Call `release` after success. Dropping it closes it and ends its running
+    /// work.
     pub(crate) async fn acquire(&self, database: &str) -> sqlx::Result<PgConnection> {
         let admin_pool = match database {
             SHARED => self.inner.admin_pool.take(),
@@ -70,19 +70,19 @@ impl Instance {
             if matches!(answer, Ok(Ok(()))) {
                 return Ok(session);
             }
-            // PostgreSQL was started anew since: so it was for the others.
+            // PostgreSQL has restarted, so the other idle sessions are dead too.
             self.inner.admin_pool.close_all();
         }
         self.open(database).await
     }
 
-    /// Lets a session rest whose last statement ended well, outside of any transaction.
+    /// Returns a session to the pool. Its last statement must have succeeded, and no transaction may be open.
     pub(crate) async fn release(&self, database: &str, mut session: PgConnection) {
         if database != SHARED {
             return;
         }
-        // What was set for one is not there for the next; and what was said last, a password's verifier perhaps, is not for
-        // everybody to see who may look at sessions.
+        // Reset settings for the next user. This also replaces the last statement, which may hold a password verifier,
+        // in `pg_stat_activity`.
         let reset = tokio::time::timeout(ANSWER_MAX, session.execute("RESET ALL")).await;
         if matches!(reset, Ok(Ok(_))) {
             self.inner.admin_pool.add(session, Instant::now());
@@ -90,8 +90,8 @@ impl Instance {
     }
 }
 
-/// Asks PostgreSQL one thing as the superuser, in the database that belongs to no tenant. What takes more than one
-/// statement, as a transaction does, is said in one script or in a session of its own.
+/// Runs one query as the superuser in the `postgres` database. Several related statements, such as a transaction, need
+/// one script or their own session.
 impl<'c> Executor<'c> for &Instance {
     type Database = Postgres;
 
@@ -105,7 +105,8 @@ impl<'c> Executor<'c> for &Instance {
         let host = self.clone();
         let request = async move {
             let mut session = host.acquire(SHARED).await?;
-            // To its end, and only then to whoever asked: one that stops reading would leave the rest to the next.
+            // Read all results before returning any: a caller that stopped reading would leave the rest to the
+            // session's next user.
             let results: Vec<Either<PgQueryResult, PgRow>> = session.fetch_many(query).try_collect().await?;
             host.release(SHARED, session).await;
             Ok::<_, sqlx::Error>(stream::iter(results.into_iter().map(Ok)))
@@ -144,7 +145,7 @@ impl<'c> Executor<'c> for &Instance {
     }
 }
 
-/// `Executor` asks for it.
+/// `Executor` requires `Debug`.
 impl fmt::Debug for Instance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let folder = &self.inner.settings.data_dir;

@@ -1,14 +1,14 @@
 //! Terminates tenant sessions that lock a system catalog.
 //!
-//! Some statements lock their table before they ask for the right to (`CREATE RULE … ON pg_authid`). While one waits behind
-//! a reader, or for a client that does not read its error, everybody waits behind it: any login can stop all logins of the
-//! instance, the agent's too.
+//! Some statements lock their table before checking privileges (`CREATE RULE … ON pg_authid`). While one waits behind a
+//! reader, or for a client that does not read its error, all other sessions queue behind it. So any login can block all
+//! logins to the instance, including the agent's.
 //!
 //! ```text
-//! titles: somebody waits ─► a session that is kept for it asks who locks a catalog ──────┬─► ended, and its line is cut
-//!                        └► no answer, and nobody comes in ─► the likeliest by their titles ─┘
+//! titles: a lock wait ────► a reserved session queries the holders of catalog locks ─────┬─► terminated, disconnected
+//!                        └► no answer, and logins blocked  ─► likeliest by title ────────┘
 //! ```
-//! Who does it again is ended at sight.
+//! A role that repeats the command is terminated as soon as its process title shows it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -25,17 +25,17 @@ use super::terminate;
 use crate::postgres::{Error, Inner, Instance};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// While somebody is remembered: it may come back as fast as it can log in.
+/// The poll interval while an offender is remembered: it can return as fast as it can log in.
 const GLANCE_EVERY: Duration = Duration::from_millis(20);
-/// Also while nobody waits, so that the session has read all that it needs of the catalogs before they are locked.
+/// The query also runs when no session waits, so that its session has cached the catalogs before they are locked.
 const ASK_EVERY: Duration = Duration::from_secs(5);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 
-/// Who has or wants a lock on a catalog that keeps its writers out. Nothing that a tenant may do takes one.
+/// Sessions that hold or await a catalog lock that blocks writers. Nothing that a tenant may do takes one.
 const LOCKERS: &str = "SELECT pid FROM pg_lock_status() WHERE locktype = 'relation' AND relation < 16384 \
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND pid IS NOT NULL";
-/// With these a person locks catalogs, and no tenant is to blame.
+/// Commands with which an operator locks catalogs. No tenant is at fault then.
 const BY_HAND: [&str; 5] = [
     "LOCK TABLE",
     "VACUUM",
@@ -44,10 +44,10 @@ const BY_HAND: [&str; 5] = [
     "idle in transaction",
 ];
 
-/// By process.
+/// Process titles by pid.
 type ProcessTitles = BTreeMap<i32, ProcessTitle>;
 
-/// What the watch has that others need.
+/// The watchdog's shared state.
 #[derive(Default)]
 pub(crate) struct LockWatchdog {
     session: Mutex<Option<PgConnection>>,
@@ -55,19 +55,19 @@ pub(crate) struct LockWatchdog {
 }
 
 impl LockWatchdog {
-    /// A server that is told to stop waits for it.
+    /// Closes the watchdog's session, which a smart shutdown would wait for.
     pub(crate) fn close_session(&self) {
         self.session.lock().take();
     }
 }
 
-/// Who was named by PostgreSQL, by role and command, and when it did so last.
+/// The roles and commands that PostgreSQL reported as locking a catalog, each with the last time it did.
 #[derive(Default)]
 struct KnownLockers(BTreeMap<(String, String), Instant>);
 
 impl KnownLockers {
     fn note(&mut self, title: &ProcessTitle) {
-        // Whoever else has the login says these, too.
+        // Skip common commands, which innocent clients with the same login run too.
         if title.is_in_a_statement() && !title.is_everyday() {
             self.0
                 .insert((title.role.clone(), title.command.clone()), Instant::now());
@@ -80,17 +80,17 @@ impl KnownLockers {
 }
 
 impl Instance {
-    /// Keeps watch for as long as anybody has this host.
+    /// Starts the watchdog, which runs until the instance is dropped.
     pub(crate) fn keep_catalogs_open(&self) {
         tokio::spawn(watch(Arc::downgrade(&self.inner)));
     }
 
-    /// How many sessions this life has ended for it.
+    /// How many sessions this agent process has terminated for locking a catalog.
     pub fn lockers_ended(&self) -> u32 {
         self.inner.lock_watchdog.ended.load(Ordering::Relaxed)
     }
 
-    /// None while PostgreSQL is down.
+    /// Empty while PostgreSQL is down.
     async fn titles(&self) -> ProcessTitles {
         let host = self.clone();
         let read = tokio::task::spawn_blocking(move || {
@@ -112,7 +112,7 @@ impl Instance {
         Ok(named)
     }
 
-    /// Ends those that lock a catalog. `before`: the titles of the last look.
+    /// Terminates sessions that lock a catalog. `before` holds the titles from the previous poll.
     async fn end_lockers(&self, before: &ProcessTitles, found: &mut KnownLockers) {
         let answer = tokio::time::timeout(ANSWER_MAX, self.ask_for_lockers()).await;
         let (lockers, is_guess) = match answer {
@@ -180,8 +180,9 @@ async fn watch(host: Weak<Inner>) {
     }
 }
 
-/// Whom to end while nobody comes in and nobody can say why: first who says what no service does, then who waits, then who
-/// is only slow; of them who has stood still since the last look. If that does not help, a later look takes the next.
+/// Guesses which sessions to terminate when logins are blocked and PostgreSQL cannot report why: first those with an
+/// unusual command, then waiting ones, then slow ones; of these, the ones unchanged since the last poll. If that does
+/// not help, a later poll takes the next.
 fn likeliest(before: &ProcessTitles, now: &ProcessTitles, is_full: bool) -> Vec<i32> {
     let is_by_hand =
         |title: &ProcessTitle| title.is_superusers() && BY_HAND.contains(&title.command.as_str());
@@ -216,7 +217,7 @@ mod tests {
         ProcessTitle::parse(&format!("postgres: {words}\0\0 ")).unwrap()
     }
 
-    /// Of processes that are numbered from 0.
+    /// Titles for pids numbered from 0.
     fn titles(all: &[String]) -> ProcessTitles {
         (0..).zip(all.iter().map(|words| title(words))).collect()
     }

@@ -18,19 +18,19 @@ use super::identifiers::{self, Ident, RoleSuffix};
 use super::{Error, Instance, sqlstate_of};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks at who is in the way: what is in it by chance is out of it by then.
+/// The interval between checks for blocking sessions. An incidental blocker is gone by then.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// PostgreSQL needs a moment to give a closed session's seat to the next.
+/// PostgreSQL needs a moment to free a closed session's connection slot.
 const SEAT_FREE_AFTER: Duration = Duration::from_millis(100);
 const NOT_ADMITTED: &str = "28000";
 const STARTS_OR_STOPS: &str = "57P03";
-/// Ends whoever the session `$1` waits for: also one that is coming in and has nobody's name yet. The agent's own are let
-/// be, and so is what PostgreSQL does by itself.
+/// Terminates the sessions that block session `$1`, including one that is still logging in and has no user name. Spares
+/// the agent's own sessions and PostgreSQL's background processes.
 const CLEAR: &str = "SELECT pg_terminate_backend(b.pid) FROM unnest(pg_blocking_pids($1)) AS b (pid) \
     LEFT JOIN pg_stat_activity a ON a.pid = b.pid WHERE b.pid > 0 AND a.usename IS DISTINCT FROM 'ctl_agent' \
     AND coalesce(a.backend_type, 'client backend') = 'client backend'";
 
-/// What the agent's own sessions as a tenant call themselves.
+/// The `application_name` of the agent's sessions as a tenant.
 pub const PROBE: &str = "reeve-probe";
 
 /// A statement made of quoted parts.
@@ -50,7 +50,7 @@ impl Instance {
             .username("ctl_agent")
             .database(database)
             .application_name("reeve-agent")
-            // Shorter than any step's own limit: what a step gives up must not go on behind its back.
+            // Shorter than any step's timeout, so that a statement does not keep running after its step gives up.
             .options([
                 ("statement_timeout", "50s"),
                 // A group's settings may limit these for tenants.
@@ -59,11 +59,11 @@ impl Instance {
                 // A standby refuses serializable transactions.
                 ("default_transaction_isolation", "read committed"),
                 ("client_connection_check_interval", "1s"),
-                // Looks at catalogs are over before a compiler has been loaded, which each session would do anew.
+                // Catalog queries finish faster than the JIT compiler loads, which each session would do again.
                 ("jit", "off"),
-                // A session may serve many, and catalogs grow meanwhile: what was best for few rows is not kept.
+                // Sessions are reused while catalogs grow, so a plan that suited few rows must not be cached.
                 ("plan_cache_mode", "force_custom_plan"),
-                // What a tenant made in its own schemas takes no name of PostgreSQL's here.
+                // Objects in a tenant's schemas must not shadow PostgreSQL's own.
                 ("search_path", "pg_catalog,pg_temp"),
             ])
             .ssl_mode(PgSslMode::Disable);
@@ -79,7 +79,7 @@ impl Instance {
         if opened.is_ok() || !self.inner.admin_pool.close_all() {
             return opened;
         }
-        // Each that rested had a seat, and a server that is told to stop waits for it.
+        // Each idle session used a connection slot, and a smart shutdown waits for it.
         tokio::time::sleep(SEAT_FREE_AFTER).await;
         connect(&options).await
     }
@@ -123,7 +123,7 @@ impl Instance {
             .password(password)
             .database(Ident::of(tenant).as_str())
             .application_name(PROBE)
-            // What the tenant made or set for its roles has no say in what is found out about it.
+            // The tenant's objects and role settings must not affect the results of checks.
             .options([
                 ("search_path", "pg_catalog,pg_temp"),
                 ("jit", "off"),
@@ -148,12 +148,12 @@ impl Instance {
         }
     }
 
-    /// Runs statements of ours in one transaction: short locks, and nothing of them in PostgreSQL's own log.
+    /// Runs the agent's statements in one transaction, with short locks, and keeps them out of PostgreSQL's log.
     pub async fn in_one_transaction(&self, database: &str, statements: &[Statement]) -> Result<(), Error> {
         self.run(database, transaction(statements)).await
     }
 
-    /// The same, whoever is in the way.
+    /// Like `in_one_transaction`, but terminates blocking sessions.
     pub async fn execute_ending_blockers(
         &self,
         database: &str,
@@ -162,12 +162,12 @@ impl Instance {
         self.clear_the_way(database, transaction(statements)).await
     }
 
-    /// Runs one statement that no transaction may hold: CREATE DATABASE.
+    /// Runs one statement that cannot run in a transaction, such as CREATE DATABASE.
     pub async fn execute_outside_transaction(&self, statement: Statement) -> Result<(), Error> {
         self.run("postgres", statement).await
     }
 
-    /// The same, whoever is in the way: DROP DATABASE.
+    /// Like `execute_outside_transaction`, but terminates blocking sessions. For DROP DATABASE.
     pub async fn execute_outside_transaction_ending_blockers(
         &self,
         statement: Statement,
@@ -182,8 +182,8 @@ impl Instance {
         Ok(())
     }
 
-    /// Any tenant's session may lock another one's database and roles, by naming them, for as long as it likes: whoever does
-    /// is ended.
+    /// Runs a script, and terminates the sessions that block it. Any tenant's session can lock another tenant's
+    /// database and roles indefinitely by naming them.
     async fn clear_the_way(&self, database: &str, script: String) -> Result<(), Error> {
         let mut session = self.acquire(database).await?;
         let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")

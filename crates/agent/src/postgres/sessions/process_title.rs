@@ -7,12 +7,12 @@
 
 use reeve_domain::TenantId;
 
-/// What services say all day.
+/// Commands that applications run routinely.
 const EVERYDAY: [&str; 11] = [
     "SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "COPY", "CALL", "FETCH", "COMMIT", "PARSE", "BIND",
 ];
 
-/// A session, or who is about to become one.
+/// The title of a session, or of a backend that is still logging in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ProcessTitle {
     pub(crate) role: String,
@@ -24,7 +24,7 @@ pub(crate) struct ProcessTitle {
 }
 
 impl ProcessTitle {
-    /// None of a process that is gone.
+    /// `None` if the process has exited.
     pub(crate) fn of(pid: i32) -> Option<ProcessTitle> {
         let title = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         ProcessTitle::parse(&String::from_utf8_lossy(&title))
@@ -59,7 +59,7 @@ impl ProcessTitle {
         self.role == "ctl_agent" && self.is_local
     }
 
-    /// Whether it waits at the door for what everybody needs, and not for its own database.
+    /// Whether its login waits for a lock that every login needs, and not for one on its own database.
     pub(crate) fn is_kept_out(&self) -> bool {
         let is_ours = self.is_superusers() && self.database == "postgres";
         self.is_waiting && (self.command == "authentication" || is_ours && self.is_coming_in())

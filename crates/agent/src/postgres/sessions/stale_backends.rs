@@ -16,7 +16,7 @@ const END: &str = "SELECT count(*) FROM (
 ) AS ended";
 
 impl Instance {
-    /// Ends them and waits until they are gone, so that no step finds its goal changing under its hand.
+    /// Terminates them and waits until they are gone, so that they cannot change anything while a step runs.
     pub(crate) async fn end_former_sessions(&self) -> Result<(), Error> {
         let mut session = self.control("postgres").await?;
         let until = Instant::now() + TIMEOUT;

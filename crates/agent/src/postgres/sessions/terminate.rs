@@ -9,13 +9,13 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal};
 use tracing::{Instrument, error};
 
-/// Time to tell its client why.
+/// Time for the backend to send its client the reason.
 const FAREWELL: Duration = Duration::from_millis(250);
-/// Its client's socket is among the first that a process has.
+/// The client's socket is among a backend's first file descriptors.
 const DESCRIPTORS_MAX: i32 = 64;
 
-/// Tells it to end, and cuts its line a moment later: one that writes an error to a client who does not read hears no
-/// signal, and keeps its locks.
+/// Sends SIGTERM, and shuts the socket down a moment later. A backend that is writing an error to a client that does
+/// not read ignores the signal and keeps its locks.
 pub(crate) fn end(pid: i32) -> io::Result<()> {
     let process = pidfd_open(Pid::from_raw(pid).ok_or(Errno::SRCH)?, PidfdFlags::empty())?;
     pidfd_send_signal(&process, Signal::TERM)?;
@@ -37,7 +37,7 @@ fn cut(process: &OwnedFd) -> io::Result<()> {
             Err(Errno::SRCH) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
-        // What it has inherited may be a socket too, to the system's journal: that one is not of the network.
+        // The backend may also have inherited a socket to the system journal, which is not a network socket.
         if line.peer_addr().is_ok() {
             return line.shutdown(Shutdown::Both);
         }

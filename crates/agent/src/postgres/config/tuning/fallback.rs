@@ -23,7 +23,7 @@ const SHORTAGES: [&str; 4] = [
 ];
 const NO_MESSAGE: &str = "PostgreSQL ended without a message while it started; see its log and the kernel's";
 
-/// One try at starting PostgreSQL.
+/// One attempt to start PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Attempt {
     pub values: Values,

@@ -68,8 +68,8 @@ impl Tuning {
 }
 
 impl Instance {
-    /// Makes PostgreSQL use `desired`, which the registry sent at `read_revision`, and does the restart that it asks for.
-    /// Safe to repeat.
+    /// Makes PostgreSQL use `desired`, which the registry sent at `read_revision`, and does the restart that it asks
+    /// for. Safe to repeat.
     pub async fn apply_config(&self, desired: &Config, read_revision: Revision) -> Result<(), Error> {
         let _guard = self.inner.lifecycle_lock.lock().await;
         let tuning = &self.inner.tuning;
@@ -176,7 +176,8 @@ impl Instance {
                 ));
             }
             info!(request = request.0, "restarting PostgreSQL on request");
-            // Clients wait for the shutdown's checkpoint, and this leaves it little to write. It is only an optimisation.
+            // Clients wait for the shutdown's checkpoint, and this leaves it little to write. It is only an
+            // optimisation.
             let _ = sqlx::raw_sql("CHECKPOINT").execute(self).await;
             self.shut_down().await?;
         }

@@ -6,7 +6,8 @@ use reeve_domain::group::config::{SettingState, SettingStatus, Status};
 
 use crate::postgres::{Error, Instance};
 
-/// Each line of the configuration files: its name, whether `ALTER SYSTEM` wrote it, and whether it could not be applied.
+/// Each line of the configuration files: its name, whether `ALTER SYSTEM` wrote it, and whether it could not be
+/// applied.
 const IN_FILES: &str = "SELECT lower(name), sourcefile <> current_setting('config_file'), error IS NOT NULL \
     FROM pg_file_settings WHERE name IS NOT NULL";
 /// The value is NULL where the agent's own session overrides it. `pending_restart` stays set when a new line is removed

@@ -38,7 +38,7 @@ pub(super) struct StoredSettings {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Rejection {
-    /// Of the desired value. `None`: the setting was removed, and PostgreSQL does not start without it.
+    /// The desired value's revision. `None`: the setting was removed, and PostgreSQL does not start without it.
     pub revision: Option<Revision>,
     pub message: String,
 }

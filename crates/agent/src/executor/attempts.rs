@@ -7,15 +7,15 @@ use reeve_proto::v1::StepKey;
 use reeve_proto::v1::step_key::Direction;
 use tokio::sync::Notify;
 
-/// What this life has had orders for.
+/// The latest attempt of each operation that this agent process has received.
 #[derive(Default)]
 pub(crate) struct LatestAttempts {
     tries: Mutex<HashMap<String, AttemptPosition>>,
     noted: Notify,
 }
 
-/// Forwards first, then back; within a direction by step and attempt as they came. A newer epoch begins anew: the
-/// registry that came back from a copy may have forgotten how far the operation was.
+/// Forward steps come before undo steps; within a direction, by step and attempt as received. A newer epoch resets the
+/// position: a registry restored from a snapshot may have lost the operation's progress.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct AttemptPosition {
     epoch: u64,
@@ -34,7 +34,7 @@ impl AttemptPosition {
         }
     }
 
-    /// Whether nobody waits any more for one that is at work: the operation turned back, or took it for lost.
+    /// Whether this attempt supersedes the running one: the operation is rolling back, or gave that attempt up as lost.
     fn ends(&self, running: &AttemptPosition) -> bool {
         let same_step = (self.back, self.step) == (running.back, running.step);
         (self.back && !running.back) || (same_step && self.attempt > running.attempt)
@@ -42,7 +42,7 @@ impl AttemptPosition {
 }
 
 impl LatestAttempts {
-    /// Notes an order; false when the operation is further already. There is no way from back to forwards.
+    /// Records an order. Returns false if the operation is already further. A rollback never goes forwards again.
     pub(crate) fn note(&self, key: &StepKey, epoch: u64, undo_begun: bool) -> bool {
         let this = AttemptPosition::of(key, epoch);
         let mut tries = self.tries.lock();
@@ -64,11 +64,11 @@ impl LatestAttempts {
         self.tries.lock().get(&key.operation_id) == Some(&AttemptPosition::of(key, epoch))
     }
 
-    /// Ends once nobody waits any more for this try, which is at work.
+    /// Returns once this running attempt is superseded.
     pub(crate) async fn superseded(&self, key: &StepKey, epoch: u64) {
         let this = AttemptPosition::of(key, epoch);
         loop {
-            // Before the look: what is noted behind it is heard.
+            // Subscribe before checking, so that no later update is missed.
             let noted = self.noted.notified();
             let latest = self.tries.lock().get(&key.operation_id).copied();
             if latest.is_some_and(|latest| latest.ends(&this)) {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::disk;
 
-/// Turns orders of older epochs away.
+/// Rejects orders from older epochs.
 pub struct Fence {
     path: PathBuf,
     seen: Mutex<BTreeMap<String, u64>>,
@@ -38,7 +38,7 @@ impl Fence {
         })
     }
 
-    /// Judges an order's epoch; a new one is on disk when this returns.
+    /// Checks an order's epoch. A new epoch is on disk when this returns.
     pub fn check_epoch(&self, group: &str, epoch: u64) -> io::Result<EpochCheck> {
         let mut seen = self.seen.lock();
         let known = seen.get(group).copied().unwrap_or(0);

@@ -19,7 +19,7 @@ pub struct Journal {
     held: Mutex<BTreeMap<String, Vec<JournalEntry>>>,
 }
 
-/// One outcome as it is kept.
+/// One stored outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JournalEntry {
@@ -65,14 +65,14 @@ impl Journal {
         })
     }
 
-    /// What was reported for this very try, if it was made.
+    /// The report of this exact attempt, if it has run.
     pub fn recall(&self, key: &StepKey) -> Option<StepReport> {
         let held = self.held.lock();
         let recorded = held.get(&key.operation_id)?.iter().find(|r| r.is(key))?;
         Some(recorded.report(key))
     }
 
-    /// Why the last try before this one did not reach the step's goal, if there was one that is known of.
+    /// The error of the latest earlier attempt at this step that failed, if any.
     pub fn failed_before(&self, key: &StepKey) -> Option<String> {
         let is_earlier = |r: &&JournalEntry| {
             (r.step, r.direction) == (key.step, key.direction)
@@ -85,8 +85,8 @@ impl Journal {
         Some(format!("attempt {} failed: {}", last.attempt, last.error))
     }
 
-    /// Whether a step of the operation was taken back already, at this epoch or a later one. What was taken back at
-    /// an older one goes forwards again when the registry came back from a copy that was made before.
+    /// Whether a step of the operation was undone at this epoch or a later one. A step undone at an older epoch runs
+    /// forwards again if the registry was restored from an earlier snapshot.
     pub fn has_begun_undo(&self, operation: &str, epoch: u64) -> bool {
         let back = |t: &JournalEntry| t.direction == Direction::Undo as i32 && t.epoch >= epoch;
         self.held
@@ -95,7 +95,7 @@ impl Journal {
             .is_some_and(|tries| tries.iter().any(back))
     }
 
-    /// Writes an outcome down; it is on disk when this returns.
+    /// Records an outcome. It is on disk when this returns.
     pub fn record(&self, report: &StepReport) -> io::Result<()> {
         let Some(key) = &report.key else {
             return Err(io::Error::other("a report needs a key"));

@@ -1,6 +1,6 @@
 //! Executes step orders: checks the epoch and the journal, runs the step, journals and reports the result.
 //!
-//! Tenants go side by side, up to a limit; the steps of one tenant go strictly one after the other.
+//! Tenants are processed concurrently, up to a limit. The steps of one tenant run strictly in sequence.
 
 pub(crate) mod attempts;
 pub mod fence;
@@ -46,12 +46,12 @@ use crate::{mutant, panics};
 const TENANTS_MAX: usize = 64;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const PROBE_MAX: Duration = Duration::from_secs(30);
-/// Between two looks whether PostgreSQL is back.
+/// The pause between checks whether PostgreSQL is back.
 const AWAY_PAUSE: Duration = Duration::from_millis(250);
-/// Between two tries at a disk that is full: each may take what little others on it still have.
+/// The pause between attempts on a full disk. Each attempt may use up the space that other users of the disk have left.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
 
-/// Carries orders out.
+/// Executes step orders.
 pub struct StepExecutor {
     pub host: Instance,
     pub journal: Journal,
@@ -69,23 +69,24 @@ pub struct StepExecutor {
     permits: Semaphore,
     latest: LatestAttempts,
     tenants: Mutex<HashMap<TenantId, Arc<TenantLock>>>,
-    /// Tenants that this life has had orders for, and whether a step has proved since that nothing of them is left.
+    /// Tenants that this agent process has had orders for, and whether a step has since verified that nothing of them
+    /// is left.
     ordered: Mutex<BTreeMap<TenantId, bool>>,
-    /// Tenants whose walls a step has proved, which no round has told yet.
+    /// Tenants whose isolation a step has verified, and which no round has reported yet.
     proved: Mutex<BTreeSet<TenantId>>,
 }
 
-/// The steps of one tenant, one after the other.
+/// Serializes the steps of one tenant.
 struct TenantLock {
     mutex: tokio::sync::Mutex<()>,
     /// When a step last ended.
     ended: Mutex<Instant>,
-    /// What is at work only looks: nothing is half done meanwhile.
+    /// The lock's holder only reads, so no change is half done.
     read_only: AtomicBool,
 }
 
 impl TenantLock {
-    /// Whether a step is at work, or something else that changes the tenant.
+    /// Whether a step or another change to the tenant is running.
     fn is_being_modified(&self) -> bool {
         self.mutex.try_lock().is_err() && !self.read_only.load(Ordering::Relaxed)
     }
@@ -101,7 +102,7 @@ impl Default for TenantLock {
     }
 }
 
-/// Says that what is at work only looks, for as long as it does.
+/// Marks the lock's holder as read-only until dropped.
 struct ReadOnlyGuard<'a>(&'a TenantLock);
 
 impl ReadOnlyGuard<'_> {
@@ -117,7 +118,7 @@ impl Drop for ReadOnlyGuard<'_> {
     }
 }
 
-/// Notes when a step ends, however it does.
+/// Records when a step ends, whatever its outcome.
 struct StepEndGuard<'a>(&'a TenantLock);
 
 impl Drop for StepEndGuard<'_> {
@@ -126,7 +127,7 @@ impl Drop for StepEndGuard<'_> {
     }
 }
 
-/// Why a try did not reach its goal.
+/// Why an attempt failed.
 struct StepFailure {
     outcome: WireOutcome,
     code: String,
@@ -157,8 +158,8 @@ impl StepFailure {
         )
     }
 
-    /// How soon to look again, where PostgreSQL is starting, stopping, not to be reached or without room. None: it
-    /// costs a try, for it is no such trouble, or waiting may do harm.
+    /// The pause before retrying within the attempt, if PostgreSQL is starting, stopping, unreachable or full. `None`:
+    /// the attempt fails, because the error is of another kind or waiting may do harm.
     fn pause(&self, kind: StepKind) -> Option<Duration> {
         if self.outcome != WireOutcome::Retry {
             return None;
@@ -166,9 +167,9 @@ impl StepFailure {
         match self.code.as_str() {
             "CONNECTION" | "SCHEMA_FETCH" | "57P01" | "57P02" | "57P03" => Some(AWAY_PAUSE),
             code if code.starts_with("08") => Some(AWAY_PAUSE),
-            // A probe comes in with the tenant's own login, which its services may keep full for as long as they like.
+            // A probe uses the tenant's own login, whose connection limit its services may exhaust indefinitely.
             "53300" if kind.goal() != Goal::Probe => Some(AWAY_PAUSE),
-            // A tenant's file may be what fills the disk: it is not run over and over.
+            // A tenant's migration file may be what fills the disk, so it is not run repeatedly.
             "53100" | "58030" if !kind.runs_files(false) => Some(DISK_PAUSE),
             _ => None,
         }
@@ -185,7 +186,6 @@ impl From<postgres::Error> for StepFailure {
 }
 
 impl StepExecutor {
-    /// Puts the hands together.
     pub fn new(
         host: Instance,
         journal: Journal,
@@ -228,14 +228,14 @@ impl StepExecutor {
         self
     }
 
-    /// Carries one order out, or answers from the journal. An error means that nothing may be reported. What is reported
-    /// as done is in the journal.
+    /// Executes one order, or returns its journaled report. On an error, nothing may be reported. Every success that is
+    /// reported is in the journal.
     pub async fn perform(&self, kind: StepKind, order: &StepOrder) -> io::Result<StepReport> {
         let Some(key) = &order.key else {
             return Err(io::Error::other("the step has no key"));
         };
         let limit = limit_of(order);
-        // As for a PostgreSQL that is away: what could not be kept is to be told before the step is taken for lost.
+        // As when PostgreSQL is down: report a failed write before the registry gives the step up as lost.
         let retry_until = Instant::now() + limit - limit / 6;
         let checked = retry_write(retry_until, || self.fence.check_epoch(&order.group, order.epoch)).await;
         let epoch_check = match checked {
@@ -248,7 +248,7 @@ impl StepExecutor {
                 order.epoch, order.group
             )));
         }
-        // Of another epoch the outcome would not count: the step is looked at anew, which does no harm.
+        // An outcome from another epoch would not count, so the step runs again, which is safe.
         if let Some(report) = self
             .journal
             .recall(key)
@@ -276,14 +276,14 @@ impl StepExecutor {
             Err(StepFailure::retry("NOT_PRIMARY", why))
         });
         let mut done = report(order, result);
-        // The registry keeps no error but the last try's.
+        // The registry keeps only the last attempt's error.
         if done.error.is_empty()
             && let Some(before) = self.journal.failed_before(key)
         {
             done.proof.insert(0, before);
         }
         if let Err(error) = retry_write(retry_until, || self.journal.record(&done)).await {
-            // Whoever tries next looks anew at what is there.
+            // The next attempt checks the actual state again.
             return Ok(report(order, Err(not_kept("the outcome", &error))));
         }
         failpoint::at(
@@ -295,7 +295,7 @@ impl StepExecutor {
         Ok(done)
     }
 
-    /// Does something to a tenant while no step is at work on it.
+    /// Runs `work` while no step runs on the tenant.
     pub async fn with_tenant_lock<T>(&self, tenant: &TenantId, work: impl Future<Output = T>) -> T {
         let tenant_lock = self.tenants.lock().entry(tenant.clone()).or_default().clone();
         let _guard = tenant_lock.mutex.lock().await;
@@ -303,7 +303,7 @@ impl StepExecutor {
         work.await
     }
 
-    /// Looks at a tenant while no step is at work on it, and no step begins.
+    /// Runs read-only `work` while no step runs on the tenant.
     async fn with_tenant_lock_read_only<T>(&self, tenant: &TenantId, work: impl Future<Output = T>) -> T {
         let tenant_lock = self.tenants.lock().entry(tenant.clone()).or_default().clone();
         let _guard = tenant_lock.mutex.lock().await;
@@ -311,7 +311,7 @@ impl StepExecutor {
         work.await
     }
 
-    /// Probes a tenant in its turn, with the login that it has; none while it has no door to knock at.
+    /// Probes a tenant with its current login, under its lock. `None` if it has no login or no HBA rules.
     pub async fn probe(&self, tenant: &TenantId) -> Option<Result<(), postgres::Error>> {
         let logins = self.host.logins();
         let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
@@ -326,7 +326,7 @@ impl StepExecutor {
             let progress = Progress::default();
             let context = self.context(&tenant, Some(&login), &progress);
             let probed = steps::forward(Goal::Probe, &context).await.map(drop);
-            // What a step had proved is older.
+            // This probe supersedes what a step verified earlier.
             self.proved.lock().remove(&tenant.id);
             probed
         };
@@ -335,9 +335,9 @@ impl StepExecutor {
         Some(limited.await.unwrap_or_else(timed_out))
     }
 
-    /// Takes away all that is here of a tenant that is gone, as offboarding does, and proves it; in its turn, so that no
-    /// step is at work on it. The registry is asked once more: one that was restored may know it again. Of whom anything
-    /// is elsewhere, all stays: with the roles it would go, too.
+    /// Removes everything of a deleted tenant, as offboarding does, and verifies that, under the tenant's lock. Asks
+    /// the registry again first, since a restored registry may know the tenant. Removes nothing if the tenant has
+    /// objects elsewhere, which would be dropped with its roles.
     pub async fn reap(&self, tenant: &TenantId) -> Result<Vec<String>, postgres::Error> {
         let spec = unplaced(tenant, Slot::A);
         let progress = Progress::default();
@@ -372,7 +372,7 @@ impl StepExecutor {
         limited.await.unwrap_or_else(timed_out)
     }
 
-    /// Tenants that this life has had orders for, and whether each was proved to be gone since.
+    /// Tenants that this agent process has had orders for, and whether each was since verified to be gone.
     pub fn ordered(&self) -> BTreeMap<TenantId, bool> {
         self.ordered.lock().clone()
     }
@@ -383,12 +383,12 @@ impl StepExecutor {
         self.proved.lock().clear();
     }
 
-    /// Tenants whose walls a step has proved since this was asked last.
+    /// Tenants whose isolation a step has verified since the last call.
     pub fn take_proved(&self) -> BTreeSet<TenantId> {
         std::mem::take(&mut *self.proved.lock())
     }
 
-    /// Tenants that a step was at work on at any time since then.
+    /// Tenants on which a step ran at any time after `since`.
     pub fn touched_since(&self, since: Instant) -> BTreeSet<TenantId> {
         let tenants = self.tenants.lock();
         let touched = tenants
@@ -410,7 +410,7 @@ impl StepExecutor {
         let queue = self.lock_for(kind.spec().lock, key, &tenant.id);
         let _guard = queue.mutex.lock().await;
         let _noting = StepEndGuard(&queue);
-        // It may have waited while the operation turned back, or came to another try.
+        // While this attempt waited, the operation may have started a rollback or another attempt.
         if !self.latest.is(key, order.epoch) {
             return Err(StepFailure::superseded());
         }
@@ -427,7 +427,7 @@ impl StepExecutor {
             () = self.latest.superseded(key, order.epoch), if kind.spec().lock != Lock::Tenant => {
                 Err(StepFailure::superseded())
             }
-            // Every other step is over within a minute: what follows waits for it.
+            // Other steps finish within a minute, so the next attempt waits for them.
             () = self.latest.superseded(key, order.epoch), if kind.runs_files(undo) => {
                 Err(self.give_up(&tenant.id).await)
             }
@@ -458,10 +458,10 @@ impl StepExecutor {
         }
     }
 
-    /// What those who look must know of a step that reached its goal.
+    /// Records what the isolation check needs to know about a successful step.
     fn note_reached(&self, goal: Goal, undo: bool, tenant: &TenantId) {
         match goal {
-            // Else it would be missed here until the registry says that it is gone.
+            // Otherwise the tenant would count as missing here until the registry reports it as deleted.
             Goal::ProveAbsence => drop(self.ordered.lock().insert(tenant.clone(), true)),
             // After a move, or a failed one, the tenant is on another group.
             Goal::DropRoles => drop(self.ordered.lock().remove(tenant)),
@@ -471,7 +471,7 @@ impl StepExecutor {
         }
     }
 
-    /// Ends what a file of the tenant's still does in PostgreSQL, so that it does not race what follows.
+    /// Terminates the session that still runs a tenant's migration file, so that it does not race the next step.
     async fn give_up(&self, tenant: &TenantId) -> StepFailure {
         let ending = tokio::time::timeout(TIMEOUT_DEFAULT, steps::close_role(&self.host, tenant));
         if !matches!(ending.await, Ok(Ok(()))) {
@@ -480,7 +480,8 @@ impl StepExecutor {
         StepFailure::superseded()
     }
 
-    /// Within the step's time a PostgreSQL that is away, on its way or full is waited for: it costs no try.
+    /// Runs a step. Within its timeout, waits for a PostgreSQL that is down, starting or full, without using up an
+    /// attempt.
     async fn run_with_retries(
         &self,
         kind: StepKind,
@@ -491,7 +492,7 @@ impl StepExecutor {
         progress: &Progress,
     ) -> Result<Outcome, StepFailure> {
         let began = Instant::now();
-        // What was not reached is to be told before the registry takes the step for lost.
+        // Report a failure before the registry gives the step up as lost.
         let retry_until = began + limit - limit / 6;
         loop {
             let result = tokio::select! {
@@ -516,7 +517,7 @@ impl StepExecutor {
         }
     }
 
-    /// What a step works with that nobody has ordered.
+    /// The context for a step that the agent runs without an order.
     fn context<'a>(
         &'a self,
         tenant: &'a TenantSpec,
@@ -598,7 +599,7 @@ fn limit_of(order: &StepOrder) -> Duration {
     order.timeout.as_ref().and_then(length).unwrap_or(TIMEOUT_DEFAULT)
 }
 
-/// Tries to write something down until the time is over: a disk that is full may have room again.
+/// Retries a write until the deadline, since a full disk may get free space again.
 async fn retry_write<T>(until: Instant, mut keep: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut is_first = true;
     loop {
@@ -621,7 +622,7 @@ fn not_kept(what: &str, error: &io::Error) -> StepFailure {
     )
 }
 
-/// A retry is due a little later than it is sent; the registry's clock says when.
+/// Waits for the order's `not_before`, which is by the registry's clock. A retry is sent a little before it is due.
 async fn wait_until_due(order: &StepOrder) {
     let Some(due) = &order.not_before else {
         return;
@@ -657,7 +658,7 @@ fn spec(order: &StepOrder) -> Result<TenantSpec, StepFailure> {
     })
 }
 
-/// A tenant of whom nothing but its id and login needs to be known.
+/// A spec for steps that need only the tenant's id and login.
 fn unplaced(tenant: &TenantId, active_slot: Slot) -> TenantSpec {
     TenantSpec {
         id: tenant.clone(),

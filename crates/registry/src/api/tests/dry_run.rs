@@ -19,7 +19,7 @@ use super::fake_agent::{ONBOARD, onboarding, wait_for};
 use super::*;
 use crate::policy;
 
-/// How calls that only look are named.
+/// The name prefixes of read-only calls.
 const READ_VERBS: [&str; 9] = [
     "Get",
     "List",
@@ -31,7 +31,7 @@ const READ_VERBS: [&str; 9] = [
     "WhoAmI",
     "Empty",
 ];
-/// What is written down and cannot be tried, and why.
+/// Writes that have no dry run, and why.
 const NOT_TRIED: [(&str, &str); 11] = [
     (
         "AgentService/SyncReplication",
@@ -80,7 +80,7 @@ fn name(rpc: Rpc) -> &'static str {
     rpc.path().trim_start_matches("/reeve.v1.")
 }
 
-/// All calls whose request can say `validate_only`.
+/// All calls whose request has `validate_only`.
 pub(super) fn tried() -> BTreeSet<&'static str> {
     let set = FileDescriptorSet::decode(reeve_proto::DESCRIPTORS).unwrap();
     let is_tried = |rpc: &&Rpc| {
@@ -111,7 +111,7 @@ fn every_change_can_be_tried_or_says_why_not() {
             !is_read_only && !is_excused,
             "{name}: give its request validate_only, or say here why it has none"
         );
-        // What a node would pass over may be just that.
+        // Writes must reject unknown fields: an ignored field could be `validate_only`.
         let is_read_whole = policy::is_change(policy::action(*rpc));
         assert!(
             is_read_whole || !tried.contains(name),
@@ -130,7 +130,7 @@ fn every_change_can_be_tried_or_says_why_not() {
     }
 }
 
-/// Tries a change, then means it under the same id. What would have come of it, and what came.
+/// Does a dry run, then the real call with the same request id. Returns both responses.
 macro_rules! try_and_mean {
     ($world:expr, $seen:expr, $client:ident.$call:ident($request:expr)) => {{
         let mut request = $request;
@@ -154,7 +154,7 @@ macro_rules! try_and_mean {
             stringify!($call)
         );
         request.validate_only = true;
-        // It was carried out under this id, and would be answered as it was then.
+        // The request was executed under this id, so it gets its original response.
         assert!($client.$call(request).await.is_ok());
         $seen.insert(stringify!($call));
         (would, did)
@@ -328,7 +328,7 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, migrations.start_rollout(start));
-    // That rollout has ended, and the tenants' own channel is not pushed. A dry run is told so too.
+    // That rollout has ended, and the tenants' own channel is not pushed. A dry run is refused too.
     let pause = v1::ManageRolloutRequest {
         request_id: id(),
         rollout: channel,
@@ -380,7 +380,7 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     let (would, did) = try_and_mean!(world, seen, access.revoke_principal(revoke));
     assert!(would.principal.unwrap().revoked && did.principal.unwrap().revoked);
 
-    // The only node can neither leave nor hand over: that is said to who tries, too.
+    // The only node can neither be removed nor transfer leadership. A dry run reports that too.
     let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));
     let remove = v1::RemoveNodeRequest {
         request_id: id(),

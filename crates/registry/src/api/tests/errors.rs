@@ -24,7 +24,7 @@ async fn a_bad_word_is_named_by_its_field() {
     let mut odd = wanted("cho-ray");
     odd.request_id = String::new();
     assert_eq!(field(tenants.create_tenant(odd).await.unwrap_err()), "request_id");
-    // Made on the first of January 2024; what it did then may be forgotten by now.
+    // This id dates from 1 January 2024, so its response may have expired.
     odd = wanted("cho-ray");
     odd.request_id = "018cc251-f400-7000-8000-000000000000".into();
     assert_eq!(field(tenants.create_tenant(odd).await.unwrap_err()), "request_id");

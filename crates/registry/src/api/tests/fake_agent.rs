@@ -12,11 +12,11 @@ use tonic::Streaming;
 
 use super::*;
 
-/// An agent that says of every step that it is done.
+/// An agent that reports every step as done.
 pub(super) struct FakeAgent {
     pub up: mpsc::Sender<v1::SessionRequest>,
     down: Streaming<v1::SessionResponse>,
-    /// Orders that came while something else was waited for.
+    /// Orders that arrived while the test waited for something else.
     waiting: VecDeque<v1::StepOrder>,
 }
 
@@ -138,12 +138,12 @@ pub(super) const ONBOARD: [&str; 7] = [
     "audit",
 ];
 
-/// A world with an agent at work and one tenant being onboarded.
+/// A node with a connected agent and one tenant being onboarded.
 pub(super) async fn onboarding(slug: &str) -> (TestNode, FakeAgent, v1::CreateTenantResponse) {
     onboarding_in(TestNode::founded().await, slug).await
 }
 
-/// The same in a world of its own limits.
+/// Like `onboarding`, on a given node.
 pub(super) async fn onboarding_in(
     world: TestNode,
     slug: &str,

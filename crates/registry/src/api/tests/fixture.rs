@@ -44,14 +44,14 @@ pub(super) struct TestNode {
     pub node: NodeContext,
     pub address: SocketAddr,
     pub root_pem: String,
-    /// Tells the doors that the node is about to stop.
+    /// Signals to the API that the node is about to stop.
     pub shutdown: CancellationToken,
     issuer: Issuer,
     folder: TempDir,
 }
 
 impl TestNode {
-    /// A founded cluster of one node that leads, with its doors open.
+    /// A bootstrapped single-node cluster that serves its API.
     pub(super) async fn founded() -> TestNode {
         TestNode::with(Options::default()).await
     }
@@ -133,7 +133,7 @@ impl TestNode {
         credentials_of(&self.issuer, &self.root_pem, id, usage)
     }
 
-    /// The same, with windows so small that whoever does not read is felt at once.
+    /// Like `channel_as`, with a window so small that a client that does not read causes backpressure at once.
     pub(super) fn narrow_channel_as(&self, id: &str) -> Channel {
         let connector = connector(&self.credentials(id, Usage::Client), ExpectedNode::Node(1)).unwrap();
         let tuning = Tuning {
@@ -147,7 +147,7 @@ impl TestNode {
         channel(&self.address.to_string(), connector, &Tuning::default()).unwrap()
     }
 
-    /// A channel with a certificate of this name; whether the cluster knows it is another matter.
+    /// A channel with a certificate for this id, which the cluster may not know.
     pub(super) fn channel_as(&self, id: &str) -> Channel {
         self.dial(connector(&self.credentials(id, Usage::Client), ExpectedNode::Node(1)).unwrap())
     }
@@ -157,7 +157,7 @@ impl TestNode {
         self.dial(pinned(token::pin_of(&self.root_pem).unwrap()).unwrap())
     }
 
-    /// Keeps the gauges of this node true until the test ends.
+    /// Keeps this node's gauges up to date until the test ends.
     pub(super) fn watch_gauges(&self) {
         let usage = Usage::Node {
             hosts: vec!["127.0.0.1".into()],
@@ -173,7 +173,7 @@ impl TestNode {
         );
     }
 
-    /// The State of now.
+    /// The current State.
     pub(super) fn state(&self) -> State {
         self.node.consensus.published().state.clone()
     }

@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 
 use fixture::{ADMIN, TestNode};
 
-/// Nothing here takes longer, unless it hangs.
+/// Only a hung test takes longer.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn id() -> String {
@@ -37,7 +37,7 @@ fn request() -> KeyRequest {
     KeyRequest::generate().unwrap()
 }
 
-/// Has the admin mint a token; its parts as a joiner shows them.
+/// Has the admin create a join token, and returns its id and secret.
 async fn token(world: &TestNode, wanted: v1::CreateJoinTokenRequest) -> (String, String) {
     let mut admin = AccessServiceClient::new(world.channel_as(ADMIN));
     let token = admin.create_join_token(wanted).await.unwrap().into_inner().token;
@@ -45,7 +45,7 @@ async fn token(world: &TestNode, wanted: v1::CreateJoinTokenRequest) -> (String,
     (token.id().to_owned(), token.secret_text().to_string())
 }
 
-/// Brings a service or a person in; a channel with its certificate.
+/// Enrolls a service or a person, and returns a channel with its certificate.
 async fn enrol(world: &TestNode, role: v1::Role, name: &str, tenants: &[&str]) -> Channel {
     let wanted = v1::CreateJoinTokenRequest {
         role: role as i32,
@@ -65,7 +65,7 @@ async fn enrol(world: &TestNode, role: v1::Role, name: &str, tenants: &[&str]) -
     world.channel_as(&enrolled.principal_id)
 }
 
-/// Brings an agent in.
+/// Enrolls an agent.
 async fn join_agent(world: &TestNode, name: &str) -> Channel {
     let wanted = v1::CreateJoinTokenRequest {
         role: v1::Role::Agent as i32,
@@ -101,7 +101,7 @@ async fn join_agent(world: &TestNode, name: &str) -> Channel {
     world.channel_as(&format!("spiffe://hospital/agent/{name}"))
 }
 
-/// What it takes to ask for a tenant.
+/// A request to create a tenant.
 fn wanted(slug: &str) -> v1::CreateTenantRequest {
     v1::CreateTenantRequest {
         request_id: id(),

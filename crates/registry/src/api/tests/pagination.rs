@@ -46,7 +46,7 @@ async fn operations_are_listed_once_the_newest_first_also_while_others_begin_and
         if token.is_empty() {
             break;
         }
-        // What begins now is newer than all that is still to come; what goes on stays where it is.
+        // A new operation sorts before all remaining pages, and an updated one keeps its position.
         tenants
             .create_tenant(wanted(&format!("later-{number}")))
             .await

@@ -14,7 +14,7 @@ use crate::node::scrub;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Takes nothing until it has room, and counts what it has refused.
+/// Fails until it has capacity, and counts the failures.
 #[derive(Default)]
 struct FullDiskCipher {
     has_capacity: AtomicBool,

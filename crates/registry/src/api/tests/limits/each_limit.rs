@@ -22,7 +22,7 @@ use crate::config::{Config, Limits, Rate, Rates};
 
 const ANN: &str = ADMIN;
 
-/// What a caller can have too much of.
+/// Exceeds one limit, and returns the error.
 type ExceedLimit = for<'a> fn(&'a TestNode) -> Pin<Box<dyn Future<Output = Status> + 'a>>;
 
 /// A call that is under way until what is returned is dropped: its body never ends.
@@ -54,7 +54,7 @@ async fn begin(channel: Channel, request: v1::ResolveRequest) -> (PendingCall, m
     (pending, receiver)
 }
 
-/// Begins calls that stay until one is refused.
+/// Starts calls that stay open, until one is rejected.
 async fn calls(channels: Vec<Channel>, bytes: usize) -> Status {
     let mut held = Vec::new();
     for channel in channels {
@@ -72,7 +72,7 @@ async fn calls(channels: Vec<Channel>, bytes: usize) -> Status {
     first.expect("the call ended otherwise")
 }
 
-/// Three who show a token, and do not end their sentence.
+/// Starts three enrollments whose bodies never complete.
 async fn joins(world: &TestNode) -> Status {
     let mut held = Vec::new();
     for _ in 0..3 {
@@ -117,7 +117,7 @@ async fn session(channel: Channel) -> Result<Streaming<v1::SessionResponse>, Sta
     Ok(agent.session(ReceiverStream::new(requests)).await?.into_inner())
 }
 
-/// The second of two connections is told that the door is full.
+/// Returns the error that the second of two connections gets from the connection limit.
 async fn second_connection(first: Channel, second: Channel) -> Status {
     regions(first.clone()).await.unwrap();
     let refused = regions(second).await.unwrap_err();
@@ -127,7 +127,7 @@ async fn second_connection(first: Channel, second: Channel) -> Status {
 
 fn of(limits: impl FnOnce(&mut Limits)) -> Limits {
     let mut own = Limits {
-        // Bodies that never end are what these calls are held with.
+        // The tests keep calls open with bodies that never end.
         request_ms: 60_000,
         ..Limits::default()
     };
@@ -403,7 +403,7 @@ async fn what_ends_makes_room() {
         let first = watch(ann.clone()).await.unwrap();
         assert!(watch(ann.clone()).await.is_err());
         drop(first);
-        // The server hears of it a moment later.
+        // The server notices a moment later.
         while watch(ann.clone()).await.is_err() {}
         tokio::time::timeout(TIMEOUT, async { while watch(ann.clone()).await.is_err() {} })
             .await
@@ -451,7 +451,7 @@ async fn who_connects_and_says_nothing_takes_no_turn_and_makes_room_for_the_next
         .await
         .expect("they keep it out")
         .unwrap();
-    // With the one that spoke there were five, so the first has left.
+    // With the active connection there were five, so the first was closed.
     let first = silent[0].read_u8();
     let closed = tokio::time::timeout(TIMEOUT, first).await.expect("it stays open");
     assert!(closed.is_err());

@@ -26,7 +26,7 @@ const WATCH: &str = "/reeve.v1.ResolverService/Watch";
 const WAIT: &str = "/reeve.v1.OperationService/WaitOperation";
 const SESSION: &str = "/reeve.v1.AgentService/Session";
 pub(crate) const ENROLL: &str = "/reeve.v1.AccessService/Enroll";
-/// Two of it are more than `MOST`.
+/// Twice this exceeds `MOST`.
 const HALF: usize = 600_000;
 const MOST: usize = 1 << 20;
 
@@ -74,14 +74,14 @@ impl RawCall {
         raw
     }
 
-    /// How it ended.
+    /// Waits for the call's final status.
     pub(crate) async fn status(&mut self) -> Status {
         let ended = tokio::time::timeout(TIMEOUT, &mut self.ended).await;
         ended.expect("it goes on").unwrap()
     }
 }
 
-/// The first to end of those that are under way.
+/// The status of the first call to end.
 pub(crate) async fn first_of(raws: &mut [RawCall]) -> Status {
     let ended = raws.iter_mut().map(|raw| Box::pin(raw.status()));
     futures::future::select_all(ended).await.0
@@ -101,7 +101,7 @@ fn limit(status: &Status) -> String {
     details.metadata["limit"].clone()
 }
 
-/// A request of half of all there is finds room, however long this machine takes to send it.
+/// Retries until a request of half the byte limit is admitted, however slowly this machine sends it.
 async fn wait_for_capacity(channel: Channel) {
     loop {
         let request = v1::ResolveRequest {
@@ -216,7 +216,7 @@ async fn one_without_a_name_may_send_little() {
     };
     let mut announced = RawCall::announce(nobody.clone(), ENROLL, 65_537, 0).await;
     assert_refusal(&announced.status().await);
-    // Many short messages are as long as a long one.
+    // Many short messages count as much as one long one.
     let mut many = RawCall::begin(nobody, ENROLL).await;
     let short = [0, 0, 0, 0, 2, 10, 0];
     many.body.send(Bytes::from(short.repeat(10_000))).await.unwrap();
@@ -246,6 +246,6 @@ async fn a_body_that_is_packed_is_refused_and_told_what_to_do() {
         refused.message().ends_with("send it without compression"),
         "{refused:?}"
     );
-    // What the node does read stands beside it, as gRPC asks for.
+    // The response lists the accepted encodings, as gRPC requires.
     assert_eq!(answer.headers()["grpc-accept-encoding"], "identity");
 }

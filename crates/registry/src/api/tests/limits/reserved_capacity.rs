@@ -17,7 +17,7 @@ use crate::config::Limits;
 
 const MOST: usize = 1 << 20;
 
-/// A node with one place for calls, which a slow request has taken with nearly all bytes there are.
+/// A node with one call permit, which a slow request holds together with nearly the whole byte limit.
 async fn flooded() -> (TestNode, RawCall, Channel, FakeAgent) {
     let world = TestNode::with_limits(Limits {
         calls: 1,
@@ -30,7 +30,7 @@ async fn flooded() -> (TestNode, RawCall, Channel, FakeAgent) {
     let agent = join_agent(&world, "vn-1").await;
     let hand = FakeAgent::dial(agent.clone()).await;
     let path = "/reeve.v1.ResolverService/Resolve";
-    // What comes behind it on the same connection finds it there.
+    // Later calls on the same connection arrive after the slow one.
     let channel = world.channel_as(ADMIN);
     let slow = RawCall::announce(channel.clone(), path, MOST, MOST - 100).await;
     loop {
@@ -111,7 +111,7 @@ async fn a_service_takes_no_place_that_is_kept_for_agents() {
     .await;
     let service = enrol(&world, v1::Role::Service, "ehr", &[]).await;
     let path = "/reeve.v1.AgentService/Renew";
-    // It has no right to it, which is said before anything of its request was read.
+    // The caller lacks the permission, and is rejected before its body is read.
     let mut denied = RawCall::announce(service, path, 1_000, 1).await;
     assert_eq!(reason(&denied.status().await), "PERMISSION_DENIED");
 }

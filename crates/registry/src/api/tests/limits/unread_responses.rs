@@ -16,7 +16,7 @@ const BATCH: &str = "/reeve.v1.ResolverService/BatchResolve";
 const WHO: &str = "/reeve.v1.AccessService/WhoAmI";
 const TAIL: &str = "/reeve.v1.AuditService/TailRecords";
 const EACH: &str = "limits.answer_bytes_per_principal";
-/// Questions at once, and about how many bytes the answer to them has.
+/// The claims in one batch, and the approximate size of its response.
 const REQUESTS: usize = 1_000;
 const ONE: usize = 42 * REQUESTS;
 
@@ -29,7 +29,7 @@ fn batch() -> v1::BatchResolveRequest {
     }
 }
 
-/// Asks, and does not look at the answer: its first bytes came, and no more than those have room.
+/// Sends a request and leaves the response unread. Only its first bytes fit in the window.
 async fn leave<Q, A>(channel: &Channel, path: &'static str, question: Q) -> Result<Streaming<A>, Status>
 where
     Q: Message + 'static,
@@ -43,17 +43,17 @@ where
     Ok(answer.await?.into_inner())
 }
 
-/// The same with a large answer.
+/// Leaves a large response unread.
 async fn ask(channel: &Channel) -> Result<Streaming<v1::BatchResolveResponse>, Status> {
     leave(channel, BATCH, batch()).await
 }
 
-/// The same with one of some hundred bytes.
+/// Leaves a response of a few hundred bytes unread.
 async fn ask_little(channel: &Channel) -> Result<Streaming<v1::WhoAmIResponse>, Status> {
     leave(channel, WHO, v1::WhoAmIRequest {}).await
 }
 
-/// The same with one record, after which the stream is over.
+/// Leaves a stream of one record unread.
 async fn ask_record(channel: &Channel) -> Result<Streaming<v1::TailRecordsResponse>, Status> {
     let tail = v1::TailRecordsRequest {
         limit: 1,
@@ -67,7 +67,7 @@ async fn read(channel: Channel) -> Result<usize, Status> {
     Ok(answer.into_inner().items.len())
 }
 
-/// Two answers fit into a share. The third one is refused before it is made, or as soon as it is known how long it is.
+/// Two responses fit in a share. The third is rejected before it is built, or as soon as its size is known.
 #[tokio::test]
 async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
     for share in [2 * ONE + 5_000, 2 * ONE + 25_000] {
@@ -90,7 +90,7 @@ async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
             "another principal has its own share"
         );
 
-        // To read is to make room, and so is to end the call.
+        // Reading a response frees its bytes, and so does ending the call.
         let first = unread.remove(0).message().await.unwrap().unwrap();
         assert_eq!(first.items.len(), REQUESTS);
         wait_for_capacity(&stuck).await;
@@ -100,7 +100,7 @@ async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
     }
 }
 
-/// There are as many small ones as there are places for calls.
+/// Unread small responses are limited by the number of call permits.
 #[tokio::test]
 async fn a_small_answer_keeps_its_place_until_it_is_read() {
     let limits = Limits {
@@ -141,7 +141,7 @@ async fn a_stream_that_is_over_keeps_its_place_until_its_last_word_is_read() {
     let world = TestNode::with_limits(limits).await;
     let stuck = world.narrow_channel_as(ADMIN);
     let mut unread = ask_record(&stuck).await.unwrap();
-    // By then the node has said all.
+    // By then the node has written the whole stream.
     tokio::time::sleep(Duration::from_millis(300)).await;
     let refused = ask_record(&stuck).await.map(drop);
     is_refused(
@@ -172,7 +172,7 @@ fn is_refused(refused: &Status, limit: &str) {
     assert!(details.retry_after.is_some_and(|after| !after.is_zero()));
 }
 
-/// The node hears a moment later that room was made.
+/// The node notices freed capacity a moment later.
 async fn wait_for_capacity(channel: &Channel) {
     let begun = Instant::now();
     while let Err(refused) = read(channel.clone()).await {

@@ -9,7 +9,7 @@ use crate::api::tests::fake_agent::onboarding_in;
 use crate::api::tests::*;
 use crate::config::Limits;
 
-/// More than fit into what waits for the network of one watcher: a queue of 64, and a chunk of 32 KiB.
+/// More than one watcher's send buffers hold: a queue of 64, and a chunk of 32 KiB.
 const TENANTS: usize = 400;
 
 async fn watch(channel: Channel) -> Streaming<v1::WatchResponse> {
@@ -27,7 +27,7 @@ async fn next(watch: &mut Streaming<v1::WatchResponse>) -> Event {
     message.expect("the stream goes on").event.unwrap()
 }
 
-/// Reads a listing to its end; how many tenants were in it.
+/// Reads a listing to its end, and returns the number of tenants.
 async fn list(watch: &mut Streaming<v1::WatchResponse>) -> usize {
     let mut listed = 0;
     loop {
@@ -76,7 +76,7 @@ async fn who_waits_for_a_turn_hears_that_the_node_lives_and_who_does_not_read_lo
     let mut idle = watch(world.narrow_channel_as(ADMIN)).await;
     assert!(matches!(next(&mut idle).await, Event::Initial(_)));
 
-    // The turn is taken: this one waits, and hears so.
+    // The permit is taken, so this watcher waits and receives a bookmark.
     let mut waiting = watch(world.channel_as(ADMIN)).await;
     let Event::Bookmark(bookmark) = next(&mut waiting).await else {
         panic!("it did not wait")
@@ -84,7 +84,7 @@ async fn who_waits_for_a_turn_hears_that_the_node_lives_and_who_does_not_read_lo
     assert_eq!(bookmark.freshness.unwrap().revision, 0);
     assert_eq!(list(&mut waiting).await, TENANTS);
 
-    // By then the other one has lost its turn, and is told to begin again.
+    // By then the other watcher has lost its permit, and must start again.
     loop {
         match next(&mut idle).await {
             Event::Initial(_) => {}
@@ -101,7 +101,7 @@ async fn who_waits_for_a_turn_hears_that_the_node_lives_and_who_does_not_read_lo
 async fn one_principal_does_not_take_all_turns_and_another_lists_at_once() {
     let world = world(2, 1).await;
     let other = enrol(&world, v1::Role::Service, "ehr", &[]).await;
-    // It reads nothing more, and keeps its turn for a while; what comes behind it waits in its own line.
+    // This watcher stops reading and keeps its permit for a while. Later ones of its principal wait in their own queue.
     let mut idle = watch(world.narrow_channel_as(ADMIN)).await;
     assert!(matches!(next(&mut idle).await, Event::Initial(_)));
     let mut waiting = Vec::new();

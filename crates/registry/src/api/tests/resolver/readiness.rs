@@ -7,7 +7,7 @@ use reeve_proto::v1::session_request::{Health, Message as Up};
 use crate::api::tests::fake_agent::{FakeAgent, ONBOARD, onboarding, session_request, wait_for};
 use crate::api::tests::*;
 
-/// What each call says of a tenant: a reason, or that it is there.
+/// The outcome of single and batch resolution: an error reason, or "there".
 async fn resolve_outcomes(world: &TestNode, require_ready: bool) -> [&'static str; 2] {
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     let single = v1::ResolveRequest {
@@ -32,7 +32,7 @@ async fn resolve_outcomes(world: &TestNode, require_ready: bool) -> [&'static st
     [single.map_or_else(|status| reason(&status), |_| "there"), among]
 }
 
-/// Says that the tenant's services are turned away, until it is written down.
+/// Reports that the tenant's logins are rejected, until State records it.
 async fn turned_away(world: &TestNode, hand: &mut FakeAgent, tenant: &str) {
     let not_ready = v1::NotReady {
         cause: v1::not_ready::Cause::TurnedAway.into(),
@@ -59,7 +59,7 @@ async fn turned_away(world: &TestNode, hand: &mut FakeAgent, tenant: &str) {
 #[tokio::test]
 async fn one_tenant_has_one_reason_in_both_calls_and_not_serving_comes_first() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
-    // While it is made it does not serve yet.
+    // A tenant does not serve while it is being onboarded.
     assert_eq!(resolve_outcomes(&world, true).await, ["TENANT_NOT_SERVING"; 2]);
     hand.carry_out(&ONBOARD).await;
     wait_for(&world, |state| state.open.is_empty()).await;
@@ -78,7 +78,7 @@ async fn one_tenant_has_one_reason_in_both_calls_and_not_serving_comes_first() {
     };
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
     groups.fence_group(fence).await.unwrap();
-    // It is not ready still, and that is not why nobody is sent there.
+    // The tenant is still not ready, but the error reports that it is not serving.
     assert!(
         world
             .state()

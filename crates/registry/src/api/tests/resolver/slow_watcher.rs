@@ -9,7 +9,7 @@ use crate::api::tests::fake_agent::onboarding;
 use crate::api::tests::*;
 use crate::watch::QUEUE_MAX;
 
-/// More than a stream may be behind, and what waits for the network besides.
+/// More changes than a stream may lag by, plus its send buffers.
 const CHANGES: usize = QUEUE_MAX + 400;
 
 async fn watch(channel: Channel, after_revision: u64) -> Streaming<v1::WatchResponse> {
@@ -21,7 +21,7 @@ async fn watch(channel: Channel, after_revision: u64) -> Streaming<v1::WatchResp
     resolver.watch(request).await.unwrap().into_inner()
 }
 
-/// Reads changes until one ends the stream, or so many new tenants have been heard of; the last word, if it came.
+/// Reads until the stream ends or `wanted` new tenants have arrived. Returns the final message's revision, if any.
 async fn read(
     watch: &mut Streaming<v1::WatchResponse>,
     received: &mut Vec<(u64, String)>,

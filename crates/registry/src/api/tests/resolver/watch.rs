@@ -86,12 +86,12 @@ async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
     let refused = resolver.resolve(resolve("cho-ray")).await.unwrap_err();
     assert_eq!(reason(&refused), "TENANT_NOT_SERVING");
 
-    // What is shown as delivered can be resumed from.
+    // A watcher can resume from a bookmark's revision.
     let bookmark = loop {
         if let Event::Bookmark(bookmark) = next(&mut second).await.unwrap() {
             let freshness = bookmark.freshness.unwrap();
             assert_eq!(freshness.stale, freshness.staleness.is_none());
-            // While another change is on its way, nobody knows yet.
+            // The age is unknown while another change is in flight.
             if !freshness.stale {
                 break freshness;
             }
@@ -163,8 +163,8 @@ async fn a_revoked_watcher_hears_so_and_no_more() {
     );
 }
 
-/// etcd 20221, and a node that lags behind the one that was watched before: nothing old is told, and the watcher hears
-/// that this node is not there yet.
+/// etcd 20221, and a node that lags behind the one watched before: no old change is sent, and the watcher gets an error
+/// that this node has not caught up.
 #[tokio::test]
 async fn a_start_ahead_of_this_node_is_sent_elsewhere() {
     let world = TestNode::founded().await;
@@ -179,8 +179,8 @@ async fn a_start_ahead_of_this_node_is_sent_elsewhere() {
     assert!(reeve_proto::error::info(&refused).retry_after.is_some());
 }
 
-/// GHSA-xg4h-6gfc-h4m8 and what is like it: rights are looked at when a change is delivered, and they are those of the
-/// change's own moment even when watchers are told of it before State is published.
+/// GHSA-xg4h-6gfc-h4m8 and similar: rights are checked at delivery, as of the change's own revision, even if the hub
+/// publishes the change before State.
 #[tokio::test]
 async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
     let world = TestNode::founded().await;
@@ -192,7 +192,7 @@ async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
         .into_inner();
     assert!(matches!(next(&mut watch).await.unwrap(), Event::InitialDone(_)));
 
-    // The next change is told, and its State is not published yet.
+    // The hub publishes the next change before its State is published.
     let gone = reeve_domain::TenantId::parse("t_000000000000").unwrap();
     let upcoming = world.state().revision.next();
     world
@@ -206,7 +206,7 @@ async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
             .await
             .unwrap();
     }
-    // It takes the rights away.
+    // That change revokes the principal.
     let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
     let revoke = v1::RevokePrincipalRequest {
         request_id: id(),
@@ -226,7 +226,7 @@ async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
     assert_eq!(reason(&ended), "PRINCIPAL_REVOKED");
 }
 
-/// etcd 15220, from the other side: what concerns others does not keep a stream silent.
+/// etcd 15220, from the other side: changes to other tenants do not suppress a stream's bookmarks.
 #[tokio::test]
 async fn a_stream_that_sees_nothing_hears_how_far_it_has_come_while_others_change() {
     let world = TestNode::founded().await;
@@ -259,7 +259,7 @@ async fn a_stream_that_sees_nothing_hears_how_far_it_has_come_while_others_chang
     }
 }
 
-/// Those who see everything share what is encoded once; who sees some of it gets its own, and only that.
+/// Watchers with fleet scope share one encoding. A watcher with limited scope gets its own, with only its tenants.
 #[tokio::test]
 async fn a_limited_watcher_hears_of_its_own_tenants_beside_those_who_hear_of_all() {
     let (world, mut hand, _) = onboarding("cho-ray").await;

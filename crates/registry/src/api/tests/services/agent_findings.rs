@@ -6,7 +6,7 @@ use reeve_proto::v1::session_response::{FindingsAck, Message as Down};
 use crate::api::tests::fake_agent::{FakeAgent, session_request};
 use crate::api::tests::*;
 
-/// Tells a round that found one thing of this name; the answer to it.
+/// Reports a round with one finding about this subject, and returns the acknowledgement.
 async fn found(hand: &mut FakeAgent, round: u64, subject: String) -> FindingsAck {
     let found = v1::FoundFinding {
         rule: "F5".into(),

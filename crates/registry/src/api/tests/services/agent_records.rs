@@ -10,7 +10,7 @@ use crate::api::services::agent::records::DeliveredRecords;
 use crate::api::tests::fake_agent::{ONBOARD, onboarding, wait_for};
 use crate::api::tests::*;
 
-/// The tenants that a look finds to be told anew, each with its revision.
+/// The tenants whose records a scan would send, each with its revision.
 fn pending_records(delivered: &mut DeliveredRecords, state: &State) -> Vec<(TenantId, Revision)> {
     let agent = Name::parse("vn-1").unwrap();
     let group = state.group_of_agent(&agent).unwrap();

@@ -16,7 +16,7 @@ async fn an_empty_call_is_served_where_it_was_asked_for() {
     let empty = |channel| async move { BenchServiceClient::new(channel).empty(v1::EmptyRequest {}).await };
     empty(world.channel_as(ADMIN)).await.unwrap();
 
-    // It stands behind the same door as everything else.
+    // It passes through the same middleware as every other call.
     let auditor = enrol(&world, v1::Role::Auditor, "vera", &[]).await;
     assert_eq!(reason(&empty(auditor).await.unwrap_err()), "PERMISSION_DENIED");
     let nobody = empty(world.channel_as_nobody()).await.unwrap_err();

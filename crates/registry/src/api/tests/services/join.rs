@@ -95,7 +95,7 @@ async fn a_token_brings_in_one_request_once_and_a_lost_answer_may_be_asked_again
     }
 }
 
-/// The settings of a node that is to join, with all that it has in this folder.
+/// The configuration of a joining node, with all its files in this folder.
 fn second_node(world: &TestNode, folder: &Path) -> Config {
     let data_dir = folder.join("data");
     std::fs::create_dir(&data_dir).unwrap();
@@ -125,7 +125,7 @@ async fn node_token(world: &TestNode, file: PathBuf) -> PathBuf {
     file
 }
 
-/// Its certificate stands for a token and for an admin's word, once: with the old id its rights are gone.
+/// A node's certificate replaces a token and an admin's approval, once: its rights end with the old id.
 #[tokio::test]
 async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll() {
     let world = TestNode::founded().await;
@@ -138,14 +138,14 @@ async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll
     assert_eq!(roll(), [1, 2]);
     let stolen = ["node.crt", "node.pem"].map(|name| std::fs::read(path(name)).unwrap());
 
-    // Where nobody answers, its folder may be all that is left of the cluster.
+    // If no node responds, the data directory is kept: it may be all that is left of the cluster.
     let mut single_node = config.clone();
     single_node.seeds.api = vec!["127.0.0.1:1".into()];
     rejoin::rejoin(&single_node, None).await.unwrap_err();
     rejoin::check(&config.data_dir).unwrap();
     assert_eq!(Consensus::owner_of(&config.data_dir).unwrap(), 2);
 
-    // It is cut off between the answer and its new certificate. The same command asks again, and brings no third id.
+    // The rejoin is interrupted between the response and saving the certificate. Repeating it creates no third id.
     std::fs::create_dir(path("ca.crt.tmp")).unwrap();
     rejoin::rejoin(&config, None).await.unwrap_err();
     assert_eq!(roll(), [1, 3]);
@@ -160,7 +160,7 @@ async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll
     ];
     assert!(left.iter().all(|secret| !secret.exists()), "{left:?}");
 
-    // Whoever has the old one brings nobody in.
+    // The old certificate cannot enroll another node.
     for (name, bytes) in ["node.crt", "node.pem"].into_iter().zip(stolen) {
         std::fs::write(path(name), bytes).unwrap();
     }
@@ -169,7 +169,7 @@ async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll
     assert_eq!(roll(), [1, 3]);
 }
 
-/// What a node asks with a token that it drew itself.
+/// A join request with a token that the node generated itself.
 fn comeback() -> v1::JoinNodeRequest {
     let token = reeve_pki::JoinToken::mint([0; 32]).unwrap();
     v1::JoinNodeRequest {
@@ -210,7 +210,7 @@ async fn a_removed_node_has_no_token_to_come_back_with() {
         .await
         .unwrap();
 
-    // A program that is unfit leaves its token written down, and not spent.
+    // An incompatible version leaves its token registered but not redeemed.
     let mut thief = ClusterServiceClient::new(world.channel_as(STOLEN));
     let stock = [comeback(), comeback(), comeback()];
     for mut unfit in stock.clone() {
@@ -228,7 +228,7 @@ async fn a_removed_node_has_no_token_to_come_back_with() {
         1
     );
 
-    // Revoking would leave it its vote, and the door for peers.
+    // Revoking would leave the node its vote and its access to the peer port.
     let revoke = v1::RevokePrincipalRequest {
         request_id: "revoke".into(),
         principal_id: STOLEN.into(),
@@ -257,8 +257,8 @@ async fn a_removed_node_has_no_token_to_come_back_with() {
     assert_eq!(world.state().nodes.len(), 1);
 }
 
-/// A token that is spent is answered as it was the first time. A rejoin that was cut off, beside a request that the old
-/// node left behind, must not take the old id for the new one.
+/// A redeemed token gets its original response. An interrupted rejoin that finds the old node's leftover request must
+/// not mistake the old id for the new one.
 #[tokio::test]
 async fn a_rejoin_never_takes_an_id_that_the_node_had() {
     let world = TestNode::founded().await;
@@ -275,11 +275,11 @@ async fn a_rejoin_never_takes_an_id_that_the_node_had() {
     leave_request();
     assert_eq!(join::join(&config, &first).await.unwrap().id, 2);
 
-    // It was cut off before its request was gone.
+    // The join was interrupted before it deleted its request.
     leave_request();
     let refused = rejoin::rejoin(&config, Some(&first)).await.unwrap_err();
     assert!(!data.join("owner.json").exists(), "{refused:#}");
-    // That was cut off as well, in a release that left the request where it was.
+    // The rejoin was interrupted too, in a release that left the request in place.
     leave_request();
     let refused = format!("{:#}", rejoin::rejoin(&config, Some(&first)).await.unwrap_err());
     assert!(refused.contains("its old id 2"), "{refused}");
@@ -290,7 +290,7 @@ async fn a_rejoin_never_takes_an_id_that_the_node_had() {
     assert_eq!((done.id, done.was), (3, Some(2)));
     assert_eq!(rejoin::former(&data).unwrap(), [2].into());
 
-    // Cut off between its new id and its end: nobody is asked again.
+    // Interrupted after receiving the new id: the node sends no further request.
     let note = r#"{"was":2,"quarantine":"quarantine-1","former":[],"joined":3}"#;
     std::fs::write(data.join("rejoin.json"), note).unwrap();
     leave_request();

@@ -173,7 +173,7 @@ async fn who_holds_a_credential_is_listed_until_it_says_that_it_does_not() {
         instance: instance.into(),
     };
     ehr.acknowledge_credential(acknowledge("p1", 2)).await.unwrap();
-    // What one says counts for itself alone.
+    // An acknowledgement counts only for the caller that sent it.
     lab.acknowledge_credential(acknowledge("p2", 2)).await.unwrap();
     let shown = list(false).await;
     assert_eq!(

@@ -53,7 +53,7 @@ async fn a_tenant_is_onboarded_resolved_suspended_and_taken_out() {
         "BAD_FIELD"
     );
 
-    // The watcher hears of it, in order, and never of a host that does not serve.
+    // The watcher receives the changes in order, and never a host of a tenant that is not serving.
     let mut last = 0;
     loop {
         let event = tokio::time::timeout(TIMEOUT, watch.next())

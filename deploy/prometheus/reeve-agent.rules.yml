@@ -1,4 +1,4 @@
-# Alerts on the agents and their PostgreSQL servers (docs/metrics.md has the scrape configuration). The registry raises
+# Alerts on the agents and their PostgreSQL servers (docs/reference/metrics.md has the scrape configuration). The registry raises
 # some of them itself (docs/guides/monitoring.md); these rules also work while the registry is down.
 groups:
   - name: reeve-agent

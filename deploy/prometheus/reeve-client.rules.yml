@@ -1,4 +1,4 @@
-# Alerts on services that export reeve-client's metrics, under any job name (docs/metrics.md).
+# Alerts on services that export reeve-client's metrics, under any job name (docs/reference/metrics.md).
 groups:
   - name: reeve-client
     rules:

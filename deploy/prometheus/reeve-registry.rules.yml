@@ -1,4 +1,4 @@
-# Alerts on the registry. Scrape each cluster as one job whose name begins with `reeve-registry` (see docs/metrics.md),
+# Alerts on the registry. Scrape each cluster as one job whose name begins with `reeve-registry` (see docs/reference/metrics.md),
 # because the nodes of a job are compared with each other. docs/runbooks explains the thresholds.
 groups:
   - name: reeve-registry

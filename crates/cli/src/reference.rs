@@ -6,7 +6,7 @@ use reeve_local::docs;
 use crate::app;
 
 const INTRODUCTION: &str = "# Commands
-Every command and option of `reeve`, generated from its help texts. [The command line](../cli.md) explains contexts, output formats and exit codes.
+Every command and option of `reeve`, generated from its help texts. [The command line](cli.md) explains contexts, output formats and exit codes.
 ";
 
 /// Text for Markdown, on one line. Code spans stay; elsewhere `<` and `*` are escaped.

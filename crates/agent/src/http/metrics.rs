@@ -318,6 +318,9 @@ mod tests {
         };
         let shown: BTreeSet<String> = help.iter().map(row).collect();
         assert!(shown.len() > 8, "{page}");
-        docs::check("metrics.md", |text| docs::with_rows(text, "An agent", shown)).unwrap();
+        docs::check("reference/metrics.md", |text| {
+            docs::with_rows(text, "An agent", shown)
+        })
+        .unwrap();
     }
 }

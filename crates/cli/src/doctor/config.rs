@@ -66,7 +66,7 @@ pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
     let contexts = match Contexts::load(path) {
         Ok(contexts) => contexts,
         Err(error) => {
-            let fix = "correct that line; docs/cli.md shows the format";
+            let fix = "correct that line; docs/reference/cli.md shows the format";
             checks.push(Check::failed("context_parses", PARSES, format!("{error:#}"), fix));
             checks.extend(rest(2));
             return (checks, false);

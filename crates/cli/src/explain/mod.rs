@@ -251,7 +251,7 @@ mod tests {
             ("SQLSTATEs", sqlstates::SQLSTATES),
             ("SQLSTATE classes", sqlstates::SQLSTATE_CLASSES),
         ];
-        docs::check("errors.md", |current| {
+        docs::check("reference/errors.md", |current| {
             let start = current.find("\n## ").context("no heading")?;
             let end = current.find(&format!("\n## {}\n", tables[0].0));
             let mut page = current[..start].to_owned();

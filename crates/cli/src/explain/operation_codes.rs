@@ -166,7 +166,7 @@ pub(super) const CODES: &[Row] = &[
         "FINDING",
         "The isolation check found something in the tenant's database or roles that could reach beyond \
          the tenant. The message names the rule and the object.",
-        "Look the rule up in [isolation.md](isolation.md), then change the migration or setting that \
+        "Look the rule up in [isolation.md](../isolation.md), then change the migration or setting that \
          causes it.",
     ),
     (

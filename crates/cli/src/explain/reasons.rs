@@ -126,7 +126,7 @@ const TENANTS: &[(R, &str)] = &[
     (
         R::NotIsolated,
         "An open finding of the isolation check (metadata `finding`) blocks the tenant; the message names \
-         it. Fix it ([isolation.md](isolation.md)), and retry when the next check, within a minute, has \
+         it. Fix it ([isolation.md](../isolation.md)), and retry when the next check, within a minute, has \
          closed it.",
     ),
     (
@@ -151,7 +151,7 @@ const TENANTS: &[(R, &str)] = &[
         R::TenantNotReady,
         "The tenant is active, but its services would fail to connect (metadata `cause`). Returned only if \
          `require_ready` is set. `reeve tenant status` shows why \
-         ([docs/guides/monitoring.md](guides/monitoring.md#tenant-readiness)). Retry later, or without \
+         ([docs/guides/monitoring.md](../guides/monitoring.md#tenant-readiness)). Retry later, or without \
          `require_ready`.",
     ),
     (
@@ -259,11 +259,11 @@ const REGISTRY: &[(R, &str)] = &[
         R::DiskFull,
         "The disks of a majority of the nodes are full; the message names them. Reads continue, and writes \
          resume automatically once there is space. Free space on those nodes \
-         ([runbook](runbooks/RegistryDiskFull.md)).",
+         ([runbook](../runbooks/RegistryDiskFull.md)).",
     ),
     (
         R::ClusterVersionTooLow,
-        "The request needs a later [cluster version](guides/upgrades.md) than some nodes support; the \
+        "The request needs a later [cluster version](../guides/upgrades.md) than some nodes support; the \
          message names them. Nothing was changed. Upgrade all nodes, then retry.",
     ),
     (

@@ -45,7 +45,10 @@ fn shown() -> BTreeSet<String> {
 
 #[test]
 fn every_metric_is_listed_as_it_is() {
-    docs::check("metrics.md", |text| docs::with_rows(text, "A service", shown())).unwrap();
+    docs::check("reference/metrics.md", |text| {
+        docs::with_rows(text, "A service", shown())
+    })
+    .unwrap();
 }
 
 #[test]

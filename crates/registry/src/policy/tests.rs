@@ -483,7 +483,7 @@ fn the_api_page_lists_who_may_make_each_call() {
     let rows = calls
         .iter()
         .map(|((service, who), calls)| format!("| `{service}` | `{}` | {who} |", calls.join("`, `")));
-    reeve_local::docs::check("api.md", |page| {
+    reeve_local::docs::check("reference/api.md", |page| {
         reeve_local::docs::with_rows(page, "Calls and permissions", rows)
     })
     .unwrap();

@@ -16,7 +16,7 @@ use reeve_consensus::{Committed, TimedEvent, Unavailable};
 fn every_metric_is_listed_as_it_is() {
     let page = page();
     let rows: BTreeSet<String> = families(&page).iter().map(|(name, f)| f.row(name)).collect();
-    docs::check("metrics.md", |text| {
+    docs::check("reference/metrics.md", |text| {
         docs::with_rows(text, "A registry node", rows)
     })
     .unwrap();
@@ -129,7 +129,7 @@ fn rules() -> String {
 
 /// What agents show: the list says so, and a test of theirs holds it to that.
 fn agents() -> BTreeSet<String> {
-    let listed = read("docs/metrics.md");
+    let listed = read("docs/reference/metrics.md");
     let (_, listed) = listed
         .split_once("\n## An agent\n")
         .expect("both programs are on the page");
@@ -139,7 +139,7 @@ fn agents() -> BTreeSet<String> {
 
 /// What services show of their client, likewise.
 fn clients() -> BTreeSet<String> {
-    let listed = read("docs/metrics.md");
+    let listed = read("docs/reference/metrics.md");
     let (_, listed) = listed
         .split_once("\n## A service\n")
         .expect("services are on the page");

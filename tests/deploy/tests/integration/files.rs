@@ -26,7 +26,7 @@ pub fn dashboards() -> Result<Vec<Value>> {
 
 #[test]
 fn dashboards_use_only_documented_metrics() -> Result<()> {
-    let documented = fs::read_to_string(repo("docs/metrics.md"))?;
+    let documented = fs::read_to_string(repo("docs/reference/metrics.md"))?;
     for dashboard in dashboards()? {
         ensure!(list(&dashboard["panels"]).count() >= 6, "{}", dashboard["title"]);
         for panel in list(&dashboard["panels"]) {

@@ -490,7 +490,7 @@ async fn a_connection_has_so_many_streams_and_http2_holds_back_more() {
 
 #[test]
 fn every_limit_is_written_down_with_its_default() {
-    let page = reeve_local::docs::read("limits.md").unwrap();
+    let page = reeve_local::docs::read("reference/limits.md").unwrap();
     let defaults = toml::Table::try_from(Config::default().limits).unwrap();
     let mut missing = Vec::new();
     for (name, value) in &defaults {
@@ -510,5 +510,5 @@ fn every_limit_is_written_down_with_its_default() {
             }
         }
     }
-    assert!(missing.is_empty(), "docs/limits.md lacks {missing:#?}");
+    assert!(missing.is_empty(), "docs/reference/limits.md lacks {missing:#?}");
 }

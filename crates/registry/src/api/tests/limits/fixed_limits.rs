@@ -38,7 +38,7 @@ fn the_limits_page_states_the_fixed_limits() {
         format!("| pushed channels | {} |", schema::CHANNELS_MAX),
         format!("for each file) | {} MiB |", schema::LIST_BYTES_MAX >> 20),
     ];
-    let page = reeve_local::docs::read("limits.md").unwrap();
+    let page = reeve_local::docs::read("reference/limits.md").unwrap();
     let missing: Vec<_> = expected.iter().filter(|text| !page.contains(*text)).collect();
-    assert!(missing.is_empty(), "docs/limits.md lacks {missing:#?}");
+    assert!(missing.is_empty(), "docs/reference/limits.md lacks {missing:#?}");
 }

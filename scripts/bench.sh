@@ -5,14 +5,14 @@
 #   scripts/bench.sh --quick         whether it works at all, with a registry that is built once and not guided
 #   scripts/bench.sh --part profile  only where the nodes' processor time goes
 #   scripts/bench.sh --plot SUMMARY --to DIR   draws a kept summary, and measures nothing
-#   scripts/bench.sh --write-docs    what the last whole run and the last profile found goes into docs/performance.md
+#   scripts/bench.sh --write-docs    copies the last full run and profile into docs/reference/benchmark-results.md
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 : "${CARGO_TARGET_DIR:=$HOME/.cache/reeve/target}"
 export CARGO_TARGET_DIR
 results=$CARGO_TARGET_DIR/bench
-docs=docs/performance.md
+docs=docs/reference/benchmark-results.md
 
 # Puts a text between two marks of the page: `<!-- NAME: …` and `<!-- end of NAME -->`.
 put() {
@@ -21,8 +21,8 @@ put() {
         sed -n "1,/^<!-- $name:/p" $docs
         printf '%s\n' "$text"
         sed -n "/^<!-- end of $name -->/,\$p" $docs
-    } >"$results/performance.md"
-    cat "$results/performance.md" >$docs
+    } >"$results/page.md"
+    cat "$results/page.md" >$docs
 }
 
 write_docs() {
@@ -35,8 +35,8 @@ write_docs() {
         exit 1
     }
     put measured "$(cat "$results/machine.md" && echo && cat "$results/summary.md" && echo && cat "$results/plots.md")"
-    rm -f docs/benchmarks/*.svg
-    cp "$results"/*.svg docs/benchmarks/
+    rm -f docs/reference/benchmarks/*.svg
+    cp "$results"/*.svg docs/reference/benchmarks/
     if [ -s "$results/profile.md" ]; then
         put profiled "$(cat "$results/profile.md")"
     else

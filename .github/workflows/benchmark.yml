@@ -30,3 +30,28 @@ jobs:
             /tmp/target/bench/*.json
             /tmp/target/bench/*.md
             /tmp/target/bench/*.svg
+
+  # A job of its own, so that the secret is not on a machine that ran the code under test.
+  post:
+    needs: bench
+    if: ${{ !cancelled() && github.event_name != 'pull_request' }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    env:
+      RUN_URL: ${{ github.server_url }}/${{ github.repository }}/actions/runs/${{ github.run_id }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        continue-on-error: true
+        with:
+          name: benchmark
+          path: results
+      - name: Post benchmark results
+        # The Regressions workflow compares with the last successful run, so a chat outage must not fail this one.
+        continue-on-error: true
+        env:
+          CHAT_WEBHOOK_URL: ${{ secrets.CHAT_WEBHOOK_URL }}
+          STATUS: ${{ needs.bench.result }}
+        run: scripts/post_results.py benchmark results/summary.json --status "$STATUS" --run-url "$RUN_URL"

@@ -1,4 +1,4 @@
-# The long tests, installation from source, and mutation tests of the domain crate.
+# The long tests, installation from source, and mutation tests.
 name: Nightly
 on:
   schedule:
@@ -47,30 +47,79 @@ jobs:
           name: packages
           path: /tmp/target/packages
 
-  # A seventh of the crate each night.
+  # A seventh of each target each night, in `parts` jobs.
   mutants:
     runs-on: ubuntu-24.04
     timeout-minutes: 350
-    container: rust:1.95-bookworm
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --volume /tmp
     strategy:
       fail-fast: false
       matrix:
+        target: [domain]
+        parts: [8]
         part: [0, 1, 2, 3, 4, 5, 6, 7]
+        include:
+          - { target: policy, parts: 2, part: 0 }
+          - { target: policy, parts: 2, part: 1 }
+          - { target: storage, parts: 1, part: 0 }
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
+      # The registry's tests need nextest.
+      - if: matrix.target == 'policy'
+        run: scripts/setup.sh test
       - name: cargo mutants
         env:
+          MUTATE: ${{ matrix.target }}
+          PARTS: ${{ matrix.parts }}
           PART: ${{ matrix.part }}
-        # Exit codes 2 and 3 mean that mutants survived or timed out. They are listed, and do not fail the job.
         run: |
-          mutants=$(scripts/tool.sh cargo-mutants)
           status=0
-          "$mutants" mutants --package reeve-domain --in-place --shard "$(($(date +%w) * 8 + PART))/56" || status=$?
-          case $status in 0 | 2 | 3) ;; *) exit "$status" ;; esac
-          sed 's/^/- /' mutants.out/missed.txt >>"$GITHUB_STEP_SUMMARY"
+          scripts/mutants.py "$MUTATE" "$(($(date +%w) * PARTS + PART))/$((7 * PARTS))" || status=$?
+          [ ! -e mutants.out/report.md ] || cat mutants.out/report.md >>"$GITHUB_STEP_SUMMARY"
+          exit "$status"
       - uses: actions/upload-artifact@v4
         if: ${{ !cancelled() }}
         with:
-          name: mutants-${{ matrix.part }}
-          path: mutants.out/*.txt
+          name: mutants-${{ matrix.target }}-${{ matrix.part }}
+          path: |
+            mutants.out/*.txt
+            mutants.out/report.json
+            mutants.out/diff
+            mutants.out/log/baseline.log
+
+  # A job of its own, so that the secret is not on a machine that ran the code under test.
+  post:
+    needs: [test-all, mutants]
+    if: ${{ !cancelled() }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    env:
+      RUN_URL: ${{ github.server_url }}/${{ github.repository }}/actions/runs/${{ github.run_id }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        continue-on-error: true
+        with:
+          name: test-all
+          path: results/test-all
+      - uses: actions/download-artifact@v4
+        continue-on-error: true
+        with:
+          pattern: mutants-*
+          path: results/mutants
+      - name: Post coverage results
+        env:
+          CHAT_WEBHOOK_URL: ${{ secrets.CHAT_WEBHOOK_URL }}
+          STATUS: ${{ needs.test-all.result }}
+        run: scripts/post_results.py coverage results/test-all/profiles/summary.json --status "$STATUS" --run-url "$RUN_URL"
+      - name: Post mutants results
+        if: ${{ !cancelled() }}
+        env:
+          CHAT_WEBHOOK_URL: ${{ secrets.CHAT_WEBHOOK_URL }}
+          STATUS: ${{ needs.mutants.result }}
+        run: scripts/post_results.py mutants results/mutants --status "$STATUS" --run-url "$RUN_URL"

@@ -53,7 +53,7 @@ impl Fleet {
     /// | `reeve_client_sessions_opened_total` | | PostgreSQL connections opened |
     /// | `reeve_client_session_reset_duration_seconds` | | time to reset a connection's session state after use |
     ///
-    /// docs/metrics.md lists their types. The time to open a PostgreSQL connection is not measured, because sqlx does
+    /// docs/reference/metrics.md lists their types. The time to open a PostgreSQL connection is not measured, because sqlx does
     /// not report when it starts to connect.
     pub fn register_metrics(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(FleetCollector(Arc::downgrade(self.inner()))));

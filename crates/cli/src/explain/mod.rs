@@ -119,7 +119,7 @@ fn unknown(wanted: &str) -> Failure {
     Failure::new(Exit::NotFound, format!("there is no reason {wanted}"), "").fix(fix)
 }
 
-/// Every reason, in the order of docs/errors.md.
+/// Every reason, in the order of docs/reference/errors.md.
 fn all() -> Vec<Explanation> {
     let reasons = reasons::SECTIONS.iter().flat_map(|(_, reasons)| *reasons);
     reasons

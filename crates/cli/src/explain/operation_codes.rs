@@ -1,4 +1,4 @@
-//! Reeve's own codes for why an operation failed. docs/errors.md is generated from this table.
+//! Reeve's own codes for why an operation failed. docs/reference/errors.md is generated from this table.
 
 use super::operation::Row;
 

@@ -1,4 +1,4 @@
-//! What each error reason means. `reeve explain` prints this text, and docs/errors.md is generated from it.
+//! What each error reason means. `reeve explain` prints this text, and docs/reference/errors.md is generated from it.
 
 use reeve_client::v1::ErrorReason as R;
 

@@ -1,4 +1,4 @@
-//! PostgreSQL's error codes, as `reeve explain` prints them. docs/errors.md is generated from these tables.
+//! PostgreSQL's error codes, as `reeve explain` prints them. docs/reference/errors.md is generated from these tables.
 
 use super::operation::Row;
 

@@ -1,4 +1,4 @@
-//! The exported metrics match `docs/metrics.md` and the documentation of `register_metrics`.
+//! The exported metrics match `docs/reference/metrics.md` and the documentation of `register_metrics`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Limits on a node's connections, calls and rates. docs/limits.md explains each.
+//! Limits on a node's connections, calls and rates. docs/reference/limits.md explains each.
 
 use std::num::NonZeroU32;
 use std::time::Duration;

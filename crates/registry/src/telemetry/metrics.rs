@@ -1,4 +1,4 @@
-//! Everything that is counted, under the prefix `reeve_`. docs/metrics.md lists it, and a test holds it to that.
+//! Everything that is counted, under the prefix `reeve_`. docs/reference/metrics.md lists it, and a test holds it to that.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const DISK_SECONDS: [f64; 12] = [
 const OPERATION_SECONDS: [f64; 10] = [1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3_600.0, 86_400.0];
 const SNAPSHOT_SECONDS: [f64; 8] = [0.01, 0.05, 0.25, 1.0, 5.0, 15.0, 60.0, 300.0];
 
-/// The words of docs/errors.md for who may not call.
+/// The words of docs/reference/errors.md for who may not call.
 const AUTH_REASONS: [&str; 6] = [
     "UNAUTHENTICATED",
     "PERMISSION_DENIED",

@@ -1,4 +1,4 @@
-//! The page, its list in docs/metrics.md, the alerts upon it and their runbooks say the same.
+//! The page, its list in docs/reference/metrics.md, the alerts upon it and their runbooks say the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -259,7 +259,7 @@ struct Family {
 }
 
 impl Family {
-    /// Its line in docs/metrics.md.
+    /// Its line in docs/reference/metrics.md.
     fn row(&self, name: &str) -> String {
         let labels: Vec<_> = self.labels.iter().map(|label| format!("`{label}`")).collect();
         let name = match self.kind.as_str() {

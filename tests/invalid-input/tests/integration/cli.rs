@@ -11,7 +11,7 @@ use reeve_invalid_input::fixture::{TestFleet, spoilt};
 use crate::certificates::{Leaf, mistaken};
 use crate::{ChangeDetector, Tally, cli_scenarios};
 
-/// As docs/cli.md has them.
+/// As docs/reference/cli.md has them.
 pub const USAGE: i32 = 2;
 const NOT_FOUND: i32 = 3;
 pub const CONFLICT: i32 = 4;

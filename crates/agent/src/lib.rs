@@ -27,6 +27,8 @@ mod panics;
 pub mod pitr;
 pub mod postgres;
 pub mod records;
+#[cfg(test)]
+mod release_data;
 pub mod repair;
 pub mod replication;
 pub mod schema;

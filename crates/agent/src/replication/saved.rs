@@ -161,6 +161,18 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_release_0_1_opens() {
+        let saved = Store::open(crate::release_data::agent_folder("vn-2").path())
+            .unwrap()
+            .get();
+        assert_eq!(
+            (saved.stage, saved.wal_epoch, saved.topology.epoch),
+            (Stage::Passive, 1, 2)
+        );
+        assert_eq!(saved.topology.quorum.standbys, ["vn-2", "vn-3"]);
+    }
+
+    #[test]
     fn a_damaged_or_newer_file_is_refused() {
         for (text, why) in [
             ("{", "damaged"),

@@ -93,7 +93,6 @@ fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() ->
     let log = fs::read_to_string(dir.path().join("client.log"))?;
     ensure!(client.0.try_wait()?.is_none(), "the old client has failed: {log}");
 
-    // What only the new version can do.
     site.current(&format!(
         "schema push pushed {}",
         repo("deploy/examples/ehr").display()
@@ -146,7 +145,7 @@ fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Serv
     })?;
     site.create_tenant("by-the-old-agent")?;
 
-    // The signal of `systemctl restart`. The old agent dies of it, which also leaves PostgreSQL running.
+    // The signal of `systemctl restart`. It leaves PostgreSQL running.
     let data_dir = site.dir.join("db/postgres");
     let before = postmaster(&data_dir)?;
     agent.end(Signal::USR1)?;

@@ -71,6 +71,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_file_of_release_0_1_opens() {
+        let saved =
+            SavedAccess::read(&crate::release_data::agent_folder("vn-1").path().join("doors")).unwrap();
+        assert_eq!(
+            saved.blocked.tenants,
+            [TenantId::parse("t_711c4ebc9f38").unwrap()].into()
+        );
+    }
+
+    #[test]
     fn a_damaged_or_newer_file_is_refused_with_its_path() {
         let folder = tempfile::tempdir().unwrap();
         let mut saved = SavedAccess::read(folder.path()).unwrap();

@@ -1,4 +1,4 @@
-//! Today's programs open a registry folder, a backup and exports that the last release wrote (`tests/releases`).
+//! Today's programs open the registry folders, backups and exports that releases wrote (`tests/releases`).
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,10 +11,21 @@ use reeve_local::{free_ports, registry_program, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases/348cc66.tar.gz");
-/// Unix time shortly after the fleet stopped, when all its certificates were valid.
-const STOPPED_AT: i64 = 1_798_421_020;
+const RELEASE_0_0: Release = Release {
+    commit: "348cc66",
+    stopped_at: 1_798_421_020,
+};
+const RELEASE_0_1: Release = Release {
+    commit: "32243215",
+    stopped_at: 1_798_544_902,
+};
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Release {
+    commit: &'static str,
+    /// Unix time shortly after the fleet stopped, when all its certificates were valid.
+    stopped_at: i64,
+}
 
 /// The unpacked files, and the clock that programs see while they work on them.
 struct ReleaseData {
@@ -36,7 +47,7 @@ impl Drop for Node {
 
 #[tokio::test]
 async fn a_node_serves_and_upgrades_its_stored_folder() -> Result<()> {
-    let stored = ReleaseData::unpack()?;
+    let stored = ReleaseData::unpack(&RELEASE_0_0)?;
     let node = stored.start_node().await?;
     assert_eq!(
         stored.list(
@@ -83,7 +94,7 @@ async fn a_node_serves_and_upgrades_its_stored_folder() -> Result<()> {
 
 #[test]
 fn a_stored_audit_export_verifies() -> Result<()> {
-    let report = ReleaseData::unpack()?.reeve("audit verify audit.jsonl")?;
+    let report = ReleaseData::unpack(&RELEASE_0_0)?.reeve("audit verify audit.jsonl")?;
     assert_eq!(report["records"], 62);
     assert_eq!(
         report["shards"][0]["head"],
@@ -94,7 +105,7 @@ fn a_stored_audit_export_verifies() -> Result<()> {
 
 #[test]
 fn a_stored_backup_restores_with_the_agents_later_records() -> Result<()> {
-    let stored = ReleaseData::unpack()?;
+    let stored = ReleaseData::unpack(&RELEASE_0_0)?;
     let report = stored.reeve("cluster snapshot verify backup.snapshot --root-key root.key")?;
     for (field, expected) in [("cluster_version", 8), ("tenants", 2), ("records", 61)] {
         assert_eq!(report["inside"][field], expected, "{field}");
@@ -115,12 +126,81 @@ fn a_stored_backup_restores_with_the_agents_later_records() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn release_0_1_keeps_its_group_channel_and_backups() -> Result<()> {
+    let stored = ReleaseData::unpack(&RELEASE_0_1)?;
+    let _node = stored.start_node().await?;
+    assert_eq!(
+        stored.list("tenant ls", "tenants", &["slug", "state", "schema_applied"])?,
+        json!([
+            ["one", "active", 1],
+            ["one-earlier", "active", 1],
+            ["two", "suspended", 1]
+        ])
+    );
+    assert_eq!(
+        stored.list("group get vn-1", "members", &["name"])?,
+        json!([["vn-1"], ["vn-2"], ["vn-3"]])
+    );
+    let settings = stored.ask("group config get vn-1")?.to_string();
+    assert!(
+        settings.contains("work_mem") && settings.contains("8MB"),
+        "{settings}"
+    );
+    let channel = stored.ask("schema show notes 1")?.to_string();
+    assert!(channel.contains("CREATE TABLE note"), "{channel}");
+    let backups = stored.list("backup ls one", "backups", &["id", "rows"])?;
+    let backups = backups.as_array().context("not a list")?;
+    assert!(
+        backups.contains(&json!(["b_8158fd5d238acb6d", 102])),
+        "{backups:?}"
+    );
+
+    stored.ask("audit export new.jsonl")?;
+    stored.reeve("audit verify new.jsonl")?;
+    let (old, new) = (
+        stored.audit_records("audit.jsonl")?,
+        stored.audit_records("new.jsonl")?,
+    );
+    assert_eq!(old.len(), 80);
+    assert!(
+        old.iter().all(|record| new.contains(record)),
+        "a record is lost or changed"
+    );
+    Ok(())
+}
+
+#[test]
+fn the_backups_of_release_0_1_are_read_without_its_registry() -> Result<()> {
+    let stored = ReleaseData::unpack(&RELEASE_0_1)?;
+    let report = stored.reeve("cluster snapshot verify backup.snapshot --root-key root.key")?;
+    for (field, expected) in [("cluster_version", 9), ("tenants", 3), ("records", 80)] {
+        assert_eq!(report["inside"][field], expected, "{field}");
+    }
+
+    stored
+        .reeve("backup extract store one --backup b_8158fd5d238acb6d --root-key root.key --out one.dump")?;
+    let mut pg_restore = Command::new("pg_restore");
+    let output = pg_restore
+        .args(["--file", "-"])
+        .arg(stored.dir.path().join("one.dump"))
+        .output()?;
+    let rows = String::from_utf8(output.stdout)?.matches("\tghi chú ").count();
+    assert_eq!(rows, 100, "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
 impl ReleaseData {
-    fn unpack() -> Result<ReleaseData> {
+    fn unpack(release: &Release) -> Result<ReleaseData> {
         // `reeve` starts the registry's program for work on backups, so that one must be up to date too.
         registry_program()?;
         let dir = tempfile::tempdir()?;
-        tar::Archive::new(flate2::read::GzDecoder::new(File::open(ARCHIVE)?)).unpack(dir.path())?;
+        let archive = format!(
+            "{}/../../tests/releases/{}.tar.gz",
+            env!("CARGO_MANIFEST_DIR"),
+            release.commit
+        );
+        tar::Archive::new(flate2::read::GzDecoder::new(File::open(archive)?)).unpack(dir.path())?;
         let arch = std::env::consts::ARCH;
         let libfaketime = PathBuf::from(format!("/usr/lib/{arch}-linux-gnu/faketime/libfaketimeMT.so.1"));
         ensure!(
@@ -147,7 +227,7 @@ impl ReleaseData {
         Ok(ReleaseData {
             dir,
             libfaketime,
-            clock_offset: format!("{:+}", STOPPED_AT - now),
+            clock_offset: format!("{:+}", release.stopped_at - now),
             api_address: api,
         })
     }

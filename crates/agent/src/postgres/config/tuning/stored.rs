@@ -100,3 +100,15 @@ impl StoredSettings {
         self.rejected.insert(name, Rejection { revision, message });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_of_release_0_1_opens() {
+        let stored =
+            StoredSettings::read(&crate::release_data::agent_folder("vn-1").path().join("doors")).unwrap();
+        assert_eq!(stored.values()["work_mem"], "8MB");
+    }
+}

@@ -1,0 +1,59 @@
+#!/usr/bin/env bash
+# Runs a release's programs, and packs what they store for tests/releases.
+#   scripts/record-release.sh PROGRAMS ARCHIVE
+set -euo pipefail
+
+programs=$(realpath "${1:?the folder with the programs}")
+archive=$(realpath -m "${2:?the archive to write}")
+[ ! -e "$archive" ] || { echo "record-release: $archive exists, and a release's archive never changes" >&2 && exit 1; }
+work=$(mktemp -d /tmp/reeve-release.XXXXXX)
+chmod 755 "$work"
+export PATH=$programs:$PATH REEVE_BIN_DIR=$programs REEVE_CONFIG=$work/config.toml
+cd "$work"
+
+reeve dev --regions vn --nodes 1 --members 3 --tenants 0 --persist fleet >dev.log 2>&1 </dev/null &
+fleet=$!
+trap 'kill "$fleet" 2>/dev/null && wait "$fleet"; rm -rf "$work"' EXIT
+
+wait_for() {
+    for _ in $(seq 300); do
+        "$@" >/dev/null 2>&1 && return
+        sleep 1
+    done
+    echo "record-release: timed out waiting for: $*" >&2
+    exit 1
+}
+sql() { reeve psql one -- -XAtq -v ON_ERROR_STOP=1 -c "$1"; }
+has_window() { reeve backup ls one | grep -q 'to now'; }
+
+wait_for grep -q Ctrl-C dev.log
+mkdir notes out
+echo 'CREATE TABLE note (id bigint PRIMARY KEY, body text);' >notes/001_note.up.sql
+echo 'DROP TABLE note;' >notes/001_note.down.sql
+reeve schema push notes notes
+reeve backup policy --every off
+for slug in one two; do reeve tenant create $slug --region vn --domain $slug.example --channel notes; done
+reeve tenant suspend two
+reeve group config set vn-1 work_mem=8MB
+wait_for has_window
+
+sql "INSERT INTO note SELECT n, 'ghi chú ' || n FROM generate_series(1, 100) n"
+reeve backup create one
+sql "INSERT INTO note SELECT n, 'ghi chú ' || n FROM generate_series(101, 150) n"
+sleep 1
+date -u +%Y-%m-%dT%H:%M:%S.%6NZ >out/time-with-150-rows
+sleep 1
+sql "INSERT INTO note SELECT n, 'ghi chú ' || n FROM generate_series(151, 170) n"
+# A restore by time proves the archive, and makes the primary archive its newest WAL.
+reeve restore one --time "$(cat out/time-with-150-rows)" --as one-earlier
+reeve host invite agent db4.example --region vn --group vn-1 --allow 10.0.0.0/8 --out out/agent.invitation
+reeve cluster snapshot save out/backup.snapshot
+reeve audit export out/audit.jsonl
+kill "$fleet"
+wait "$fleet"
+date +%s >out/stopped-at
+
+mv fleet/{n1,admin,root.key} out
+mv fleet/backups-vn out/store
+for member in vn-1 vn-2 vn-3; do mv "fleet/$member/agent" "out/$member"; done
+tar --create --gzip --sparse --owner=0 --group=0 --sort=name --directory out --file "$archive" .

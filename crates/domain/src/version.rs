@@ -12,6 +12,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup::differences;
 use crate::command::Command;
 use crate::ids::NodeId;
 use crate::refusal::Refusal;
@@ -96,6 +97,8 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
+        Command::Backup(order) if differences::are_accepted_by(order) => CHECKED_RESTORES,
+        Command::ReportStep(report) if differences::are_in(report.result.as_ref()) => CHECKED_RESTORES,
         Command::Witness(witness) if witness.validity.is_some() => CERTIFICATE_EXPIRY,
         Command::UploadSchemaChunks(_) | Command::PushSchema(_) => SCHEMAS,
         Command::ReportMember(order) if order.facts.schemas.is_some() => SCHEMAS,

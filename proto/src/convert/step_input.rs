@@ -1,16 +1,19 @@
 //! Builds the input of a step from its operation's task, and reads the step's result.
 
+use reeve_domain::backup::relocate::Move;
 use reeve_domain::backup::restore::{Loaded, Restore, Source};
 use reeve_domain::backup::take::{Take, Taken};
-use reeve_domain::backup::{self, BackupRef, deleted};
+use reeve_domain::backup::{self, BackupRef, deleted, differences};
 use reeve_domain::operation::{Goal, StepResult, Task};
 use reeve_domain::{Operation, Stamp, State};
 
+use crate::convert::text::plain;
 use crate::convert::{BadField, line, migration, time, wal_archive};
 use crate::v1;
 use crate::v1::step_order::Input;
 
 const CHECKSUM_BYTES_MAX: usize = 128;
+const DIFFERENCE_CHARS_MAX: usize = 400;
 
 /// The input of one of an operation's steps, if it takes any.
 pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
@@ -34,7 +37,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             state,
             state.tenants.get(&operation.tenant)?,
         )),
-        (Task::Move(task), _) => move_input(state, operation, &task.take, goal)?,
+        (Task::Move(task), _) => move_input(state, operation, task, goal)?,
         (Task::Restore(restore), _) => restore_input(state, operation, restore, goal)?,
         _ => return None,
     })
@@ -62,8 +65,12 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             database: staged,
             source: Some(v1::load_database::Source::Upload(transfer(operation))),
             schema_version: *schema_version,
+            accept_differences: restore.accept_differences,
         }),
-        (_, Goal::LoadDatabase) => Input::LoadDatabase(load_backup(staged, operation.backups().first()?)),
+        (_, Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
+            accept_differences: restore.accept_differences,
+            ..load_backup(staged, operation.backups().first()?)
+        }),
         (Source::Kept(kept), Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
             database: kept.name.clone(),
             keep_as,
@@ -79,15 +86,21 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
     })
 }
 
-fn move_input(state: &State, operation: &Operation, take: &Take, goal: Goal) -> Option<Input> {
+fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> Option<Input> {
+    let take = &task.take;
     let database = backup::staged_database(&operation.tenant, &operation.id);
     let keep_as = backup::kept_database(&operation.tenant, &operation.id);
     Some(match goal {
         Goal::TakeBackup => Input::TakeBackup(v1::TakeBackup {
-            hash_rows: true,
+            hash_rows: ![&task.from, &task.to]
+                .iter()
+                .all(|group| differences::is_supported(state, group)),
             ..take_backup(state, take)
         }),
-        Goal::LoadDatabase => Input::LoadDatabase(load_backup(database, &take.backup)),
+        Goal::LoadDatabase => Input::LoadDatabase(v1::LoadDatabase {
+            accept_differences: task.accept_differences,
+            ..load_backup(database, &take.backup)
+        }),
         Goal::SwapDatabase => Input::SwapDatabase(v1::SwapDatabase { database, keep_as }),
         Goal::RetireDatabase => Input::RetireDatabase(v1::RetireDatabase { keep_as }),
         Goal::DropSideDatabase => Input::DropSideDatabase(v1::DropSideDatabase {
@@ -113,6 +126,7 @@ fn load_backup(database: String, backup: &BackupRef) -> v1::LoadDatabase {
         database,
         source: Some(v1::load_database::Source::Backup(backup_ref(backup))),
         schema_version: None,
+        accept_differences: false,
     }
 }
 
@@ -160,6 +174,12 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
                 schema_version: loaded.schema_version,
                 schema_checksum: loaded.schema_checksum,
                 rows: loaded.rows,
+                differences: loaded
+                    .differences
+                    .iter()
+                    .take(differences::KEPT_MAX)
+                    .map(|one| plain(one).chars().take(DIFFERENCE_CHARS_MAX).collect())
+                    .collect(),
             })
         }
     })

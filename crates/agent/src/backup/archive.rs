@@ -1,228 +1,545 @@
-//! Feeds a `pg_dump` archive that arrives as a stream to `pg_restore`, a selection of its entries at a time.
+//! Reads an archive in `pg_dump`'s custom format from a stream: the table of contents, then the blocks of data.
 //!
-//! The table of contents is at the start of an archive. That much is kept in memory, and can be read several times.
+//! `pg_restore` would hide what a load needs: it fixes the `search_path`, reads a stream only once and in one job, and
+//! loses a whole table to one bad row.
 
+use std::collections::BTreeSet;
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
-use reeve_schema::Statement;
-use tempfile::NamedTempFile;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{ChildStdout, Command};
 
-use super::program::{self, Failure, Program};
-use crate::executor::progress::Progress;
 use crate::postgres::{Error, Instance};
 
-const CONTENTS_BYTES_MAX: usize = 64 << 20;
-/// What belongs to the server that the dump came from.
-const LEFT_OUT: [&str; 5] = [
-    "--no-owner",
-    "--no-tablespaces",
-    "--no-publications",
-    "--no-subscriptions",
-    "--no-security-labels",
-];
+const CONTENTS_BYTES_MAX: u64 = 64 << 20;
+/// The versions of the format that PostgreSQL 9.0 to 18 write.
+const VERSIONS: std::ops::RangeInclusive<(u8, u8)> = (1, 12)..=(1, 16);
+/// Bounds what one call can decompress.
+const COMPRESSED_PIECE_BYTES: usize = 1 << 10;
+const ROWS_BLOCK: u8 = 1;
+const LARGE_OBJECTS_BLOCK: u8 = 3;
+const HAS_NO_DATA: u8 = 3;
+const POST_DATA: i64 = 4;
+/// Follows the last row of a table.
+pub(super) const END_OF_ROWS: &[u8] = b"\\.\n\n\n";
 
 pub(super) type Chunks<'a> = BoxStream<'a, Result<Bytes, Error>>;
 
-/// When an entry of the archive is restored.
+/// One line of the table of contents.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Entry {
+    pub(super) id: i64,
+    /// In the database that was dumped.
+    pub(super) oid: i64,
+    /// Such as `TABLE` or `FK CONSTRAINT`.
+    pub(super) kind: String,
+    pub(super) schema: String,
+    pub(super) name: String,
+    pub(super) owner: String,
+    pub(super) is_after_rows: bool,
+    pub(super) create: String,
+    pub(super) drop: String,
+    /// `COPY ... FROM stdin`. Empty if the rows are `INSERT` statements.
+    pub(super) copy: String,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Pass {
-    /// Schemas and extensions, some of which exist already or need a superuser.
-    Extensions,
-    Objects,
-    /// They name roles, and would hide rows from the load.
-    Policies,
-    /// They name roles.
-    Privileges,
-    Never,
-    /// Large objects.
-    Refused,
+pub(super) enum Block {
+    /// With the id of its entry.
+    Rows(i64),
+    LargeObjects,
+}
+
+#[derive(Clone, Copy)]
+enum Compression {
+    None,
+    Gzip,
+    Zstd,
+}
+
+enum Decoder {
+    Gzip(Box<flate2::write::ZlibDecoder<Vec<u8>>>),
+    Zstd(zstd::stream::write::Decoder<'static, Vec<u8>>),
 }
 
 pub(super) struct Archive<'a> {
-    host: &'a Instance,
-    head: Vec<Bytes>,
-    rest: Chunks<'a>,
-    entries: Vec<(u32, Pass)>,
+    pub(super) entries: Vec<Entry>,
+    /// The encoding of the rows, if it is not UTF-8. Until [`Archive::convert`], each character of an entry is a byte.
+    pub(super) encoding: Option<String>,
+    chunks: Chunks<'a>,
+    current: Bytes,
+    received: u64,
+    compression: Compression,
+    decoder: Option<Decoder>,
+    /// Bytes left in the current piece of a block.
+    left: usize,
+    /// The entries whose block has not come yet.
+    expected: BTreeSet<i64>,
 }
 
 impl<'a> Archive<'a> {
     /// Reads the table of contents.
-    pub(super) async fn open(host: &'a Instance, mut rest: Chunks<'a>) -> Result<Archive<'a>, Error> {
-        let (program, mut stdin, stdout) =
-            Program::spawn(program::command(host, "pg_restore").arg("--list"))?;
-        let feeding = async {
-            let (mut head, mut bytes) = (Vec::new(), 0);
-            while let Some(chunk) = rest.try_next().await? {
-                bytes += chunk.len();
-                head.push(chunk.clone());
-                // It exits when it has read the table of contents.
-                if stdin.write_all(&chunk).await.is_err() {
-                    break;
-                }
-                if bytes > CONTENTS_BYTES_MAX {
-                    return Err(Error::permanent(
-                        "LOAD_FAILED",
-                        "the dump's definitions take more than 64 MiB",
-                    ));
-                }
-            }
-            drop(stdin);
-            Ok(head)
+    pub(super) async fn open(chunks: Chunks<'a>) -> Result<Archive<'a>, Error> {
+        let mut archive = Archive {
+            entries: Vec::new(),
+            encoding: None,
+            chunks,
+            current: Bytes::new(),
+            received: 0,
+            compression: Compression::None,
+            decoder: None,
+            left: 0,
+            expected: BTreeSet::new(),
         };
-        let (head, listing) = tokio::try_join!(feeding, read_all(stdout))?;
-        program.wait().await.map_err(unreadable)?;
-        let entries: Vec<_> = String::from_utf8_lossy(&listing)
-            .lines()
-            .filter_map(entry)
-            .collect();
-        if entries.iter().any(|(_, pass)| *pass == Pass::Refused) {
-            let why = "the dump has large objects, which tenants cannot create. Move them into bytea columns, or leave \
-                       them out with pg_dump --no-blobs";
-            return Err(Error::permanent("LOAD_FAILED", why));
+        let version = archive.read_header().await?;
+        for _ in 0..archive.int().await? {
+            let entry = archive.read_entry(version).await?;
+            if entry.kind == "ENCODING" {
+                // SQL_ASCII says nothing about the bytes. Those that are not UTF-8 are refused.
+                let name = entry.create.split('\'').nth(1);
+                let other = name.filter(|name| !["UTF8", "SQL_ASCII"].contains(name));
+                archive.encoding = other.map(str::to_owned);
+            }
+            archive.entries.push(entry);
         }
-        Ok(Archive {
-            host,
-            head,
-            rest,
-            entries,
-        })
+        Ok(archive)
     }
 
-    /// The statements of a pass that has no table data, without those that set up the session.
-    ///
-    /// It takes `&mut self` because the stream is not `Sync`.
-    pub(super) async fn statements(&mut self, pass: Pass) -> Result<Vec<Statement>, Error> {
-        if self.entries.iter().all(|(_, of)| *of != pass) {
-            return Ok(Vec::new());
-        }
-        let mut command = program::command(self.host, "pg_restore");
-        let _list = self.select(command.arg("--file=-"), pass)?;
-        let (program, mut stdin, stdout) = Program::spawn(&mut command)?;
-        let feeding = async {
-            for chunk in &self.head {
-                if stdin.write_all(chunk).await.is_err() {
-                    break;
-                }
-            }
-            drop(stdin);
+    /// Has PostgreSQL convert the entries of a dump in another encoding.
+    pub(super) async fn convert(&mut self, host: &Instance) -> Result<(), Error> {
+        let Some(encoding) = &self.encoding else {
+            return Ok(());
         };
-        let ((), script) = tokio::join!(feeding, read_all(stdout));
-        program.wait().await.map_err(unreadable)?;
-        let invalid = |why: String| Error::permanent("LOAD_FAILED", why);
-        let script = String::from_utf8(script?).map_err(|_| {
-            invalid("the dump is not in UTF-8; make it with pg_dump --encoding=UTF8".to_owned())
-        })?;
-        let mut statements =
-            reeve_schema::split("the dump", &script).map_err(|error| invalid(error.to_string()))?;
-        statements.retain(|one| {
-            !["SET ", "RESET ", "SELECT "]
-                .iter()
-                .any(|word| one.sql.starts_with(word))
-        });
-        Ok(statements)
-    }
-
-    /// Restores the objects and their rows with a `pg_restore` that is connected, and reads the stream to its end.
-    pub(super) async fn restore(mut self, mut command: Command, progress: &Progress) -> Result<(), Error> {
-        let _list = self.select(command.args(["--exit-on-error", "--verbose"]), Pass::Objects)?;
-        let (program, mut stdin, _) = Program::spawn(&mut command)?;
-        let mut head = self.head.into_iter();
-        let mut has_ended = false;
-        loop {
-            let chunk = match head.next() {
-                Some(chunk) => Some(chunk),
-                None => self.rest.try_next().await?,
-            };
-            let Some(chunk) = chunk else {
-                has_ended = true;
-                progress.note("building indexes");
-                break;
-            };
-            if stdin.write_all(&chunk).await.is_err() {
-                break;
+        for entry in &mut self.entries {
+            for text in [
+                &mut entry.schema,
+                &mut entry.name,
+                &mut entry.create,
+                &mut entry.copy,
+            ] {
+                if text.is_ascii() {
+                    continue;
+                }
+                let bytes: Vec<u8> = text.chars().map(|c| c as u8).collect();
+                let query = sqlx::query_scalar("SELECT convert_from($1, $2::name)");
+                let converted = query.bind(bytes).bind(encoding).fetch_one(host).await;
+                *text = converted.map_err(|error| Error::from(error).of("converting the dump to UTF-8"))?;
             }
-            progress.advance(chunk.len() as u64);
         }
-        drop(stdin);
-        program.wait().await.map_err(restore_failed)?;
-        while !has_ended && self.rest.try_next().await?.is_some() {}
         Ok(())
     }
 
-    /// Limits a `pg_restore` to one pass. The returned file must exist until it has ended.
-    fn select(&self, command: &mut Command, pass: Pass) -> Result<NamedTempFile, Error> {
-        let ids = self.entries.iter().filter(|(_, of)| *of == pass);
-        // Both the agent and PostgreSQL's user can use this folder. The file holds only numbers.
-        let mut list = tempfile::Builder::new()
-            .prefix(".reeve-restore")
-            .tempfile_in(&self.host.settings().socket_dir)?;
-        list.as_file()
-            .set_permissions(std::fs::Permissions::from_mode(0o644))?;
-        list.write_all(
-            ids.map(|(id, _)| format!("{id};\n"))
-                .collect::<String>()
-                .as_bytes(),
-        )?;
-        command.args(LEFT_OUT).arg("--use-list").arg(list.path());
-        Ok(list)
+    /// How much of the stream has been read.
+    pub(super) fn position(&self) -> u64 {
+        self.received - self.current.len() as u64
+    }
+
+    /// Starts the next block. The one before it must have been read to its end.
+    pub(super) async fn next_block(&mut self) -> Result<Option<Block>, Error> {
+        if !self.fill().await? {
+            return match self.expected.is_empty() {
+                true => Ok(None),
+                false => Err(cut()),
+            };
+        }
+        let [kind] = self.bytes().await?;
+        let id = self.int().await?;
+        self.expected.remove(&id);
+        match kind {
+            ROWS_BLOCK => Ok(Some(Block::Rows(id))),
+            LARGE_OBJECTS_BLOCK => Ok(Some(Block::LargeObjects)),
+            _ => Err(unreadable("it is damaged")),
+        }
+    }
+
+    /// In a block of large objects: starts the next one, and returns its OID.
+    pub(super) async fn next_large_object(&mut self) -> Result<Option<u32>, Error> {
+        // An OID is written as a signed integer.
+        Ok(Some(self.int().await? as u32).filter(|oid| *oid != 0))
+    }
+
+    /// Appends rows or a large object to `out`, until that has at least `wanted` bytes. Returns false at their end.
+    pub(super) async fn read(&mut self, out: &mut Vec<u8>, wanted: usize) -> Result<bool, Error> {
+        while out.len() < wanted {
+            if self.left == 0 {
+                let length = match self.current.split_first_chunk() {
+                    Some((bytes, _)) => {
+                        let length = int_from(*bytes);
+                        self.current.advance(5);
+                        length
+                    }
+                    None => self.int().await?,
+                };
+                self.left = usize::try_from(length).map_err(|_| unreadable("it is damaged"))?;
+                if self.left == 0 {
+                    self.decoder = None;
+                    return Ok(false);
+                }
+            }
+            if self.current.is_empty() && !self.fill().await? {
+                return Err(cut());
+            }
+            let taken = self
+                .decode(out)
+                .map_err(|_| unreadable("its compressed data is damaged"))?;
+            self.current.advance(taken);
+            self.left -= taken;
+        }
+        Ok(true)
+    }
+
+    /// Reads to the end of the rows or the large object, and keeps nothing.
+    pub(super) async fn skip(&mut self) -> Result<(), Error> {
+        let mut unused = Vec::new();
+        while self.read(&mut unused, 1 << 16).await? {
+            unused.clear();
+        }
+        Ok(())
+    }
+
+    /// Returns how many bytes of the current chunk it used.
+    fn decode(&mut self, out: &mut Vec<u8>) -> std::io::Result<usize> {
+        let piece = &self.current[..self.left.min(self.current.len())];
+        let decoder = match (&mut self.decoder, self.compression) {
+            (Some(decoder), _) => decoder,
+            (_, Compression::None) => {
+                out.extend_from_slice(piece);
+                return Ok(piece.len());
+            }
+            (unset, Compression::Gzip) => {
+                unset.insert(Decoder::Gzip(flate2::write::ZlibDecoder::new(Vec::new()).into()))
+            }
+            (unset, Compression::Zstd) => {
+                unset.insert(Decoder::Zstd(zstd::stream::write::Decoder::new(Vec::new())?))
+            }
+        };
+        let piece = &piece[..piece.len().min(COMPRESSED_PIECE_BYTES)];
+        out.append(match decoder {
+            Decoder::Gzip(gzip) => gzip
+                .write_all(piece)
+                .and_then(|()| gzip.flush())
+                .map(|()| gzip.get_mut())?,
+            Decoder::Zstd(zstd) => zstd
+                .write_all(piece)
+                .and_then(|()| zstd.flush())
+                .map(|()| zstd.get_mut())?,
+        });
+        Ok(piece.len())
+    }
+
+    /// Returns the version of the format.
+    async fn read_header(&mut self) -> Result<(u8, u8), Error> {
+        // After the version: the sizes of an integer and of an offset, and the format.
+        let [b'P', b'G', b'D', b'M', b'P', major, minor, _, 4, 8, 1] = self.bytes().await? else {
+            return Err(unreadable("it is not in the format of pg_dump --format=custom"));
+        };
+        let version = (major, minor);
+        if !VERSIONS.contains(&version) {
+            return Err(unreadable(&format!(
+                "its format has version {major}.{minor}. Make it with the pg_dump of PostgreSQL 18 or earlier"
+            )));
+        }
+        let method = match version >= (1, 15) {
+            true => self.bytes::<1>().await?[0],
+            false => u8::from(self.int().await? != 0),
+        };
+        self.compression = match method {
+            0 => Compression::None,
+            1 => Compression::Gzip,
+            3 => Compression::Zstd,
+            _ => {
+                return Err(unreadable(
+                    "it is compressed with lz4. Make it with --compress=gzip or zstd",
+                ));
+            }
+        };
+        // The time of the dump, the database's name, and the versions of the server and of pg_dump.
+        self.bytes::<35>().await?;
+        for _ in 0..3 {
+            self.raw_text().await?;
+        }
+        Ok(version)
+    }
+
+    async fn read_entry(&mut self, version: (u8, u8)) -> Result<Entry, Error> {
+        let (id, has_block) = (self.int().await?, self.int().await? != 0);
+        let _catalog = self.text().await?;
+        let mut entry = Entry {
+            id,
+            oid: self.text().await?.parse().unwrap_or_default(),
+            name: self.text().await?,
+            kind: self.text().await?,
+            is_after_rows: self.int().await? == POST_DATA,
+            create: self.text().await?,
+            drop: self.text().await?,
+            copy: self.text().await?,
+            schema: self.text().await?,
+            owner: String::new(),
+        };
+        let _tablespace = self.raw_text().await?;
+        if version >= (1, 14) {
+            let _access_method = self.raw_text().await?;
+        }
+        if version >= (1, 16) {
+            let _relkind = self.int().await?;
+        }
+        entry.owner = self.text().await?;
+        let _with_oids = self.raw_text().await?;
+        // The ids of the entries that it depends on.
+        while self.raw_text().await?.is_some() {}
+        let [offset_state, ..] = self.bytes::<9>().await?;
+        if has_block && offset_state != HAS_NO_DATA {
+            self.expected.insert(id);
+        }
+        Ok(entry)
+    }
+
+    async fn text(&mut self) -> Result<String, Error> {
+        let bytes = self.raw_text().await?.unwrap_or_default();
+        match self.encoding {
+            Some(_) => Ok(bytes.into_iter().map(char::from).collect()),
+            None => String::from_utf8(bytes)
+                .map_err(|_| unreadable("a name or definition in it is not valid in the encoding UTF-8")),
+        }
+    }
+
+    async fn raw_text(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        let length = self.int().await?;
+        if self.position().saturating_add_signed(length) > CONTENTS_BYTES_MAX {
+            return Err(unreadable("its definitions take more than 64 MiB"));
+        }
+        let Ok(length) = usize::try_from(length) else {
+            return Ok(None);
+        };
+        let mut text = vec![0; length];
+        self.read_exact(&mut text).await?;
+        Ok(Some(text))
+    }
+
+    async fn int(&mut self) -> Result<i64, Error> {
+        self.bytes().await.map(int_from)
+    }
+
+    async fn bytes<const N: usize>(&mut self) -> Result<[u8; N], Error> {
+        let mut bytes = [0; N];
+        self.read_exact(&mut bytes).await?;
+        Ok(bytes)
+    }
+
+    async fn read_exact(&mut self, out: &mut [u8]) -> Result<(), Error> {
+        let mut done = 0;
+        while done < out.len() {
+            if !self.fill().await? {
+                return Err(cut());
+            }
+            let length = self.current.len().min(out.len() - done);
+            self.current.copy_to_slice(&mut out[done..done + length]);
+            done += length;
+        }
+        Ok(())
+    }
+
+    /// Returns false at the end of the stream.
+    async fn fill(&mut self) -> Result<bool, Error> {
+        while self.current.is_empty() {
+            let Some(chunk) = self.chunks.try_next().await? else {
+                return Ok(false);
+            };
+            self.received += chunk.len() as u64;
+            self.current = chunk;
+        }
+        Ok(true)
     }
 }
 
-/// Parses a line such as `215; 1259 16386 TABLE public patient owner`.
-fn entry(line: &str) -> Option<(u32, Pass)> {
-    let (id, rest) = line.split_once("; ")?;
-    let what = rest.splitn(3, ' ').nth(2)?;
-    let is = |kinds: &[&str]| kinds.iter().any(|kind| what.starts_with(kind));
-    let pass = if is(&["SCHEMA ", "EXTENSION "]) {
-        Pass::Extensions
-    } else if is(&["COMMENT - EXTENSION "]) {
-        Pass::Never
-    } else if is(&["POLICY ", "ROW SECURITY "]) || (is(&["COMMENT "]) && what.contains(" POLICY ")) {
-        Pass::Policies
-    } else if is(&["BLOB"]) {
-        Pass::Refused
-    } else if is(&["ACL ", "DEFAULT ACL "]) {
-        Pass::Privileges
-    } else {
-        Pass::Objects
+/// A sign, then the magnitude.
+fn int_from([sign, magnitude @ ..]: [u8; 5]) -> i64 {
+    let magnitude = i64::from(u32::from_le_bytes(magnitude));
+    if sign == 0 { magnitude } else { -magnitude }
+}
+
+fn int_bytes(value: u32) -> [u8; 5] {
+    let [a, b, c, d] = value.to_le_bytes();
+    [0, a, b, c, d]
+}
+
+/// How a block of rows starts. Its pieces follow, and then an empty one.
+pub(super) fn block_start(id: u32) -> Vec<u8> {
+    [&[ROWS_BLOCK][..], &int_bytes(id)].concat()
+}
+
+pub(super) fn piece(bytes: &[u8]) -> Vec<u8> {
+    [&int_bytes(bytes.len() as u32)[..], bytes].concat()
+}
+
+/// Takes the marker off the end of a table's rows.
+pub(super) fn strip_end_of_rows(rows: &mut Vec<u8>) {
+    let length = rows
+        .iter()
+        .rposition(|byte| *byte != b'\n')
+        .map_or(0, |at| at + 1);
+    if let Some(before @ ([] | [.., b'\n'])) = rows[..length].strip_suffix(b"\\.") {
+        rows.truncate(before.len());
+    }
+}
+
+/// The length of the whole rows at the start of a block's data that has more to come.
+pub(super) fn whole_rows(data: &[u8]) -> usize {
+    let before_marker = &data[..data.len().saturating_sub(END_OF_ROWS.len())];
+    memchr::memrchr(b'\n', before_marker).map_or(0, |at| at + 1)
+}
+
+/// Splits `COPY table (a, "b c") FROM stdin;` into the table as it is written, and the names of the columns.
+pub(super) fn copy_target(statement: &str) -> Option<(&str, Vec<String>)> {
+    let rest = statement.trim_start().strip_prefix("COPY ")?;
+    let mut is_quoted = false;
+    let mut words = rest.split(|c| {
+        is_quoted ^= c == '"';
+        !is_quoted && " (,)".contains(c)
+    });
+    let table = words.next()?;
+    let columns = words
+        .filter(|word| !word.is_empty())
+        .take_while(|word| *word != "FROM");
+    let unquote = |word: &str| match word.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        Some(inner) => inner.replace("\"\"", "\""),
+        None => word.to_owned(),
     };
-    Some((id.parse().ok()?, pass))
+    Some((table, columns.map(unquote).collect()))
 }
 
-/// Closes the pipe of a program that prints more than the table of contents can hold, which fails it.
-async fn read_all(stdout: ChildStdout) -> Result<Vec<u8>, Error> {
-    let mut output = Vec::new();
-    stdout
-        .take(2 * CONTENTS_BYTES_MAX as u64)
-        .read_to_end(&mut output)
-        .await?;
-    Ok(output)
+fn cut() -> Error {
+    unreadable("it ends before its last table does")
 }
 
-fn unreadable(failure: Failure) -> Error {
-    let advice = match failure.mentions("unsupported version") {
-        true => "Make the dump with a pg_dump that is no newer than this server",
-        false => "Make the dump with pg_dump --format=custom",
-    };
-    Error::permanent(
-        "LOAD_FAILED",
-        format!("pg_restore cannot read the dump: {failure}. {advice}"),
-    )
+pub(super) fn unreadable(why: &str) -> Error {
+    Error::permanent("LOAD_FAILED", format!("the dump cannot be read: {why}"))
 }
 
-fn restore_failed(failure: Failure) -> Error {
-    let message = format!("pg_restore failed: {failure}");
-    if failure.mentions("No space left on device") {
-        Error::permanent("NO_SPACE", message)
-    } else if failure.is_rejection && !failure.mentions("canceling statement") {
-        Error::permanent("LOAD_FAILED", message)
-    } else {
-        Error::retry("LOAD_FAILED", message)
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt;
+
+    use super::*;
+
+    const ROWS: &[u8] = b"1\tLan\n2\t\\\\.\n\\.\n\n\n";
+
+    /// An archive with one table, as this version of the format has it.
+    fn archive(minor: u8, method: u8) -> Vec<u8> {
+        let (text, null) = (|text: &str| piece(text.as_bytes()), vec![1, 1, 0, 0, 0]);
+        let int = |value| int_bytes(value).to_vec();
+        let mut parts = vec![b"PGDMP".to_vec(), vec![1, minor, 0, 4, 8, 1]];
+        parts.push(if minor >= 15 {
+            vec![method]
+        } else {
+            int(method.into())
+        });
+        parts.extend([
+            vec![0; 35],
+            text("app"),
+            text("15"),
+            text("15"),
+            int(1),
+            int(7),
+            int(1),
+        ]);
+        parts.extend(["0", "16400", "t", "TABLE DATA"].map(text));
+        parts.extend([
+            int(3),
+            null.clone(),
+            null.clone(),
+            text("COPY t"),
+            text("public"),
+            null.clone(),
+        ]);
+        parts.extend((minor >= 14).then(|| null.clone()));
+        parts.extend((minor >= 16).then(|| int(0)));
+        parts.extend([
+            text("owner"),
+            text("false"),
+            text("6"),
+            null,
+            vec![1; 9],
+            block_start(7),
+        ]);
+        let data = match method {
+            0 => ROWS.to_vec(),
+            3 => zstd::encode_all(ROWS, 1).unwrap(),
+            _ => {
+                let mut gzip = flate2::write::ZlibEncoder::new(Vec::new(), Default::default());
+                gzip.write_all(ROWS).unwrap();
+                gzip.finish().unwrap()
+            }
+        };
+        parts.extend(data.chunks(4).chain([&[][..]]).map(piece));
+        parts.concat()
+    }
+
+    async fn rows(bytes: &[u8], chunk_bytes: usize) -> Result<Vec<u8>, Error> {
+        let chunks: Vec<_> = bytes
+            .chunks(chunk_bytes)
+            .map(|chunk| Ok(Bytes::copy_from_slice(chunk)))
+            .collect();
+        let mut archive = Archive::open(futures::stream::iter(chunks).boxed()).await?;
+        let entry = &archive.entries[0];
+        assert_eq!((entry.id, entry.oid, &*entry.owner), (7, 16400, "owner"));
+        let mut rows = Vec::new();
+        while let Some(block) = archive.next_block().await? {
+            assert_eq!(block, Block::Rows(7));
+            archive.read(&mut rows, usize::MAX).await?;
+        }
+        Ok(rows)
+    }
+
+    #[tokio::test]
+    async fn each_version_and_compression_is_read_and_any_cut_is_an_error() {
+        for (minor, method) in [(13, 1), (14, 0), (15, 3), (16, 1)] {
+            let bytes = archive(minor, method);
+            for chunk_bytes in [1, 1_000] {
+                assert_eq!(rows(&bytes, chunk_bytes).await.unwrap(), ROWS);
+            }
+            for length in 0..bytes.len() {
+                assert_eq!(rows(&bytes[..length], 7).await, Err(cut()), "{length}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unknown_format_is_refused_with_advice() {
+        for (bytes, advice) in [
+            (b"CREATE TABLE patient ();".to_vec(), "--format=custom"),
+            (archive(17, 0), "version 1.17"),
+            (archive(16, 2), "--compress=gzip"),
+        ] {
+            let error = rows(&bytes, 100).await.unwrap_err();
+            assert!(error.to_string().contains(advice), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_end_marker_is_never_taken_for_a_row() {
+        for (data, rows) in [
+            ("\\.\n\n\n", ""),
+            ("\n\n\\.\n\n\n", "\n\n"),
+            ("a\\\\.\n", "a\\\\.\n"),
+        ] {
+            let mut stripped = data.as_bytes().to_vec();
+            strip_end_of_rows(&mut stripped);
+            assert_eq!(stripped, rows.as_bytes());
+            assert!(whole_rows(data.as_bytes()) <= rows.len());
+        }
+    }
+
+    #[test]
+    fn quoted_names_in_a_copy_statement_stay_whole() {
+        let statement = "COPY \"a b\".\"(t)\" (id, \"FROM\", \"x, \"\"y\"\"\") FROM stdin;\n";
+        let (table, columns) = copy_target(statement).unwrap();
+        assert_eq!(table, "\"a b\".\"(t)\"");
+        assert_eq!(columns, ["id", "FROM", "x, \"y\""]);
+        assert_eq!(
+            copy_target("COPY public.t  FROM stdin;"),
+            Some(("public.t", Vec::new()))
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Reads a database as of one snapshot: its dump, its row counts and its schema version.
 //!
-//! Tenants' tables are read with `COPY` only. Planning a query could run a function from one of their indexes.
+//! Tenants' tables are read with `COPY`. Planning a query could run a function from one of their indexes; see
+//! [`super::contents::relations`].
 
 use std::path::PathBuf;
 
@@ -9,7 +10,7 @@ use reeve_storage::backup::Table;
 use sha2::{Digest, Sha256};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, PgConnection};
-use tokio::process::{ChildStdout, Command};
+use tokio::process::ChildStdout;
 
 use super::program::{self, Failure, Program};
 use super::roles::DUMP_ROLE;
@@ -80,22 +81,6 @@ impl Server {
             .ssl_mode(PgSslMode::Disable)
     }
 
-    /// `pg_dump` or `pg_restore`, connected to a database.
-    pub(super) fn command(&self, host: &Instance, name: &str, role: &str, database: &str) -> Command {
-        let mut command = program::command(host, name);
-        command.arg("--host").arg(&self.socket_dir);
-        command.args([
-            "--port",
-            &self.port.to_string(),
-            "--username",
-            role,
-            "--dbname",
-            database,
-            "--no-password",
-        ]);
-        command
-    }
-
     /// Starts `pg_dump`, which writes an archive in the custom format to the returned pipe.
     pub(super) fn dump(
         &self,
@@ -103,7 +88,17 @@ impl Server {
         database: &str,
         args: &[&str],
     ) -> Result<(Program, ChildStdout), Error> {
-        let mut command = self.command(host, "pg_dump", DUMP_ROLE, database);
+        let mut command = program::command(host, "pg_dump");
+        command.arg("--host").arg(&self.socket_dir);
+        command.args([
+            "--port",
+            &self.port.to_string(),
+            "--username",
+            DUMP_ROLE,
+            "--dbname",
+            database,
+            "--no-password",
+        ]);
         command
             .args([
                 "--format=custom",
@@ -112,9 +107,10 @@ impl Server {
                 LOCK_TIMEOUT,
             ])
             .args(args);
+        // The last two make rows look as they do in the session that compares them after a load.
         command.env(
             "PGOPTIONS",
-            r"-c idle_session_timeout=0 -c default_transaction_isolation=read\ committed",
+            r"-c idle_session_timeout=0 -c default_transaction_isolation=read\ committed -c TimeZone=UTC -c bytea_output=hex",
         );
         let (program, _, stdout) = Program::spawn(&mut command)?;
         Ok((program, stdout))
@@ -127,7 +123,8 @@ pub(super) fn dump_failed(failure: Failure) -> Error {
 
 /// An open transaction of the dump role, in which no table can be dropped or rewritten.
 pub(super) struct Snapshot {
-    session: PgConnection,
+    pub(super) session: PgConnection,
+    options: PgConnectOptions,
     tables: Vec<(String, Option<String>, Option<String>)>,
     /// For `pg_dump --snapshot`.
     pub(super) id: String,
@@ -138,7 +135,8 @@ pub(super) struct Snapshot {
 
 impl Snapshot {
     pub(super) async fn open(server: &Server, database: &str) -> Result<Snapshot, Error> {
-        let mut session = connect(&server.options(DUMP_ROLE, database)).await?;
+        let options = server.options(DUMP_ROLE, database);
+        let mut session = connect(&options).await?;
         sqlx::raw_sql(NO_TRANSACTION_TIMEOUT)
             .execute(&mut session)
             .await?;
@@ -164,6 +162,7 @@ impl Snapshot {
         Ok(Snapshot {
             tables: sqlx::query_as(TABLES).fetch_all(&mut session).await?,
             session,
+            options,
             id,
             postgres_version,
             database_bytes: bytes.unsigned_abs(),
@@ -171,7 +170,12 @@ impl Snapshot {
         })
     }
 
-    /// Counts each table's rows. With `hash_rows` it reads all columns, and adds up the rows' hashes.
+    /// A session of the dump role in the same database, outside the snapshot.
+    pub(super) async fn another_session(&mut self) -> Result<PgConnection, Error> {
+        Ok(connect(&self.options).await?)
+    }
+
+    /// Counts each table's rows. With `hash_rows` it reads all columns, and hashes them as release 0.1 does.
     pub(super) async fn tables(&mut self, hash_rows: bool, progress: &Progress) -> Result<Vec<Table>, Error> {
         let mut tables = Vec::new();
         for (name, narrowest, all) in &self.tables {

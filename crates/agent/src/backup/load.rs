@@ -4,39 +4,31 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use reeve_domain::TenantId;
 use reeve_proto::v1::load_database::Source;
 use reeve_proto::v1::{self, LoadDatabase};
-use reeve_schema::{Action, Layout, Statement};
+use reeve_schema::Layout;
 use reeve_storage::backup::Manifest;
 use sqlx::{Connection, PgConnection};
 use tracing::warn;
 
-use super::archive::{Archive, Chunks, Pass};
-use super::program::without_values;
-use super::side::Loader;
-use super::{Services, SideDatabase, access, bad_order, transfer, verify};
+use super::archive::{Archive, Chunks};
+use super::differences::{self, Differences};
+use super::restore::session::attempt;
+use super::restore::{Restore, Restored};
+use super::{Services, SideDatabase, access, bad_order, compare, contents, transfer, verify};
 use crate::failpoint::{self, Failpoint};
-use crate::postgres::identifiers::tenants_own;
-use crate::postgres::{Error, sqlstate_of};
-use crate::schema::{baseline, extensions, privileges};
+use crate::postgres::Error;
+use crate::schema::{baseline, privileges};
 use crate::steps::migrate::channel;
 use crate::steps::{Context, Outcome, Proof, StepResult};
 
 const WATCH_EVERY: Duration = Duration::from_millis(250);
-/// Hosted databases often have this extension. It holds no data, so it is left out unless it is allowed.
-const STATISTICS: &str = "pg_stat_statements";
-const DUPLICATE_SCHEMA: &str = "42P06";
-/// A privilege on an object that the tenant does not own, or for a role or an object that this server lacks.
-const NOT_GRANTABLE: [&str; 4] = ["42501", "42704", "42883", "42P01"];
+/// Of a list in the last line of the proof, which the CLI shows and an operation cuts at 400 bytes.
+const SUMMARY_BYTES_MAX: usize = 250;
 
 /// Whether a session in the database `$1` is at work, and not asleep or waiting for a lock or its client.
 const IS_WORKING: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = $1 AND state = 'active' \
     AND coalesce(wait_event_type, '') NOT IN ('Client', 'Lock', 'Timeout'))";
-
-/// Grants or revokes the right to fill extensions' configuration tables, whose rows a dump holds.
-const CONFIGURATION_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN \
-    FOR one IN SELECT unnest(extconfig) FROM pg_extension LOOP EXECUTE format('$statement', one); END LOOP; END $reeve$";
 
 pub(super) async fn load(services: &Services, context: &Context<'_>, order: &LoadDatabase) -> StepResult {
     let side = SideDatabase::new(context.host, &context.tenant.id, &order.database)?;
@@ -67,48 +59,138 @@ async fn load_into(
     let (chunks, manifest) = open_source(services, context, order).await?;
     let total = manifest.as_ref().map_or(0, |manifest| manifest.parts.dump_bytes);
     context.progress.begin("loading", total, "bytes");
-    let archive = Archive::open(context.host, chunks).await?;
+    let mut archive = Archive::open(chunks).await?;
+    archive.convert(context.host).await?;
+    let recorded = manifest.as_ref().and_then(|manifest| manifest.contents.as_ref());
+    let recorded = recorded.filter(|recorded| recorded.version == contents::VERSION);
     let loader = side.create(context).await?;
-    restore(context, side, &loader, archive, manifest.is_some()).await?;
-
+    let restore = Restore {
+        context,
+        side,
+        loader: &loader,
+        is_backup: manifest.is_some(),
+        row_sets: recorded.map_or(&[], |recorded| &recorded.rows),
+        accepts_differences: order.accept_differences,
+    };
+    let mut differences = Differences::default();
+    let restored = restore.run(archive, &mut differences).await?;
     let mut session = loader.session().await?;
+    prepare_for_use(context, order, &mut session, &mut differences).await?;
+    failpoint::at("load_database", false, Failpoint::Midway).await;
+
+    context.progress.note("verifying");
+    let source = compare::Source {
+        manifest: manifest.as_ref(),
+        recorded,
+    };
+    let mut about_indexes = Differences::default();
+    let (mut loaded, indexes) = tokio::try_join!(
+        source.compare_rows(context, side, &mut differences),
+        check_and_analyze(context, side, &mut session, restored, &mut about_indexes)
+    )?;
+    differences.append(about_indexes);
+    let _ = session.close().await;
+    side.drop_login().await?;
+    let compared = source
+        .compare_definitions(context, side, &mut differences)
+        .await?;
+    for difference in differences.all() {
+        warn!(
+            database = side.name(),
+            difference, "a loaded database differs from its source"
+        );
+    }
+    loaded.differences = differences.check(order.accept_differences)?;
+    verify::isolation(context, side).await?;
+    side.mark_ready().await?;
+    Ok(proof(loaded, &compared, indexes, &differences))
+}
+
+/// Grants what the tenant's logins need, and records the schema version of an upload.
+async fn prepare_for_use(
+    context: &Context<'_>,
+    order: &LoadDatabase,
+    session: &mut PgConnection,
+    differences: &mut Differences,
+) -> Result<(), Error> {
     let tenant = &context.tenant.id;
-    if manifest.is_some() {
+    if let Some(Source::Backup(_)) = order.source {
         // A restore does not depend on the channel's files. Without them, the tool's history table stays writable.
         let layout = channel(context)
             .await
             .map_or(Layout::Numbered, |channel| channel.layout);
-        privileges::grant(&mut session, tenant, layout).await?;
-    } else {
-        let channel = channel(context).await?;
-        baseline::record(&mut session, &channel, order.schema_version).await?;
-        privileges::grant(&mut session, tenant, channel.layout).await?;
-        privileges::check_policies(&mut session, tenant.as_str()).await?;
+        return privileges::grant(session, tenant, layout).await;
     }
-    failpoint::at("load_database", false, Failpoint::Midway).await;
+    // A table that is missing may be the migration history, and is the better reason.
+    differences.check(order.accept_differences)?;
+    let channel = channel(context).await?;
+    baseline::record(session, &channel, order.schema_version).await?;
+    privileges::grant(session, tenant, channel.layout).await?;
+    match privileges::check_policies(session, tenant.as_str()).await {
+        Err(error) if error.is_permanent() && order.accept_differences => {
+            differences.add("a table", format!("cannot be read: {error}"));
+            Ok(())
+        }
+        checked => checked,
+    }
+}
 
-    context.progress.note("verifying");
-    let check_and_analyze = async {
-        let indexes = verify::indexes(context.host, side, &mut session).await?;
-        // Without statistics, the first queries after the swap would get bad plans.
-        execute(&mut session, "ANALYZE", &[]).await.map(|()| indexes)
-    };
-    let (loaded, indexes) = tokio::try_join!(
-        verify::contents(context, side, manifest.as_ref()),
-        check_and_analyze
-    )?;
-    let _ = session.close().await;
-    side.drop_login().await?;
-    verify::isolation(context, side).await?;
-    side.mark_ready().await?;
-    let line = format!(
-        "loaded {} rows at schema version {}; amcheck passed on {indexes} indexes; no isolation finding",
+/// Returns the number of indexes that passed.
+async fn check_and_analyze(
+    context: &Context<'_>,
+    side: &SideDatabase<'_>,
+    session: &mut PgConnection,
+    restored: Restored,
+    differences: &mut Differences,
+) -> Result<usize, Error> {
+    let indexes = verify::indexes(context.host, side, session, differences).await?;
+    // Without statistics, the first queries after the swap would get bad plans.
+    attempt(session, restored.set_path).await?;
+    if let Some(rejection) = attempt(session, "ANALYZE".to_owned()).await? {
+        warn!(database = side.name(), %rejection, "some tables have no statistics until autovacuum analyzes them");
+    }
+    for statement in restored.cleanup {
+        attempt(session, statement).await?;
+    }
+    Ok(indexes)
+}
+
+fn proof(loaded: v1::DatabaseLoaded, compared: &str, indexes: usize, differences: &Differences) -> Proof {
+    let mut lines: Vec<String> = loaded
+        .differences
+        .iter()
+        .map(|one| format!("accepted: {one}"))
+        .collect();
+    lines.push(format!(
+        "amcheck passed on {indexes} indexes; no isolation finding"
+    ));
+    let mut summary = format!(
+        "loaded {} rows at schema version {}; ",
         loaded.rows, loaded.schema_version
     );
-    Ok(Proof {
+    summary += &match differences.all() {
+        [] => compared.to_owned(),
+        all => format!(
+            "accepted differences: {}",
+            differences::list(all, SUMMARY_BYTES_MAX)
+        ),
+    };
+    if !differences.unchecked.is_empty() {
+        let unchecked = format!(
+            "not checked: {}",
+            differences::list(&differences.unchecked, SUMMARY_BYTES_MAX)
+        );
+        match differences.all() {
+            [] => summary = format!("{summary}; {unchecked}"),
+            _ => lines.push(unchecked),
+        }
+    }
+    lines.push(summary);
+    Proof {
+        lines,
+        schema: None,
         result: Some(v1::step_report::Result::DatabaseLoaded(loaded)),
-        ..Proof::of(line)
-    })
+    }
 }
 
 /// The dump, and its manifest if it is a backup.
@@ -127,94 +209,6 @@ async fn open_source(
         Some(Source::Upload(upload)) => Ok((transfer::receive(services, context, upload).await?, None)),
         None => Err(bad_order("it names no source")),
     }
-}
-
-async fn restore(
-    context: &Context<'_>,
-    side: &SideDatabase<'_>,
-    loader: &Loader<'_>,
-    mut archive: Archive<'_>,
-    keeps_privileges: bool,
-) -> Result<(), Error> {
-    let (host, tenant) = (context.host, &context.tenant.id);
-    let mut session = loader.session().await?;
-    for Statement { sql, action, .. } in archive.statements(Pass::Extensions).await? {
-        if let Action::CreateExtension(extension) = &action {
-            if extension.name == STATISTICS && !context.allowed.extensions.contains(&extension.name) {
-                continue;
-            }
-            extensions::create_if_privileged(
-                host,
-                side.name(),
-                tenant,
-                &context.allowed.extensions,
-                extension,
-            )
-            .await?;
-        }
-        execute(&mut session, &sql, &[DUPLICATE_SCHEMA]).await?;
-    }
-    let policies = archive.statements(Pass::Policies).await?;
-    let grants = match keeps_privileges {
-        true => archive.statements(Pass::Privileges).await?,
-        false => Vec::new(),
-    };
-
-    let on_configuration = |statement: String| [CONFIGURATION_TABLES.replace("$statement", &statement)];
-    let owner = side.owner().quoted();
-    host.in_one_transaction(
-        side.name(),
-        &on_configuration(format!("GRANT ALL ON %s TO {owner}")),
-    )
-    .await?;
-    archive.restore(loader.pg_restore(), context.progress).await?;
-    host.in_one_transaction(
-        side.name(),
-        &on_configuration(format!("REVOKE ALL ON %s FROM {owner} CASCADE")),
-    )
-    .await?;
-
-    for policy in policies {
-        let created = execute(&mut session, &with_roles_of(tenant, &policy.sql), &[]).await;
-        created.map_err(|error| {
-            error.of("a row-level security policy, which may name only PUBLIC or a tenant's role")
-        })?;
-    }
-    for grant in grants {
-        execute(&mut session, &with_roles_of(tenant, &grant.sql), &NOT_GRANTABLE).await?;
-    }
-    Ok(())
-}
-
-async fn execute(session: &mut PgConnection, sql: &str, ignored: &[&str]) -> Result<(), Error> {
-    let Err(error) = sqlx::raw_sql(tenants_own(sql.to_owned())).execute(session).await else {
-        return Ok(());
-    };
-    if sqlstate_of(&error).is_some_and(|code| ignored.contains(&code.as_str())) {
-        return Ok(());
-    }
-    let message = error
-        .as_database_error()
-        .map(|error| without_values(error.message()).to_owned());
-    match (Error::from(error), message) {
-        (error, Some(message)) if error.is_permanent() => Err(Error::permanent("LOAD_FAILED", message)),
-        (error, _) => Err(error),
-    }
-}
-
-/// Replaces the names of any tenant's roles with this tenant's.
-fn with_roles_of(tenant: &TenantId, sql: &str) -> String {
-    let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
-    let replace = |piece: &str| {
-        let word = piece.trim_end_matches(is_separator);
-        match word.split_at_checked(tenant.as_str().len()) {
-            Some((id, "" | "_a" | "_b" | "_ddl" | "_mig")) if TenantId::parse(id).is_ok() => {
-                format!("{tenant}{}", &piece[id.len()..])
-            }
-            _ => piece.to_owned(),
-        }
-    };
-    sql.split_inclusive(is_separator).map(replace).collect()
 }
 
 /// Counts PostgreSQL's work as progress, and returns if the disk is about to fill.
@@ -246,18 +240,4 @@ fn lacks_space(folder: &Path) -> Option<Error> {
         );
         Error::permanent("NO_SPACE", why)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_whole_names_of_tenants_roles_are_replaced() {
-        let sql = "GRANT ALL ON t_0123456789ab_notes, at_0123456789ab, bệnh_nhân_mới TO t_0123456789ab, t_0123456789ab_ddl";
-        assert_eq!(
-            with_roles_of(&TenantId::from_random(1), sql),
-            "GRANT ALL ON t_0123456789ab_notes, at_0123456789ab, bệnh_nhân_mới TO t_000000000001, t_000000000001_ddl"
-        );
-    }
 }

@@ -1,17 +1,21 @@
 //! The steps that back up, restore, import and export a tenant's database.
 //!
 //! ```text
-//! take:  snapshot ─► pg_dump ─► parts in the store ─► read back ─► manifest
-//! load:  parts or an upload ─► pg_restore into a side database ─► verify
+//! take:  snapshot ─► pg_dump ─► row hashes ─► parts in the store ─► read back ─► manifest
+//! load:  parts or an upload ─► restore into a side database ─► compare and verify
 //! swap:  two renames in one transaction
 //! ```
-//! Neither `pg_dump` nor `pg_restore` runs as a superuser; see [`roles`].
+//! Neither a dump nor a load runs as a superuser; see [`roles`].
 
 pub(crate) mod access;
 mod archive;
+mod compare;
+mod contents;
+mod differences;
 pub(crate) mod dump;
 mod load;
 mod program;
+mod restore;
 pub(crate) mod roles;
 mod side;
 mod swap;

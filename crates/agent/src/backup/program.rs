@@ -35,11 +35,9 @@ pub(super) struct Program {
 /// Why a program failed, without row data.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// Its last message before the error; with `--verbose`, the object that it worked on.
-    activity: String,
     message: String,
     /// The server rejected a statement. Otherwise the connection, the input or the program failed.
-    pub(super) is_rejection: bool,
+    is_rejection: bool,
 }
 
 /// One of PostgreSQL's programs, which the agent's environment does not configure.
@@ -121,13 +119,7 @@ impl Failure {
             // What follows the first error may quote rows.
         } else if let Some(message) = text.strip_prefix("error: ") {
             self.message = shown(message);
-        } else if text.starts_with("creating ") || text.starts_with("processing data for ") {
-            self.activity = shown(text);
         }
-    }
-
-    pub(super) fn mentions(&self, text: &str) -> bool {
-        self.message.contains(text)
     }
 }
 
@@ -142,10 +134,7 @@ pub(super) fn without_values(message: &str) -> &str {
 
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.activity.is_empty() {
-            true => f.write_str(&self.message),
-            false => write!(f, "{}: {}", self.activity, self.message),
-        }
+        f.write_str(&self.message)
     }
 }
 
@@ -162,21 +151,19 @@ mod tests {
     #[test]
     fn a_failure_names_the_object_and_quotes_no_row() {
         let value = failure(
-            "pg_restore: processing data for table \"public.patient\"\n\
-             pg_restore: error: COPY failed for table \"patient\": ERROR:  invalid input syntax for type integer: \"Lan does not exist\"\n\
+            "pg_dump: error: Dumping the contents of table \"patient\" failed: PQgetResult() failed.\n\
+             pg_dump: detail: Error message from server: ERROR:  invalid input syntax: \"Lan does not exist\"\n\
              CONTEXT:  COPY patient, line 1: \"ERROR:  Lan does not exist\"",
         );
-        let shown = value.to_string();
         assert!(
-            value.is_rejection && shown.contains("public.patient") && !shown.contains("Lan"),
-            "{shown}"
+            value.is_rejection && !value.to_string().contains("Lan"),
+            "{value}"
         );
 
-        let object =
-            failure("pg_restore: error: could not execute query: ERROR:  role \"app\" does not exist");
+        let object = failure("pg_dump: error: query failed: ERROR:  role \"app\" does not exist");
         assert_eq!(object.to_string(), "role \"app\" does not exist");
 
-        let input = failure("pg_restore: error: could not read from input file: end of file");
-        assert!(!input.is_rejection && input.mentions("end of file"));
+        let output = failure("pg_dump: error: could not write to output file: Broken pipe");
+        assert!(!output.is_rejection && output.to_string().contains("Broken pipe"));
     }
 }

@@ -5,7 +5,6 @@
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
-use tokio::process::Command;
 use zeroize::Zeroizing;
 
 use super::bad_order;
@@ -141,26 +140,13 @@ impl Loader<'_> {
         let options = Server::live(side.host)
             .options(side.name, side.name)
             .password(&self.password);
+        // The commit that marks the database as ready flushes all of it.
         let options = options.options([("role", side.owner().as_str()), ("synchronous_commit", "off")]);
         let mut session = connect(&options).await?;
         sqlx::raw_sql(NO_TRANSACTION_TIMEOUT)
             .execute(&mut session)
             .await?;
         Ok(session)
-    }
-
-    /// `pg_restore`, connected in the same way.
-    pub(super) fn pg_restore(&self) -> Command {
-        let side = self.side;
-        let mut command = Server::live(side.host).command(side.host, "pg_restore", side.name, side.name);
-        // The commit that marks the database as ready flushes all of it.
-        let options = "-c synchronous_commit=off -c idle_session_timeout=0 -c client_connection_check_interval=1s \
-            -c client_min_messages=error";
-        command
-            .env("PGPASSWORD", self.password.as_str())
-            .env("PGOPTIONS", options);
-        command.args(["--role", side.owner().as_str()]);
-        command
     }
 }
 

@@ -5,10 +5,12 @@ use std::time::{Duration, SystemTime};
 use reeve_domain::Stamp;
 use reeve_proto::convert::time;
 use reeve_proto::v1::{self, TakeBackup};
-use reeve_storage::backup::{Manifest, Parts, Repository};
+use reeve_storage::backup::{Contents, Manifest, Parts, Repository};
+use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::contents::{definitions, record, relations};
 use super::dump::{Server, Snapshot, dump_failed};
 use super::{Services, access, bad_order, program, roles};
 use crate::failpoint::{self, Failpoint};
@@ -129,13 +131,40 @@ impl Attempt<'_> {
         }
         let args = ["--compress=0", "--snapshot", &snapshot.id];
         let (pg_dump, archive) = self.server.dump(self.context.host, database, &args)?;
+        let relations = relations::list(&mut snapshot.session).await?;
+        let (mut out, stored) = tokio::io::duplex(4 * record::PIECE_BYTES);
         let storing = async {
-            self.repository
-                .write(id, parts, archive, |bytes| progress.advance(bytes))
-                .await?;
-            pg_dump.wait().await.map_err(dump_failed)
+            let written = self
+                .repository
+                .write(id, parts, stored, |bytes| progress.advance(bytes));
+            written.await.map_err(Error::from)
         };
-        let ((), tables) = tokio::try_join!(storing, snapshot.tables(self.hash_rows, progress))?;
+        let recording = async {
+            let dumping = async {
+                let recorded = record::pass_on(archive, &mut out, &relations).await;
+                // If pg_dump has failed, that is why its output ends early.
+                pg_dump.wait().await.map_err(dump_failed).and(recorded)
+            };
+            let describing = async {
+                let definitions = definitions::read(&mut snapshot.session).await?;
+                match self.hash_rows {
+                    true => Ok((definitions, Some(snapshot.tables(true, progress).await?))),
+                    false => Ok((definitions, None)),
+                }
+            };
+            let (recorded, (definitions, hashed)) = tokio::try_join!(dumping, describing)?;
+            let contents = recorded.finish(&mut snapshot, &mut out, &relations).await?;
+            out.shutdown().await?;
+            let tables = hashed.unwrap_or_else(|| recorded.tables(&relations));
+            Ok((
+                tables,
+                Contents {
+                    definitions,
+                    ..contents
+                },
+            ))
+        };
+        let ((), (tables, contents)) = tokio::try_join!(storing, recording)?;
         let manifest = Manifest {
             slug: self.order.slug.clone(),
             data_time_micros: self.data_time_micros,
@@ -144,6 +173,7 @@ impl Attempt<'_> {
             postgres_version: snapshot.postgres_version.clone(),
             database_bytes: snapshot.database_bytes,
             tables,
+            contents: Some(contents),
             parts: parts.clone(),
         };
         drop(snapshot);

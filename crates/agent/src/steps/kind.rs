@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use reeve_domain::backup::differences;
 use reeve_domain::operation::Goal;
 
 use crate::postgres::Error;
@@ -75,7 +76,8 @@ impl StepKind {
     /// The steps that the registry orders only from an agent that lists them.
     pub fn announced() -> Vec<String> {
         let kinds = StepKind::all().filter(|kind| kind.goal.must_be_announced());
-        kinds.map(|kind| kind.name().to_owned()).collect()
+        let names = kinds.map(StepKind::name).chain([differences::CAPABILITY]);
+        names.map(str::to_owned).collect()
     }
 
     fn all() -> impl Iterator<Item = StepKind> {

@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(3_600);
 
 #[derive(Parser)]
 struct Args {
-    /// Sizes of the database, ascending. The run needs disk space for four times the largest
+    /// Sizes of the database, ascending. The run needs disk space for five times the largest
     #[arg(long, value_delimiter = ',', default_value = "200,2000")]
     megabytes: Vec<u64>,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
@@ -83,24 +83,18 @@ async fn measure_speed(fleet: &Fleet, database: &str, megabytes: u64, rounds: u8
     }
     postgres.ask(database, "VACUUM").await?;
     let file = fleet.dir().join("plain.dump").display().to_string();
+    let compressed = format!("{file}.zst");
+    run(postgres, "pg_dump", &["-Fc", "-Z0", "-f", &file, database]).await?;
     let [mut dumps, mut backups, mut loads, mut restores] = [const { Vec::new() }; 4];
     for _ in 0..rounds {
-        dumps.push(
-            seconds(
-                postgres,
-                run(postgres, "pg_dump", &["-Fc", "-f", &file, database]),
-            )
-            .await?,
-        );
+        dumps.push(seconds(postgres, dump_with_zstd(postgres, database, &compressed)).await?);
         backups.push(seconds(postgres, back_up(fleet)).await?);
         postgres.ask("postgres", "CREATE DATABASE plain").await?;
-        loads.push(
-            seconds(
-                postgres,
-                run(postgres, "pg_restore", &["-Ox", "-d", "plain", &file]),
-            )
-            .await?,
-        );
+        let load = async {
+            run(postgres, "pg_restore", &["-Ox", "-j2", "-d", "plain", &file]).await?;
+            postgres.ask("plain", "ANALYZE").await.map(drop)
+        };
+        loads.push(seconds(postgres, load).await?);
         postgres
             .ask("postgres", "DROP DATABASE plain WITH (FORCE)")
             .await?;
@@ -108,8 +102,8 @@ async fn measure_speed(fleet: &Fleet, database: &str, megabytes: u64, rounds: u8
         discard(fleet).await?;
     }
     for (what, ours, program, peer) in [
-        ("backup", backups, "pg_dump -Fc", dumps),
-        ("restore", restores, "pg_restore", loads),
+        ("backup", backups, "pg_dump -Fc with zstd", dumps),
+        ("restore", restores, "pg_restore -j2 and ANALYZE", loads),
     ] {
         let (ours, peer) = (median(&ours), median(&peer));
         println!(
@@ -225,6 +219,21 @@ async fn switch_over(fleet: &Fleet) -> Result<()> {
 async fn finish(fleet: &Fleet, operation: Option<Operation>) -> Result<()> {
     let ended = tenants::ended(fleet.api(), &operation.context("no operation")?.id, TIMEOUT).await?;
     ensure!(ended.state() == operation::State::Done, "{ended:?}");
+    Ok(())
+}
+
+/// Through a pipe, because `pg_dump` has zstd only since PostgreSQL 16.
+async fn dump_with_zstd(postgres: &Postgres, database: &str, file: &str) -> Result<()> {
+    let script = r#"pg_dump -Fc -Z0 -U ctl_agent -h "$1" -p "$2" "$3" | zstd -qf -o "$4" && sync "$4""#;
+    let mut command = Command::new("bash");
+    command
+        .args(["-o", "pipefail", "-c", script, "dump"])
+        .arg(postgres.socket_dir());
+    let status = command
+        .args([&postgres.port().to_string(), database, file])
+        .status()
+        .await?;
+    ensure!(status.success(), "pg_dump or zstd failed");
     Ok(())
 }
 

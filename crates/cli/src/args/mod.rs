@@ -2,6 +2,7 @@
 
 pub(crate) mod claim;
 pub(crate) mod confirm;
+pub(crate) mod differences;
 pub(crate) mod dry_run;
 pub(crate) mod flags;
 pub(crate) mod locks;

@@ -11,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
 use super::transfer::{self, Connection, FRAME_BYTES_MAX, Stopped};
+use crate::args::differences::DifferencesArgs;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::tenant::create::{self, Create};
@@ -32,6 +33,8 @@ pub struct Import {
     #[arg(long, value_name = "FILE|URL")]
     from: String,
     #[command(flatten)]
+    differences: DifferencesArgs,
+    #[command(flatten)]
     create: Create,
 }
 
@@ -42,13 +45,21 @@ struct Dump {
     pg_dump: Option<Child>,
 }
 
-pub async fn run(Import { from, create: args }: Import, session: &Session) -> Result<(), Failure> {
+pub async fn run(
+    Import {
+        from,
+        differences,
+        create: args,
+    }: Import,
+    session: &Session,
+) -> Result<(), Failure> {
     let not_imported = format!("{} was not imported", args.slug);
     let dump = Dump::open(&from)
         .await
         .map_err(|failure| failure.doing(&not_imported))?;
     let import = v1::Import {
         schema_version: args.version(session).await?,
+        accept_differences: differences.accept_differences,
     };
     let Some(operation) = create::start(&args, 0, Some(import), session).await? else {
         return Ok(());

@@ -8,6 +8,7 @@ use reeve_client::v1;
 use serde::Serialize;
 
 use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, col, lines, rough, table, time, to_the_second, wide, wrap};
@@ -38,6 +39,8 @@ pub struct Recover {
     /// The lost group's name, to confirm; prompted for on a terminal
     #[arg(long, value_name = "GROUP")]
     confirm: Option<String>,
+    #[command(flatten)]
+    differences: DifferencesArgs,
     #[command(flatten)]
     trial: DryRunArgs,
 }
@@ -201,6 +204,7 @@ async fn recover(
         to_group: args.to.clone(),
         from_backup: args.from_backups,
         validate_only: args.trial.dry_run,
+        accept_differences: args.differences.accept_differences,
     };
     let response = session
         .api()?

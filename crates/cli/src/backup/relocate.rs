@@ -7,6 +7,7 @@ use reeve_client::v1;
 use serde::Serialize;
 
 use super::{finish, list, refused};
+use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
 use crate::failure::{Exit, Failure};
@@ -32,6 +33,8 @@ pub struct Move {
     #[arg(long, value_name = "GROUP|REGION")]
     to: String,
     #[command(flatten)]
+    differences: DifferencesArgs,
+    #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
     scheduling: SchedulingArgs,
@@ -50,6 +53,8 @@ pub struct Drain {
     /// A group or a region; by default the group's own region
     #[arg(long, value_name = "GROUP|REGION")]
     to: Option<String>,
+    #[command(flatten)]
+    differences: DifferencesArgs,
     #[command(flatten)]
     trial: DryRunArgs,
 }
@@ -81,6 +86,7 @@ pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
         to: args.to,
         turn: args.scheduling.wire(),
         validate_only: args.trial.dry_run,
+        accept_differences: args.differences.accept_differences,
     };
     if !args.trial.dry_run {
         session.say(&format!("{}: {}", plan.tenant, plan.pause()));
@@ -150,6 +156,7 @@ async fn move_one(session: &Session, args: &Drain, outcome: &mut Outcome) -> Res
         to: args.to.clone().unwrap_or_default(),
         turn: SchedulingArgs::queued().wire(),
         validate_only: args.trial.dry_run,
+        accept_differences: args.differences.accept_differences,
     };
     let operation = start(session, request, outcome)
         .await?

@@ -5,6 +5,7 @@ use reeve_client::v1::{self, restore_source::Source};
 
 use super::{LATEST, find, finish, list, refused};
 use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
 use crate::args::timestamp::Timestamp;
@@ -36,6 +37,8 @@ pub struct Restore {
     /// The tenant's slug, to confirm; prompted for on a terminal. Not needed with --as
     #[arg(long, value_name = "SLUG")]
     confirm: Option<String>,
+    #[command(flatten)]
+    differences: DifferencesArgs,
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
@@ -85,6 +88,8 @@ pub struct Undelete {
     /// Its slug, or its former id
     tenant: String,
     #[command(flatten)]
+    differences: DifferencesArgs,
+    #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
     wait: WaitArgs,
@@ -100,6 +105,7 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
         .any(|given| given.is_some());
     if has_own
         || args.time.is_some()
+        || args.differences.accept_differences
         || args.trial.dry_run
         || args.wait.no_wait
         || args.scheduling.wire().is_some()
@@ -143,6 +149,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
             source,
             slug: new,
             validate_only: args.trial.dry_run,
+            accept_differences: args.differences.accept_differences,
         };
         let response = session.api()?.backups().clone_tenant(session.ask(request)).await;
         (
@@ -165,6 +172,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
             source,
             turn: args.scheduling.wire(),
             validate_only: args.trial.dry_run,
+            accept_differences: args.differences.accept_differences,
         };
         let response = session
             .api()?
@@ -259,6 +267,7 @@ pub async fn undelete(args: Undelete, session: &Session) -> Result<(), Failure> 
         request_id: session.request_id(),
         tenant: tenant.clone(),
         validate_only: args.trial.dry_run,
+        accept_differences: args.differences.accept_differences,
     };
     let response = session
         .api()?

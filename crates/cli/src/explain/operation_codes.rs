@@ -97,15 +97,22 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "LOAD_FAILED",
-        "The dump cannot be read, or PostgreSQL rejected one of its statements. A dump runs with the \
-         privileges of the tenant's migration role. No database was replaced.",
-        "The message names the object, and PostgreSQL's log has the details. For an import, leave that \
-         object out of the dump.",
+        "The dump cannot be read, or holds large objects that the tenant may not have. No database was \
+         replaced.",
+        "Do what the message says. For an import, check that the dump is complete.",
+    ),
+    (
+        "RESTORE_DIFFERS",
+        "The loaded database is not the same as its source: an object or some rows could not be loaded, a \
+         constraint no longer holds, or a definition or a row hash differs. It was dropped, and no \
+         database was replaced.",
+        "The message names the differences, and PostgreSQL's log has the details. Correct them in the \
+         source, or repeat the command with `--accept-differences` to get everything else.",
     ),
     (
         "VERIFY_FAILED",
-        "The loaded database failed a check of its row counts, indexes, schema version or isolation, and \
-         was dropped. No database was replaced.",
+        "The loaded database breaks an isolation rule, and was dropped. \
+         No database was replaced.",
         "Use another backup, or remove what the message names from the dump.",
     ),
     (

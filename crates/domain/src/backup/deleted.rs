@@ -250,6 +250,9 @@ impl Workflow for FinalBackup {
 pub struct Undelete {
     pub tenant: TenantId,
     pub identity: Identity,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
 }
 
 pub(super) fn undelete(
@@ -263,7 +266,14 @@ pub(super) fn undelete(
     }
     let source = Source::of(super::find(state, &order.tenant, None)?);
     let create = Profile::of(state, &order.tenant)?.into_create(order.identity);
-    restore::into_new_tenant(state, at, actor, create, source, Purpose::Undelete(order.tenant))
+    let restore = restore::Restore::new(source, Purpose::Undelete(order.tenant));
+    restore::into_new_tenant(
+        state,
+        at,
+        actor,
+        create,
+        restore.accepting(order.accept_differences),
+    )
 }
 
 /// Gives an undeleted tenant the backups, the policy, the hold, the status and the principals of the one that it was.

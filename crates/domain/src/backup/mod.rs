@@ -5,6 +5,7 @@
 pub(crate) mod alerts;
 mod command;
 pub mod deleted;
+pub mod differences;
 pub mod expire;
 pub mod export;
 pub mod policy;

@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::take::Take;
-use super::{BackupRef, KeptDatabase, policy, window};
+use super::{BackupRef, KeptDatabase, differences, policy, window};
 use crate::group::{self, Group};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
@@ -29,6 +29,9 @@ pub struct Start {
     /// A group, or else a region. `None`: the region that it is in.
     pub to: Option<Name>,
     pub turn: SchedulingOptions,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
 }
 
 /// A move in progress.
@@ -38,6 +41,9 @@ pub struct Move {
     pub from: Name,
     pub to: Name,
     pub take: Take,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
 }
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
@@ -46,7 +52,11 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         from: tenant.placement.group.clone(),
         to: choose(state, tenant, order.to.as_ref())?,
         take: Take::new(state, tenant, &order.operation, super::Kind::Manual)?,
+        accept_differences: order.accept_differences,
     };
+    if task.accept_differences {
+        differences::check_supported(state, &task.to)?;
+    }
     let (source, target) = (&task.from, &task.to);
     let steps = [
         (Goal::CreateRoles, target),

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::deleted::{self, Identity, Profile};
 use super::take::Take;
 use super::wal_archive::ArchiveRef;
-use super::{Backup, BackupRef, DAMAGED, KeptDatabase, policy, window};
+use super::{Backup, BackupRef, DAMAGED, KeptDatabase, differences, policy, window};
 use crate::group;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
@@ -90,6 +90,9 @@ pub struct Restore {
     pub source: Source,
     pub purpose: Purpose,
     pub loaded: Option<Loaded>,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
 }
 
 /// The result of the step `load_database`.
@@ -99,6 +102,9 @@ pub struct Loaded {
     pub schema_version: u32,
     pub schema_checksum: String,
     pub rows: u64,
+    /// The first of the differences that were accepted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<String>,
 }
 
 /// Replaces a tenant's database.
@@ -111,6 +117,9 @@ pub struct Replace {
     /// The slug, typed again.
     pub confirm: String,
     pub turn: SchedulingOptions,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
 }
 
 /// Swaps the last replaced database back in, and keeps the present one in its place.
@@ -132,6 +141,9 @@ pub struct CloneTenant {
     pub point: Point,
     pub slug: Slug,
     pub identity: Identity,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
 }
 
 /// Creates a tenant from a dump.
@@ -141,6 +153,9 @@ pub struct Import {
     pub create: Create,
     /// `None`: as the dump's migration history says.
     pub schema_version: Option<u32>,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
 }
 
 /// Restores a tenant of a lost group on another group.
@@ -153,12 +168,15 @@ pub struct Recover {
     pub to: Name,
     /// Uses its last verified backup, also if the lost group has a WAL archive.
     pub from_backup: bool,
+    /// Goes on although the loaded database differs from its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
 }
 
 pub(super) fn replace(state: &mut State, at: Stamp, actor: &str, order: Replace) -> Result<Change, Refusal> {
     state.tenant(&order.tenant)?.check_confirmed(&order.confirm)?;
     let source = Source::at(state, at, &order.tenant, &order.point, &order.operation)?;
-    let restore = Restore::new(source, Purpose::Replace);
+    let restore = Restore::new(source, Purpose::Replace).accepting(order.accept_differences);
     restore.start(state, at, actor, order.operation, order.tenant, order.turn)
 }
 
@@ -200,13 +218,13 @@ pub(super) fn clone_tenant(
         ..Profile::of(state, &order.original)?
     };
     let create = profile.into_create(order.identity);
+    let restore = Restore::new(source, Purpose::NewTenant(Some(order.original)));
     into_new_tenant(
         state,
         at,
         actor,
         create,
-        source,
-        Purpose::NewTenant(Some(order.original)),
+        restore.accepting(order.accept_differences),
     )
 }
 
@@ -220,7 +238,8 @@ pub(super) fn import(state: &mut State, at: Stamp, actor: &str, order: Import) -
     let source = Source::Upload {
         schema_version: order.schema_version,
     };
-    into_new_tenant(state, at, actor, order.create, source, Purpose::NewTenant(None))
+    let restore = Restore::new(source, Purpose::NewTenant(None)).accepting(order.accept_differences);
+    into_new_tenant(state, at, actor, order.create, restore)
 }
 
 pub(super) fn into_new_tenant(
@@ -228,12 +247,11 @@ pub(super) fn into_new_tenant(
     at: Stamp,
     actor: &str,
     create: Create,
-    source: Source,
-    purpose: Purpose,
+    restore: Restore,
 ) -> Result<Change, Refusal> {
     let (tenant, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
     tenant::reserve(state, at, create)?;
-    Restore::new(source, purpose).start(state, at, actor, operation, tenant, scheduling)
+    restore.start(state, at, actor, operation, tenant, scheduling)
 }
 
 /// The tenant is placed on its new group at once, so that this group's agents get its credential and HBA rules.
@@ -273,7 +291,7 @@ pub(super) fn recover(state: &mut State, at: Stamp, actor: &str, order: Recover)
         tenant.unready = None;
         Ok(())
     })?;
-    let restore = Restore::new(source, Purpose::Recover { from, status });
+    let restore = Restore::new(source, Purpose::Recover { from, status }).accepting(order.accept_differences);
     restore.start(
         state,
         at,
@@ -340,11 +358,19 @@ impl Source {
 }
 
 impl Restore {
-    fn new(source: Source, purpose: Purpose) -> Restore {
+    pub(super) fn new(source: Source, purpose: Purpose) -> Restore {
         Restore {
             source,
             purpose,
             loaded: None,
+            accept_differences: false,
+        }
+    }
+
+    pub(super) fn accepting(self, accept_differences: bool) -> Restore {
+        Restore {
+            accept_differences,
+            ..self
         }
     }
 
@@ -369,6 +395,9 @@ impl Restore {
             Purpose::NewTenant(_) | Purpose::Undelete(_) => (Kind::Onboard, [before, load, after].concat()),
             Purpose::Recover { .. } => (Kind::Recover, [before, load, after].concat()),
         };
+        if self.accept_differences {
+            differences::check_supported(state, &state.tenant(&tenant)?.placement.group)?;
+        }
         let new = NewTask {
             id,
             kind,

@@ -23,7 +23,56 @@ pub struct Manifest {
     pub schema_version: u32,
     /// From the same snapshot as the dump, sorted by name.
     pub tables: Vec<Table>,
+    /// `None` in a backup of release 0.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contents: Option<Contents>,
     pub parts: Parts,
+}
+
+/// What a loaded database is compared with, from the same snapshot as the dump.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    /// Of the way in which the hashes were made.
+    pub version: u32,
+    pub definitions: Vec<Definition>,
+    pub rows: Vec<RowSet>,
+    pub large_objects: Digest,
+    /// The materialized views and tables with generated columns whose computed values could not be read.
+    pub recomputed: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Definition {
+    /// With its kind, such as `index public.visit_day`.
+    pub name: String,
+    /// A hash that is the same in every version of PostgreSQL.
+    pub structure: String,
+    /// A hash of its expressions, as this major version renders them.
+    pub text: String,
+}
+
+/// The rows of a table, of all partitions of one, or of a materialized view.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowSet {
+    /// With its schema, quoted for SQL.
+    pub name: String,
+    pub is_view: bool,
+    /// Those that were hashed, in that order.
+    pub columns: Vec<String>,
+    pub digest: Digest,
+    /// The id of a block after the end of the dump that has the rows with their computed values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub block: Option<i64>,
+    /// The dump's entries that a load leaves out in favour of that block.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaces: Vec<i64>,
+}
+
+/// Of rows or large objects in any order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digest {
+    pub count: u64,
+    pub hash: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +80,7 @@ pub struct Table {
     /// With its schema, quoted for SQL.
     pub name: String,
     pub rows: u64,
-    /// Of its rows in any order, if that was asked for.
+    /// Of its rows in any order, for a move from or to an agent of release 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
 }

@@ -18,7 +18,7 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::{ObjectStoreExt, PutMode};
 
 pub use self::key::{create_key, read_key};
-pub use self::manifest::{Manifest, Table};
+pub use self::manifest::{Contents, Definition, Digest, Manifest, RowSet, Table};
 pub use self::parts::Parts;
 use crate::envelope::EnvelopeKey;
 use crate::store::{Reason, Store, StoreError};

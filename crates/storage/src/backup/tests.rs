@@ -24,6 +24,7 @@ async fn back_up(repository: &Repository, backup: &str, dump: &[u8]) -> Manifest
         database_bytes: 2,
         schema_version: 3,
         tables: Vec::new(),
+        contents: None,
         parts,
     };
     repository.commit(backup, &manifest).await.unwrap()

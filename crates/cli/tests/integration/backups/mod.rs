@@ -2,6 +2,7 @@
 
 mod damage;
 mod disk_full;
+mod exact;
 mod fixture;
 mod kills;
 mod point_in_time;

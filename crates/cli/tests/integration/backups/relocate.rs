@@ -54,7 +54,8 @@ async fn a_move_loses_no_row_and_a_failed_one_changes_nothing() -> Result<()> {
         .ask(&staged, "UPDATE patient SET sex = 'male' WHERE id = 1")
         .await?;
     failpoints.release()?;
-    app.undone(operation, "VERIFY_FAILED", "differ").await?;
+    app.undone(operation, "RESTORE_DIFFERS", "rows that differ")
+        .await?;
     app.expect_digest("hue", &before).await?;
     app.admit("hue", 1).await?;
     expect_left(&fleet, TARGET, "0|0").await?;

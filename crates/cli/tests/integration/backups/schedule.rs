@@ -53,7 +53,7 @@ async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
     let corrupt = "SET session_replication_role = replica; INSERT INTO ward.visit VALUES (-1, current_date)";
     app.sql("hue", corrupt).await?;
     app.back_up("hue").await?;
-    app.expect("backup verify hue --drill", 8, &["LOAD_FAILED", "foreign key"])?;
+    app.expect("backup verify hue --drill", 8, &["RESTORE_DIFFERS", "ward.visit"])?;
     app.eventually("alert ls", |alerts| {
         alerts.to_string().contains("RestoreDrillFailed")
     })

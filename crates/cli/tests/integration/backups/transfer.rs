@@ -82,19 +82,22 @@ async fn bad_dumps_leave_nothing(app: &Hospitals<'_>) -> Result<()> {
         )
     };
     for (sql, reason) in [
-        (while_loading("CREATE ROLE intruder SUPERUSER"), "LOAD_FAILED"),
-        (while_loading("SET ROLE ctl_agent"), "LOAD_FAILED"),
+        (while_loading("CREATE ROLE intruder SUPERUSER"), "RESTORE_DIFFERS"),
+        (while_loading("SET ROLE ctl_agent"), "RESTORE_DIFFERS"),
         (
             while_loading(&format!("GRANT {neighbour} TO SESSION_USER")),
-            "LOAD_FAILED",
+            "RESTORE_DIFFERS",
         ),
-        (while_loading("PERFORM pg_read_file('PG_VERSION')"), "LOAD_FAILED"),
-        (while_loading(&format!("RAISE '{NAME}'")), "LOAD_FAILED"),
+        (
+            while_loading("PERFORM pg_read_file('PG_VERSION')"),
+            "RESTORE_DIFFERS",
+        ),
+        (while_loading(&format!("RAISE '{NAME}'")), "RESTORE_DIFFERS"),
         ("CREATE EXTENSION file_fdw".to_owned(), "EXTENSION"),
         ("SELECT lo_create(0)".to_owned(), "large objects"),
         (
             "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'".to_owned(),
-            "LOAD_FAILED",
+            "RESTORE_DIFFERS",
         ),
     ] {
         source.ask("postgres", "CREATE DATABASE source").await?;

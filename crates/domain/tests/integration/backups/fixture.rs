@@ -146,6 +146,7 @@ impl TestCluster {
                 point,
                 confirm,
                 turn: Default::default(),
+                accept_differences: false,
             })
         })
     }
@@ -179,6 +180,7 @@ impl TestCluster {
         let order = Undelete {
             tenant: tenant(former),
             identity: identity(new),
+            accept_differences: false,
         };
         self.backup(backup::Command::Undelete(Box::new(order)))?;
         Ok(OperationId::from_random(new))
@@ -213,6 +215,7 @@ impl TestCluster {
                     schema_version: LOADED_VERSION,
                     schema_checksum: "10aded".into(),
                     rows: 42,
+                    differences: Vec::new(),
                 }))
             }
             _ => None,

@@ -124,6 +124,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 point: Point::Time(1_000_001),
                 confirm: confirm(),
                 turn: scheduling,
+                accept_differences: false,
             }),
         ),
         (
@@ -142,6 +143,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 point: Point::Backup(backup),
                 slug: Slug::parse("copy").unwrap(),
                 identity: identity(7),
+                accept_differences: false,
             })),
         ),
         (
@@ -149,6 +151,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Backup::Undelete(Box::new(deleted::Undelete {
                 tenant: tenant(),
                 identity: identity(7),
+                accept_differences: false,
             })),
         ),
         (
@@ -156,6 +159,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Backup::Import(Box::new(Import {
                 create: world.order(7, "hue", "vn", None),
                 schema_version: Some(3),
+                accept_differences: false,
             })),
         ),
         (
@@ -166,6 +170,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 from: name("vn-1"),
                 to: name("vn-2"),
                 from_backup: true,
+                accept_differences: false,
             }),
         ),
         (
@@ -182,12 +187,15 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 operation: operation(),
                 to: Some(name("vn-2")),
                 turn: scheduling,
+                accept_differences: false,
             }),
         ),
         ("Backup.ReportWalArchive", wal_report()),
     ];
     assert_eq!(orders.len(), gold::variants::<Backup>().len());
+    let accepting = Vec::from_iter(orders.iter().filter_map(|(_, order)| accepting(order.clone())));
     let mut commands = Vec::from(orders.map(|(file, order)| (file, Command::Backup(order))));
+    commands.extend(accepting);
 
     let delete = Delete {
         tenant: tenant(),
@@ -206,6 +214,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         world.start_backup(2).unwrap(),
         world.start_restore(1, Point::Latest).unwrap(),
     ];
+    let differing = super::differences::loaded_with_difference(&world, &steps[1]);
+    commands.push(("ReportStep.DatabaseLoaded.differences", differing));
     let [taken, loaded] = steps.map(|id| Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap()));
     commands.extend([
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
@@ -220,6 +230,24 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("ReportStep.DatabaseLoaded", loaded),
     ]);
     commands
+}
+
+/// The same order with `accept_differences`, if it has that field.
+fn accepting(mut order: Backup) -> Option<(&'static str, Command)> {
+    let (file, field) = match &mut order {
+        Backup::Restore(order) => ("Backup.Restore.accept_differences", &mut order.accept_differences),
+        Backup::Clone(order) => ("Backup.Clone.accept_differences", &mut order.accept_differences),
+        Backup::Undelete(order) => (
+            "Backup.Undelete.accept_differences",
+            &mut order.accept_differences,
+        ),
+        Backup::Import(order) => ("Backup.Import.accept_differences", &mut order.accept_differences),
+        Backup::Recover(order) => ("Backup.Recover.accept_differences", &mut order.accept_differences),
+        Backup::Move(order) => ("Backup.Move.accept_differences", &mut order.accept_differences),
+        _ => return None,
+    };
+    *field = true;
+    Some((file, Command::Backup(order)))
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Backups, restores and their schedules, with simulated agents.
 
 mod deletion;
+pub mod differences;
 pub mod fixture;
 pub mod golden;
 mod locks;

@@ -16,6 +16,7 @@ fn start(world: &mut TestCluster, to: Option<&str>) -> Result<OperationId, Refus
             operation,
             to: to.map(name),
             turn: Default::default(),
+            accept_differences: false,
         })
     })
 }

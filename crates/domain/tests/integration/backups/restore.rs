@@ -60,6 +60,7 @@ fn a_restore_needs_the_slug_and_a_backup_of_that_tenant() {
             point: Point::Latest,
             confirm: "cho-ray".into(),
             turn: Default::default(),
+            accept_differences: false,
         })
     });
     assert_eq!(unconfirmed, Err(Refusal::ConfirmationMissing("bach-mai".into())));
@@ -132,6 +133,7 @@ fn a_clone_or_an_import_is_a_new_tenant_or_leaves_nothing() {
             point: Point::Latest,
             slug: Slug::parse("copy").unwrap(),
             identity: identity(number),
+            accept_differences: false,
         }))
     };
     world.backup(clone(7)).unwrap();
@@ -141,6 +143,7 @@ fn a_clone_or_an_import_is_a_new_tenant_or_leaves_nothing() {
     let import = Import {
         create: world.order(9, "imported", "eu", None),
         schema_version: Some(LOADED_VERSION),
+        accept_differences: false,
     };
     world.backup(backup::Command::Import(Box::new(import))).unwrap();
     for number in [8, 9] {
@@ -163,6 +166,7 @@ fn recover(world: &mut TestCluster, number: u64, to: &str) -> Result<OperationId
             from: name("vn-1"),
             to: name(to),
             from_backup: false,
+            accept_differences: false,
         })
     })
 }

@@ -199,6 +199,7 @@ fn a_lost_group_is_recovered_from_a_backup_only_if_that_is_newer() {
                 from: name("vn-1"),
                 to: name("vn-2"),
                 from_backup,
+                accept_differences: false,
             })
         };
         let operation = world.start(recover).unwrap();

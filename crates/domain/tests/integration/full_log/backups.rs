@@ -2,6 +2,7 @@
 
 use reeve_domain::backup::restore::Point;
 
+use crate::backups::differences;
 use crate::backups::fixture::{DAY, add_store, announce};
 use crate::fixture::TestCluster;
 
@@ -17,6 +18,15 @@ pub fn life_cycle(world: &mut TestCluster) {
     world.back_up(90);
     let restore = world.start_restore(90, Point::Latest).unwrap();
     world.finish(&restore);
+    differences::announce_capability(world, "eu-1");
+    let accepting = world
+        .start(|operation| differences::restore_accepting(90, "lyon", operation))
+        .unwrap();
+    world
+        .say(differences::loaded_with_difference(world, &accepting))
+        .outcome
+        .unwrap();
+    world.finish(&accepting);
     world.now += 400 * DAY;
     for _ in 0..4 {
         world.run_schedule();

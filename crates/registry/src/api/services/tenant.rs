@@ -37,6 +37,7 @@ impl TenantService for TenantHandler {
             Some(import) => Command::Backup(backup::Command::Import(Box::new(Import {
                 create: order,
                 schema_version: import.schema_version,
+                accept_differences: import.accept_differences,
             }))),
             None => Command::CreateTenant(order),
         };

@@ -238,6 +238,7 @@ impl BackupService for BackupHandler {
             point,
             confirm: wire.confirm,
             turn: scheduling,
+            accept_differences: wire.accept_differences,
         });
         let operation = self
             .start(&call, permit, key, command, wire.validate_only)
@@ -297,6 +298,7 @@ impl BackupService for BackupHandler {
             point,
             slug,
             identity: generate::identity(&self.ctx.node.authority)?,
+            accept_differences: wire.accept_differences,
         }));
         let operation = self
             .start(&call, permit, key, command, wire.validate_only)
@@ -324,6 +326,7 @@ impl BackupService for BackupHandler {
         let command = Command::Undelete(Box::new(deleted::Undelete {
             tenant: found.ok_or_else(missing)?.clone(),
             identity: generate::identity(&self.ctx.node.authority)?,
+            accept_differences: wire.accept_differences,
         }));
         let operation = self
             .start(&call, permit, key, command, wire.validate_only)
@@ -346,6 +349,7 @@ impl BackupService for BackupHandler {
             from,
             to,
             from_backup: wire.from_backup,
+            accept_differences: wire.accept_differences,
         });
         let operation = self
             .start(&call, permit, key, command, wire.validate_only)
@@ -369,6 +373,7 @@ impl BackupService for BackupHandler {
             operation: new_operation(),
             to,
             turn: scheduling,
+            accept_differences: wire.accept_differences,
         });
         let intent = intent(command, key);
         let outcome = self

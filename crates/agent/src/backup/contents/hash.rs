@@ -1,0 +1,93 @@
+//! Hashes rows in `COPY`'s text format, and large objects, so that their order does not matter.
+//!
+//! The hash finds accidents. The store's encryption is what finds tampering.
+
+use std::hash::Hasher;
+
+use reeve_storage::backup::Digest;
+use siphasher::sip128::{Hasher128, SipHasher13};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::backup) struct Sum {
+    pub(in crate::backup) count: u64,
+    hashes: u128,
+}
+
+impl Sum {
+    /// Adds one row, with its line feed.
+    pub(in crate::backup) fn add_row(&mut self, row: &[u8]) {
+        self.add(SipHasher13::new().hash(row).as_u128());
+    }
+
+    /// Adds whole rows. With `fields`, only those fields of each, in that order.
+    pub(in crate::backup) fn add_rows(&mut self, rows: &[u8], fields: Option<&[usize]>) {
+        let mut start = 0;
+        for end in memchr::memchr_iter(b'\n', rows) {
+            match fields {
+                None => self.add_row(&rows[start..=end]),
+                Some(fields) => {
+                    let all: Vec<&[u8]> = rows[start..end].split(|byte| *byte == b'\t').collect();
+                    let chosen: Vec<&[u8]> = fields.iter().filter_map(|at| all.get(*at).copied()).collect();
+                    let mut row = chosen.join(&b'\t');
+                    row.push(b'\n');
+                    self.add_row(&row);
+                }
+            }
+            start = end + 1;
+        }
+    }
+
+    pub(in crate::backup) fn add_large_object(&mut self, object: &LargeObject) {
+        self.add(object.0.finish128().as_u128());
+    }
+
+    pub(in crate::backup) fn digest(self) -> Digest {
+        Digest {
+            count: self.count,
+            hash: format!("{:032x}", self.hashes),
+        }
+    }
+
+    fn add(&mut self, hash: u128) {
+        self.count += 1;
+        self.hashes = self.hashes.wrapping_add(hash);
+    }
+}
+
+pub(in crate::backup) struct LargeObject(SipHasher13);
+
+impl LargeObject {
+    pub(in crate::backup) fn new(oid: u32) -> LargeObject {
+        LargeObject(SipHasher13::new_with_keys(oid.into(), 0))
+    }
+
+    pub(in crate::backup) fn write(&mut self, bytes: &[u8]) {
+        self.0.write(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sum(rows: &str, fields: Option<&[usize]>) -> Sum {
+        let mut sum = Sum::default();
+        sum.add_rows(rows.as_bytes(), fields);
+        sum
+    }
+
+    #[test]
+    fn the_order_of_rows_and_columns_does_not_matter_and_values_do() {
+        let expected = sum("1\ta\n2\tb\n", None);
+        assert_eq!(sum("2\tb\n1\ta\n", None), expected);
+        assert_eq!(sum("b\tx\t2\na\ty\t1\n", Some(&[2, 0])), expected);
+        assert_ne!(sum("1\tb\n2\ta\n", None), expected);
+        assert_ne!(sum("1\ta\n1\ta\n", None), sum("2\tb\n2\tb\n", None));
+    }
+
+    /// Stored backups hold such hashes.
+    #[test]
+    fn the_hash_of_a_row_never_changes() {
+        assert_eq!(sum("1\tLan\n", None).digest().hash, "PINNED");
+    }
+}

@@ -1,0 +1,64 @@
+//! Accepting differences between a loaded database and its source.
+
+use reeve_domain::backup::restore::{Point, Replace};
+use reeve_domain::backup::{self, differences};
+use reeve_domain::group::ReportMember;
+use reeve_domain::operation::{Outcome, Status, StepResult, Task};
+use reeve_domain::{Command, OperationId, version};
+
+use super::fixture::*;
+use crate::fixture::{TestCluster, name};
+
+pub fn announce_capability(world: &mut TestCluster, agent: &str) {
+    let agent = name(agent);
+    let members = &world.state.group_of_agent(&agent).unwrap().members;
+    let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
+    facts.steps.insert(differences::CAPABILITY.to_owned());
+    world
+        .say(Command::ReportMember(ReportMember { agent, facts }))
+        .outcome
+        .unwrap();
+}
+
+pub fn restore_accepting(number: u64, slug: &str, operation: OperationId) -> backup::Command {
+    backup::Command::Restore(Replace {
+        tenant: tenant(number),
+        operation,
+        point: Point::Latest,
+        confirm: slug.into(),
+        turn: Default::default(),
+        accept_differences: true,
+    })
+}
+
+/// The report of a load that has accepted a difference.
+pub fn loaded_with_difference(world: &TestCluster, operation: &OperationId) -> Command {
+    let mut report = world.step_report(operation, Outcome::Done).unwrap();
+    let Some(StepResult::DatabaseLoaded(loaded)) = &mut report.result else {
+        panic!("{report:?}");
+    };
+    loaded.differences = vec!["index public.by_name is missing".to_owned()];
+    Command::ReportStep(report)
+}
+
+#[test]
+fn accepting_differences_needs_version_10_and_an_agent_that_can() {
+    let mut world = cluster();
+    world.back_up(1);
+    let accepting = |operation| restore_accepting(1, "cho-ray", operation);
+    let command = Command::Backup(accepting(OperationId::from_random(99)));
+    assert_eq!(version::since(&command), version::CHECKED_RESTORES);
+    assert_refused(world.start(accepting), "upgrade agent vn-1");
+
+    announce_capability(&mut world, "vn-1");
+    let operation = world.start(accepting).unwrap();
+    let report = loaded_with_difference(&world, &operation);
+    assert_eq!(version::since(&report), version::CHECKED_RESTORES);
+    world.say(report).outcome.unwrap();
+    let Some(Task::Restore(restore)) = world.op(&operation).task.as_deref() else {
+        panic!("it is no restore");
+    };
+    assert!(restore.accept_differences);
+    assert_eq!(restore.loaded.as_ref().unwrap().differences.len(), 1);
+    assert_eq!(world.finish(&operation), Status::Done);
+}

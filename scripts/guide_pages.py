@@ -96,8 +96,8 @@ TENANT_IN_USE = (
             "tenant undelete": "reeve tenant unhold cho-ray && reeve tenant delete cho-ray --confirm cho-ray",
             "--out cho-ray.dump": "rm cho-ray.dump",
         },
-        # The CLI's tests run these against servers of their own.
-        left_out=("s3://", "postgresql://"),
+        # The CLI's tests run these against servers of their own. This fleet is not ten minutes old.
+        left_out=("s3://", "postgresql://", "10 minutes ago"),
     ),
     Page("docs/guides/postgresql-settings.md", values={"8GB": "96MB", "4GB": "64MB"}),
 )

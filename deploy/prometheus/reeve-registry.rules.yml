@@ -372,6 +372,15 @@ groups:
           description: "Tenants whose backup could not be restored: {{ $value }}. `reeve alert ls` names them."
           runbook_url: docs/runbooks/RestoreDrillFailed.md
 
+      - alert: RestoreFailed
+        expr: max by (job, group) (reeve_restores_failed) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A restore failed in group {{ $labels.group }} of {{ $labels.job }}
+          description: "Tenants whose last restore failed: {{ $value }}. `reeve alert ls` names them."
+          runbook_url: docs/runbooks/RestoreFailed.md
+
       # Only for groups that have tenants, with or without a backup: a lost group stays fenced and exports 0 for good.
       # The delay allows for a first base backup.
       - alert: WalArchiveStalled

@@ -317,6 +317,7 @@ mod tests {
             "backup ls",
             "backup show",
             "backup verify",
+            "backup rm",
             "backup extract",
             "backup policy",
             "backup store add",

@@ -438,6 +438,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::SuspendTenant { .. } => ("tenant.suspend", String::new()),
         Command::ResumeTenant { .. } => ("tenant.resume", String::new()),
         Command::DeleteTenant(order) if order.skip_backup => ("tenant.delete", "no final backup".to_owned()),
+        Command::DeleteTenant(order) if order.skip_drill => ("tenant.delete", "no drill".to_owned()),
         Command::DeleteTenant(_) => ("tenant.delete", String::new()),
         Command::Backup(command) => command.summary(),
         Command::Migration(order) => order.summary(),

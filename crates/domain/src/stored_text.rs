@@ -7,7 +7,11 @@
 use crate::isolation::NOBODYS;
 
 /// Phrases as stored, and as shown.
-const PHRASES: [(&str, &str); 14] = [
+const PHRASES: [(&str, &str); 15] = [
+    (
+        "a deleted tenant can be restored only from a backup",
+        "no WAL archive is known to hold this deleted tenant, so it can be restored only from a backup",
+    ),
     ("has doors to change", "can have its allowlist changed"),
     ("has room for a", "has capacity for a"),
     ("waits for a person: ", "needs an operator: "),

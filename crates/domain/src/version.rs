@@ -18,6 +18,7 @@ use crate::ids::NodeId;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::Create;
+use crate::{alert, backup};
 
 /// The cluster versions that a program knows, both ends included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +100,11 @@ pub fn since(command: &Command) -> u32 {
         Command::Found(order) => order.version,
         Command::Backup(order) if differences::are_accepted_by(order) => CHECKED_RESTORES,
         Command::ReportStep(report) if differences::are_in(report.result.as_ref()) => CHECKED_RESTORES,
+        Command::Backup(backup::Command::Remove(_)) => CHECKED_RESTORES,
+        Command::DeleteTenant(order) if order.skip_drill => CHECKED_RESTORES,
+        Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind == alert::Kind::RestoreFailed) => {
+            CHECKED_RESTORES
+        }
         Command::Witness(witness) if witness.validity.is_some() => CERTIFICATE_EXPIRY,
         Command::UploadSchemaChunks(_) | Command::PushSchema(_) => SCHEMAS,
         Command::ReportMember(order) if order.facts.schemas.is_some() => SCHEMAS,

@@ -13,6 +13,8 @@ tests:
         values: '3x5 2x8'
       - series: 'reeve_restore_drills{job="reeve-registry", instance="n1", group="vn-1", result="failed"}'
         values: '0x5 1x8'
+      - series: 'reeve_restores_failed{job="reeve-registry", instance="n1", group="vn-1"}'
+        values: '0x5 1x3 0x4'
     alert_rule_test:
       - eval_time: 7m
         alertname: BackupOverdue
@@ -42,6 +44,20 @@ tests:
               summary: A restore drill failed in group vn-1 of reeve-registry
               description: "Tenants whose backup could not be restored: 1. `reeve alert ls` names them."
               runbook_url: docs/runbooks/RestoreDrillFailed.md
+      - eval_time: 6m
+        alertname: RestoreFailed
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: reeve-registry
+              group: vn-1
+            exp_annotations:
+              summary: A restore failed in group vn-1 of reeve-registry
+              description: "Tenants whose last restore failed: 1. `reeve alert ls` names them."
+              runbook_url: docs/runbooks/RestoreFailed.md
+      - eval_time: 11m
+        alertname: RestoreFailed
+        exp_alerts: []
 
   - interval: 1m
     input_series:

@@ -5,6 +5,7 @@ use std::time::Duration;
 use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::retention::{self, KeptAs};
 use reeve_domain::backup::store::{self, S3};
+use reeve_domain::backup::verify::Load;
 use reeve_domain::backup::{
     Backup, Catalog, Failure, Kind, Policy, Status, Store, deleted, policy, schedule,
 };
@@ -123,10 +124,16 @@ pub fn point_from_wire(wire: Option<&v1::RestoreSource>) -> Result<Point, BadFie
 /// A tenant's backups, newest first.
 pub fn backups(state: &State, tenant: &TenantId, now: Stamp) -> Vec<v1::Backup> {
     let reviewed = retention::review(state, tenant, now).into_iter().rev();
-    reviewed.map(|(one, kept_as)| backup(one, kept_as)).collect()
+    let convert = |(one, kept_as)| Some(backup(state.backups.get(tenant)?, one, kept_as));
+    reviewed.filter_map(convert).collect()
 }
 
-fn backup(from: &Backup, kept_as: Option<KeptAs>) -> v1::Backup {
+fn backup(catalog: &Catalog, from: &Backup, kept_as: Option<KeptAs>) -> v1::Backup {
+    let (drilled, load_failed) = match catalog.last_load(from) {
+        Some(Load::Drilled(at)) => (Some(at), None),
+        Some(Load::Failed(at)) => (None, Some(at)),
+        None => (None, None),
+    };
     let kind = match from.kind {
         Kind::Scheduled => v1::backup::Kind::Scheduled,
         Kind::Manual => v1::backup::Kind::Manual,
@@ -151,6 +158,8 @@ fn backup(from: &Backup, kept_as: Option<KeptAs>) -> v1::Backup {
         rows: from.rows,
         schema_version: from.schema_version,
         kept_as: kept_as.map_or("", KeptAs::as_str).to_owned(),
+        drill_time: drilled.map(time::timestamp),
+        load_failure_time: load_failed.map(time::timestamp),
     }
 }
 
@@ -184,7 +193,7 @@ pub fn summary(state: &State, id: &TenantId, now: Stamp) -> v1::BackupSummary {
             .backups
             .iter()
             .fold(0, |sum, b| b.size_bytes.saturating_add(sum)),
-        latest: latest.map(|(one, kept_as)| backup(one, kept_as)),
+        latest: latest.map(|(one, kept_as)| backup(catalog, one, kept_as)),
         next_time: tenant
             .and_then(|t| schedule::next_backup(state, t))
             .map(time::timestamp),
@@ -200,6 +209,8 @@ pub fn summary(state: &State, id: &TenantId, now: Stamp) -> v1::BackupSummary {
         replaced: replaced.collect(),
         delete_time: deleted::get(state, id).map(|deleted| time::timestamp(deleted.at)),
         undelete_until: deleted::undelete_until(state, id).map(time::timestamp),
-        window: tenant.map(|tenant| wal_archive::window(state, tenant, now)),
+        window: Some(wal_archive::window(state, id, now))
+            .filter(|window| tenant.is_some() || !window.ranges.is_empty()),
+        restore_error: error(&catalog.restore_failure),
     }
 }

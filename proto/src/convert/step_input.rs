@@ -3,7 +3,7 @@
 use reeve_domain::backup::relocate::Move;
 use reeve_domain::backup::restore::{Loaded, Restore, Source};
 use reeve_domain::backup::take::{Take, Taken};
-use reeve_domain::backup::{self, BackupRef, deleted, differences};
+use reeve_domain::backup::{BackupRef, deleted, differences, former, self};
 use reeve_domain::operation::{Goal, StepResult, Task};
 use reeve_domain::{Operation, Stamp, State};
 
@@ -22,6 +22,9 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
     Some(match (operation.task.as_deref()?, goal) {
         (Task::Backup(take), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, take)),
         (Task::Delete(delete), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &delete.take)),
+        (Task::Delete(delete), Goal::LoadDatabase) => {
+            Input::LoadDatabase(load_backup(staged(), &delete.take.backup))
+        }
         (Task::Verify(verify), Goal::VerifyBackup) => Input::VerifyBackup(backup_ref(&verify.backup)),
         (Task::Verify(verify), Goal::LoadDatabase) => {
             Input::LoadDatabase(load_backup(staged(), &verify.backup))
@@ -111,7 +114,7 @@ fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> 
 }
 
 fn take_backup(state: &State, take: &Take) -> v1::TakeBackup {
-    let slug = deleted::slug_of(state, &take.backup.owner);
+    let slug = deleted::slug_of(state, former::current_id(state, &take.backup.owner));
     let mut backups = state.backups.values().flat_map(|catalog| &catalog.backups);
     v1::TakeBackup {
         backup: Some(backup_ref(&take.backup)),

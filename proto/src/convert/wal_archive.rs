@@ -3,7 +3,7 @@
 use reeve_domain::backup::wal_archive::{ArchiveRef, Contents, News, RANGES_MAX, Range};
 use reeve_domain::backup::window;
 use reeve_domain::values::Name;
-use reeve_domain::{Epoch, Stamp, State, Tenant};
+use reeve_domain::{Epoch, Stamp, State, TenantId};
 
 use crate::convert::{BadField, line, text, time};
 use crate::v1;
@@ -12,8 +12,8 @@ const ERROR_CHARS_MAX: usize = 400;
 const SEGMENT_NAME_BYTES: usize = 24;
 
 /// The times to which a tenant can be restored. Parts that touch are joined.
-pub fn window(state: &State, tenant: &Tenant, now: Stamp) -> v1::RestoreWindow {
-    let mut parts: Vec<Range> = window::of(state, tenant, now)
+pub fn window(state: &State, tenant: &TenantId, now: Stamp) -> v1::RestoreWindow {
+    let mut parts: Vec<Range> = window::including_former(state, tenant, now)
         .iter()
         .map(|part| part.range)
         .collect();
@@ -27,7 +27,7 @@ pub fn window(state: &State, tenant: &Tenant, now: Stamp) -> v1::RestoreWindow {
     });
     v1::RestoreWindow {
         ranges: parts.iter().map(range).collect(),
-        closed_reason: window::why_closed(state, tenant, now).unwrap_or_default(),
+        closed_reason: window::why_closed_of(state, tenant, now).unwrap_or_default(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Parses a point in time that has an offset or a time zone.
+//! Parses a point in time: with an offset or a time zone, as a time ago, or `latest`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,14 +6,98 @@ use std::str::FromStr;
 use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
+use jiff::{Span, SpanRelativeTo};
+use reeve_client::v1::RestoreWindow;
 
-const EXAMPLES: &str = "write it as 2026-03-01T14:30:05+07:00, '2026-03-01 07:30:05 UTC' or '2026-03-01 14:30:05 Asia/Ho_Chi_Minh'";
+const EXAMPLES: &str = "write it as 2026-03-01T14:30:05+07:00, '2026-03-01 07:30:05 UTC', '2026-03-01 14:30:05 Asia/Ho_Chi_Minh', '10m ago' or latest";
+
+/// The value of `--time`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TimeArg {
+    /// As it was typed.
+    text: String,
+    meaning: Meaning,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Meaning {
+    Latest,
+    /// Counted back from when the command started.
+    Ago(Timestamp),
+    At(Timestamp),
+}
+
+impl TimeArg {
+    /// The instant. `None` for `latest`.
+    pub fn fixed(&self) -> Option<Timestamp> {
+        match self.meaning {
+            Meaning::Latest => None,
+            Meaning::Ago(time) | Meaning::At(time) => Some(time),
+        }
+    }
+
+    /// The instant, and a line that says how the text was understood. `None` for `latest` in an empty window.
+    pub fn resolve(&self, window: &RestoreWindow) -> Option<(Timestamp, String)> {
+        let time = self.fixed().or_else(|| {
+            let end = window.ranges.last()?.end_time?;
+            jiff::Timestamp::new(end.seconds, end.nanos).ok().map(Timestamp)
+        })?;
+        let how = match (self.meaning, window.closed_reason.as_str()) {
+            (Meaning::Latest, "") => ", the last time that can be restored".to_owned(),
+            (Meaning::Latest, why) => format!(", the last time that can be restored, because {why}"),
+            (Meaning::Ago(_), _) => ", by this machine's clock".to_owned(),
+            (Meaning::At(_), _) => String::new(),
+        };
+        Some((time, format!("--time '{}' means {time}{how}", self.text)))
+    }
+
+    fn parse(text: &str, now: jiff::Timestamp) -> Result<TimeArg, String> {
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let lower = text.to_ascii_lowercase();
+        let meaning = match lower.strip_suffix("ago") {
+            _ if lower == "latest" => Meaning::Latest,
+            // A zone's name can end in "ago" too, as America/Chicago does.
+            Some(length) if !length.contains('/') => Meaning::Ago(ago(length.trim(), now)?),
+            _ if ago(&lower, now).is_ok() && !lower.contains(':') => {
+                return Err(format!("it is a length of time; write '{text} ago'"));
+            }
+            _ => Meaning::At(text.parse()?),
+        };
+        Ok(TimeArg { text, meaning })
+    }
+}
+
+impl FromStr for TimeArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<TimeArg, String> {
+        TimeArg::parse(text, jiff::Timestamp::now())
+    }
+}
+
+/// A day is 24 hours. Months and years have no fixed length, and are refused.
+fn ago(length: &str, now: jiff::Timestamp) -> Result<Timestamp, String> {
+    let span = length.parse::<Span>();
+    let length = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+    let length = length.ok().filter(|length| !length.is_negative()).ok_or(
+        "give a number of seconds, minutes, hours, days or weeks, as in '10m ago' or '1 hour 30 minutes ago'",
+    )?;
+    Timestamp::new(now.checked_sub(length).unwrap_or(jiff::Timestamp::MIN))
+}
 
 /// An instant, to the microsecond. It is displayed in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timestamp(jiff::Timestamp);
 
 impl Timestamp {
+    fn new(instant: jiff::Timestamp) -> Result<Timestamp, String> {
+        let instant = jiff::Timestamp::from_microsecond(instant.as_microsecond()).ok();
+        let instant = instant.filter(|instant| instant.as_microsecond() >= 0);
+        instant
+            .map(Timestamp)
+            .ok_or_else(|| "it is before 1970".to_owned())
+    }
+
     pub fn to_wire(self) -> prost_types::Timestamp {
         prost_types::Timestamp {
             seconds: self.0.as_second(),
@@ -51,11 +135,7 @@ impl FromStr for Timestamp {
             .unambiguous();
         let instant =
             instant.map_err(|_| "the clocks changed then, so it occurred twice or never; add its offset")?;
-        let instant = jiff::Timestamp::from_microsecond(instant.as_microsecond()).ok();
-        let instant = instant.filter(|instant| instant.as_second() >= 0);
-        instant
-            .map(Timestamp)
-            .ok_or_else(|| "it is before 1970".to_owned())
+        Timestamp::new(instant)
     }
 }
 
@@ -114,6 +194,72 @@ mod tests {
         }
         let exact: Timestamp = "1970-01-01 00:00:01.000002+00".parse().unwrap();
         assert_eq!((exact.to_wire().seconds, exact.to_wire().nanos), (1, 2_000));
+    }
+
+    fn at_noon(text: &str) -> Result<TimeArg, String> {
+        TimeArg::parse(text, "2026-03-01T12:00:00Z".parse().unwrap())
+    }
+
+    #[test]
+    fn a_time_ago_is_counted_back_from_now() {
+        for (text, expected) in [
+            ("10m ago", "2026-03-01T11:50:00Z"),
+            ("10 minutes ago", "2026-03-01T11:50:00Z"),
+            (" 10  Min AGO ", "2026-03-01T11:50:00Z"),
+            ("1 hour 30 minutes ago", "2026-03-01T10:30:00Z"),
+            ("1.5h ago", "2026-03-01T10:30:00Z"),
+            ("45 seconds ago", "2026-03-01T11:59:15Z"),
+            ("2 days ago", "2026-02-27T12:00:00Z"),
+            ("1w ago", "2026-02-22T12:00:00Z"),
+            ("2026-03-01 05:00 America/Chicago", "2026-03-01T11:00:00Z"),
+        ] {
+            let time = at_noon(text).map(|time| time.fixed().unwrap().to_string());
+            assert_eq!(time.as_deref(), Ok(expected), "{text}");
+        }
+        for (text, why) in [
+            ("10m", "write '10m ago'"),
+            ("10 ago", "give a number of"),
+            ("ago", "give a number of"),
+            ("-10m ago", "give a number of"),
+            ("10m ago ago", "give a number of"),
+            ("1 month ago", "give a number of"),
+            ("7000000 days ago", "before 1970"),
+            ("yesterday", "'10m ago' or latest"),
+            ("14:30:05", "not a date and time"),
+        ] {
+            let error = at_noon(text).unwrap_err();
+            assert!(error.contains(why), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_meaning_is_shown_in_utc() {
+        for (text, meaning) in [
+            ("10m ago", "2026-03-01T11:50:00Z, by this machine's clock"),
+            ("2026-03-01 14:30 +07", "2026-03-01T07:30:00Z"),
+        ] {
+            let (_, line) = at_noon(text).unwrap().resolve(&RestoreWindow::default()).unwrap();
+            assert_eq!(line, format!("--time '{text}' means {meaning}"));
+        }
+    }
+
+    #[test]
+    fn latest_is_the_end_of_the_window() {
+        let latest = at_noon("Latest").unwrap();
+        let mut window = RestoreWindow::default();
+        assert_eq!(latest.resolve(&window), None);
+        for seconds in [5, 20] {
+            window.ranges.push(reeve_client::v1::TimeRange {
+                start_time: None,
+                end_time: Some(prost_types::Timestamp { seconds, nanos: 0 }),
+            });
+        }
+        let (time, line) = latest.resolve(&window).unwrap();
+        assert_eq!(time.to_wire().seconds, 20);
+        assert!(line.ends_with("the last time that can be restored"), "{line}");
+        window.closed_reason = "it was deleted".to_owned();
+        let (_, line) = latest.resolve(&window).unwrap();
+        assert!(line.ends_with("restored, because it was deleted"), "{line}");
     }
 
     #[test]

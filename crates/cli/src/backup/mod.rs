@@ -7,6 +7,7 @@ pub(crate) mod import;
 mod policy;
 pub(crate) mod recover;
 pub(crate) mod relocate;
+mod remove;
 pub(crate) mod restore;
 mod store;
 mod transfer;
@@ -45,6 +46,7 @@ enum Verb {
     )]
     Show(Which),
     Verify(Verify),
+    Rm(remove::Remove),
     Extract(Box<extract::Extract>),
     Policy(policy::Policy),
     /// Add, list and remove the folders and buckets that hold backups
@@ -55,7 +57,7 @@ enum Verb {
 /// Back up a tenant now
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup create cho-ray\n\nThe tenant stays in use. The backup is taken on a standby if there is one, and is complete only after it has been read back and verified."
+    after_help = "Examples:\n  reeve backup create cho-ray\n\nThe tenant stays in use. The backup is taken on a standby if there is one, and is complete only after it has been read back. `reeve backup verify --drill` shows whether it also restores."
 )]
 struct Create {
     /// The tenant's id or slug
@@ -117,6 +119,7 @@ pub async fn run(backup: Backup, session: &Session) -> Result<(), Failure> {
             session.print(&views::Backup::from(backup))
         }
         Verb::Verify(args) => verify(args, session).await,
+        Verb::Rm(args) => remove::run(args, session).await,
         Verb::Extract(args) => extract::run(*args, session).await,
         Verb::Policy(args) => policy::run(args, session).await,
         Verb::Store(verb) => store::run(verb, session).await,

@@ -19,7 +19,7 @@ use crate::session::{self, Session};
 pub struct Policy {
     /// The tenant's id or slug; without it, the default of all tenants that have no policy of their own
     tenant: Option<String>,
-    /// The time between backups, such as 6h, or `off`
+    /// The time between backups, such as 6h. `off` also turns off first backups and drills of new schema versions
     #[arg(long, value_parser = interval, value_name = "TIME")]
     every: Option<Duration>,
     /// Keep every backup for this many days
@@ -34,7 +34,7 @@ pub struct Policy {
     /// Keep the first backup of each year for this many years
     #[arg(long, value_name = "N")]
     yearly: Option<u32>,
-    /// The time between restore drills, or `off`
+    /// The time between restore drills. `off` also turns off drills of new schema versions
     #[arg(long, value_parser = interval, value_name = "TIME")]
     drill_every: Option<Duration>,
     /// How long a database that a restore replaced is kept for `reeve restore undo`

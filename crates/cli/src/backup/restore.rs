@@ -8,7 +8,7 @@ use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
-use crate::args::timestamp::Timestamp;
+use crate::args::timestamp::TimeArg;
 use crate::failure::{Exit, Failure};
 use crate::output::{time, to_the_second};
 use crate::session::Session;
@@ -19,7 +19,7 @@ use crate::wait::WaitArgs;
 #[command(
     subcommand_negates_reqs = true,
     group = ArgGroup::new("source").required(true).args(["backup", "time"]),
-    after_help = "Examples:\n  reeve restore cho-ray --backup latest\n  reeve restore cho-ray --time 2026-03-14T09:26:53+07:00 --confirm cho-ray\n  reeve restore cho-ray --backup b_0123456789abcdef --as cho-ray-march\n  reeve restore undo cho-ray\n\nThe data is loaded under another name and verified while the tenant stays in use. Then its sessions are ended and the databases are swapped. The replaced database is kept, for 7 days by default."
+    after_help = "Examples:\n  reeve restore cho-ray --backup latest\n  reeve restore cho-ray --time 2026-03-14T09:26:53+07:00 --confirm cho-ray\n  reeve restore cho-ray --time '10 minutes ago' --as cho-ray-copy\n  reeve restore cho-ray --backup b_0123456789abcdef --as cho-ray-march\n  reeve restore undo cho-ray\n\nThe data is loaded under another name and verified while the tenant stays in use. Then its sessions are ended and the databases are swapped. The replaced database is kept, for 7 days by default."
 )]
 pub struct Restore {
     /// The tenant's id or slug
@@ -28,9 +28,9 @@ pub struct Restore {
     /// A backup's id, or `latest`
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
-    /// A time with an offset or a zone; `reeve backup ls TENANT` shows which times can be restored
+    /// A time with an offset or a zone, a time ago such as '10m ago', or `latest`; `reeve backup ls TENANT` shows which times can be restored
     #[arg(long, value_name = "TIMESTAMP")]
-    time: Option<Timestamp>,
+    time: Option<TimeArg>,
     /// Restore into a new tenant with this slug, and leave the original as it is
     #[arg(long = "as", value_name = "NEW_TENANT")]
     slug: Option<String>,
@@ -127,7 +127,12 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let summary = listed.summary.clone().unwrap_or_default();
     let (id, slug) = (summary.tenant_id, summary.slug);
     let (source, point) = match (args.time, args.backup) {
-        (Some(time), _) => (Source::Time(time.to_wire()), time.to_string()),
+        (Some(time), _) => {
+            let window = summary.window.unwrap_or_default();
+            let (time, meaning) = time.resolve(&window).ok_or_else(|| no_window(&slug, &window))?;
+            session.say(&meaning);
+            (Source::Time(time.to_wire()), time.to_string())
+        }
         // The id is sent, so that a backup that finishes after the confirmation is not the one restored.
         (None, backup) => {
             let backup = find(listed, backup.as_deref().unwrap_or(LATEST))?;
@@ -193,6 +198,16 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
         &args.wait,
     )
     .await
+}
+
+fn no_window(slug: &str, window: &v1::RestoreWindow) -> Failure {
+    let why = match window.closed_reason.as_str() {
+        "" => "no WAL archive holds it",
+        reason => reason,
+    };
+    let why = format!("--time latest: it cannot be restored to any time; {why}");
+    Failure::usage(format!("{slug} was not restored"), why)
+        .fix("restore its last backup with --backup latest")
 }
 
 async fn undo(args: Target, scheduling: SchedulingArgs, session: &Session) -> Result<(), Failure> {
@@ -277,6 +292,9 @@ pub async fn undelete(args: Undelete, session: &Session) -> Result<(), Failure> 
     let response = response.map_err(refused(format!("{tenant} was not undeleted")));
     let response = response.map_err(|failure| match failure.reason {
         Some(v1::ErrorReason::TenantNotFound) => failure.fix("`reeve backup ls` lists the deleted tenants that have backups"),
+        Some(v1::ErrorReason::BackupNotFound) => failure.fix(format!(
+            "if `reeve backup ls {tenant}` shows times that can be restored, run `reeve restore {tenant} --time latest --as NEW_TENANT`"
+        )),
         Some(v1::ErrorReason::ClaimTaken) => failure.fix(
             "free that claim, or run `reeve restore ID --backup latest --as NEW_TENANT` with its former id from `reeve backup ls`",
         ),

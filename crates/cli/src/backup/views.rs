@@ -182,6 +182,10 @@ pub struct Backup {
     owner_id: String,
     data_time: String,
     verify_time: String,
+    /// When a drill last restored it. Empty: it has only been read back, or has failed to load since.
+    drill_time: String,
+    /// When it failed to load, if that was the last attempt.
+    load_failure_time: String,
     size_bytes: u64,
     database_bytes: u64,
     rows: u64,
@@ -200,6 +204,8 @@ impl From<v1::Backup> for Backup {
             owner_id: backup.owner_id,
             data_time: time(backup.data_time),
             verify_time: time(backup.verify_time),
+            drill_time: time(backup.drill_time),
+            load_failure_time: time(backup.load_failure_time),
             size_bytes: backup.size_bytes,
             database_bytes: backup.database_bytes,
             rows: backup.rows,
@@ -209,14 +215,29 @@ impl From<v1::Backup> for Backup {
     }
 }
 
+impl Backup {
+    /// How far it has been checked. JSON has "verified" for each of the first three.
+    fn checked(&self) -> String {
+        match self.state.as_str() {
+            "verified" if !self.load_failure_time.is_empty() => "failed to load",
+            "verified" if !self.drill_time.is_empty() => "restored in a drill",
+            "verified" => "read back",
+            other => other,
+        }
+        .to_owned()
+    }
+}
+
 impl Show for Backup {
     fn page(&self) -> Page {
         pairs([
             ("backup", self.id.clone()),
             ("kind", self.kind.clone()),
-            ("state", self.state.clone()),
+            ("state", self.checked()),
             ("data as of", self.data_time.clone()),
             ("last read back", self.verify_time.clone()),
+            ("restored in a drill", self.drill_time.clone()),
+            ("failed to load", self.load_failure_time.clone()),
             ("store", self.store.clone()),
             ("stored under", self.owner_id.clone()),
             ("size", bytes(self.size_bytes)),
@@ -245,6 +266,7 @@ pub struct Summary {
     overdue: bool,
     backup_error: String,
     expiry_error: String,
+    restore_error: String,
     last_drill: Option<Drill>,
     replaced: Vec<Replaced>,
     delete_time: String,
@@ -327,6 +349,7 @@ impl From<v1::BackupSummary> for Summary {
             overdue: summary.overdue,
             backup_error: summary.backup_error,
             expiry_error: summary.expiry_error,
+            restore_error: summary.restore_error,
             last_drill: summary.last_drill.map(drill),
             replaced: summary.replaced.into_iter().map(replaced).collect(),
             delete_time: time(summary.delete_time),
@@ -354,6 +377,7 @@ impl Summary {
                     .is_some_and(|drill| !drill.error.is_empty()),
                 "drill failed",
             ),
+            (!self.restore_error.is_empty(), "restore failed"),
             (!self.expiry_error.is_empty(), "expiry failed"),
             (self.legal_hold, "legal hold"),
         ];
@@ -378,6 +402,7 @@ impl Show for Summary {
             let (from, until) = (to_the_second(&kept.replace_time), to_the_second(&kept.keep_until));
             format!("{from}, kept on {} until {until}", kept.group)
         });
+        let never = self.latest.is_some().then(|| "never".to_owned());
         let origin = if self.own_policy {
             ""
         } else {
@@ -405,10 +430,11 @@ impl Show for Summary {
             ),
             (
                 "last drill",
-                self.last_drill.as_ref().map(drill).unwrap_or_default(),
+                self.last_drill.as_ref().map(drill).or(never).unwrap_or_default(),
             ),
             ("replaced", replaced.collect::<Vec<_>>().join("\n")),
             ("backup error", self.backup_error.clone()),
+            ("restore error", self.restore_error.clone()),
             ("expiry error", self.expiry_error.clone()),
         ])
     }
@@ -447,7 +473,7 @@ impl Show for Backups {
                 backup.id.clone(),
                 to_the_second(&backup.data_time),
                 backup.kind.clone(),
-                backup.state.clone(),
+                backup.checked(),
                 bytes(backup.size_bytes),
                 backup.rows.to_string(),
                 backup.schema_version.to_string(),
@@ -503,6 +529,7 @@ impl Show for Summaries {
                 tenant.backup_count.to_string(),
                 bytes(tenant.size_bytes),
                 latest.unwrap_or_else(|| "never".to_owned()),
+                tenant.latest.as_ref().map(Backup::checked).unwrap_or_default(),
                 tenant.notes(),
                 to_the_second(&tenant.next_time),
                 drill.unwrap_or_default(),
@@ -515,6 +542,7 @@ impl Show for Summaries {
             col("BACKUPS"),
             spare("SIZE"),
             col("LAST"),
+            col("CHECKED"),
             wrap("STATUS"),
             wide("NEXT"),
             wide("LAST DRILL"),

@@ -114,6 +114,7 @@ const SHOWING: [&str; 73] = [
     "backup create",
     "backup show",
     "backup verify",
+    "backup rm",
     "backup policy",
     "backup store add",
     "backup store rm",

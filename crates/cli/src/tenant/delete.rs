@@ -14,7 +14,7 @@ use crate::wait::{ExpectedOutcome, WaitArgs};
 /// Delete a tenant and its database, after a final backup
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run\n\n`reeve tenant undelete` brings it back while its backups are kept. If none of its regions has a backup store, its data is permanently lost."
+    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run\n\nThe database is dropped only after the final backup has been restored once, to a scratch database. `reeve tenant undelete` brings it back while its backups are kept. If none of its regions has a backup store, its data is permanently lost."
 )]
 pub struct Delete {
     /// The tenant's id or slug
@@ -25,6 +25,9 @@ pub struct Delete {
     /// Take no final backup: what was written since its last backup is lost
     #[arg(long)]
     no_backup: bool,
+    /// Take the final backup, but do not restore it to a scratch database first: an undelete may then fail
+    #[arg(long, conflicts_with = "no_backup")]
+    no_drill: bool,
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
@@ -40,6 +43,12 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let store = Some(&summary.store).filter(|store| !store.is_empty());
     let takes_backup = store.is_some() && !args.no_backup;
     let (warning, how) = match store {
+        Some(store) if takes_backup && args.no_drill => (
+            format!(
+                "this deletes {slug} ({id}) after a final backup to store {store}, without checking that it restores"
+            ),
+            "after a final backup that is only read back",
+        ),
         Some(store) if takes_backup => (
             format!(
                 "this deletes {slug} ({id}) after a final backup to store {store}, which `reeve tenant undelete` restores"
@@ -71,6 +80,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
         validate_only: args.trial.dry_run,
         turn: args.scheduling.wire(),
         skip_backup: args.no_backup,
+        skip_drill: args.no_drill,
     };
     let answer = session.api()?.tenants().delete_tenant(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
@@ -83,6 +93,10 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
         .trial
         .answer(session, would, operation, &args.wait, ExpectedOutcome::Done);
     ended.await.map_err(|failure| match failure.exit {
+        Exit::RolledBack if takes_backup && !args.no_drill => failure.fix(
+            "the tenant is unchanged; correct that and try again, or delete it with --no-drill if only the load failed, \
+             or with --no-backup",
+        ),
         Exit::RolledBack if takes_backup => {
             failure.fix("the tenant is unchanged; correct that and try again, or delete it with --no-backup")
         }

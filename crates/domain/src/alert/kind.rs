@@ -49,11 +49,13 @@ pub enum Kind {
     WalArchiveStalled,
     /// A WAL archive has a gap.
     WalSegmentMissing,
+    /// A restore, an undelete or a recovery failed.
+    RestoreFailed,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 21] = [
+    pub const ALL: [Kind; 22] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -62,6 +64,7 @@ impl Kind {
         Kind::IsolationAuditStale,
         Kind::TransactionIdsEnding,
         Kind::BackupOverdue,
+        Kind::RestoreFailed,
         Kind::RestoreDrillFailed,
         Kind::WalArchiveStalled,
         Kind::WalSegmentMissing,
@@ -99,6 +102,7 @@ impl Kind {
             Kind::BackupStoreMissing => "BackupStoreMissing",
             Kind::BackupOverdue => "BackupOverdue",
             Kind::RestoreDrillFailed => "RestoreDrillFailed",
+            Kind::RestoreFailed => "RestoreFailed",
             Kind::WalArchiveStalled => "WalArchiveStalled",
             Kind::WalSegmentMissing => "WalSegmentMissing",
         }
@@ -140,6 +144,7 @@ impl Kind {
             | Kind::IsolationAuditStale
             | Kind::BackupOverdue
             | Kind::RestoreDrillFailed
+            | Kind::RestoreFailed
             | Kind::WalArchiveStalled
             | Kind::TransactionIdsEnding => Severity::Critical,
             Kind::IsolationFindingWarning
@@ -184,6 +189,7 @@ impl Kind {
             Kind::BackupStoreMissing => "a region has no backup store",
             Kind::BackupOverdue => "tenants have missed their scheduled backups",
             Kind::RestoreDrillFailed => "a backup could not be restored in a drill",
+            Kind::RestoreFailed => "a tenant could not be restored",
             Kind::WalArchiveStalled => "a group cannot archive its WAL or take a base backup",
             Kind::WalSegmentMissing => "a WAL archive has a gap, and the times in it cannot be restored",
         }

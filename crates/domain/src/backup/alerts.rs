@@ -1,15 +1,19 @@
-//! Finds regions without a store, overdue backups and failed drills, for alerts and for a tenant's health.
+//! Finds regions without a store, overdue backups, and failed drills and restores, for alerts and for a tenant's health.
 
 use std::collections::BTreeMap;
 
-use super::{schedule, store};
+use super::verify::Load;
+use super::{DAY_MS, Failure, deleted, schedule, store};
 use crate::alert::Kind;
 use crate::health::Grade;
-use crate::ids::Stamp;
+use crate::ids::{Stamp, TenantId};
 use crate::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 use crate::version;
+
+/// A deleted tenant cannot be drilled, so the alert about its failed restore ends after this long.
+const DELETED_ALERT_MS: u64 = 7 * DAY_MS;
 
 /// Each alert that should be open: its kind, its region or group, and one line for each tenant that it covers.
 pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind, &Name, Vec<String>)> {
@@ -42,9 +46,26 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind,
             add(Kind::RestoreDrillFailed, error);
         }
     }
+    for (group, tenant, failure) in failed_restores(state, now) {
+        let details = found.entry((Kind::RestoreFailed, group)).or_default();
+        details.push(format!("{tenant}: {}", failure.error));
+    }
     found
         .into_iter()
         .map(|((kind, subject), details)| (kind, subject, details))
+}
+
+/// The tenants whose last restore failed, each with the group that it is on or was deleted from.
+pub fn failed_restores(state: &State, now: Stamp) -> impl Iterator<Item = (&Name, &TenantId, &Failure)> {
+    state.backups.iter().filter_map(move |(id, catalog)| {
+        let failure = catalog.restore_failure.as_ref()?;
+        let group = match deleted::get(state, id) {
+            Some(_) if now.millis_since(failure.at) >= DELETED_ALERT_MS => return None,
+            Some(deleted) => &deleted.group,
+            None => &state.tenants.get(id)?.placement.group,
+        };
+        Some((group, id, failure))
+    })
 }
 
 /// How well a tenant is backed up, and why.
@@ -56,12 +77,19 @@ pub(crate) fn health(state: &State, tenant: &Tenant, now: Stamp) -> (Grade, Stri
         );
     }
     let catalog = state.backups.get(&tenant.id);
-    let (mut grade, mut text) = match catalog.and_then(|catalog| catalog.latest()) {
-        Some(latest) => (
-            Grade::Good,
-            format!("last verified backup {}", ago(latest.data_time, now)),
-        ),
-        None => (Grade::Unknown, "no verified backup yet".to_owned()),
+    let (mut grade, mut text) = match catalog.and_then(|catalog| Some((catalog, catalog.latest()?))) {
+        Some((catalog, latest)) => {
+            let (grade, checked) = match catalog.last_load(latest) {
+                None => (Grade::Good, "read back"),
+                Some(Load::Drilled(_)) => (Grade::Good, "restored in a drill"),
+                Some(Load::Failed(_)) => (Grade::Warning, "failed to load"),
+            };
+            (
+                grade,
+                format!("last backup {}, {checked}", ago(latest.data_time, now)),
+            )
+        }
+        None => (Grade::Unknown, "no backup yet".to_owned()),
     };
     if schedule::is_overdue(state, tenant, now) {
         grade = Grade::Warning;
@@ -80,6 +108,16 @@ pub(crate) fn health(state: &State, tenant: &Tenant, now: Stamp) -> (Grade, Stri
             }
         };
         text.push_str(&format!("; drill {} {outcome}", ago(drill.at, now)));
+    } else if catalog.is_some_and(|catalog| catalog.latest().is_some()) {
+        text.push_str("; no drill yet");
+    }
+    if let Some(failure) = catalog.and_then(|catalog| catalog.restore_failure.as_ref()) {
+        grade = Grade::Warning;
+        text.push_str(&format!(
+            "; restore {} failed: {}",
+            ago(failure.at, now),
+            failure.error
+        ));
     }
     (grade, text)
 }

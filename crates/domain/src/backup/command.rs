@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{deleted, expire, export, policy, relocate, restore, store, take, verify, wal_archive};
+use super::{deleted, expire, export, policy, relocate, remove, restore, store, take, verify, wal_archive};
 use crate::command::Answer;
 use crate::ids::Stamp;
 use crate::refusal::Refusal;
@@ -29,6 +29,7 @@ pub enum Command {
     Export(export::Start),
     Move(relocate::Start),
     ReportWalArchive(wal_archive::Report),
+    Remove(remove::Start),
 }
 
 impl Command {
@@ -47,6 +48,7 @@ impl Command {
             Command::Verify(order) => verify::start(state, at, actor, order),
             Command::Expire(order) => expire::start(state, at, actor, order),
             Command::Discard(order) => expire::discard(state, at, actor, order),
+            Command::Remove(order) => remove::start(state, at, actor, order),
             Command::Restore(order) => restore::replace(state, at, actor, order),
             Command::UndoRestore(order) => restore::undo(state, at, actor, order),
             Command::Clone(order) => restore::clone_tenant(state, at, actor, *order),
@@ -79,6 +81,8 @@ impl Command {
             Command::Verify(order) => ("backup.verify", order.operation.to_string()),
             Command::Expire(order) => ("backup.expire", order.operation.to_string()),
             Command::Discard(order) => ("backup.discard", order.operation.to_string()),
+            Command::Remove(order) if order.force => ("backup.remove", format!("{}, forced", order.backup)),
+            Command::Remove(order) => ("backup.remove", order.backup.to_string()),
             Command::Restore(order) => ("backup.restore", order.point.to_string()),
             Command::UndoRestore(order) => ("backup.undo_restore", order.operation.to_string()),
             Command::Clone(order) => (

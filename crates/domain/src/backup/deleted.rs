@@ -6,18 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use super::restore::{self, Purpose, Source};
 use super::take::Take;
-use super::{BackupRef, Kind, policy};
+use super::{BackupRef, Catalog, Kind, former, policy, verify};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
-use crate::operation::{self, Executor, Goal, Operation, StepResult, Task};
+use crate::operation::{self, Executor, Goal, Operation, StepResult, StepState, Task};
 use crate::policy::Scope;
 use crate::refusal::Refusal;
 use crate::secret::Sealed;
 use crate::state::{Change, State};
 use crate::tenant::{self, Class, Create, Delete, Setting, Tenant};
 use crate::values::{Cidr, Claim, Name, Slug};
+use crate::version;
 
-/// A deleted tenant that still has backups.
+/// A deleted tenant that still has backups, or that a WAL archive still holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeletedTenant {
@@ -137,6 +138,16 @@ pub fn undelete_until(state: &State, tenant: &TenantId) -> Option<Stamp> {
     Some(deleted.at.plus_millis(policy::of(state, tenant).span_ms()))
 }
 
+/// Whether this is the catalog of a deleted tenant of which something is left to restore or to delete.
+pub(super) fn is_remembered(state: &State, catalog: &Catalog) -> bool {
+    catalog.deleted.as_ref().is_some_and(|deleted| {
+        let policy = catalog.policy.or(state.backup_policy).unwrap_or_default();
+        let is_retained = deleted.legal_hold || state.clock.millis_since(deleted.at) < policy.span_ms();
+        let mut stays = catalog.former.iter();
+        catalog.holds_data() || (is_retained && stays.any(|stay| former::is_archived(state, stay)))
+    })
+}
+
 /// Records whether a tenant is suspended, before its deletion changes its status.
 pub(crate) fn remember_status(state: &mut State, id: &TenantId) {
     let Some(tenant) = state.tenants.get(id).filter(|tenant| tenant.has_database()) else {
@@ -151,10 +162,12 @@ pub(crate) fn remember_status(state: &mut State, id: &TenantId) {
 
 /// Called just before a tenant is removed. Its group has dropped its replaced databases with it.
 pub(crate) fn remember(state: &mut State, at: Stamp, tenant: &Tenant) {
-    let (Some(catalog), Ok(profile)) = (state.backups.get(&tenant.id), Profile::of(state, &tenant.id)) else {
+    let Ok(profile) = Profile::of(state, &tenant.id) else {
         return;
     };
-    let mut catalog = super::Catalog::clone(catalog);
+    let known = state.backups.get(&tenant.id);
+    let mut catalog = known.map(|known| Catalog::clone(known)).unwrap_or_default();
+    former::record(state, tenant, &mut catalog);
     catalog.kept.retain(|kept| kept.group != tenant.placement.group);
     catalog.deleted = Some(Box::new(DeletedTenant {
         at,
@@ -162,13 +175,13 @@ pub(crate) fn remember(state: &mut State, at: Stamp, tenant: &Tenant) {
         legal_hold: tenant.legal_hold,
         profile,
     }));
-    match catalog.holds_data() {
+    match is_remembered(state, &catalog) {
         true => state.backups.insert(tenant.id.clone(), catalog.into()),
         false => state.backups.remove(&tenant.id),
     };
 }
 
-/// A deletion that first takes a backup. Until that is verified, the deletion can be undone.
+/// A deletion that first takes a backup, and loads it once. Until both have succeeded, the deletion can be undone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FinalBackup {
@@ -185,20 +198,26 @@ pub(crate) fn delete_with_backup(
     order: Delete,
 ) -> Result<Change, Refusal> {
     let take = Take::new(state, state.tenant(&order.tenant)?, &order.operation, Kind::Final)?;
+    let drills = !order.skip_drill && state.cluster.version >= version::CHECKED_RESTORES;
     let goals = [
         Goal::CloseDoors,
         Goal::TakeBackup,
+        Goal::LoadDatabase,
+        // This drops the loaded database too.
         Goal::DropDatabase,
         Goal::DropRoles,
         Goal::ProveAbsence,
         Goal::Release,
     ];
+    let goals = goals
+        .into_iter()
+        .filter(|goal| drills || *goal != Goal::LoadDatabase);
     let new = NewTask {
         id: order.operation,
         kind: operation::Kind::Offboard,
         tenant: order.tenant,
         task: Task::Delete(FinalBackup { take, status: None }),
-        steps: goals.map(|goal| (goal, Executor::Primary)).into(),
+        steps: goals.map(|goal| (goal, Executor::Primary)).collect(),
         turn: order.turn,
     };
     task::start(state, at, actor, new)
@@ -225,6 +244,15 @@ impl Workflow for FinalBackup {
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
         self.take.ended(state, at, operation);
+        if let Some(load) = operation.step(Goal::LoadDatabase).filter(|load| load.attempt > 0) {
+            verify::record(
+                state,
+                at,
+                operation,
+                &self.take.backup,
+                load.state == StepState::Done,
+            );
+        }
         if let Some(status) = self
             .status
             .filter(|_| operation.status == operation::Status::Undone)
@@ -234,9 +262,12 @@ impl Workflow for FinalBackup {
         }
     }
 
-    fn stays_forward(&self, _operation: &Operation) -> Option<(&'static str, &'static str)> {
+    fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {
         let why = "its final backup is taken; wait for the deletion, then run `reeve tenant undelete`";
-        self.take.data_time.map(|_| ("being deleted", why))
+        let load = operation.step(Goal::LoadDatabase);
+        let is_checked =
+            self.take.data_time.is_some() && load.is_none_or(|load| load.state == StepState::Done);
+        is_checked.then_some(("being deleted", why))
     }
 
     fn backups(&self) -> &[BackupRef] {
@@ -276,7 +307,7 @@ pub(super) fn undelete(
     )
 }
 
-/// Gives an undeleted tenant the backups, the policy, the hold, the status and the principals of the one that it was.
+/// Gives an undeleted tenant the backups, the window, the policy, the hold, the status and the principals of the one that it was.
 pub(super) fn inherit(
     state: &mut State,
     at: Stamp,
@@ -292,9 +323,17 @@ pub(super) fn inherit(
         }
         Ok(())
     })?;
-    let (backups, policy) = super::edit(state, former, |c| (std::mem::take(&mut c.backups), c.policy));
+    let (backups, stays, policy) = super::edit(state, former, |c| {
+        c.restore_failure = None;
+        (
+            std::mem::take(&mut c.backups),
+            std::mem::take(&mut c.former),
+            c.policy,
+        )
+    });
     super::edit(state, tenant, |catalog| {
         catalog.backups = backups;
+        catalog.former = stays;
         catalog.policy = catalog.policy.or(policy);
     });
     for mut principal in state.principals.clone().values().cloned() {

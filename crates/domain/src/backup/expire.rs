@@ -127,34 +127,57 @@ fn open(state: &mut State, at: Stamp, actor: &str, order: Start, scheduled: bool
     let here = expired_databases(state, &order.tenant, at).into_iter();
     let here = here.filter(|kept| kept.group == order.group);
     let databases: Vec<String> = here.map(|kept| kept.name.clone()).collect();
-    let (goal, backups) = match databases.is_empty() {
-        true => (
-            Goal::DeleteBackups,
-            expired_backups(state, &order.tenant, &in_use(state), at),
-        ),
-        false => (Goal::DropSideDatabase, Vec::new()),
+    let backups = match databases.is_empty() {
+        true => expired_backups(state, &order.tenant, &in_use(state), at),
+        false => Vec::new(),
     };
     let backups: Vec<BackupRef> = backups.into_iter().cloned().collect();
     if backups.is_empty() && databases.is_empty() {
         return Ok(Change::none());
     }
-    super::edit(state, &order.tenant, |catalog| {
-        for backup in catalog.backups.iter_mut().filter(|b| backups.contains(&b.at)) {
-            backup.status = Status::Expiring;
-        }
-        for kept in catalog.kept.iter_mut().filter(|k| databases.contains(&k.name)) {
-            kept.dropping = true;
-        }
-    });
-    let new = NewTask {
-        id: order.operation,
-        kind: Kind::Expire,
-        tenant: order.tenant,
-        task: Task::Expire(Expire { backups, databases }),
-        steps: vec![(goal, Executor::PrimaryOf(order.group))],
-        turn: take::scheduling(scheduled),
-    };
-    task::start(state, at, actor, new)
+    Expire { backups, databases }.start(state, at, actor, order, scheduled)
+}
+
+impl Expire {
+    /// Marks what is to be deleted, and opens the operation. It deletes either backups or databases.
+    pub(super) fn start(
+        self,
+        state: &mut State,
+        at: Stamp,
+        actor: &str,
+        order: Start,
+        scheduled: bool,
+    ) -> Result<Change, Refusal> {
+        super::edit(state, &order.tenant, |catalog| {
+            for backup in catalog
+                .backups
+                .iter_mut()
+                .filter(|b| self.backups.contains(&b.at))
+            {
+                backup.status = Status::Expiring;
+            }
+            for kept in catalog
+                .kept
+                .iter_mut()
+                .filter(|k| self.databases.contains(&k.name))
+            {
+                kept.dropping = true;
+            }
+        });
+        let goal = match self.databases.is_empty() {
+            true => Goal::DeleteBackups,
+            false => Goal::DropSideDatabase,
+        };
+        let new = NewTask {
+            id: order.operation,
+            kind: Kind::Expire,
+            tenant: order.tenant,
+            task: Task::Expire(self),
+            steps: vec![(goal, Executor::PrimaryOf(order.group))],
+            turn: take::scheduling(scheduled),
+        };
+        task::start(state, at, actor, new)
+    }
 }
 
 impl Workflow for Expire {

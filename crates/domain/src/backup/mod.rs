@@ -2,14 +2,17 @@
 //!
 //! The registry holds only what describes a backup. Its data and its key are in a store, which agents read and write.
 
-pub(crate) mod alerts;
+pub mod alerts;
 mod command;
 pub mod deleted;
 pub mod differences;
+mod early;
 pub mod expire;
 pub mod export;
+pub mod former;
 pub mod policy;
 pub mod relocate;
+pub mod remove;
 pub mod restore;
 pub mod retention;
 pub mod schedule;
@@ -68,6 +71,12 @@ pub struct Catalog {
     /// Whether it was suspended when its last deletion began.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_suspended: bool,
+    /// Why the last restore failed, until a restore or a drill succeeds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_failure: Option<Failure>,
+    /// Where its database was before it was deleted, oldest first. An undeleted tenant inherits them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former: Vec<window::Stay>,
 }
 
 /// Names one backup in a store.
@@ -95,6 +104,12 @@ pub struct Backup {
     pub database_bytes: u64,
     pub rows: u64,
     pub schema_version: u32,
+    /// The tenant's schema version in the registry, if the dump's migration history gave another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied_version: Option<u32>,
+    /// `None`: it has only been read back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<verify::Load>,
 }
 
 /// Why a backup was taken.
@@ -144,12 +159,23 @@ impl Backup {
     pub fn protects(&self) -> bool {
         self.status == Status::Verified && self.kind != Kind::PointInTime
     }
+
+    /// The schema version that its tenant had, by the registry's record.
+    fn tenant_version(&self) -> u32 {
+        self.applied_version.unwrap_or(self.schema_version)
+    }
 }
 
 impl Catalog {
     /// The last verified backup of the live database.
     pub fn latest(&self) -> Option<&Backup> {
         self.backups.iter().rfind(|backup| backup.protects())
+    }
+
+    /// What came of loading a backup. Before cluster version 10, only the tenant's last drill was recorded.
+    pub fn last_load(&self, backup: &Backup) -> Option<verify::Load> {
+        let drill = self.drill.as_ref().filter(|drill| drill.backup == backup.at.id);
+        backup.load.or(drill.map(verify::Drill::load))
     }
 
     /// Whether anything is left to restore or to delete.
@@ -172,6 +198,13 @@ impl Catalog {
         if operation.reason == operation::CANCELLED {
             self.cancelled = Some(at);
         }
+        Failure::of(operation, at)
+    }
+}
+
+impl Failure {
+    /// Of an operation that has ended. `None` if it succeeded, or was stopped on purpose.
+    fn of(operation: &Operation, at: Stamp) -> Option<Failure> {
         let was_stopped = [operation::CANCELLED, operation::PREEMPTED].contains(&operation.reason.as_str());
         (operation.status == OperationStatus::Undone && !was_stopped).then(|| Failure {
             at,
@@ -222,7 +255,7 @@ pub(crate) fn edit<T>(state: &mut State, tenant: &TenantId, change: impl FnOnce(
     let result = change(&mut catalog);
     let is_needed = match state.tenants.contains_key(tenant) {
         true => catalog != Catalog::default(),
-        false => catalog.deleted.is_some() && catalog.holds_data(),
+        false => deleted::is_remembered(state, &catalog),
     };
     if is_needed {
         state.backups.insert(tenant.clone(), Arc::new(catalog));

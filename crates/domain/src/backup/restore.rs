@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::deleted::{self, Identity, Profile};
 use super::take::Take;
 use super::wal_archive::ArchiveRef;
-use super::{Backup, BackupRef, DAMAGED, KeptDatabase, differences, policy, window};
+use super::{Backup, BackupRef, DAMAGED, KeptDatabase, differences, former, policy, verify, window};
 use crate::group;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
@@ -320,14 +320,17 @@ impl Source {
         match point {
             Point::Latest => super::find(state, tenant, None).map(Source::of),
             Point::Backup(id) => super::find(state, tenant, Some(id)).map(Source::of),
-            Point::Time(_) if deleted::get(state, tenant).is_some() => Err(Refusal::field(
-                "source.time",
-                "a deleted tenant can be restored only from a backup",
-            )),
             Point::Time(micros) => {
-                let tenant = state.tenant(tenant)?;
-                let archive = window::archive_at(state, tenant, *micros, now)?;
-                Source::archive(state, tenant, archive, Some(*micros), operation)
+                let part = window::part_at(state, tenant, *micros, now)?;
+                let (archive, micros) = (part.archive.clone(), Some(*micros));
+                match state.tenants.get(part.database) {
+                    Some(tenant) => Source::archive(state, tenant, archive, micros, operation),
+                    None => Ok(Source::Archive {
+                        take: former::take(state, &part, operation)?,
+                        archive,
+                        micros,
+                    }),
+                }
             }
         }
     }
@@ -531,6 +534,19 @@ impl Workflow for Restore {
             super::edit(state, listed_under, |catalog| {
                 catalog.set_verified(backup, false, at)
             });
+        }
+        if !matches!(self.source, Source::Upload { .. } | Source::Kept(_)) {
+            // After an undelete, the backups have passed to the new tenant.
+            let is_undeleted = matches!(
+                (&self.purpose, operation.status),
+                (Purpose::Undelete(_), Status::Done)
+            );
+            let tenant = if is_undeleted {
+                &operation.tenant
+            } else {
+                listed_under
+            };
+            verify::record_restore(state, at, operation, tenant);
         }
         if let (Purpose::Recover { from, status }, Status::Undone) = (&self.purpose, operation.status) {
             // The tenant is there: this operation holds it.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{BACKUPS_MAX, Catalog, Command, expire, policy, store, take, verify};
+use super::{BACKUPS_MAX, Catalog, Command, early, expire, policy, store, take, verify};
 use crate::group::Group;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::{self, Goal, Kind, Lock};
@@ -54,21 +54,30 @@ impl Due {
     }
 }
 
-/// When a tenant's next scheduled backup is due, which may be in the past.
-///
+/// When a tenant's next backup is due, which may be in the past.
+pub fn next_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
+    let regular = next_regular_backup(state, tenant)?;
+    Some(early::first_backup(state, tenant).map_or(regular, |first| first.min(regular)))
+}
+
 /// Each tenant has its own time within the interval, taken from its id. A time that comes within a 24th of the interval
 /// after its last backup, or after it was created, is skipped. After a restore one is due at once, because the last
 /// backup is then of the replaced database.
-pub fn next_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
+fn next_regular_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     let (since, every_ms) = unprotected_since(state, tenant)?;
     if let Some(replaced) = state.backups.get(&tenant.id).and_then(|catalog| catalog.replaced) {
         return Some(replaced);
     }
     let earliest = since.0 + every_ms / 24;
-    let phase = u64::from_str_radix(tenant.id.digits(), 16).unwrap_or_default() % every_ms;
+    let phase = phase(&tenant.id, every_ms);
     Some(Stamp(
         earliest + (phase + every_ms - earliest % every_ms) % every_ms,
     ))
+}
+
+/// A tenant's own time within an interval.
+fn phase(tenant: &TenantId, interval_ms: u64) -> u64 {
+    u64::from_str_radix(tenant.digits(), 16).unwrap_or_default() % interval_ms
 }
 
 /// Whether a tenant has gone without a verified backup for one and a half intervals, and ten minutes or another
@@ -80,7 +89,7 @@ pub fn is_overdue(state: &State, tenant: &Tenant, now: Stamp) -> bool {
 }
 
 /// The time of a tenant's last backup, or from which it could have had one, and its interval. `None` if it has no schedule.
-fn unprotected_since(state: &State, tenant: &Tenant) -> Option<(Stamp, u64)> {
+pub(super) fn unprotected_since(state: &State, tenant: &Tenant) -> Option<(Stamp, u64)> {
     let every_ms = policy::of(state, &tenant.id).every_ms;
     let store = store::for_tenant(state, tenant).filter(|_| every_ms > 0 && tenant.has_database())?;
     let latest = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
@@ -89,17 +98,22 @@ fn unprotected_since(state: &State, tenant: &Tenant) -> Option<(Stamp, u64)> {
 }
 
 /// When a tenant's next drill is due. The first comes early, and so does the one after a failure.
-fn next_drill(catalog: &Catalog, every_ms: u64) -> Option<Stamp> {
+fn next_drill(tenant: &TenantId, catalog: &Catalog, every_ms: u64) -> Option<Stamp> {
     let latest = catalog.latest().filter(|_| every_ms > 0)?;
     Some(match &catalog.drill {
-        None => catalog.backups.first()?.data_time.plus_millis(every_ms / 24),
+        None => {
+            // Tenants that got their first backups together are not drilled together.
+            let delay_ms = every_ms / 24 + phase(tenant, every_ms / 24);
+            catalog.backups.first()?.data_time.plus_millis(delay_ms)
+        }
         Some(drill) if drill.error.is_none() => drill.at.plus_millis(every_ms),
         Some(drill) if latest.data_time > drill.at => drill.at,
         Some(drill) => drill.at.plus_millis(every_ms / 24),
     })
 }
 
-/// What to start now, longest due first, on groups whose primary answers and has capacity.
+/// What to start now, on groups whose primary answers and has capacity: the longest due first, and then early backups
+/// and drills.
 pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
     if state.backup_stores.is_empty() && state.backups.is_empty() {
         return Vec::new();
@@ -115,31 +129,67 @@ pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
     due.extend(expiries(state, &usable, now));
     due.sort_by_key(|(since, _)| *since);
 
-    let mut busy: BTreeSet<TenantId> = BTreeSet::new();
-    let mut running: BTreeMap<(Name, bool), usize> = BTreeMap::new();
+    let mut round = Round {
+        usable,
+        busy: BTreeSet::new(),
+        running: BTreeMap::new(),
+        due: Vec::new(),
+    };
     for operation in state.open_operations().filter(|o| o.kind.lock() != Lock::Tenant) {
-        busy.insert(operation.tenant.clone());
+        round.busy.insert(operation.tenant.clone());
         let counts = operation.kind.lock() == Lock::Shared && operation.status != operation::Status::Stuck;
         if let Some(group) = operation.group(state).ok().filter(|_| counts) {
-            *running
-                .entry((group.name.clone(), operation.kind == Kind::Backup))
-                .or_default() += 1;
+            *round.count(&group.name, operation.kind) += 1;
         }
     }
-    let has_capacity = |due: &Due| {
-        let is_backup = due.kind == Kind::Backup;
-        let count = running.entry((due.group.clone(), is_backup)).or_default();
-        let starts = usable.contains_key(&due.group)
-            && *count < if is_backup { BACKUPS_PER_GROUP } else { 1 }
-            && busy.insert(due.tenant.clone());
-        *count += usize::from(starts);
+    for (_, due) in due {
+        round.start(due.kind, &due.tenant, &due.group);
+    }
+    early::plan(state, now, &mut round);
+    round.due
+}
+
+/// What one round of planning starts, within the limits of each group.
+pub(super) struct Round<'a> {
+    usable: BTreeMap<&'a Name, &'a Group>,
+    /// Tenants whose database an operation uses, or waits for.
+    pub busy: BTreeSet<TenantId>,
+    /// By group, and by whether they are backups.
+    running: BTreeMap<(Name, bool), usize>,
+    pub due: Vec<Due>,
+}
+
+impl Round<'_> {
+    /// Adds an operation if its tenant is free and its group has capacity.
+    pub fn start(&mut self, kind: Kind, tenant: &TenantId, group: &Name) -> bool {
+        let limit = if kind == Kind::Backup {
+            BACKUPS_PER_GROUP
+        } else {
+            1
+        };
+        let starts = self.due.len() < ROUND_MAX
+            && self.usable.contains_key(group)
+            && *self.count(group, kind) < limit
+            && self.busy.insert(tenant.clone());
+        if starts {
+            *self.count(group, kind) += 1;
+            let (tenant, group) = (tenant.clone(), group.clone());
+            self.due.push(Due { kind, tenant, group });
+        }
         starts
-    };
-    due.into_iter()
-        .map(|(_, due)| due)
-        .filter(has_capacity)
-        .take(ROUND_MAX)
-        .collect()
+    }
+
+    /// Whether a group's primary answers and can run these operations.
+    pub fn is_usable(&self, group: &Name) -> bool {
+        self.usable.contains_key(group)
+    }
+
+    /// The operations on a group that share a limit with this kind.
+    pub fn count(&mut self, group: &Name, kind: Kind) -> &mut usize {
+        self.running
+            .entry((group.clone(), kind == Kind::Backup))
+            .or_default()
+    }
 }
 
 /// Each with the time since which it is due.
@@ -149,11 +199,9 @@ fn backups_and_drills(state: &State, now: Stamp) -> Vec<(Stamp, Due)> {
     for tenant in state.tenants.values().filter(|tenant| tenant.has_database()) {
         let catalog = state.backups.get(&tenant.id).map_or(&empty, AsRef::as_ref);
         let policy = policy::of(state, &tenant.id);
-        let retry = catalog.backup_failure.as_ref();
-        let retry = retry.map(|failure| failure.at.plus_millis(RETRY_MS.min(policy.every_ms)));
-        let backup = next_backup(state, tenant)
-            .filter(|_| catalog.backups.len() < BACKUPS_MAX && retry.is_none_or(|retry| retry <= now));
-        let drill = next_drill(catalog, policy.drill_every_ms);
+        let backup =
+            next_regular_backup(state, tenant).filter(|_| may_back_up(catalog, policy.every_ms, now));
+        let drill = next_drill(&tenant.id, catalog, policy.drill_every_ms);
         for (kind, since) in [(Kind::Backup, backup), (Kind::Drill, drill)] {
             if let Some(since) = since.filter(|since| *since <= now && !was_cancelled(catalog, now)) {
                 let (tenant, group) = (tenant.id.clone(), tenant.placement.group.clone());
@@ -197,7 +245,14 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
     state.backups.iter().filter_map(expiry).collect()
 }
 
-fn was_cancelled(catalog: &Catalog, now: Stamp) -> bool {
+/// Whether a tenant can have another backup, and the pause after a failed one is over.
+pub(super) fn may_back_up(catalog: &Catalog, every_ms: u64, now: Stamp) -> bool {
+    let failure = catalog.backup_failure.as_ref();
+    catalog.backups.len() < BACKUPS_MAX
+        && failure.is_none_or(|failure| now.millis_since(failure.at) >= RETRY_MS.min(every_ms))
+}
+
+pub(super) fn was_cancelled(catalog: &Catalog, now: Stamp) -> bool {
     catalog
         .cancelled
         .is_some_and(|at| now.millis_since(at) < RETRY_MS)

@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BACKUPS_MAX, Backup, BackupRef, Kind, Status, store};
+use super::{BACKUPS_MAX, Backup, BackupRef, Kind, Status, former, store};
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
 use crate::operation::{self, Executor, Goal, Operation, Priority, SchedulingOptions, StepResult, Task};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::Tenant;
+use crate::version;
 
 /// Failed backups of one tenant that are remembered for cleaning up. A store that is down makes many, and holds nothing
 /// of them.
@@ -121,6 +122,9 @@ impl Workflow for Take {
             Kind::PointInTime => taken.data_time,
             _ => taken.data_time.max(operation.created),
         };
+        let applied = state.tenants.get(&self.backup.owner).map(|t| t.schema.applied);
+        let is_recorded =
+            state.cluster.version >= version::CHECKED_RESTORES && self.kind != Kind::PointInTime;
         let backup = Backup {
             at: self.backup.clone(),
             kind: self.kind,
@@ -131,9 +135,12 @@ impl Workflow for Take {
             database_bytes: taken.database_bytes,
             rows: taken.rows,
             schema_version: taken.schema_version,
+            applied_version: applied.filter(|applied| is_recorded && *applied != taken.schema_version),
+            load: None,
         };
         self.data_time = Some(backup.data_time);
-        super::edit(state, &self.backup.owner, |catalog| {
+        let tenant = former::current_id(state, &self.backup.owner).clone();
+        super::edit(state, &tenant, |catalog| {
             if backup.protects() {
                 catalog.backup_failure = None;
                 catalog.replaced = None;
@@ -151,7 +158,8 @@ impl Workflow for Take {
         let was_tried = operation
             .step(Goal::TakeBackup)
             .is_some_and(|step| step.attempt > 0);
-        super::edit(state, &self.backup.owner, |catalog| {
+        let tenant = former::current_id(state, &self.backup.owner).clone();
+        super::edit(state, &tenant, |catalog| {
             if was_tried && catalog.incomplete.len() < INCOMPLETE_MAX {
                 catalog.incomplete.push(self.backup.clone());
             }

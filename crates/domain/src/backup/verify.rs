@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackupRef, DAMAGED, take};
+use super::{BackupRef, DAMAGED, Failure, former, take};
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
 use crate::operation::{Executor, Goal, Kind, Operation, Status, Task};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
+use crate::version;
 
 /// Starts a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +39,27 @@ pub struct Drill {
     pub took_ms: u64,
     /// `None`: it passed.
     pub error: Option<String>,
+    /// The tenant's schema version when the backup was taken. `None` before cluster version 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema_version: Option<u32>,
+}
+
+/// What came of loading a backup, and when.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Load {
+    /// A drill restored it, and found no difference.
+    Drilled(Stamp),
+    /// A drill or a restore could not load it.
+    Failed(Stamp),
+}
+
+impl Drill {
+    pub(super) fn load(&self) -> Load {
+        match self.error {
+            None => Load::Drilled(self.at),
+            Some(_) => Load::Failed(self.at),
+        }
+    }
 }
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
@@ -61,26 +83,74 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
 
 impl Workflow for Verify {
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
-        let passed = operation.status == Status::Done;
-        let load = operation.step(Goal::LoadDatabase).filter(|_| passed);
-        let took_ms = load.and_then(|step| Some(step.ended?.millis_since(step.started?)));
-        super::edit(state, &operation.tenant, |catalog| {
-            if passed || operation.reason == DAMAGED {
-                catalog.set_verified(&self.backup, passed, at);
-            }
-            let failure = catalog.failure_of(operation, at);
-            if operation.kind == Kind::Drill && (passed || failure.is_some()) {
-                catalog.drill = Some(Drill {
-                    backup: self.backup.id.clone(),
-                    at,
-                    took_ms: took_ms.unwrap_or_default(),
-                    error: failure.map(|failure| failure.error),
-                });
-            }
-        });
+        record(
+            state,
+            at,
+            operation,
+            &self.backup,
+            operation.status == Status::Done,
+        );
     }
 
     fn backups(&self) -> &[BackupRef] {
         std::slice::from_ref(&self.backup)
     }
+}
+
+/// Records what an operation that has ended found out about a backup. If it loads the backup, that counts as a drill.
+pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup: &BackupRef, passed: bool) {
+    let load = operation.step(Goal::LoadDatabase);
+    let took_ms = load.and_then(|step| Some(step.ended?.millis_since(step.started?)));
+    let marks_backups = state.cluster.version >= version::CHECKED_RESTORES;
+    super::edit(state, &operation.tenant, |catalog| {
+        if passed || operation.reason == DAMAGED {
+            catalog.set_verified(backup, passed, at);
+        }
+        let failure = catalog.failure_of(operation, at);
+        if load.is_none() || !(passed || failure.is_some()) {
+            return;
+        }
+        let mut drill = Drill {
+            backup: backup.id.clone(),
+            at,
+            took_ms: took_ms.filter(|_| passed).unwrap_or_default(),
+            error: failure.map(|failure| failure.error),
+            schema_version: None,
+        };
+        let known = catalog.backups.iter_mut().find(|known| known.at == *backup);
+        if let Some(known) = known.filter(|_| marks_backups) {
+            known.load = Some(drill.load());
+            drill.schema_version = Some(known.tenant_version());
+        }
+        catalog.restore_failure.take_if(|_| passed);
+        catalog.drill = Some(drill);
+    });
+}
+
+/// Records the outcome of a restore of this tenant's backup or WAL, in place or into another tenant.
+pub(super) fn record_restore(state: &mut State, at: Stamp, operation: &Operation, tenant: &TenantId) {
+    let failure = Failure::of(operation, at);
+    let has_outcome = failure.is_some() || operation.status == Status::Done;
+    if !has_outcome || state.cluster.version < version::CHECKED_RESTORES {
+        return;
+    }
+    // A step that fails is the last one that was tried.
+    let mut tried = operation.steps.iter().filter(|step| step.attempt > 0);
+    let last = tried.rfind(|step| step.goal != Goal::ProveAbsence);
+    let load_failed = failure.is_some() && last.is_some_and(|step| step.goal == Goal::LoadDatabase);
+    let tenant = former::current_id(state, tenant).clone();
+    super::edit(state, &tenant, |catalog| {
+        if let Some(known) = catalog
+            .backups
+            .iter_mut()
+            .find(|known| operation.backups().contains(&known.at))
+        {
+            if load_failed {
+                known.load = Some(Load::Failed(at));
+            } else if failure.is_none() {
+                known.load.take_if(|load| matches!(load, Load::Failed(_)));
+            }
+        }
+        catalog.restore_failure = failure;
+    });
 }

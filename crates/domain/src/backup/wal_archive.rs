@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{DAY_MS, RESOURCE_PREFIX, Store, store};
+use super::{DAY_MS, RESOURCE_PREFIX, Store, former, store};
 use crate::alert::Kind;
 use crate::group::Group;
 use crate::ids::{Epoch, Stamp};
@@ -208,6 +208,7 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
         }),
     }
     set(state, &name, archives);
+    former::forget_expired(state);
     Ok(Change::of(format!("{RESOURCE_PREFIX}wal/{name}")).with_group(&name))
 }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::wal_archive::{self, Archive, ArchiveRef, REFRESH_MS, Range};
+use super::{deleted, former};
 use crate::ids::{Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::State;
@@ -22,6 +23,17 @@ pub struct Departure {
     pub at: Stamp,
 }
 
+/// The time that a database which has since been dropped spent on one group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Stay {
+    /// The id that its tenant had, which is its name in the WAL archive.
+    pub database: TenantId,
+    pub group: Name,
+    pub arrived: Stamp,
+    pub left: Stamp,
+}
+
 /// Part of a tenant's window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part<'a> {
@@ -29,31 +41,86 @@ pub struct Part<'a> {
     /// It ends now, and grows.
     pub is_open: bool,
     pub archive: &'a ArchiveRef,
+    /// The id that the tenant had then.
+    pub database: &'a TenantId,
 }
 
-/// What can be restored of a tenant, oldest first. It reaches into the archives of the groups that it was on before.
+/// What can be restored of a tenant's present database, oldest first. It reaches into the archives of the groups that it
+/// was on before.
 pub fn of<'a>(state: &'a State, tenant: &'a Tenant, now: Stamp) -> Vec<Part<'a>> {
-    let former = departures(state, &tenant.id)
-        .iter()
-        .map(|left| (&left.group, Some(left.at)));
-    let (mut parts, mut arrived) = (Vec::new(), tenant.created);
-    for (group, left) in former.chain([(&tenant.placement.group, None)]) {
-        for archive in wal_archive::of(state, group) {
-            for (index, range) in archive.ranges().iter().enumerate() {
-                let grows = index + 1 == archive.ranges().len() && archive.is_up_to_date(state, now);
-                let until = if grows { now } else { range.until };
-                let range = Range {
-                    from: range.from.max(arrived),
-                    until: left.map_or(until, |left| left.min(until)),
-                };
-                parts.extend((range.from <= range.until).then_some(Part {
-                    range,
-                    is_open: grows && left.is_none(),
-                    archive: &archive.at,
-                }));
-            }
+    stays(state, tenant)
+        .flat_map(|(group, arrived, left)| parts(state, &tenant.id, group, arrived, left, now))
+        .collect()
+}
+
+/// What can be restored of a tenant that may have been deleted, or deleted and undeleted, oldest first.
+pub fn including_former<'a>(state: &'a State, id: &TenantId, now: Stamp) -> Vec<Part<'a>> {
+    let former = former::stays(state, id).iter();
+    let mut all: Vec<Part> = former.flat_map(|stay| stay.parts(state, now)).collect();
+    all.extend(
+        state
+            .tenants
+            .get(id)
+            .into_iter()
+            .flat_map(|tenant| of(state, tenant, now)),
+    );
+    all
+}
+
+/// Each group that a tenant has been on, with when it arrived and when it left.
+pub(super) fn stays<'a>(
+    state: &'a State,
+    tenant: &'a Tenant,
+) -> impl Iterator<Item = (&'a Name, Stamp, Option<Stamp>)> {
+    let departures = departures(state, &tenant.id);
+    let groups = departures.iter().map(|left| (&left.group, Some(left.at)));
+    let arrivals = [tenant.created]
+        .into_iter()
+        .chain(departures.iter().map(|left| left.at));
+    groups
+        .chain([(&tenant.placement.group, None)])
+        .zip(arrivals)
+        .map(|((group, left), arrived)| (group, arrived, left))
+}
+
+impl Stay {
+    /// What its group's archives still hold of it.
+    pub(super) fn parts<'a>(&'a self, state: &'a State, now: Stamp) -> Vec<Part<'a>> {
+        parts(
+            state,
+            &self.database,
+            &self.group,
+            self.arrived,
+            Some(self.left),
+            now,
+        )
+    }
+}
+
+fn parts<'a>(
+    state: &'a State,
+    database: &'a TenantId,
+    group: &Name,
+    arrived: Stamp,
+    left: Option<Stamp>,
+    now: Stamp,
+) -> Vec<Part<'a>> {
+    let mut parts = Vec::new();
+    for archive in wal_archive::of(state, group) {
+        for (index, range) in archive.ranges().iter().enumerate() {
+            let grows = index + 1 == archive.ranges().len() && archive.is_up_to_date(state, now);
+            let until = if grows { now } else { range.until };
+            let range = Range {
+                from: range.from.max(arrived),
+                until: left.map_or(until, |left| left.min(until)),
+            };
+            parts.extend((range.from <= range.until).then_some(Part {
+                range,
+                is_open: grows && left.is_none(),
+                archive: &archive.at,
+                database,
+            }));
         }
-        arrived = left.unwrap_or(arrived);
     }
     parts
 }
@@ -82,43 +149,56 @@ pub fn why_closed(state: &State, tenant: &Tenant, now: Stamp) -> Option<String> 
     Some(why)
 }
 
-/// The archive that holds a time, in microseconds since the Unix epoch. A refusal names the window.
-pub(super) fn archive_at(
-    state: &State,
-    tenant: &Tenant,
+/// The same of a tenant that may have been deleted.
+pub fn why_closed_of(state: &State, id: &TenantId, now: Stamp) -> Option<String> {
+    match state.tenants.get(id) {
+        Some(tenant) => why_closed(state, tenant, now),
+        None => Some("it was deleted".to_owned()),
+    }
+}
+
+/// The part of a tenant's window that holds a time, in microseconds since the Unix epoch. A refusal names the window.
+pub(super) fn part_at<'a>(
+    state: &'a State,
+    tenant: &TenantId,
     micros: i64,
     now: Stamp,
-) -> Result<ArchiveRef, Refusal> {
+) -> Result<Part<'a>, Refusal> {
+    let slug = deleted::slug_of(state, tenant)?;
+    if deleted::get(state, tenant).is_some() && former::stays(state, tenant).is_empty() {
+        // It had no WAL archive, or was deleted before cluster version 10.
+        let why = "a deleted tenant can be restored only from a backup";
+        return Err(Refusal::field("source.time", why));
+    }
     let time = Stamp(micros.unsigned_abs() / 1_000);
-    let parts = of(state, tenant, now);
+    let parts = including_former(state, tenant, now);
     if let Some(part) = parts
         .iter()
         .rfind(|p| (p.range.from..=p.range.until).contains(&time))
     {
-        return Ok(part.archive.clone());
+        return Ok(*part);
     }
     let named = parts.iter().skip(parts.len().saturating_sub(NAMED_MAX));
     let named: Vec<_> = named
         .map(|p| format!("from {} to {}", p.range.from.rfc3339(), p.range.until.rfc3339()))
         .collect();
     let mut why = match (named.is_empty(), time > now) {
-        (true, _) => format!("tenant {} cannot be restored to any time yet", tenant.slug),
+        (true, _) => format!("tenant {slug} cannot be restored to any time yet"),
         (false, is_future) => format!(
-            "{} is {}; tenant {} can be restored to any time {}",
+            "{} is {}; tenant {slug} can be restored to any time {}",
             time.rfc3339(),
             if is_future {
                 "in the future"
             } else {
                 "outside the window"
             },
-            tenant.slug,
             named.join(", and ")
         ),
     };
-    if let Some(closed) = why_closed(state, tenant, now) {
+    if let Some(closed) = why_closed_of(state, tenant, now) {
         why = format!("{why}; {closed}");
     }
-    why = format!("{why}. `reeve backup ls {}` lists its backups", tenant.slug);
+    why = format!("{why}. `reeve backup ls {slug}` lists its backups");
     Err(Refusal::field("source.time", why))
 }
 

@@ -510,6 +510,9 @@ pub struct Delete {
     /// Takes no final backup, also if the tenant has a store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_backup: bool,
+    /// Drops the database without loading the final backup first.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_drill: bool,
 }
 
 /// Stops resolving the tenant and opens the offboarding operation.

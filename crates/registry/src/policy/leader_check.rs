@@ -243,6 +243,7 @@ fn for_backup(command: &backup::Command) -> Requirement<'_> {
         Expire(_) => Requirement::Pilot,
         UpdatePolicy(order) => Requirement::Action(Action::DeleteTenant, order.tenant.as_ref()),
         Discard(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
+        Remove(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         Restore(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         UndoRestore(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         Recover(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),

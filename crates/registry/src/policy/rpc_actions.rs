@@ -87,6 +87,7 @@ pub fn action(rpc: Rpc) -> Action {
         Rpc::BackupAddStore | Rpc::BackupRemoveStore => Action::ChangeCluster,
         Rpc::BackupCreateBackup | Rpc::BackupVerifyBackup | Rpc::BackupSetLegalHold => Action::ChangeTenant,
         Rpc::BackupUpdatePolicy
+        | Rpc::BackupRemoveBackup
         | Rpc::BackupRestoreTenant
         | Rpc::BackupUndoRestore
         | Rpc::BackupDiscardReplaced

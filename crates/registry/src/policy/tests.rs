@@ -50,6 +50,7 @@ const MATRIX: &str = "\
 /reeve.v1.BackupService/ListBackups            ---oua
 /reeve.v1.BackupService/ListSummaries          ---oua
 /reeve.v1.BackupService/VerifyBackup           ---o-a
+/reeve.v1.BackupService/RemoveBackup           ---o-a
 /reeve.v1.BackupService/RestoreTenant          ---o-a
 /reeve.v1.BackupService/UndoRestore            ---o-a
 /reeve.v1.BackupService/DiscardReplaced        ---o-a

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use prometheus_client::registry::Registry;
-use reeve_domain::backup::{Catalog, schedule, wal_archive};
+use reeve_domain::backup::{Catalog, alerts, schedule, wal_archive};
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State};
 
@@ -19,6 +19,7 @@ pub struct BackupMetrics {
     pub(super) stored_bytes: GaugeTable<1>,
     pub(super) drills: GaugeTable<2>,
     pub(super) longest_drill: GaugeTable<1>,
+    pub(super) failed_restores: GaugeTable<1>,
     pub(super) wal_up_to_date: GaugeTable<1>,
 }
 
@@ -31,6 +32,7 @@ struct Totals {
     oldest: Option<Stamp>,
     drills_passed: i64,
     drills_failed: i64,
+    failed_restores: i64,
     longest_drill_ms: Option<u64>,
 }
 
@@ -60,6 +62,7 @@ impl BackupMetrics {
                 "restore_drill_longest_seconds",
                 "The longest of the tenants' last restore drills, rounded up; absent if none passed",
             ),
+            failed_restores: add(to, "restores_failed", "Tenants whose last restore failed"),
             wal_up_to_date: add(
                 to,
                 "wal_archive_up_to_date",
@@ -79,6 +82,8 @@ impl BackupMetrics {
         self.missing.show(by_group(|totals| Some(totals.missing)));
         self.overdue.show(by_group(|totals| Some(totals.overdue)));
         self.failing.show(by_group(|totals| Some(totals.failing)));
+        self.failed_restores
+            .show(by_group(|totals| Some(totals.failed_restores)));
         self.oldest
             .show(by_group(|totals| Some((totals.oldest?.0 / 1_000) as i64)));
         self.longest_drill.show(by_group(|totals| {
@@ -121,6 +126,9 @@ fn totals(state: &State, now: Stamp) -> BTreeMap<&Name, Totals> {
             Some(_) => totals.drills_failed += 1,
             None => {}
         }
+    }
+    for (group, ..) in alerts::failed_restores(state, now) {
+        groups.entry(group).or_default().failed_restores += 1;
     }
     groups
 }

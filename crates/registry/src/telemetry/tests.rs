@@ -197,6 +197,7 @@ fn page() -> String {
         &backups.failing,
         &backups.oldest,
         &backups.longest_drill,
+        &backups.failed_restores,
         &backups.wal_up_to_date,
     ] {
         gauge.show(one("group", "vn-1"));

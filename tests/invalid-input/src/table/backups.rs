@@ -119,6 +119,18 @@ fn of_a_tenant() -> Vec<RpcSpec> {
             json!({}),
             vec![("backup", EMPTY_OR_NOT), ("drill", ANY)],
         ),
+        confirmed(
+            "BackupService/RemoveBackup",
+            json!({"backup": "b_0123456789abcdef"}),
+            Reason::BackupNotFound,
+            vec![
+                (
+                    "backup",
+                    FieldKind::Text(|text| reeve_domain::BackupId::parse(text).is_ok()),
+                ),
+                ("force", ANY),
+            ],
+        ),
         unknown(
             "BackupService/MoveTenant",
             json!({}),

@@ -186,6 +186,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("etag", ETAG),
                     CONFIRM,
                     ("skip_backup", ANY),
+                    ("skip_drill", ANY),
                     ("validate_only", ANY),
                 ],
                 scheduling(),

@@ -11,6 +11,7 @@ mod restore;
 mod s3;
 mod schedule;
 mod standby;
+mod status;
 mod transfer;
 mod wal_faults;
 

@@ -69,6 +69,7 @@ async fn rollback(app: &Channel<'_>) -> Result<()> {
 }
 
 async fn new_and_restored_tenants_during_a_pause(app: &Channel<'_>) -> Result<()> {
+    app.expect("backup policy --every off", 0, &[])?;
     app.fleet.add_backup_stores(0).await?;
     app.expect("backup create a-vn", 0, &[])?;
     let long = app.long_transaction("a-vn").await?;

@@ -164,6 +164,15 @@ impl TestCluster {
     }
 
     pub fn start_delete(&mut self, number: u64, skip_backup: bool) -> Result<OperationId, Refusal> {
+        self.start_delete_skipping(number, skip_backup, false)
+    }
+
+    pub fn start_delete_skipping(
+        &mut self,
+        number: u64,
+        skip_backup: bool,
+        skip_drill: bool,
+    ) -> Result<OperationId, Refusal> {
         let operation = self.next_operation();
         let order = Delete {
             tenant: tenant(number),
@@ -172,6 +181,7 @@ impl TestCluster {
             confirm: self.slug(number),
             turn: Default::default(),
             skip_backup,
+            skip_drill,
         };
         self.say(Command::DeleteTenant(order)).outcome.map(|_| operation)
     }
@@ -184,6 +194,24 @@ impl TestCluster {
         };
         self.backup(backup::Command::Undelete(Box::new(order)))?;
         Ok(OperationId::from_random(new))
+    }
+
+    pub fn start_remove(
+        &mut self,
+        number: u64,
+        backup: &BackupId,
+        force: bool,
+    ) -> Result<OperationId, Refusal> {
+        let confirm = backup::deleted::slug_of(&self.state, &tenant(number))?.to_string();
+        self.start(|operation| {
+            backup::Command::Remove(backup::remove::Start {
+                tenant: tenant(number),
+                operation,
+                backup: backup.clone(),
+                confirm,
+                force,
+            })
+        })
     }
 
     pub fn hold(&mut self, number: u64, hold: bool) {

@@ -3,7 +3,7 @@
 use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
 use reeve_domain::backup::{
-    Command as Backup, deleted, expire, export, policy, relocate, store, take, verify,
+    Command as Backup, deleted, expire, export, policy, relocate, remove, store, take, verify,
 };
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::operation::{Goal, Outcome};
@@ -117,6 +117,16 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "Backup.Remove",
+            Backup::Remove(remove::Start {
+                tenant: tenant(),
+                operation: operation(),
+                backup: backup.clone(),
+                confirm: confirm(),
+                force: true,
+            }),
+        ),
+        (
             "Backup.Restore",
             Backup::Restore(Replace {
                 tenant: tenant(),
@@ -204,6 +214,12 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         confirm: confirm(),
         turn: scheduling,
         skip_backup: true,
+        skip_drill: false,
+    };
+    let undrilled = Delete {
+        skip_backup: false,
+        skip_drill: true,
+        ..delete.clone()
     };
     let facts = Facts {
         steps: ["take_backup".to_owned()].into(),
@@ -219,6 +235,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let [taken, loaded] = steps.map(|id| Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap()));
     commands.extend([
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
+        ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),
         (
             "ReportMember.steps",
             Command::ReportMember(ReportMember {
@@ -269,5 +286,9 @@ fn a_state_with_backups_is_read_as_it_was_written() {
     world.fail_at(&failed, Goal::TakeBackup, "DUMP_FAILED");
     world.start_undo(1).unwrap();
     world.start_restore(3, Point::Time(1_000_000)).unwrap();
-    gold::check("state.v9/backups", &world.state);
+    let state = gold::kept("state.v9/backups", &world.state);
+    // Version 9 recorded a drill only with the tenant.
+    let catalog = &state.backups[&tenant(1)];
+    let load = catalog.last_load(catalog.latest().unwrap());
+    assert!(matches!(load, Some(verify::Load::Drilled(_))), "{catalog:?}");
 }

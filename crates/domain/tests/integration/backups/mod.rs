@@ -2,11 +2,15 @@
 
 mod deletion;
 pub mod differences;
+mod early;
 pub mod fixture;
+mod former;
 pub mod golden;
 mod locks;
 mod relocate;
+mod remove;
 mod restore;
 mod schedule;
+mod status;
 mod stores;
 mod wal_archive;

@@ -78,16 +78,19 @@ fn backups_are_spread_over_the_day_and_limited_on_a_group() {
             .outcome
             .unwrap();
         world.finish(&world.operation(number));
+        world.back_up(number);
     }
     let next = world
         .state
         .tenants
         .values()
+        .filter(|t| world.state.backups.contains_key(&t.id))
         .filter_map(|t| schedule::next_backup(&world.state, t));
     let hours: BTreeSet<u64> = next.map(|at| at.0 / HOUR).collect();
     assert!(hours.len() >= 18 && hours.first() >= Some(&1), "{hours:?}");
     world.now += 2 * DAY;
-    assert_eq!(world.start_due().len(), 2);
+    assert_eq!(due_kinds(&world), [Kind::Backup, Kind::Backup, Kind::Drill]);
+    world.start_due();
     assert_eq!(world.due(), []);
     assert_eq!(
         schedule::plan(&cluster().state, &world.liveness_of(&[]), Stamp(world.now)),

@@ -137,6 +137,7 @@ fn commands() -> Vec<Command> {
             confirm: "cho-ray".into(),
             turn: SchedulingOptions::default(),
             skip_backup: false,
+            skip_drill: false,
         }),
         Command::ReportMember(ReportMember {
             agent: name("vn-1"),

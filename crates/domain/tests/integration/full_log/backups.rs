@@ -1,6 +1,7 @@
 //! The part of that log in which a tenant is backed up, restored, deleted and undeleted.
 
 use reeve_domain::backup::restore::Point;
+use reeve_domain::operation::Goal;
 
 use crate::backups::differences;
 use crate::backups::fixture::{DAY, add_store, announce};
@@ -15,7 +16,14 @@ pub fn life_cycle(world: &mut TestCluster) {
     let _ = world.start_restore(90, Point::Latest);
     let _ = world.start_backup(90);
     announce(world, "eu-1");
+    let removed = world.back_up(90);
+    // Refused: it is the only one.
+    let _ = world.start_remove(90, &removed, false);
     world.back_up(90);
+    let removal = world.start_remove(90, &removed, false).unwrap();
+    world.finish(&removal);
+    let failed = world.start_restore(90, Point::Latest).unwrap();
+    world.fail_at(&failed, Goal::LoadDatabase, "LOAD_FAILED");
     let restore = world.start_restore(90, Point::Latest).unwrap();
     world.finish(&restore);
     differences::announce_capability(world, "eu-1");

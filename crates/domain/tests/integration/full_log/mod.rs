@@ -435,6 +435,7 @@ fn ends(world: &mut TestCluster) {
             confirm: confirm.into(),
             turn: SchedulingOptions::default(),
             skip_backup: false,
+            skip_drill: false,
         })
     };
     world.say(delete("hue", 51));

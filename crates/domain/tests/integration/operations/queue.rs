@@ -375,6 +375,7 @@ fn a_tenant_is_served_until_its_offboarding_begins_and_until_then_it_may_be_call
         confirm: "ward-1".into(),
         turn: QUEUE,
         skip_backup: false,
+        skip_drill: false,
     };
     world.say(Command::DeleteTenant(order(13))).outcome.unwrap();
     world.cancel(&world.operation(13)).outcome.unwrap();

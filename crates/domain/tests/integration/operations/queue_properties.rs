@@ -89,6 +89,7 @@ fn play(world: &mut TestCluster, act: &QueueAction, serial: u64) {
                     priority: Priority::Normal,
                 },
                 skip_backup: false,
+                skip_drill: false,
             }));
         }
         QueueAction::Report { nth, outcome } => {

@@ -90,6 +90,7 @@ canonical!(
     SetLegalHoldRequest,
     CreateBackupRequest,
     VerifyBackupRequest,
+    RemoveBackupRequest,
     RestoreTenantRequest,
     UndoRestoreRequest,
     DiscardReplacedRequest,

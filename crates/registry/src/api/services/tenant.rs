@@ -216,8 +216,9 @@ impl TenantService for TenantHandler {
             operation: OperationId::from_random(rand::random()),
             etag: parse::etag("etag", wire.etag)?,
             confirm: wire.confirm,
-            // An earlier cluster version takes no backup anyway.
+            // An earlier cluster version takes no backup, or does not load it, anyway.
             skip_backup: wire.skip_backup && self.ctx.state().cluster.version >= version::BACKUPS,
+            skip_drill: wire.skip_drill && self.ctx.state().cluster.version >= version::CHECKED_RESTORES,
             turn: scheduling,
         };
         let intent = Intent::new(Command::DeleteTenant(order)).once(key);

@@ -6,11 +6,13 @@ pub(super) mod wal_archive;
 
 use std::collections::BTreeSet;
 
-use reeve_domain::backup::{Command, deleted, expire, export, relocate, restore, store, take, verify};
+use reeve_domain::backup::{
+    Command, deleted, expire, export, relocate, remove, restore, store, take, verify,
+};
 use reeve_domain::operation::Task;
 use reeve_domain::request::Key;
 use reeve_domain::values::Slug;
-use reeve_domain::{OperationId, State, TenantId, backup};
+use reeve_domain::{BackupId, OperationId, State, TenantId, backup};
 use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use reeve_proto::v1::backup_service_server::BackupService;
@@ -221,6 +223,29 @@ impl BackupService for BackupHandler {
             .start(&call, permit, key, command, wire.validate_only)
             .await?;
         Ok(Response::new(v1::VerifyBackupResponse { operation }))
+    }
+
+    async fn remove_backup(
+        &self,
+        request: Request<v1::RemoveBackupRequest>,
+    ) -> Result<Response<v1::RemoveBackupResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let why = "must be an id such as b_0123456789abcdef from `reeve backup ls TENANT`";
+        let backup = BackupId::parse(&wire.backup).map_err(|_| BadField::new("backup", why))?;
+        let tenant = self.known_tenant(&call, &wire.tenant).await?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), Some(&tenant))?;
+        let command = Command::Remove(remove::Start {
+            tenant,
+            operation: new_operation(),
+            backup,
+            confirm: wire.confirm,
+            force: wire.force,
+        });
+        let operation = self
+            .start(&call, permit, key, command, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::RemoveBackupResponse { operation }))
     }
 
     async fn restore_tenant(

@@ -149,13 +149,20 @@ async fn every_change_has_a_dry_run() {
         .delete_tenant(delete)
         .await
         .unwrap();
-    succeed(&mut agent, 5).await;
+    succeed(&mut agent, 6).await;
     try_and_mean!(
         world,
         seen,
         backups.undelete_tenant(request!(UndeleteTenantRequest, "hue"))
     );
     succeed(&mut agent, NEW_TENANT_STEPS).await;
+    let listed = backups.list_backups(request!(ListBackupsRequest, "hue")).await;
+    let listed = listed.unwrap().into_inner().backups;
+    let drilled: Vec<bool> = listed.iter().map(|backup| backup.drill_time.is_some()).collect();
+    assert_eq!(drilled, [true, false]);
+    let remove = request!(RemoveBackupRequest, "hue", confirm: "hue", backup: &listed[1].id);
+    try_and_mean!(world, seen, backups.remove_backup(remove));
+    succeed(&mut agent, 1).await;
     let (would, _) = try_and_mean!(
         world,
         seen,

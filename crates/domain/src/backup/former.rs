@@ -1,0 +1,84 @@
+//! Remembers where a deleted tenant's database was, for as long as a WAL archive holds it.
+//!
+//! The archive holds the database under the id that the tenant had. A backup that is made from there is stored under
+//! that id too, and is listed with the tenant's other backups.
+
+use super::take::Take;
+use super::window::{self, Part, Stay};
+use super::{BackupRef, Catalog, Kind, deleted, store};
+use crate::ids::{BackupId, OperationId, TenantId};
+use crate::operation::{self, Goal};
+use crate::refusal::Refusal;
+use crate::state::State;
+use crate::tenant::Tenant;
+use crate::version;
+
+/// Stays that are remembered of one tenant, however often it was moved, deleted and undeleted.
+const STAYS_MAX: usize = 16;
+
+pub(super) fn stays<'a>(state: &'a State, tenant: &TenantId) -> &'a [Stay] {
+    state.backups.get(tenant).map_or(&[], |catalog| &catalog.former)
+}
+
+/// The id of the tenant that was undeleted from this one, or else this id.
+pub fn current_id<'a>(state: &'a State, id: &'a TenantId) -> &'a TenantId {
+    if state.tenants.contains_key(id) {
+        return id;
+    }
+    let mut catalogs = state.backups.iter();
+    let found = catalogs.find(|(_, catalog)| catalog.former.iter().any(|stay| stay.database == *id));
+    found.map_or(id, |(current, _)| current)
+}
+
+/// Adds the stays of a tenant that is about to be removed to its catalog.
+pub(super) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
+    let deletion = state.holder(&tenant.id).filter(|o| {
+        o.kind == operation::Kind::Offboard && state.cluster.version >= version::CHECKED_RESTORES
+    });
+    // Replay stops only at a commit, and DROP DATABASE removes the files before its own. So the last time to restore
+    // must be before an earlier commit: the one that disables the tenant's logins.
+    let Some(cut_off) = deletion.and_then(|o| o.step(Goal::CloseDoors)?.started) else {
+        return;
+    };
+    let stays = &mut catalog.former;
+    stays.extend(window::stays(state, tenant).map(|(group, arrived, left)| Stay {
+        database: tenant.id.clone(),
+        group: group.clone(),
+        arrived,
+        left: left.unwrap_or(cut_off),
+    }));
+    stays.retain(|stay| is_archived(state, stay));
+    stays.drain(..stays.len().saturating_sub(STAYS_MAX));
+}
+
+/// Whether a WAL archive still holds some of it.
+pub(super) fn is_archived(state: &State, stay: &Stay) -> bool {
+    !stay.parts(state, state.clock).is_empty()
+}
+
+/// Forgets the deleted tenants that were remembered only for a WAL archive that no longer holds them.
+pub(super) fn forget_expired(state: &mut State) {
+    let expired = state.backups.iter().filter(|(id, catalog)| {
+        !catalog.former.is_empty()
+            && !state.tenants.contains_key(*id)
+            && !deleted::is_remembered(state, catalog)
+    });
+    for id in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+        state.backups.remove(&id);
+    }
+}
+
+/// The backup that a restore makes of a dropped database. It stays in the archive's region.
+pub(super) fn take(state: &State, part: &Part<'_>, operation: &OperationId) -> Result<Take, Refusal> {
+    let archived_in = store::get(state, &part.archive.store)?;
+    let store = store::current(state, &archived_in.region).unwrap_or(archived_in);
+    Ok(Take {
+        backup: BackupRef {
+            store: store.name.clone(),
+            owner: part.database.clone(),
+            id: BackupId::of(operation),
+        },
+        kind: Kind::PointInTime,
+        data_time: None,
+    })
+}

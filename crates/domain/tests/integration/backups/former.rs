@@ -1,0 +1,107 @@
+//! Restoring a deleted or undeleted tenant to a time before its deletion.
+
+use reeve_domain::backup::restore::CloneTenant;
+use reeve_domain::backup::{self, Kind, deleted, window};
+use reeve_domain::operation::{Goal, Status};
+use reeve_domain::values::Slug;
+use reeve_domain::{OperationId, Refusal, Stamp, version};
+
+use super::fixture::*;
+use super::wal_archive::{archiving, at, report, send};
+use crate::fixture::TestCluster;
+
+/// Tenant 1 was deleted a minute after the returned time, which its group's archive holds.
+fn after_a_deletion(cluster_version: u32, skip_backup: bool) -> (TestCluster, u64) {
+    let mut world = archiving();
+    world.state.cluster.version = cluster_version;
+    let listed = report(&world, "vn-1", &[(world.now, world.now)]);
+    send(&mut world, listed);
+    let before = world.now + 1_000;
+    world.now = before + 60_000;
+    let delete = world.start_delete(1, skip_backup).unwrap();
+    world.now += 60_000;
+    assert_eq!(world.finish(&delete), Status::Done);
+    (world, before)
+}
+
+fn copy(world: &mut TestCluster, original: u64, time: u64, new: u64) -> Result<OperationId, Refusal> {
+    world.backup(backup::Command::Clone(Box::new(CloneTenant {
+        original: tenant(original),
+        point: at(time),
+        slug: Slug::parse(&format!("copy-{new}")).unwrap(),
+        identity: identity(new),
+    })))?;
+    Ok(OperationId::from_random(new))
+}
+
+fn owners_of_point_in_time_backups(world: &TestCluster, number: u64) -> Vec<reeve_domain::TenantId> {
+    let made = world
+        .catalog(number)
+        .backups
+        .iter()
+        .filter(|b| b.kind == Kind::PointInTime);
+    made.map(|backup| backup.at.owner.clone()).collect()
+}
+
+#[test]
+fn a_deleted_tenant_is_restored_up_to_when_its_deletion_began() {
+    for skip_backup in [false, true] {
+        let (mut world, before) = after_a_deletion(version::CHECKED_RESTORES, skip_backup);
+        assert_refused(copy(&mut world, 1, before + 90_000, 7), "it was deleted");
+        let operation = copy(&mut world, 1, before, 7).unwrap();
+        assert_eq!(world.finish(&operation), Status::Done);
+        assert_eq!(owners_of_point_in_time_backups(&world, 1), [tenant(1)]);
+    }
+    let (mut world, before) = after_a_deletion(version::BACKUPS, false);
+    assert_refused(copy(&mut world, 1, before, 7), "only from a backup");
+}
+
+#[test]
+fn the_window_outlasts_deletions_and_undeletes() {
+    let (mut world, first_life) = after_a_deletion(version::CHECKED_RESTORES, false);
+    // The undelete overtakes this copy.
+    let overtaken = copy(&mut world, 1, first_life, 6).unwrap();
+    world.run_until(&overtaken, Goal::TakeBackup);
+    let undelete = world.start_undelete(1, 7).unwrap();
+    for operation in [undelete, overtaken] {
+        assert_eq!(world.finish(&operation), Status::Done);
+    }
+    let second_life = world.now;
+    world.now += 1_000;
+    let delete = world.start_delete(7, false).unwrap();
+    world.finish(&delete);
+    let undelete = world.start_undelete(7, 8).unwrap();
+    world.finish(&undelete);
+    assert_eq!(deleted::find(&world.state, "cho-ray"), None);
+    assert_eq!(
+        window::including_former(&world.state, &tenant(8), Stamp(world.now)).len(),
+        3
+    );
+
+    assert_refused(
+        world.start_restore(8, at(first_life + 90_000)),
+        "outside the window",
+    );
+    for time in [first_life, second_life] {
+        let restore = world.start_restore(8, at(time)).unwrap();
+        assert_eq!(world.finish(&restore), Status::Done);
+    }
+    assert_eq!(owners_of_point_in_time_backups(&world, 8), [1, 1, 7].map(tenant));
+}
+
+#[test]
+fn a_deleted_tenant_without_backups_is_forgotten_with_its_wal_or_its_retention() {
+    for wal_expires in [true, false] {
+        let (mut world, before) = after_a_deletion(version::CHECKED_RESTORES, true);
+        let listed = report(&world, "vn-1", &[(before, world.now)]);
+        send(&mut world, listed);
+        assert_eq!(deleted::find(&world.state, "cho-ray"), Some(&tenant(1)));
+        if !wal_expires {
+            world.set_policy(super::schedule::keep_nothing()).unwrap();
+        }
+        let from = if wal_expires { world.now } else { before };
+        let listed = report(&world, "vn-1", &[(from, world.now)]);
+        send(&mut world, listed);
+        assert_eq!(deleted::find(&world.state, "cho-ray"), None);
+    }
+}

@@ -1,0 +1,65 @@
+//! Removing one backup.
+
+use reeve_domain::backup::restore::Point;
+use reeve_domain::backup::{self, remove};
+use reeve_domain::operation::{Goal, Status};
+use reeve_domain::{Command, version};
+
+use super::fixture::*;
+use crate::fixture::name;
+
+#[test]
+fn one_backup_is_removed_unless_it_is_held_in_use_or_the_only_one() {
+    let mut world = cluster();
+    let [old, new] = [(); 2].map(|()| world.back_up(1));
+    assert_refused(world.start_remove(2, &old, true), "has no backup");
+    let unconfirmed = world.start(|operation| {
+        backup::Command::Remove(remove::Start {
+            tenant: tenant(1),
+            operation,
+            backup: old.clone(),
+            confirm: "bach-mai".to_owned(),
+            force: true,
+        })
+    });
+    assert_refused(unconfirmed, "cho-ray");
+    world.hold(1, true);
+    assert_refused(world.start_remove(1, &old, true), "legal hold");
+    world.hold(1, false);
+    let restore = world.start_restore(1, Point::Backup(old.clone())).unwrap();
+    assert_refused(world.start_remove(1, &old, true), "is using backup");
+    world.finish(&restore);
+
+    // While one is being removed, the other is the only one.
+    let failed = world.start_remove(1, &new, false).unwrap();
+    assert_refused(world.start_remove(1, &old, false), "only usable backup");
+    assert_refused(
+        world.start_restore(1, Point::Backup(new.clone())),
+        "has no backup",
+    );
+    world.fail_at(&failed, Goal::DeleteBackups, "BACKUP_STORE");
+    let again = world.start_remove(1, &new, false).unwrap();
+    assert_eq!(world.finish(&again), Status::Done);
+    let left: Vec<_> = world.catalog(1).backups.iter().map(|b| &b.at.id).collect();
+    assert_eq!(left, [&old]);
+
+    world.state.cluster.version = version::BACKUPS;
+    assert_refused(world.start_remove(1, &old, true), "needs cluster version 10");
+}
+
+#[test]
+fn a_deleted_tenants_last_backup_is_removed_by_a_group_that_reaches_the_store() {
+    let mut world = cluster();
+    let delete = world.start_delete(1, false).unwrap();
+    world.finish(&delete);
+    let last = world.catalog(1).latest().unwrap().at.id.clone();
+    assert_refused(world.start_remove(1, &last, false), "is deleted");
+    world.say(Command::FenceGroup { group: name("vn-1") });
+    assert_refused(world.start_remove(1, &last, true), "no group in region vn");
+    world.enrol("vn-2", "vn");
+    world.up("vn-2", true);
+    announce(&mut world, "vn-2");
+    let removal = world.start_remove(1, &last, true).unwrap();
+    assert_eq!(world.finish(&removal), Status::Done);
+    assert!(world.state.backups.is_empty());
+}

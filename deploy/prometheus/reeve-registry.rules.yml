@@ -381,6 +381,15 @@ groups:
           description: "Tenants whose last restore failed: {{ $value }}. `reeve alert ls` names them."
           runbook_url: docs/runbooks/RestoreFailed.md
 
+      - alert: BackupCopyBehind
+        expr: max by (job, store) (reeve_backup_copy_lag_seconds) > 1800
+        labels:
+          severity: warning
+        annotations:
+          summary: Store {{ $labels.store }} of {{ $labels.job }} is more than 30 minutes behind its original
+          description: "`reeve backup store ls` shows what is missing, and why."
+          runbook_url: docs/runbooks/BackupCopyBehind.md
+
       # Only for groups that have tenants, with or without a backup: a lost group stays fenced and exports 0 for good.
       # The delay allows for a first base backup.
       - alert: WalArchiveStalled

@@ -90,6 +90,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let replicator = Replicator::start(&config, settings(&config, &files), &credentials, &api).await?;
     let host = replicator.instance();
 
+    let pitr = crate::pitr::Pitr::start(host.clone(), api.clone());
+    let stores = crate::backup::stores::run(config.name.clone(), host.clone(), api.clone(), pitr.clone());
+    tokio::spawn(stores);
     let executor = StepExecutor::new(
         host.clone(),
         Journal::open(&config.data_dir).context("the journal cannot be opened")?,
@@ -101,7 +104,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     .with_backups(crate::backup::Services {
         api: api.clone(),
         transfer_port: config.transfer.port,
-        pitr: crate::pitr::Pitr::start(host.clone(), api.clone()),
+        pitr,
     })
     .with_channels(api.clone())
     .context("the migration folders cannot be watched")?;

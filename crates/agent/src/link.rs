@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use reeve_client::grpc::{AnsweredBy, Api};
 use reeve_domain::TenantId;
+use reeve_domain::backup::store_check;
 use reeve_proto::convert;
 use reeve_proto::convert::time::length;
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
@@ -379,7 +380,7 @@ impl Link {
             config: Some(convert::config_status(&self.tuner.status())),
             icu_locales: true,
             replication: true,
-            steps: StepKind::announced(),
+            steps: [StepKind::announced(), vec![store_check::CAPABILITY.to_owned()]].concat(),
         };
         (facts, health.connections)
     }

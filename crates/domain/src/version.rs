@@ -114,6 +114,10 @@ pub fn since(command: &Command) -> u32 {
         }
         Command::ReportMember(order) if order.facts.replication => REPLICATION,
         Command::AdvanceReplication(_) | Command::ManageReplication(_) => REPLICATION,
+        Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_copies()) => {
+            CHECKED_RESTORES
+        }
+        Command::Backup(order) if order.is_about_checks_or_copies() => CHECKED_RESTORES,
         Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_replication()) => {
             REPLICATION
         }

@@ -5,6 +5,26 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      - series: 'reeve_backup_copy_lag_seconds{job="reeve-registry", instance="n1", store="offsite"}'
+        values: '0+60x40'
+    alert_rule_test:
+      - eval_time: 29m
+        alertname: BackupCopyBehind
+        exp_alerts: []
+      - eval_time: 32m
+        alertname: BackupCopyBehind
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: reeve-registry
+              store: offsite
+            exp_annotations:
+              summary: Store offsite of reeve-registry is more than 30 minutes behind its original
+              description: "`reeve backup store ls` shows what is missing, and why."
+              runbook_url: docs/runbooks/BackupCopyBehind.md
+
+  - interval: 1m
+    input_series:
       - series: 'reeve_backups_overdue{job="reeve-registry", instance="n1", group="vn-1"}'
         values: '0 1 1 0 2x10'
       - series: 'reeve_backups_overdue{job="reeve-registry", instance="n2", group="vn-1"}'

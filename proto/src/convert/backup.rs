@@ -15,9 +15,11 @@ use crate::convert::{BadField, time, wal_archive};
 use crate::v1;
 
 /// A store without its credentials, and what it holds.
-pub fn store(state: &State, from: &Store) -> v1::Store {
+pub fn store(state: &State, from: &Store, now: Stamp) -> v1::Store {
     let backups = state.backups.values().flat_map(|catalog| &catalog.backups);
-    let sizes = backups.filter(|b| b.at.store == from.name).map(|b| b.size_bytes);
+    let original = state.store_copies.get(&from.name).map(|copy| &copy.of);
+    let is_here = |b: &&Backup| b.at.store == from.name || (b.copied && Some(&b.at.store) == original);
+    let sizes = backups.filter(is_here).map(|b| b.size_bytes);
     let (backups, size_bytes) = sizes.fold((0, 0u64), |(count, sum), size| {
         (count + 1, sum.saturating_add(size))
     });
@@ -31,6 +33,7 @@ pub fn store(state: &State, from: &Store) -> v1::Store {
         current: store::current(state, &from.region) == Some(from),
         backups,
         size_bytes,
+        copy: super::backup_store::copy_status(state, from, now),
     }
 }
 

@@ -5,6 +5,7 @@ mod agent;
 mod alert;
 mod audit;
 pub mod backup;
+pub mod backup_store;
 mod claim;
 mod credential;
 mod group;

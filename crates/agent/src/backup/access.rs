@@ -1,16 +1,21 @@
 //! Opens a backup's store and key, with what the registry gives to an agent that has an open step for them.
 
+use std::time::Duration;
+
 use reeve_client::grpc::{Api, reason};
 use reeve_domain::TenantId;
 use reeve_domain::backup::DAMAGED;
 use reeve_domain::ids::BackupId;
 use reeve_proto::v1::{self, BackupRef, ErrorReason};
-use reeve_storage::backup::{Repository, check_mounted, create_key, missing, read_key};
+use reeve_storage::backup::{Repository, both_failed, check_mounted, create_key, missing, read_key};
 use reeve_storage::store::{Inline, Location, Reason, S3Settings, Store, StoreError};
 use zeroize::Zeroizing;
 
 use super::bad_order;
 use crate::postgres::Error;
+
+/// How long a store that has a copy may take to return a key.
+const FIRST_STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Error {
@@ -18,6 +23,7 @@ impl From<StoreError> for Error {
         let what = error.what.replace("backup.s3.", "");
         match error.reason {
             Reason::Damaged => Error::permanent(DAMAGED, format!("the backup is damaged: {what}")),
+            Reason::Registry => Error::retry("CREDENTIAL", what),
             _ => Error::retry("BACKUP_STORE", format!("cannot use the backup store: {what}")),
         }
     }
@@ -25,7 +31,11 @@ impl From<StoreError> for Error {
 
 /// Opens a store without sending a request to it.
 pub(crate) fn store(access: &v1::StoreAccess) -> Result<Store, Error> {
-    let location = Location::parse(&access.url).map_err(bad_order)?;
+    Ok(open(access)?)
+}
+
+pub(super) fn open(access: &v1::StoreAccess) -> Result<Store, StoreError> {
+    let location = Location::parse(&access.url).map_err(|why| StoreError::new(Reason::Settings, why))?;
     if let Location::Folder(path) = &location
         && !path.is_dir()
     {
@@ -33,7 +43,7 @@ pub(crate) fn store(access: &v1::StoreAccess) -> Result<Store, Error> {
             "{} is not a folder on this host; create or mount it",
             path.display()
         );
-        return Err(StoreError::new(Reason::Folder, why).into());
+        return Err(StoreError::new(Reason::Folder, why));
     }
     let options = access.s3.clone().unwrap_or_default();
     let mut settings = S3Settings {
@@ -54,36 +64,84 @@ pub(crate) fn store(access: &v1::StoreAccess) -> Result<Store, Error> {
             .map(|keys| (keys.access_key.into(), keys.secret_key.into())),
         ca_pem: options.ca_pem,
     };
-    Ok(Store::open_with(&location, &settings, &inline)?)
+    Store::open_with(&location, &settings, &inline)
 }
 
-/// The store of a backup. Also checks the backup's ids, which become paths.
-pub(super) async fn store_of(api: &Api, backup: &BackupRef) -> Result<Store, Error> {
+/// The store of a backup, and its copy. Also checks the backup's ids, which become paths.
+pub(super) async fn stores_of(
+    api: &Api,
+    backup: &BackupRef,
+) -> Result<(v1::StoreAccess, Option<v1::StoreAccess>), Error> {
     TenantId::parse(&backup.tenant_id).map_err(bad_order)?;
     BackupId::parse(&backup.backup_id).map_err(bad_order)?;
     let request = v1::GetBackupStoreRequest {
         store: backup.store.clone(),
     };
-    let response = api
-        .agents()
-        .get_backup_store(request)
-        .await
-        .map_err(unavailable)?;
-    store(&response.into_inner().store.unwrap_or_default())
+    let response = api.agents().get_backup_store(request).await;
+    let response = response.map_err(unavailable)?.into_inner();
+    Ok((response.store.unwrap_or_default(), response.copy))
 }
 
-/// For reading a backup that was committed.
+/// For reading a backup that was committed. What its store cannot give is read from the store's copy.
 pub(super) async fn existing(api: &Api, backup: &BackupRef) -> Result<Repository, Error> {
-    let (store, tenant) = (store_of(api, backup).await?, &backup.tenant_id);
-    match read_key(&store, tenant).await? {
-        Some(wrapped) => unlock(api, store, tenant, wrapped).await,
-        None => Err(missing(&store, &format!("tenants/{tenant}/key")).await.into()),
+    let (first, copy) = stores_of(api, backup).await?;
+    let unlocked = |access: v1::StoreAccess| {
+        let (api, tenant) = (api.clone(), backup.tenant_id.clone());
+        async move { unlock_stored(&api, open(&access)?, &tenant).await }
+    };
+    let Some(copy) = copy.map(unlocked) else {
+        return Ok(unlocked(first).await?);
+    };
+    Ok(match in_time(unlocked(first)).await {
+        Ok(repository) => repository.with_copy(copy),
+        Err(cause) => copy
+            .await
+            .map_err(|error| both_failed(cause.clone(), error))?
+            .instead_of(cause),
+    })
+}
+
+/// The end of a step's proof: empty, unless the copy was read.
+pub(super) fn fallback_note(repository: &Repository) -> String {
+    let note = |cause: &StoreError| format!("; read from the store's copy, because: {}", cause.what);
+    repository.fallback_cause().map(note).unwrap_or_default()
+}
+
+/// For writing a backup. One that a restore makes from the WAL archive may go to the copy, where the load finds it.
+pub(super) async fn writable(
+    api: &Api,
+    backup: &BackupRef,
+    order: &v1::TakeBackup,
+) -> Result<Repository, Error> {
+    let ((first, copy), tenant) = (stores_of(api, backup).await?, &backup.tenant_id);
+    let first = unlock_or_create(api, &first, tenant, order.store_has_backups);
+    let Some(copy) = copy.filter(|_| order.point_in_time.is_some()) else {
+        return Ok(first.await?);
+    };
+    match in_time(first).await {
+        Ok(repository) => Ok(repository),
+        Err(cause) => {
+            let second = unlock_or_create(api, &copy, tenant, true).await;
+            Ok(second.map_err(|error| both_failed(cause, error))?)
+        }
     }
 }
 
-/// For writing a backup. The tenant's first backup in a store creates its key.
-pub(super) async fn writable(api: &Api, backup: &BackupRef, has_backups: bool) -> Result<Repository, Error> {
-    let (store, tenant) = (store_of(api, backup).await?, &backup.tenant_id);
+async fn in_time(
+    opening: impl Future<Output = Result<Repository, StoreError>>,
+) -> Result<Repository, StoreError> {
+    let opened = tokio::time::timeout(FIRST_STORE_TIMEOUT, opening).await;
+    opened.map_err(|_| StoreError::new(Reason::Stalled, "the store does not answer"))?
+}
+
+/// The tenant's first backup in a store creates its key.
+async fn unlock_or_create(
+    api: &Api,
+    access: &v1::StoreAccess,
+    tenant: &str,
+    has_backups: bool,
+) -> Result<Repository, StoreError> {
+    let store = open(access)?;
     if has_backups {
         check_mounted(&store)?;
     }
@@ -97,7 +155,19 @@ pub(super) async fn writable(api: &Api, backup: &BackupRef, has_backups: bool) -
     unlock(api, store, tenant, wrapped).await
 }
 
-async fn unlock(api: &Api, store: Store, tenant: &str, wrapped: Vec<u8>) -> Result<Repository, Error> {
+pub(super) async fn unlock_stored(api: &Api, store: Store, tenant: &str) -> Result<Repository, StoreError> {
+    match read_key(&store, tenant).await? {
+        Some(wrapped) => unlock(api, store, tenant, wrapped).await,
+        None => Err(missing(&store, &format!("tenants/{tenant}/key")).await),
+    }
+}
+
+pub(super) async fn unlock(
+    api: &Api,
+    store: Store,
+    tenant: &str,
+    wrapped: Vec<u8>,
+) -> Result<Repository, StoreError> {
     // To the registry, an empty key would mean "make a new one".
     if wrapped.is_empty() {
         return Err(damaged_key(tenant));
@@ -107,7 +177,7 @@ async fn unlock(api: &Api, store: Store, tenant: &str, wrapped: Vec<u8>) -> Resu
     Ok(Repository::new(store, tenant, secret))
 }
 
-async fn key(api: &Api, tenant: &str, wrapped_key: Vec<u8>) -> Result<v1::GetBackupKeyResponse, Error> {
+async fn key(api: &Api, tenant: &str, wrapped_key: Vec<u8>) -> Result<v1::GetBackupKeyResponse, StoreError> {
     let request = v1::GetBackupKeyRequest {
         tenant_id: tenant.to_owned(),
         wrapped_key,
@@ -119,17 +189,17 @@ async fn key(api: &Api, tenant: &str, wrapped_key: Vec<u8>) -> Result<v1::GetBac
     }
 }
 
-fn damaged_key(tenant: &str) -> Error {
+fn damaged_key(tenant: &str) -> StoreError {
     let why = format!(
         "tenants/{tenant}/key in the store is damaged, another tenant's, or under another root key. Put a copy of it \
          back; or move it away, and later backups get a new key"
     );
-    Error::permanent(DAMAGED, why)
+    StoreError::new(Reason::Damaged, why)
 }
 
-fn unavailable(status: tonic::Status) -> Error {
-    Error::retry(
-        "CREDENTIAL",
+fn unavailable(status: tonic::Status) -> StoreError {
+    StoreError::new(
+        Reason::Registry,
         format!(
             "cannot get the backup's store or key from the registry: {}",
             status.message()

@@ -18,6 +18,7 @@ mod program;
 mod restore;
 pub(crate) mod roles;
 mod side;
+pub(crate) mod stores;
 mod swap;
 mod take;
 mod transfer;
@@ -25,7 +26,7 @@ mod verify;
 
 use reeve_client::grpc::Api;
 use reeve_proto::v1::step_order::Input;
-use reeve_proto::v1::{BackupRef, DeleteBackups};
+use reeve_proto::v1::{BackupRef, DeleteBackups, StoreAccess};
 
 pub(crate) use self::side::SideDatabase;
 use crate::postgres::Error;
@@ -73,20 +74,34 @@ async fn read_back(services: &Services, context: &Context<'_>, backup: &BackupRe
         .verify(id, &parts, |bytes| context.progress.advance(bytes))
         .await?;
     Ok(Outcome::Done(Proof::of(format!(
-        "the manifest and {} parts are intact",
-        parts.count
+        "the manifest and {} parts are intact{}",
+        parts.count,
+        access::fallback_note(&repository)
     ))))
 }
 
 async fn delete(services: &Services, context: &Context<'_>, order: &DeleteBackups) -> StepResult {
     let count = order.backups.len();
     context.progress.begin("deleting", count as u64, "backups");
+    let mut copies = Vec::new();
     for backup in &order.backups {
-        let store = access::store_of(&services.api, backup).await?;
-        reeve_storage::backup::delete(&store, &backup.tenant_id, &backup.backup_id).await?;
+        let (store, copy) = access::stores_of(&services.api, backup).await?;
+        delete_from(&store, backup).await?;
+        copies.extend(copy.map(|copy| (copy, backup)));
         context.progress.advance(1);
     }
+    // Last, so that a copy that is down does not keep the first store from being freed.
+    for (copy, backup) in copies {
+        let deleted = delete_from(&copy, backup).await;
+        deleted.map_err(|error| error.of(format!("in store {}", copy.name)))?;
+        context.progress.keep_alive();
+    }
     Ok(Outcome::Done(Proof::of(format!("{count} backups deleted"))))
+}
+
+async fn delete_from(store: &StoreAccess, backup: &BackupRef) -> Result<(), Error> {
+    let store = access::store(store)?;
+    Ok(reeve_storage::backup::delete(&store, &backup.tenant_id, &backup.backup_id).await?)
 }
 
 async fn drop_side(context: &Context<'_>, names: &[String]) -> StepResult {

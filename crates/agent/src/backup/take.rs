@@ -40,7 +40,7 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
         .backup
         .as_ref()
         .ok_or_else(|| bad_order("it names no backup"))?;
-    let repository = access::writable(&services.api, backup, order.store_has_backups).await?;
+    let repository = access::writable(&services.api, backup, order).await?;
     let (manifest, source) = match repository.find(&backup.backup_id).await? {
         Some(committed) => (committed, "an earlier attempt"),
         None => {

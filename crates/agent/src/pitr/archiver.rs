@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reeve_proto::v1::{SyncWalArchiveRequest, SyncWalArchiveResponse, WalArchiveRef, WalRepository};
+use reeve_storage::backup::{check_mounted, delete_folder};
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
@@ -81,6 +82,7 @@ fn follow(pitr: &Pitr, writer: &mut Option<Writer>, wanted: Option<WalRepository
     };
     if let Some(known) = writer.as_mut().map(|writer| &mut writer.repository) {
         known.exists = wanted.exists;
+        known.copy.clone_from(&wanted.copy);
         if *known == wanted {
             return;
         }
@@ -90,8 +92,17 @@ fn follow(pitr: &Pitr, writer: &mut Option<Writer>, wanted: Option<WalRepository
 
 async fn delete(expired: WalRepository) -> Option<WalArchiveRef> {
     let deleting = async {
-        let store = access::store(&expired.store.clone().unwrap_or_default())?;
-        Ok::<(), Error>(reeve_storage::backup::delete_folder(&store, &config::folder_of(&expired)?).await?)
+        let folder = config::folder_of(&expired)?;
+        delete_folder(
+            &access::store(&expired.store.clone().unwrap_or_default())?,
+            &folder,
+        )
+        .await?;
+        if let Some(copy) = expired.copy.as_ref().map(access::store).transpose()? {
+            check_mounted(&copy)?;
+            delete_folder(&copy, &folder).await?;
+        }
+        Ok::<(), Error>(())
     };
     if let Err(error) = deleting.await {
         warn!(%error, folder = expired.folder, "cannot delete an expired WAL archive");

@@ -94,6 +94,17 @@ impl PgBackRest {
         self.info(&[]).await.map(drop)
     }
 
+    /// The finished base backups, oldest first.
+    pub(super) async fn bases(&self) -> Result<Vec<Base>, Error> {
+        Ok(self
+            .info(&[])
+            .await?
+            .backup
+            .iter()
+            .filter_map(InfoBackup::base)
+            .collect())
+    }
+
     /// The databases in a base backup.
     pub(super) async fn databases(&self, base: &Base) -> Result<Vec<String>, Error> {
         let backups = self.info(&["--set", &base.label]).await?.backup;

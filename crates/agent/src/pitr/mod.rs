@@ -8,10 +8,12 @@
 mod archiver;
 mod config;
 mod continuity;
+mod copy;
 mod listing;
 mod pgbackrest;
 mod recover;
 mod scratch;
+mod store_check;
 mod wal;
 mod writer;
 

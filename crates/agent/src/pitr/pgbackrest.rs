@@ -68,6 +68,11 @@ impl PgBackRest {
         self.execute(&args, "detail", FILE_TIMEOUT, |_| progress()).await
     }
 
+    /// Adds the base backups that it finds to `backup.info`, and deletes what the retention does not keep.
+    pub(super) async fn expire(&self) -> Result<(), Error> {
+        self.execute(&["expire"], "detail", FILE_TIMEOUT, |_| {}).await
+    }
+
     /// Fetches a WAL segment or a history file into the private folder. The caller removes it.
     pub(super) async fn fetch(&self, name: &str) -> Result<PathBuf, Error> {
         let path = self.folder.join(name);

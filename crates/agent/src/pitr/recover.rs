@@ -12,13 +12,13 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::continuity::{Base, Run};
+use super::copy::Sources;
 use super::listing::Listing;
 use super::pgbackrest::PgBackRest;
 use super::scratch::{self, Failure, Slot};
 use super::wal::{self, Mark};
 use super::writer::name_of;
 use super::{Pitr, archive_error, config, unsupported};
-use crate::backup::access;
 use crate::backup::dump::Server;
 use crate::disk;
 use crate::executor::progress::Progress;
@@ -80,21 +80,29 @@ impl Pitr {
             ));
         }
         let mut slot = self.wait_for_slot(progress).await;
-        let repository = self.repository(point).await?;
+        let mut sources = Sources::new(self.repository(point).await?);
         slot.occupy();
-        let recovery = Recovery {
-            host,
-            pgbackrest: PgBackRest::configure(host, &repository, scratch::folder(host)).await?,
-            database,
-            target,
-            progress,
+        let data_time_micros = loop {
+            let recovering = async {
+                let repository = sources.current()?;
+                let recovery = Recovery {
+                    host,
+                    pgbackrest: PgBackRest::configure(host, repository, scratch::folder(host)).await?,
+                    database,
+                    target,
+                    progress,
+                };
+                recovery.run(&mut slot, name_of(repository)).await
+            };
+            let recovered = tokio::select! {
+                recovered = recovering => recovered,
+                error = watch_disk(host) => Err(error),
+            };
+            match recovered.inspect_err(|_| self.is_listing_due.store(true, Ordering::Relaxed)) {
+                Ok(time) => break time,
+                Err(error) => sources.fall_back(error)?,
+            }
         };
-        let recovered = tokio::select! {
-            recovered = recovery.run(&mut slot, name_of(&repository)) => recovered,
-            error = watch_disk(host) => Err(error),
-        };
-        let data_time_micros =
-            recovered.inspect_err(|_| self.is_listing_due.store(true, Ordering::Relaxed))?;
         Ok(Recovered {
             server: scratch::server(host),
             data_time_micros,
@@ -130,9 +138,7 @@ impl Pitr {
                     ),
                 )
             })?;
-        let repository = response.into_inner().repository.unwrap_or_default();
-        access::store(&repository.store.clone().unwrap_or_default())?;
-        Ok(repository)
+        Ok(response.into_inner().repository.unwrap_or_default())
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use reeve_domain::backup::wal_archive::RANGES_MAX;
 use reeve_proto::convert::time::from_micros;
 use reeve_proto::v1::{TimeRange, WalArchiveContents, WalArchiveReport, WalRepository};
+use reeve_storage::store::Store;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -142,17 +143,7 @@ impl Writer {
         if self.repository.exists {
             pgbackrest.check().await?;
         } else {
-            if let Some(root) = store.folder() {
-                // PostgreSQL's user may not be allowed to create them. If this fails too, pgBackRest says why.
-                for (name, mode) in [
-                    (config::ROOT.to_owned(), 0o755),
-                    (config::folder_of(&self.repository)?, 0o750),
-                ] {
-                    if !root.join(&name).exists() {
-                        let _ = host.make_owned_folder(&root.join(name), mode);
-                    }
-                }
-            }
+            make_folders(host, &store, &self.repository)?;
             pgbackrest.run(&["stanza-create"]).await?;
         }
         wal::start_archiving(host, &name_of(&self.repository))?;
@@ -265,6 +256,22 @@ impl Writer {
             None => {}
         }
     }
+}
+
+/// Prepares a folder store for a new repository.
+pub(super) fn make_folders(host: &Instance, store: &Store, repository: &WalRepository) -> Result<(), Error> {
+    if let Some(root) = store.folder() {
+        // PostgreSQL's user may not be allowed to create them. If this fails too, pgBackRest says why.
+        for (name, mode) in [
+            (config::ROOT.to_owned(), 0o755),
+            (config::folder_of(repository)?, 0o750),
+        ] {
+            if !root.join(&name).exists() {
+                let _ = host.make_owned_folder(&root.join(name), mode);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Tells repositories apart in the file that turns archiving on.

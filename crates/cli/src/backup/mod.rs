@@ -10,6 +10,7 @@ pub(crate) mod relocate;
 mod remove;
 pub(crate) mod restore;
 mod store;
+mod store_check;
 mod transfer;
 mod views;
 pub(crate) mod window;

@@ -7,13 +7,12 @@ use reeve_client::v1;
 use reeve_storage::store::{Inline, Location, S3Settings, Store, StoreError};
 use serde_json::json;
 
+use super::store_check::{self, Added, MemberCheck, NOT_ADDED};
 use super::{refused, views};
 use crate::args::dry_run::{self, DryRunArgs};
 use crate::failure::Failure;
 use crate::output::Freshness;
 use crate::session::Session;
-
-const NOT_ADDED: &str = "the store was not added";
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -27,7 +26,7 @@ pub enum Verb {
 /// Add a store for a region's backups, or change the keys and options of one
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup store add /mnt/backups --region vn\n  reeve backup store add s3://backups/vn --region vn --endpoint https://s3.example --access-key-file id --secret-key-file secret\n\nA region's new backups go to the store that was added last; earlier ones stay where they are. Every database host of the region must have a folder mounted at the same path, writable by the agent and by PostgreSQL's user."
+    after_help = "Examples:\n  reeve backup store add /mnt/backups --region vn\n  reeve backup store add s3://backups/vn --region vn --endpoint https://s3.example --access-key-file id --secret-key-file secret\n  reeve backup store add /mnt/offsite --region vn --name offsite --copy-of vn\n\nEach member of the region first tests the store, and nothing is changed if a test fails. A region's new backups go to the store that was added last; earlier ones stay where they are. Every database host of the region must have a folder mounted at the same path, writable by the agent and by PostgreSQL's user."
 )]
 pub struct Add {
     /// A folder, or s3://bucket/prefix
@@ -41,7 +40,10 @@ pub struct Add {
     /// Point-in-time recovery window in days, 7 by default; 0 archives no WAL
     #[arg(long, value_name = "N")]
     pitr_days: Option<u32>,
-    /// Do not first write, read and delete a test object in the bucket from this machine
+    /// Make it a copy of this store, from which restores read if that one fails
+    #[arg(long, value_name = "STORE", requires = "name", conflicts_with = "pitr_days")]
+    copy_of: Option<String>,
+    /// Do not test the store first
     #[arg(long)]
     no_check: bool,
     #[command(flatten)]
@@ -88,7 +90,7 @@ pub(super) struct Bucket {
 pub struct Remove {
     /// The store's name
     store: String,
-    /// Remove it even if it holds backups, which only `reeve backup extract` can read afterwards
+    /// Remove it even if it holds backups, which only `reeve backup extract` can read afterwards; its copy takes its place
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -124,6 +126,7 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
         region: args.region,
         url,
         pitr_days: args.pitr_days,
+        copy_of: args.copy_of.unwrap_or_default().to_ascii_lowercase(),
         validate_only: true,
         ..Default::default()
     };
@@ -132,11 +135,13 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
             let failure = Failure::usage(NOT_ADDED, "a folder takes no bucket options");
             return Err(failure.fix("omit them, or give the bucket as s3://bucket/prefix"));
         }
-        Location::Folder(path) if !path.is_dir() => session.say(&format!(
-            "note: {} is not a folder on this machine; it must be one on every database host of {}",
-            path.display(),
-            request.region
-        )),
+        Location::Folder(path) if !path.is_dir() && (args.no_check || args.trial.dry_run) => {
+            session.say(&format!(
+                "note: {} is not a folder on this machine; it must be one on every database host of {}",
+                path.display(),
+                request.region
+            ))
+        }
         Location::Folder(_) => {}
         Location::Bucket { .. } => {
             let (options, keys) = args
@@ -148,15 +153,40 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
     }
     // The registry validates the request before a bucket is written to.
     let mut added = send(session, &request).await?;
-    if !args.trial.dry_run {
-        if let (Some(options), Some(keys), false) = (&added.s3, &request.keys, args.no_check) {
+    let mut checks = Vec::new();
+    if !args.trial.dry_run && !args.no_check {
+        checks = store_check::run(session, &request, &added.name).await?;
+        let is_tested = checks.iter().any(MemberCheck::has_passed);
+        if let (Some(options), Some(keys), false) = (&added.s3, &request.keys, is_tested) {
             check(&location, options, keys).await?;
         }
+    }
+    if !args.trial.dry_run {
         request.validate_only = false;
         added = send(session, &request).await?;
+        note_missing_copy(session, &added).await;
     }
     let would = format!("store {} would be added", added.name);
-    args.trial.print(session, would, views::Store::from(added))
+    let store = views::Store::from(added);
+    args.trial.print(session, would, Added { store, checks })
+}
+
+/// A copy follows one store, so it gets nothing of the one that replaces that.
+async fn note_missing_copy(session: &Session, added: &v1::Store) {
+    let stores = list(session)
+        .await
+        .map(|listed| listed.stores)
+        .unwrap_or_default();
+    let in_region = stores.iter().filter(|store| store.region == added.region);
+    let originals: Vec<_> = in_region
+        .filter_map(|store| Some(&store.copy.as_ref()?.of))
+        .collect();
+    if added.current && !originals.is_empty() && !originals.contains(&&added.name) {
+        let name = &added.name;
+        session.say(&format!(
+            "note: new backups are not copied until you add a store with --copy-of {name}"
+        ));
+    }
 }
 
 async fn send(session: &Session, request: &v1::AddStoreRequest) -> Result<v1::Store, Failure> {
@@ -268,10 +298,10 @@ pub(super) fn open(
     Store::open_with(location, &settings, &inline)
 }
 
-/// Finds a wrong key or a missing bucket now, and not at the first backup.
+/// Tests a bucket from this machine, when no member could.
 async fn check(location: &Location, options: &v1::S3Options, keys: &v1::S3Keys) -> Result<(), Failure> {
     let name = format!("check-{}", reeve_client::request_id());
-    let checked = async { open(location, options, Some(keys))?.check(&name).await };
+    let checked = async { open(location, options, Some(keys))?.check(&name, false).await };
     checked.await.map_err(|error| {
         let why = format!(
             "a test of the bucket failed: {}",

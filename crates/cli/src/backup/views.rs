@@ -21,6 +21,34 @@ pub struct Store {
     backups: u64,
     size_bytes: u64,
     create_time: String,
+    /// Set if it gets a copy of another store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copy: Option<StoreCopy>,
+}
+
+#[derive(Serialize)]
+struct StoreCopy {
+    of: String,
+    pending_backups: u64,
+    pending_archives: u64,
+    behind_ms: u64,
+    error: String,
+}
+
+impl StoreCopy {
+    fn summary(&self) -> String {
+        let lag = match (self.pending_backups, self.pending_archives, self.behind_ms) {
+            (0, 0, 0) => "it is up to date".to_owned(),
+            (backups, archives, behind_ms) => format!(
+                "it is at most {} behind; not copied yet: {backups} backups, {archives} WAL archives",
+                crate::output::rough(behind_ms)
+            ),
+        };
+        match self.error.as_str() {
+            "" => format!("a copy of {}; {lag}", self.of),
+            error => format!("a copy of {}; {lag}; copying fails in {error}", self.of),
+        }
+    }
 }
 
 impl From<v1::Store> for Store {
@@ -35,6 +63,13 @@ impl From<v1::Store> for Store {
             backups: store.backups,
             size_bytes: store.size_bytes,
             create_time: time(store.create_time),
+            copy: store.copy.map(|copy| StoreCopy {
+                of: copy.of,
+                pending_backups: copy.pending_backups,
+                pending_archives: copy.pending_archives,
+                behind_ms: copy.behind.map_or(0, ago_ms),
+                error: copy.error,
+            }),
         }
     }
 }
@@ -56,6 +91,10 @@ impl Show for Store {
             ("url", self.url.clone()),
             ("endpoint", self.endpoint.clone()),
             ("gets new backups", yes_or_no(self.current)),
+            (
+                "copy of",
+                self.copy.as_ref().map(|copy| copy.of.clone()).unwrap_or_default(),
+            ),
             ("WAL archive", self.wal()),
         ])
     }
@@ -101,9 +140,16 @@ impl Show for Stores {
             wide("ENDPOINT"),
             wide("ADDED"),
         ];
-        table(head, self.stores.iter().map(row)).or(
+        let page = table(head, self.stores.iter().map(row)).or(
             "no stores, so no tenant is backed up; add one with `reeve backup store add URL --region REGION`",
-        )
+        );
+        let copies = self
+            .stores
+            .iter()
+            .filter_map(|store| Some((&store.name, store.copy.as_ref()?)));
+        copies.fold(page, |page, (name, copy)| {
+            page.and(Page::sentences(format!("{name} is {}", copy.summary())))
+        })
     }
 }
 

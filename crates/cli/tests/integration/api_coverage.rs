@@ -24,6 +24,7 @@ const OF_PROGRAMS: [(&str, &str); 16] = [
     ("Empty", "`reeve bench`"),
     ("GetBackupStore", "the agent"),
     ("GetBackupKey", "the agent"),
+    ("SyncStores", "the agent"),
     ("SyncWalArchive", "the agent"),
     ("GetWalRepository", "the agent"),
 ];

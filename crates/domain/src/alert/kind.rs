@@ -51,6 +51,8 @@ pub enum Kind {
     WalSegmentMissing,
     /// A restore, an undelete or a recovery failed.
     RestoreFailed,
+    /// A store's copy is not up to date.
+    BackupCopyBehind,
 }
 
 impl Kind {
@@ -69,6 +71,7 @@ impl Kind {
         Kind::WalArchiveStalled,
         Kind::WalSegmentMissing,
         Kind::BackupStoreMissing,
+        Kind::BackupCopyBehind,
         Kind::NoSafeStandby,
         Kind::StandbyDown,
         Kind::IsolationFindingWarning,
@@ -100,6 +103,7 @@ impl Kind {
             Kind::NoSafeStandby => "NoSafeStandby",
             Kind::StandbyDown => "StandbyDown",
             Kind::BackupStoreMissing => "BackupStoreMissing",
+            Kind::BackupCopyBehind => "BackupCopyBehind",
             Kind::BackupOverdue => "BackupOverdue",
             Kind::RestoreDrillFailed => "RestoreDrillFailed",
             Kind::RestoreFailed => "RestoreFailed",
@@ -126,6 +130,11 @@ impl Kind {
                 | Kind::WalArchiveStalled
                 | Kind::WalSegmentMissing
         )
+    }
+
+    /// Whether it is about a store's copy.
+    pub(crate) fn is_about_copies(self) -> bool {
+        self == Kind::BackupCopyBehind
     }
 
     /// Whether it is about migrations.
@@ -156,6 +165,7 @@ impl Kind {
             | Kind::SchemaDrift
             | Kind::CredentialOverdue
             | Kind::BackupStoreMissing
+            | Kind::BackupCopyBehind
             | Kind::WalSegmentMissing
             | Kind::Test => Severity::Warning,
         }
@@ -187,6 +197,7 @@ impl Kind {
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",
             Kind::StandbyDown => "a standby's agent or PostgreSQL does not answer",
             Kind::BackupStoreMissing => "a region has no backup store",
+            Kind::BackupCopyBehind => "the copy of a backup store is not up to date",
             Kind::BackupOverdue => "tenants have missed their scheduled backups",
             Kind::RestoreDrillFailed => "a backup could not be restored in a drill",
             Kind::RestoreFailed => "a tenant could not be restored",

@@ -22,6 +22,10 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         if let Some(group) = &change.group {
             return digest::of(&(&change.resource, state.wal_archives.get(group)));
         }
+        if change.resource.matches('/').count() == 3 {
+            // `backup/store/NAME/check` or `backup/store/NAME/copy`.
+            return digest::of(&(&change.resource, &state.store_checks, &state.store_copies));
+        }
         let catalog = change.tenant.as_ref().and_then(|id| state.backups.get(id));
         return digest::of(&(
             &change.resource,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{deleted, expire, export, policy, relocate, remove, restore, store, take, verify, wal_archive};
+use super::{deleted, expire, export, policy, relocate, remove, restore, store, store_check, store_copy, take, verify, wal_archive};
 use crate::command::Answer;
 use crate::ids::Stamp;
 use crate::refusal::Refusal;
@@ -14,6 +14,9 @@ use crate::state::{Change, State};
 pub enum Command {
     AddStore(store::Add),
     RemoveStore(store::Remove),
+    CheckStore(store::Add),
+    ReportStoreCheck(store_check::Report),
+    ReportStoreCopy(store_copy::Report),
     UpdatePolicy(policy::Update),
     SetHold(policy::Hold),
     Create(take::Create),
@@ -42,6 +45,9 @@ impl Command {
         let change = match self {
             Command::AddStore(order) => store::add(state, at, order),
             Command::RemoveStore(order) => store::remove(state, &order),
+            Command::CheckStore(order) => store_check::start(state, at, order),
+            Command::ReportStoreCheck(report) => store_check::report(state, at, report),
+            Command::ReportStoreCopy(report) => store_copy::report(state, at, report),
             Command::UpdatePolicy(order) => policy::update(state, &order),
             Command::SetHold(order) => policy::hold(state, at, &order),
             Command::Create(order) => take::create(state, at, actor, order),
@@ -66,13 +72,32 @@ impl Command {
         Ok((change, answer))
     }
 
+    /// Whether it tests a store, or concerns a store's copy.
+    pub(crate) fn is_about_checks_or_copies(&self) -> bool {
+        matches!(
+            self,
+            Command::AddStore(store::Add { copy_of: Some(_), .. })
+                | Command::CheckStore(_)
+                | Command::ReportStoreCheck(_)
+                | Command::ReportStoreCopy(_)
+        )
+    }
+
     /// The action and the reason of its audit record.
     pub(crate) fn summary(&self) -> (&'static str, String) {
         let none = String::new;
         match self {
+            Command::AddStore(store::Add {
+                url,
+                copy_of: Some(original),
+                ..
+            }) => ("store.add", format!("{url} as a copy of {original}")),
             Command::AddStore(order) => ("store.add", format!("{} in {}", order.url, order.region)),
             Command::RemoveStore(order) if order.force => ("store.remove", "forced".to_owned()),
             Command::RemoveStore(_) => ("store.remove", none()),
+            Command::CheckStore(order) => ("store.check", format!("{} in {}", order.url, order.region)),
+            Command::ReportStoreCheck(report) => ("store.check_report", report.check.clone()),
+            Command::ReportStoreCopy(_) => ("store.copy_report", none()),
             Command::UpdatePolicy(order) => ("backup.policy", order.summary()),
             Command::SetHold(order) if order.hold => ("tenant.hold", none()),
             Command::SetHold(_) => ("tenant.unhold", none()),

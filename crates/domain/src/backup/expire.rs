@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackupRef, KeptDatabase, Status, deleted, policy, retention, take};
+use super::{BackupRef, KeptDatabase, Status, deleted, policy, retention, store_copy, take};
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
 use crate::operation::{self, Executor, Goal, Kind, Operation, Task};
@@ -68,9 +68,11 @@ pub(super) fn expired_backups<'a>(
     let Some(catalog) = catalog else {
         return Vec::new();
     };
-    let reviewed = retention::review(state, tenant, now).into_iter();
+    let reviewed = retention::review(state, tenant, now);
+    let spared = store_copy::last_in_copy(&reviewed);
     let expired = reviewed
-        .filter(|(_, reason)| reason.is_none())
+        .into_iter()
+        .filter(|(backup, reason)| reason.is_none() && Some(*backup) != spared)
         .map(|(backup, _)| &backup.at);
     // While backups fail, the store is unlikely to accept a deletion.
     let can_clean = catalog.backup_failure.is_none() || catalog.deleted.is_some();

@@ -17,6 +17,8 @@ pub mod restore;
 pub mod retention;
 pub mod schedule;
 pub mod store;
+pub mod store_check;
+pub mod store_copy;
 pub mod take;
 pub mod verify;
 pub mod wal_archive;
@@ -110,6 +112,9 @@ pub struct Backup {
     /// `None`: it has only been read back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<verify::Load>,
+    /// It is also in its store's copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub copied: bool,
 }
 
 /// Why a backup was taken.

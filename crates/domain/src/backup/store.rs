@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{RESOURCE_PREFIX, policy, wal_archive};
+use super::{RESOURCE_PREFIX, policy, store_copy, wal_archive};
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::operation::Operation;
 use crate::refusal::Refusal;
@@ -56,6 +56,9 @@ pub struct Add {
     pub s3: Option<S3>,
     /// `None`: 7 for a new store, and unchanged for an existing one.
     pub pitr_days: Option<u32>,
+    /// It gets a copy of this store, and no new backups. `None` leaves an existing store's role as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<Name>,
 }
 
 /// Removes a store from the registry. Nothing in it is deleted.
@@ -63,14 +66,15 @@ pub struct Add {
 #[serde(deny_unknown_fields)]
 pub struct Remove {
     pub name: Name,
-    /// Also if it holds backups, which leave the catalog.
+    /// Also if it holds backups, which leave the catalog unless its copy has them.
     pub force: bool,
 }
 
 /// The store that receives a region's new backups.
 pub fn current<'a>(state: &'a State, region: &Name) -> Option<&'a Store> {
     let here = state.backup_stores.values().filter(|s| s.region == *region);
-    here.max_by_key(|store| store.revision)
+    here.filter(|store| !state.store_copies.contains_key(&store.name))
+        .max_by_key(|store| store.revision)
 }
 
 /// The store for a tenant's next backup: that of the region it is in, or else of another region that it allows.
@@ -103,6 +107,16 @@ pub fn get<'a>(state: &'a State, name: &Name) -> Result<&'a Store, Refusal> {
 }
 
 pub(super) fn add(state: &mut State, at: Stamp, order: Add) -> Result<Change, Refusal> {
+    let (store, original) = validate(state, at, order)?;
+    let change = changed(&store.name);
+    state.store_checks.remove(&store.name);
+    store_copy::added(state, &store, original);
+    state.backup_stores.insert(store.name.clone(), store);
+    Ok(change)
+}
+
+/// The store as it would be added, and the one of which it would be a copy.
+pub(super) fn validate(state: &State, at: Stamp, order: Add) -> Result<(Store, Option<Name>), Refusal> {
     if !state.regions.contains_key(&order.region) {
         return Err(Refusal::RegionUnknown(order.region));
     }
@@ -115,13 +129,14 @@ pub(super) fn add(state: &mut State, at: Stamp, order: Add) -> Result<Change, Re
         let why = format!("there are {STORES_MAX} stores already, which is the limit; remove one first");
         return Err(Refusal::field("name", why));
     }
-    let pitr_days = order.pitr_days.or(known.map(|k| k.pitr_days)).unwrap_or(7);
+    let original = store_copy::validate(state, &order)?;
+    let inherited = original.or(known).map(|store| store.pitr_days);
+    let pitr_days = order.pitr_days.or(inherited).unwrap_or(7);
     if pitr_days > PITR_DAYS_MAX {
         let why = format!("is {pitr_days}; at most {PITR_DAYS_MAX} are allowed");
         return Err(Refusal::field("pitr_days", why));
     }
     let (added, revision) = known.map_or((at, state.revision.next()), |k| (k.added, k.revision));
-    let change = changed(&order.name);
     let store = Store {
         name: order.name,
         region: order.region,
@@ -131,12 +146,12 @@ pub(super) fn add(state: &mut State, at: Stamp, order: Add) -> Result<Change, Re
         added,
         revision,
     };
-    state.backup_stores.insert(store.name.clone(), store);
-    Ok(change)
+    Ok((store, original.map(|store| store.name.clone())))
 }
 
 pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusal> {
-    let name = &get(state, &order.name)?.name.clone();
+    let store = get(state, &order.name)?.clone();
+    let name = &store.name;
     let uses_it = |operation: &&Operation| operation.backups().iter().any(|b| b.store == *name);
     if let Some(operation) = state.open_operations().find(uses_it) {
         let why = format!(
@@ -145,9 +160,16 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
         );
         return Err(Refusal::field("store", why));
     }
+    if let Some(copy) = store_copy::copy_of(state, name).filter(|_| !order.force) {
+        let why = format!(
+            "store {} is its copy; use --force to let that take its place, with what has been copied so far",
+            copy.name
+        );
+        return Err(Refusal::field("store", why));
+    }
     let stored = state.backups.iter().filter(|(_, catalog)| {
         let mut backups = catalog.backups.iter();
-        backups.any(|backup| backup.at.store == *name)
+        backups.any(|backup| backup.at.store == *name && !backup.copied)
     });
     let stored: Vec<&TenantId> = stored.map(|(tenant, _)| tenant).collect();
     if let Some(held) = stored.iter().find(|tenant| policy::is_held(state, tenant)) {
@@ -171,6 +193,7 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
         );
         return Err(Refusal::field("store", why));
     }
+    store_copy::removed(state, &store);
     wal_archive::forget_store(state, name);
     for tenant in state.backups.clone().keys() {
         super::edit(state, tenant, |catalog| {

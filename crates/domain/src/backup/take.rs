@@ -137,6 +137,7 @@ impl Workflow for Take {
             schema_version: taken.schema_version,
             applied_version: applied.filter(|applied| is_recorded && *applied != taken.schema_version),
             load: None,
+            copied: false,
         };
         self.data_time = Some(backup.data_time);
         let tenant = former::current_id(state, &self.backup.owner).clone();

@@ -82,6 +82,9 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     for (kind, group, detail) in backup::wal_archive::alerts(state, now) {
         evaluation.say(kind, group.as_str(), detail);
     }
+    for (kind, store, detail) in backup::store_copy::alerts(state, now) {
+        evaluation.say(kind, store.as_str(), detail);
+    }
     overdue(&mut evaluation, state, seen.census, terms, now);
     let tests = state.alerts.values().filter(|alert| alert.kind == Kind::Test);
     for test in tests.filter(|test| test.is_open() && now.millis_since(test.raised) < TEST_MS) {

@@ -101,6 +101,12 @@ pub struct State {
     /// Where backups go. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub backup_stores: OrdMap<Name, backup::Store>,
+    /// The last test of each store that is about to be added or changed. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub store_checks: OrdMap<Name, backup::store_check::Check>,
+    /// The stores that are copies of others. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub store_copies: OrdMap<Name, backup::store_copy::StoreCopy>,
     /// The policy of tenants that have none of their own. Left out while it is the built-in one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_policy: Option<backup::Policy>,

@@ -236,7 +236,9 @@ fn needs(command: &Command) -> Requirement<'_> {
 fn for_backup(command: &backup::Command) -> Requirement<'_> {
     use backup::Command::*;
     match command {
-        AddStore(_) | RemoveStore(_) => Requirement::Action(Action::ChangeCluster, None),
+        AddStore(_) | RemoveStore(_) | CheckStore(_) => Requirement::Action(Action::ChangeCluster, None),
+        ReportStoreCheck(report) => Requirement::Agent(&report.agent),
+        ReportStoreCopy(report) => Requirement::Agent(&report.agent),
         SetHold(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
         Create(order) => Requirement::PilotOr(Action::ChangeTenant, Some(&order.tenant)),
         Verify(order) => Requirement::PilotOr(Action::ChangeTenant, Some(&order.tenant)),

@@ -83,7 +83,7 @@ pub fn action(rpc: Rpc) -> Action {
         Rpc::SchemaUploadSchemaChunks | Rpc::SchemaPushSchema => Action::PushSchema,
 
         Rpc::BackupListBackups | Rpc::BackupListSummaries => Action::ReadTenant,
-        Rpc::BackupListStores => Action::ReadGroup,
+        Rpc::BackupListStores | Rpc::BackupGetStoreCheck => Action::ReadGroup,
         Rpc::BackupAddStore | Rpc::BackupRemoveStore => Action::ChangeCluster,
         Rpc::BackupCreateBackup | Rpc::BackupVerifyBackup | Rpc::BackupSetLegalHold => Action::ChangeTenant,
         Rpc::BackupUpdatePolicy
@@ -94,7 +94,7 @@ pub fn action(rpc: Rpc) -> Action {
         | Rpc::BackupRecoverTenant => Action::DeleteTenant,
         Rpc::BackupCloneTenant | Rpc::BackupUndeleteTenant => Action::CreateTenant,
         Rpc::BackupExportTenant => Action::ExportTenant,
-        Rpc::AgentGetBackupStore | Rpc::AgentGetBackupKey => Action::ServeAsAgent,
+        Rpc::AgentGetBackupStore | Rpc::AgentGetBackupKey | Rpc::AgentSyncStores => Action::ServeAsAgent,
         Rpc::AgentSyncWalArchive | Rpc::AgentGetWalRepository => Action::ServeAsAgent,
         Rpc::BackupMoveTenant => Action::ChangeTenant,
 

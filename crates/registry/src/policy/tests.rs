@@ -34,6 +34,7 @@ const MATRIX: &str = "\
 /reeve.v1.AgentService/GetAdmission            -g----
 /reeve.v1.AgentService/GetBackupStore          -g----
 /reeve.v1.AgentService/GetBackupKey            -g----
+/reeve.v1.AgentService/SyncStores              -g----
 /reeve.v1.AgentService/SyncWalArchive          -g----
 /reeve.v1.AgentService/GetWalRepository        -g----
 /reeve.v1.AlertService/ListAlerts              ---oua
@@ -42,6 +43,7 @@ const MATRIX: &str = "\
 /reeve.v1.AuditService/TailRecords             ----ua
 /reeve.v1.AuditService/ListShards              ----ua
 /reeve.v1.BackupService/AddStore               -----a
+/reeve.v1.BackupService/GetStoreCheck          ---oua
 /reeve.v1.BackupService/ListStores             ---oua
 /reeve.v1.BackupService/RemoveStore            -----a
 /reeve.v1.BackupService/UpdatePolicy           ---o-a

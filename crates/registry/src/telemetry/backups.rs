@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use prometheus_client::registry::Registry;
-use reeve_domain::backup::{Catalog, alerts, schedule, wal_archive};
+use reeve_domain::backup::{Catalog, alerts, schedule, store_copy, wal_archive};
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State};
 
@@ -17,6 +17,7 @@ pub struct BackupMetrics {
     pub(super) failing: GaugeTable<1>,
     pub(super) oldest: GaugeTable<1>,
     pub(super) stored_bytes: GaugeTable<1>,
+    pub(super) copy_lag: GaugeTable<1>,
     pub(super) drills: GaugeTable<2>,
     pub(super) longest_drill: GaugeTable<1>,
     pub(super) failed_restores: GaugeTable<1>,
@@ -51,6 +52,11 @@ impl BackupMetrics {
                 to,
                 "backup_stored_bytes",
                 "Size of tenants' backups in a store, without base backups and WAL",
+            ),
+            copy_lag: add(
+                to,
+                "backup_copy_lag_seconds",
+                "How far a store that is a copy is behind its original; up to 10 min is normal",
             ),
             drills: add(
                 to,
@@ -99,6 +105,7 @@ impl BackupMetrics {
         });
         self.drills.show(drills.collect());
         self.stored_bytes.show(stored_bytes(state));
+        self.copy_lag.show(copy_lag(state, now));
         self.wal_up_to_date.show(wal_archives(state, now));
     }
 }
@@ -142,6 +149,14 @@ fn stored_bytes(state: &State) -> BTreeMap<Labels<1>, i64> {
     let rows = stores.into_iter();
     rows.map(|(store, bytes)| (label("store", store), bytes as i64))
         .collect()
+}
+
+fn copy_lag(state: &State, now: Stamp) -> BTreeMap<Labels<1>, i64> {
+    let rows = state.backup_stores.values().filter_map(|store| {
+        let lag = store_copy::lag(state, store, now)?;
+        Some((label("store", &store.name), (lag.behind_ms / 1_000) as i64))
+    });
+    rows.collect()
 }
 
 fn wal_archives(state: &State, now: Stamp) -> BTreeMap<Labels<1>, i64> {

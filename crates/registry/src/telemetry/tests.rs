@@ -203,6 +203,7 @@ fn page() -> String {
         gauge.show(one("group", "vn-1"));
     }
     backups.stored_bytes.show(one("store", "vn"));
+    backups.copy_lag.show(one("store", "vn"));
     backups.drills.show(two("group", "result"));
     metrics.operations.show(two("kind", "state"));
     metrics.operation_ended("onboard", "done", Duration::from_secs(2));

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::store::StoreError;
 
-const KIND: &str = "manifest";
+pub(super) const KIND: &str = "manifest";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
@@ -104,10 +104,13 @@ impl Repository {
 
     /// The manifest of a backup that was committed.
     pub async fn manifest(&self, backup: &str) -> Result<Manifest, StoreError> {
-        match self.find(backup).await? {
-            Some(manifest) => Ok(manifest),
-            None => Err(missing(&self.store, &self.name(backup, KIND)).await),
-        }
+        self.read_either(|from| async move {
+            match from.find(backup).await? {
+                Some(manifest) => Ok(manifest),
+                None => Err(missing(&from.store, &from.name(backup, KIND)).await),
+            }
+        })
+        .await
     }
 
     /// Commits a backup unless another attempt has, and returns the manifest that counts.

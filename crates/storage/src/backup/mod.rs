@@ -8,6 +8,7 @@
 //! Every object is encrypted with its own name as associated data, and the manifest counts the parts. So an object that
 //! is changed, cut, moved or missing is detected.
 
+mod copy;
 mod key;
 mod manifest;
 mod parts;
@@ -17,6 +18,7 @@ mod tests;
 use futures::{StreamExt, TryStreamExt};
 use object_store::{ObjectStoreExt, PutMode};
 
+pub use self::copy::{both_failed, holds, start_copy};
 pub use self::key::{create_key, read_key};
 pub use self::manifest::{Contents, Definition, Digest, Manifest, RowSet, Table};
 pub use self::parts::Parts;
@@ -34,6 +36,7 @@ pub struct Repository {
     store: Store,
     tenant: String,
     key: EnvelopeKey,
+    fallback: Option<std::sync::Arc<copy::Fallback>>,
 }
 
 impl Repository {
@@ -42,6 +45,7 @@ impl Repository {
             store,
             tenant: tenant.to_owned(),
             key: EnvelopeKey::new(key),
+            fallback: None,
         }
     }
 
@@ -102,7 +106,7 @@ fn empty() -> StoreError {
     StoreError::new(Reason::Unreachable, why)
 }
 
-async fn get(store: &Store, name: &str) -> Result<Option<bytes::Bytes>, StoreError> {
+pub(crate) async fn get(store: &Store, name: &str) -> Result<Option<bytes::Bytes>, StoreError> {
     let object = match store.objects().get(&store.path(name)).await.map_err(failed) {
         Err(error) if error.reason == Reason::Missing => return Ok(None),
         object => object?,
@@ -156,7 +160,7 @@ pub async fn delete_folder(store: &Store, name: &str) -> Result<(), StoreError> 
         .await
 }
 
-async fn delete_object(store: &Store, path: object_store::path::Path) -> Result<(), StoreError> {
+pub(crate) async fn delete_object(store: &Store, path: object_store::path::Path) -> Result<(), StoreError> {
     match store.objects().delete(&path).await.map_err(failed) {
         Err(error) if error.reason != Reason::Missing => Err(error),
         _ => Ok(()),

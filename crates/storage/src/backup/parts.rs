@@ -80,7 +80,7 @@ impl Repository {
         let fetches = stream::iter(0..parts.count).map(move |number| {
             let name = repository.part_name(&backup, &parts, number);
             // A task, so that the next part is fetched while the reader is busy with this one.
-            let fetch = tokio::spawn(repository.clone().fetch(name));
+            let fetch = tokio::spawn(repository.clone().fetch_from_either(name));
             async { fetch.await.map_err(other)? }
         });
         fetches.buffered(PARTS_IN_FLIGHT).boxed()
@@ -100,7 +100,7 @@ impl Repository {
         delete_folder(&self.store, &self.name(backup, &parts.attempt)).await
     }
 
-    fn part_name(&self, backup: &str, parts: &Parts, number: u64) -> String {
+    pub(super) fn part_name(&self, backup: &str, parts: &Parts, number: u64) -> String {
         self.name(backup, &format!("{}/{number:08}", parts.attempt))
     }
 
@@ -115,6 +115,10 @@ impl Repository {
         let bytes = sealed.len() as u64;
         store.objects().put(&path, sealed.into()).await.map_err(failed)?;
         Ok(bytes)
+    }
+
+    async fn fetch_from_either(self, name: String) -> Result<Bytes, StoreError> {
+        self.read_either(|from| from.fetch(name.clone())).await
     }
 
     async fn fetch(self, name: String) -> Result<Bytes, StoreError> {

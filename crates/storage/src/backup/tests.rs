@@ -125,3 +125,65 @@ async fn a_folder_that_is_not_mounted_is_not_taken_for_damage() {
     let deleted = delete(&store(folder.path()), "t_1", "b_1").await;
     assert_eq!(deleted.unwrap_err().reason, Reason::Unreachable);
 }
+
+/// A repository with one backup of two parts, and an empty one under another key.
+async fn original_and_copy(
+    folders: &[tempfile::TempDir; 2],
+    dump: &[u8],
+) -> (Repository, Repository, Manifest) {
+    let original = Repository::new(store(folders[0].path()), "t_1", &[1; 32]);
+    let copy = Repository::new(store(folders[1].path()), "t_1", &[2; 32]);
+    start_copy(&copy.store).await.unwrap();
+    let manifest = back_up(&original, "b_1", dump).await;
+    (original, copy, manifest)
+}
+
+#[tokio::test]
+async fn each_object_is_read_from_the_store_that_has_it_intact() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let dump = SECRET.repeat(PART_BYTES / SECRET.len() + 1);
+    let (original, copy, manifest) = original_and_copy(&folders, &dump).await;
+    original.copy_to("b_1", &copy).await.unwrap();
+    let [first, second] = [0, 1].map(|n| objects(folders[n].path(), "t_1", "b_1", &manifest));
+    let both = || original.clone().with_copy(std::future::ready(Ok(copy.clone())));
+
+    let intact = both();
+    assert!(read(&intact, "b_1").await.unwrap() == dump && intact.fallback_cause().is_none());
+    for file in [&first[0], &first[1], &second[2]] {
+        fs::write(file, "damaged").unwrap();
+    }
+    let damaged = both();
+    assert!(read(&damaged, "b_1").await.unwrap() == dump && damaged.fallback_cause().is_some());
+    // Damage does not spread to a backup that was copied.
+    original.copy_to("b_1", &copy).await.unwrap();
+    assert_eq!(copy.manifest("b_1").await, Ok(manifest));
+
+    fs::remove_file(&second[1]).unwrap();
+    assert_eq!(read(&both(), "b_1").await.unwrap_err().reason, Reason::Damaged);
+    let down = std::future::ready(Err(StoreError::new(Reason::Unreachable, "down")));
+    let error = read(&original.with_copy(down), "b_1").await.unwrap_err();
+    assert_eq!(error.reason, Reason::Unreachable, "it may be intact there");
+}
+
+#[tokio::test]
+async fn a_damaged_or_expired_backup_is_not_copied() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let dump = SECRET.repeat(PART_BYTES / SECRET.len() + 1);
+    let (original, copy, manifest) = original_and_copy(&folders, &dump).await;
+    fs::write(&objects(folders[0].path(), "t_1", "b_1", &manifest)[2], "damaged").unwrap();
+    assert_eq!(
+        original.copy_to("b_1", &copy).await.unwrap_err().reason,
+        Reason::Damaged
+    );
+    assert_eq!(holds(&copy.store, "t_1", "b_1").await, Ok(false));
+    delete(&original.store, "t_1", "b_1").await.unwrap();
+    assert!(original.copy_to("b_1", &copy).await.is_err());
+    assert_eq!(copy.backups().await, Ok(Vec::new()));
+}
+
+#[tokio::test]
+async fn a_check_leaves_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    store(folder.path()).check("check-1", true).await.unwrap();
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+}

@@ -1,27 +1,86 @@
 //! Checks that a store accepts the requests that backups need.
 
-use futures::TryStreamExt;
-use object_store::ObjectStoreExt;
+use object_store::{ObjectStoreExt, PutMode};
 
-use super::{Store, StoreError};
+use super::{Reason, Store, StoreError};
+use crate::backup::delete_folder;
+
+const CONTENT: &str = "written by `reeve backup store add`\n";
 
 impl Store {
-    /// Writes, reads, lists and deletes a small object. `name` must be unique.
-    pub async fn check(&self, name: &str) -> Result<(), StoreError> {
-        let (folder, path) = (self.path(name), self.path(&format!("{name}/object")));
-        let objects = self.objects();
-        let requests = async {
-            objects
-                .put(&path, "written by `reeve backup store add`\n".into())
-                .await?;
-            let read = async {
-                objects.get(&path).await?.bytes().await?;
-                objects.list(Some(&folder)).try_next().await
-            };
-            let read = read.await;
-            objects.delete(&path).await?;
-            read.map(drop)
-        };
-        requests.await.map_err(|error| StoreError::of_store(&error))
+    /// Creates, reads, lists and deletes a small object as a backup does. `name` must be unique.
+    ///
+    /// With `multipart`, it also uploads one in parts, as base backups are.
+    pub async fn check(&self, name: &str, multipart: bool) -> Result<(), StoreError> {
+        let object = format!("{name}/object");
+        self.put_text(&object, CONTENT).await.map_err(doing("write"))?;
+        let checked = self.check_requests(name, multipart).await;
+        let deleted = delete_folder(self, name).await.map_err(doing("delete"));
+        checked.and(deleted)?;
+        match self
+            .read(&object)
+            .await
+            .map_err(doing("look for a missing object"))?
+        {
+            Some(_) => Err(unusable("an object is still there after it was deleted")),
+            None => Ok(()),
+        }
     }
+
+    /// Writes an object, or replaces it.
+    pub async fn put_text(&self, name: &str, text: &'static str) -> Result<(), StoreError> {
+        let put = self.objects().put(&self.path(name), text.into()).await;
+        put.map(drop).map_err(|error| StoreError::of_store(&error))
+    }
+
+    async fn check_requests(&self, name: &str, multipart: bool) -> Result<(), StoreError> {
+        let (objects, once) = (self.objects(), format!("{name}/once"));
+        let path = self.path(&once);
+        let how = match self.folder() {
+            Some(_) => "create a hard link",
+            None => "write conditionally (If-None-Match)",
+        };
+        for content in [CONTENT, "this must not replace it\n"] {
+            match objects
+                .put_opts(&path, content.into(), PutMode::Create.into())
+                .await
+            {
+                Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => {}
+                Err(error) => return Err(doing(how)(StoreError::of_store(&error))),
+            }
+        }
+        if self.read(&once).await.map_err(doing("read"))?.as_deref() != Some(CONTENT.as_bytes()) {
+            return Err(unusable(
+                "it ignores conditional writes (If-None-Match), or does not return what was written",
+            ));
+        }
+        if !self
+            .list_below(name)
+            .await
+            .map_err(doing("list"))?
+            .contains("once")
+        {
+            return Err(unusable("a listing does not show what was just written"));
+        }
+        if multipart {
+            let upload = async {
+                let mut upload = objects
+                    .put_multipart(&self.path(&format!("{name}/parts")))
+                    .await?;
+                upload.put_part(CONTENT.into()).await?;
+                upload.complete().await
+            };
+            let uploaded = upload.await.map_err(|error| StoreError::of_store(&error));
+            uploaded.map_err(doing("upload in parts"))?;
+        }
+        Ok(())
+    }
+}
+
+fn doing(what: &str) -> impl Fn(StoreError) -> StoreError {
+    move |error| StoreError::new(error.reason, format!("cannot {what}: {}", error.what))
+}
+
+fn unusable(why: &str) -> StoreError {
+    StoreError::new(Reason::Other, why)
 }

@@ -32,6 +32,8 @@ pub enum Reason {
     Full,
     /// No usable access key was found.
     Credentials,
+    /// The registry did not give out a store or a key.
+    Registry,
     Settings,
     /// The local folder cannot be used.
     Folder,
@@ -58,6 +60,7 @@ impl Reason {
             Reason::Busy => "busy",
             Reason::Full => "full",
             Reason::Credentials => "credentials",
+            Reason::Registry => "registry",
             Reason::Settings => "settings",
             Reason::Folder => "folder",
             Reason::Damaged => "damaged",

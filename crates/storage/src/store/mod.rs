@@ -9,6 +9,8 @@ mod error;
 mod folder;
 mod instance_role;
 mod location;
+#[cfg(feature = "backup")]
+mod objects;
 mod s3;
 mod settings;
 mod transport;

@@ -20,6 +20,20 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         Reason::StoreNotFound,
         vec![("store", NEVER), ("force", ANY)],
     ));
+    specs.push(RpcSpec {
+        call: "BackupService/GetStoreCheck",
+        who: Caller::Admin,
+        base: json!({"store": "nowhere"}),
+        ends: BaselineOutcome::Refused(Reason::StoreNotFound),
+        fields: vec![("store", NEVER)],
+    });
+    specs.push(RpcSpec {
+        call: "AgentService/SyncStores",
+        who: Caller::Agent,
+        base: json!({}),
+        ends: BaselineOutcome::Done,
+        fields: vec![("checks.*", ANY), ("copies.*", ANY), ("wants_copy_orders", ANY)],
+    });
     specs
 }
 
@@ -55,6 +69,8 @@ fn add_store() -> RpcSpec {
         ("keys.access_key", KEY),
         ("keys.secret_key", KEY),
         ("pitr_days", COUNT),
+        ("copy_of", EMPTY_OR_NOT),
+        ("check_only", ANY),
     ];
     change("BackupService/AddStore", base, Reason::RegionUnknown, fields)
 }

@@ -17,6 +17,7 @@ struct Inner {
     root: PathBuf,
     files: FileSystem,
     object_lock: bool,
+    ignores_conditions: bool,
     /// By id: the key.
     uploads: Mutex<BTreeMap<String, String>>,
     /// By key: how often it was written in one request.
@@ -26,12 +27,13 @@ struct Inner {
 }
 
 impl Backend {
-    pub(crate) fn open(root: &Path, object_lock: bool) -> Result<Backend> {
+    pub(crate) fn open(root: &Path, options: &super::Options) -> Result<Backend> {
         let files = FileSystem::new(root).map_err(|error| anyhow::anyhow!("{error:?}"))?;
         Ok(Backend(Arc::new(Inner {
             root: root.to_owned(),
             files,
-            object_lock,
+            object_lock: options.object_lock,
+            ignores_conditions: options.ignores_conditions,
             uploads: Mutex::default(),
             written: Mutex::default(),
             one_by_one: tokio::sync::Mutex::default(),
@@ -59,8 +61,9 @@ impl Backend {
 
 #[async_trait::async_trait]
 impl S3 for Backend {
-    async fn put_object(&self, req: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
+    async fn put_object(&self, mut req: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
         self.require_checksum(req.input.checksum_sha256.as_ref())?;
+        req.input.if_none_match.take_if(|_| self.0.ignores_conditions);
         let _lock = match req.input.if_none_match.is_some() {
             true => Some(self.0.one_by_one.lock().await),
             false => None,

@@ -40,6 +40,8 @@ pub struct Options {
     pub clock_skew_s: u32,
     /// Refuses uploads without a checksum, as Amazon does in a bucket with Object Lock.
     pub object_lock: bool,
+    /// Replaces an object in spite of `If-None-Match`, as some servers do.
+    pub ignores_conditions: bool,
 }
 
 impl Default for Options {
@@ -48,6 +50,7 @@ impl Default for Options {
             tls: true,
             clock_skew_s: 900,
             object_lock: false,
+            ignores_conditions: false,
         }
     }
 }
@@ -68,7 +71,7 @@ impl Server {
         let dir = tempfile::tempdir()?;
         std::fs::create_dir_all(dir.path().join("store").join(BUCKET))?;
         keys::write(dir.path())?;
-        let backend = Backend::open(&dir.path().join("store"), options.object_lock)?;
+        let backend = Backend::open(&dir.path().join("store"), &options)?;
         let mut service = S3ServiceBuilder::new(backend.clone());
         service.set_auth(SimpleAuth::from_single(ACCESS_KEY, SECRET_KEY));
         let mut config = S3Config::default();

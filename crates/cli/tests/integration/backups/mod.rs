@@ -12,6 +12,7 @@ mod s3;
 mod schedule;
 mod standby;
 mod status;
+mod stores;
 mod transfer;
 mod wal_faults;
 

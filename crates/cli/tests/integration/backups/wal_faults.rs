@@ -154,14 +154,12 @@ async fn an_old_pgbackrest_is_reported_and_a_bucket_holds_the_archive() -> Resul
     // Before 2.53, pgBackRest cannot verify a certificate for an address.
     let flags = super::s3::flags(&app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
     let ca = server.ca_file();
-    app.expect(
-        &format!(
-            "backup store add s3://backups/vn --region vn {flags} --ca-file {}",
-            ca.display()
-        ),
-        0,
-        &[],
-    )?;
+    let add = format!(
+        "backup store add s3://backups/vn --region vn {flags} --ca-file {}",
+        ca.display()
+    );
+    app.expect(&add, 1, &["pgBackRest 2.33 is too old", "--pitr-days 0"])?;
+    app.expect(&format!("{add} --no-check"), 0, &["not checked"])?;
     alert(&app, "WalArchiveStalled").await?;
     app.expect("backup ls hue", 0, &["pgBackRest 2.33 is too old for PostgreSQL"])?;
     app.back_up("hue").await?;

@@ -40,6 +40,7 @@ pub fn announce(world: &mut TestCluster, agent: &str) {
     let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
     let goals = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
     facts.steps = goals.map(|goal| goal.as_str().to_owned()).collect();
+    facts.steps.insert(backup::store_check::CAPABILITY.to_owned());
     world
         .say(Command::ReportMember(ReportMember { agent, facts }))
         .outcome
@@ -53,6 +54,7 @@ pub fn folder_store(store: &str, region: &str) -> store::Add {
         url: format!("file:///mnt/{store}"),
         s3: None,
         pitr_days: Some(0),
+        copy_of: None,
     }
 }
 

@@ -3,7 +3,8 @@
 use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
 use reeve_domain::backup::{
-    Command as Backup, deleted, expire, export, policy, relocate, remove, store, take, verify,
+    Command as Backup, deleted, expire, export, policy, relocate, remove, store, store_check, store_copy, take,
+    verify,
 };
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::operation::{Goal, Outcome};
@@ -12,6 +13,7 @@ use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, Command, Epoch, OperationId, Stamp};
 
 use super::fixture::*;
+use super::store_copies::{answer, copied, copy};
 use crate::fixture::{name, sealed};
 use crate::gold;
 
@@ -56,14 +58,35 @@ fn wal_report() -> Backup {
     })
 }
 
+fn archives_copied() -> Backup {
+    Backup::ReportStoreCopy(store_copy::Report {
+        round: store_copy::Round::Archives {
+            folders: ["vn-1.1.0".to_owned()].into(),
+            as_of: Stamp(100),
+        },
+        ..copied("vn-1", "far", &[], &[])
+    })
+}
+
 /// Each backup command, and each older command with a field for backups, by the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let (tenant, operation) = (|| tenant(1), || OperationId::from_random(2));
     let (confirm, scheduling) = (|| "cho-ray".to_owned(), Default::default());
     let backup = BackupId::of(&operation());
     let mut world = cluster();
+    let checked = store_check::Report {
+        agent: name("vn-1"),
+        check: "1-1".into(),
+        outcome: Default::default(),
+    };
     let orders = [
         ("Backup.AddStore", bucket()),
+        ("Backup.CheckStore", Backup::CheckStore(copy("far", "vn", "vn"))),
+        ("Backup.ReportStoreCheck", Backup::ReportStoreCheck(checked)),
+        (
+            "Backup.ReportStoreCopy",
+            Backup::ReportStoreCopy(copied("vn-1", "far", &[&backup], &[&backup])),
+        ),
         (
             "Backup.RemoveStore",
             Backup::RemoveStore(store::Remove {
@@ -234,6 +257,14 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     commands.push(("ReportStep.DatabaseLoaded.differences", differing));
     let [taken, loaded] = steps.map(|id| Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap()));
     commands.extend([
+        (
+            "Backup.AddStore.copy_of",
+            Command::Backup(Backup::AddStore(copy("far", "vn", "vn"))),
+        ),
+        (
+            "Backup.ReportStoreCopy.Archives",
+            Command::Backup(archives_copied()),
+        ),
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
         ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),
         (
@@ -291,4 +322,24 @@ fn a_state_with_backups_is_read_as_it_was_written() {
     let catalog = &state.backups[&tenant(1)];
     let load = catalog.last_load(catalog.latest().unwrap());
     assert!(matches!(load, Some(verify::Load::Drilled(_))), "{catalog:?}");
+}
+
+#[test]
+fn a_state_with_a_check_and_a_copy_is_read_as_it_was_written() {
+    let mut world = cluster();
+    world.backup(Backup::AddStore(copy("far", "vn", "vn"))).unwrap();
+    world
+        .backup(Backup::CheckStore(folder_store("new", "vn")))
+        .unwrap();
+    let backup = world.back_up(1);
+    for command in [
+        Backup::ReportStoreCheck(answer(&world, "vn-1", &["vn-1"])),
+        Backup::ReportStoreCopy(copied("vn-1", "far", &[&backup], &[])),
+    ] {
+        world.backup(command).unwrap();
+    }
+    gold::kept(
+        "state.v10/store_copies",
+        &(world.state.store_checks, world.state.store_copies),
+    );
 }

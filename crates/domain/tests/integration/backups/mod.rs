@@ -12,5 +12,6 @@ mod remove;
 mod restore;
 mod schedule;
 mod status;
+pub mod store_copies;
 mod stores;
 mod wal_archive;

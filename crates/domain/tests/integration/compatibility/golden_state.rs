@@ -250,6 +250,8 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         replication: _,
         // Covered in `backups::golden` and `migrations::golden`.
         backup_stores: _,
+        store_checks: _,
+        store_copies: _,
         backup_policy: _,
         backups: _,
         wal_archives: _,

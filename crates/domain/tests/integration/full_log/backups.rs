@@ -1,10 +1,12 @@
 //! The part of that log in which a tenant is backed up, restored, deleted and undeleted.
 
+use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::Point;
 use reeve_domain::operation::Goal;
 
 use crate::backups::differences;
 use crate::backups::fixture::{DAY, add_store, announce};
+use crate::backups::store_copies::{answer, copied, copy};
 use crate::fixture::TestCluster;
 
 pub fn life_cycle(world: &mut TestCluster) {
@@ -19,11 +21,21 @@ pub fn life_cycle(world: &mut TestCluster) {
     let removed = world.back_up(90);
     // Refused: it is the only one.
     let _ = world.start_remove(90, &removed, false);
-    world.back_up(90);
+    let backup = world.back_up(90);
     let removal = world.start_remove(90, &removed, false).unwrap();
     world.finish(&removal);
     let failed = world.start_restore(90, Point::Latest).unwrap();
     world.fail_at(&failed, Goal::LoadDatabase, "LOAD_FAILED");
+    world
+        .backup(Command::CheckStore(copy("far", "eu", "eu")))
+        .unwrap();
+    for command in [
+        Command::ReportStoreCheck(answer(world, "eu-1", &[])),
+        Command::AddStore(copy("far", "eu", "eu")),
+        Command::ReportStoreCopy(copied("eu-1", "far", &[&backup], &[])),
+    ] {
+        world.backup(command).unwrap();
+    }
     let restore = world.start_restore(90, Point::Latest).unwrap();
     world.finish(&restore);
     differences::announce_capability(world, "eu-1");

@@ -71,6 +71,10 @@ const NOT_TRIED: [(&str, &str); 11] = [
         "a program's: what it holds",
     ),
     (
+        "AgentService/SyncStores",
+        "a program's: what it has tested and copied",
+    ),
+    (
         "AgentService/SyncWalArchive",
         "a program's: what its WAL archive holds",
     ),

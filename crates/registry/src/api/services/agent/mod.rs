@@ -113,6 +113,16 @@ impl AgentService for AgentHandler {
             .map(Response::new)
     }
 
+    async fn sync_stores(
+        &self,
+        request: Request<v1::SyncStoresRequest>,
+    ) -> Result<Response<v1::SyncStoresResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        backup::stores::sync(&self.ctx, &call, &wire)
+            .await
+            .map(Response::new)
+    }
+
     async fn sync_wal_archive(
         &self,
         request: Request<v1::SyncWalArchiveRequest>,

@@ -1,10 +1,11 @@
 //! Gives an agent the store and the key that its open step needs.
 //!
 //! The registry keeps no backup key. Each lies in its store, encrypted under the root key and bound to its tenant. An
-//! agent is answered only after the operation that assigns it the step is committed, with its audit record.
+//! agent is answered only after the operation that assigns it the step is committed, with its audit record, or
+//! while it has one of the tenant's backups to copy.
 
 use reeve_domain::State;
-use reeve_domain::backup::{self, BackupRef, Store};
+use reeve_domain::backup::{self, Store, store_copy};
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::values::Name;
 use reeve_proto::error::{self, Reason};
@@ -27,10 +28,14 @@ pub(crate) async fn store(
     wire: &v1::GetBackupStoreRequest,
 ) -> Result<v1::GetBackupStoreResponse, Status> {
     let name = parse::name("store", &wire.store)?;
-    let state = authorize(ctx, call, |backup| backup.store == name).await?;
+    let state = authorize(ctx, call, |state, agent| {
+        backup::open_to(state, agent).any(|backup| backup.store == name)
+    })
+    .await?;
     let store = backup::store::get(&state, &name).map_err(|refusal| error::refusal(&refusal))?;
     Ok(v1::GetBackupStoreResponse {
         store: Some(store_message(&ctx.node.authority, store)?),
+        copy: copy_message(&ctx.node.authority, &state, store)?,
     })
 }
 
@@ -40,7 +45,11 @@ pub(crate) async fn key(
     wire: v1::GetBackupKeyRequest,
 ) -> Result<v1::GetBackupKeyResponse, Status> {
     let tenant = parse::tenant_id(&wire.tenant_id)?;
-    authorize(ctx, call, |backup| backup.owner == tenant).await?;
+    authorize(ctx, call, |state, agent| {
+        backup::open_to(state, agent).any(|backup| backup.owner == tenant)
+            || store_copy::needs_key(state, agent, &tenant)
+    })
+    .await?;
     let (authority, aad) = (&ctx.node.authority, backup::key_aad(&tenant));
     let wrapped_key = match wire.wrapped_key.is_empty() {
         true => {
@@ -70,18 +79,14 @@ pub(crate) async fn key(
     })
 }
 
-/// A State in which an open step of the calling agent names such a backup.
+/// A State in which the calling agent has work that needs what it asks for.
 async fn authorize(
     ctx: &HandlerContext,
     call: &AdmittedCall,
-    is_wanted: impl Fn(&BackupRef) -> bool + Sync,
+    needs_it: impl Fn(&State, &Name) -> bool + Sync,
 ) -> Result<StateView, Status> {
     let agent = call.caller.agent();
-    let has_step = |state: &State| {
-        agent
-            .iter()
-            .any(|agent| backup::open_to(state, agent).any(&is_wanted))
-    };
+    let has_step = |state: &State| agent.iter().any(|agent| needs_it(state, agent));
     let state = ctx.state_with(call, has_step).await?;
     policy::authorize_role(&state, &call.caller, call.action())?;
     if !has_step(&state) {
@@ -114,6 +119,16 @@ pub(crate) fn store_message(authority: &Authority, store: &Store) -> Result<v1::
             .map(decrypt)
             .transpose()?,
     })
+}
+
+/// The same for a store's copy, if it has one.
+pub(super) fn copy_message(
+    authority: &Authority,
+    state: &State,
+    store: &Store,
+) -> Result<Option<v1::StoreAccess>, Status> {
+    let copy = store_copy::copy_of(state, &store.name);
+    copy.map(|copy| store_message(authority, copy)).transpose()
 }
 
 /// Encrypts a bucket's keys, which hold no line break.

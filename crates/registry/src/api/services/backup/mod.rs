@@ -2,6 +2,7 @@
 
 pub(super) mod access;
 mod new_store;
+pub(super) mod stores;
 pub(super) mod wal_archive;
 
 use std::collections::BTreeSet;
@@ -42,15 +43,31 @@ impl BackupService for BackupHandler {
         let key = self.ctx.key(&call, &wire)?;
         let order = new_store::parse(&self.ctx.node.authority, &wire)?;
         let (name, permit) = (order.name.clone(), self.fleet_permit(&call)?);
-        let intent = intent(Command::AddStore(order), key);
+        let command = match wire.check_only {
+            true => Command::CheckStore(order),
+            false => Command::AddStore(order),
+        };
+        let intent = intent(command, key);
         let ProposalOutcome { state, .. } = self
             .ctx
             .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
-        let store = state.backup_stores.get(&name);
+        let check = state.store_checks.get(&name).filter(|_| wire.check_only);
+        let store = check.map(|check| &check.store).or(state.backup_stores.get(&name));
         Ok(Response::new(v1::AddStoreResponse {
-            store: store.map(|store| convert::backup::store(&state, store)),
+            store: store.map(|store| convert::backup::store(&state, store, controllers::now(&state))),
+            check_id: check.map(|check| check.id.clone()).unwrap_or_default(),
         }))
+    }
+
+    async fn get_store_check(
+        &self,
+        request: Request<v1::GetStoreCheckRequest>,
+    ) -> Result<Response<v1::GetStoreCheckResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        stores::get_check(&self.ctx, &call, &wire)
+            .await
+            .map(Response::new)
     }
 
     async fn list_stores(
@@ -64,7 +81,9 @@ impl BackupService for BackupHandler {
         policy::authorize_role(state, &call.caller, call.action())?;
         let stores = state.backup_stores.values();
         Ok(Response::new(v1::ListStoresResponse {
-            stores: stores.map(|store| convert::backup::store(state, store)).collect(),
+            stores: stores
+                .map(|store| convert::backup::store(state, store, controllers::now(state)))
+                .collect(),
             default_policy: Some(convert::backup::policy(state.backup_policy.unwrap_or_default())),
             freshness: Some(reading.freshness),
         }))

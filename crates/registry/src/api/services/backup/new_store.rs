@@ -47,6 +47,7 @@ pub(super) fn parse(authority: &Authority, wire: &v1::AddStoreRequest) -> Result
         url,
         s3,
         pitr_days: wire.pitr_days,
+        copy_of: parse::name_or_none("copy_of", &wire.copy_of)?,
     })
 }
 

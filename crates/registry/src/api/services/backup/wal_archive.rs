@@ -10,7 +10,7 @@ use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tonic::Status;
 
-use super::access::store_message;
+use super::access::{copy_message, store_message};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::ReadConsistency;
@@ -88,7 +88,7 @@ pub(crate) async fn get(
 }
 
 /// The passphrase is derived, so that the store and the root key are enough to read the archive.
-fn repository(
+pub(super) fn repository(
     authority: &Authority,
     state: &State,
     archive: &ArchiveRef,
@@ -101,6 +101,7 @@ fn repository(
         password: digest::hex(&authority.root().derive(&format!("wal_archive/{folder}"))),
         folder,
         keep_days: store.pitr_days,
+        copy: copy_message(authority, state, store)?,
         exists: wal_archive::find(state, archive).is_some_and(|known| known.contents.is_some()),
     })
 }

@@ -1,0 +1,195 @@
+//! The test of a store before it is added, and a second store that gets a copy.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1;
+use reeve_local::until;
+use reeve_support::s3::{Options, Server};
+
+use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_is_tested_first_and_its_copy_outlives_it() -> Result<()> {
+    let fleet = small_fleet().start().await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    let (first, copy) = (folder(&app, "first", 0o755)?, folder(&app, "copy", 0o755)?);
+    app.expect(
+        &format!("backup store add {} --region vn", first.display()),
+        0,
+        &[GROUP, "passed"],
+    )?;
+    refuses_what_cannot_work(&app, &first).await.context("refusals")?;
+    copy_outlives_the_first(&app, &first, &copy.display().to_string(), &copy).await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bucket_is_a_copy_and_keeps_its_keys_if_new_ones_fail() -> Result<()> {
+    let (fleet, server) = (
+        small_fleet().start().await?,
+        Server::start(Options::default()).await?,
+    );
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    fleet.add_backup_stores(7).await?;
+    let target = format!("s3://backups/vn {}", bucket_flags(&app, &server)?);
+    copy_outlives_the_first(
+        &app,
+        &fleet.backup_dir("vn"),
+        &target,
+        &server.folder().join("vn"),
+    )
+    .await?;
+
+    let elsewhere = Server::start(Options::default()).await?;
+    let add = |flags: &str| format!("backup store add s3://backups/vn --region vn --name far {flags}");
+    app.expect(
+        &add(&bucket_flags(&app, &elsewhere)?),
+        1,
+        &["backups are not there"],
+    )?;
+    let flags = bucket_flags(&app, &server)?;
+    fs::write(app.file("secret.key"), "mistyped")?;
+    app.expect(&add(&flags), 1, &["secret key does not match"])?;
+    app.back_up("hue").await?;
+
+    fleet.agent(GROUP)?.kill9_and_keep_down()?;
+    app.expect(&add(&bucket_flags(&app, &server)?), 0, &["not checked"])?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+async fn refuses_what_cannot_work(app: &Hospitals<'_>, first: &Path) -> Result<()> {
+    let server = Server::start(Options::default()).await?;
+    let flags = bucket_flags(app, &server)?;
+    let careless = Server::start(Options {
+        ignores_conditions: true,
+        ..Options::default()
+    })
+    .await?;
+    fs::create_dir(server.folder().with_file_name("with.dots"))?;
+    symlink(first, app.file("alias"))?;
+    let cases = [
+        (app.file("absent"), "is not a folder on this host"),
+        (
+            format!("{} --copy-of vn", app.file("alias")),
+            "the same place as store vn",
+        ),
+        (
+            format!("s3://backups/vn {}", bucket_flags(app, &careless)?),
+            "ignores conditional writes",
+        ),
+        (format!("s3://with.dots/vn {flags}"), "repo1-s3-bucket"),
+        // Root can write there, but PostgreSQL's user cannot enter. Any other agent cannot write.
+        (
+            folder(app, "closed", 0o500)?.display().to_string(),
+            "Permission denied",
+        ),
+    ];
+    for (store, why) in cases {
+        app.expect(
+            &format!("backup store add {store} --region vn --name new"),
+            1,
+            &[GROUP, why],
+        )?;
+    }
+    let stores = stores(app).await?;
+    ensure!(stores.len() == 1 && stores[0].current, "{stores:?}");
+    until("the tests' files to be deleted", TIMEOUT, async || {
+        let is_test = |file: &PathBuf| file.to_string_lossy().contains("/check-");
+        Ok((!files_below(first)?.iter().any(is_test)).then_some(()))
+    })
+    .await
+}
+
+/// `target` is how `store add` names the copy, and `copy` is where its files are.
+async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str, copy: &Path) -> Result<()> {
+    let expired = app.back_up("hue").await?;
+    app.expect(
+        &format!("backup store add {target} --region vn --name far --copy-of vn"),
+        0,
+        &["passed"],
+    )?;
+    app.open_window("hue").await?;
+    app.admit("hue", 1).await?;
+    let (backed_up, backup) = (app.digest("hue").await?, app.back_up("hue").await?);
+    app.admit("hue", 1).await?;
+    let (time, at_time) = (app.now().await?, app.digest("hue").await?);
+    app.admit("hue", 1).await?;
+    let segment = app
+        .as_superuser("postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)")
+        .await?;
+    let holds = |part: &str| {
+        Ok::<_, anyhow::Error>(
+            files_below(copy)?
+                .iter()
+                .any(|f| f.to_string_lossy().contains(part)),
+        )
+    };
+    until("the copy to catch up", TIMEOUT, async || {
+        let status = stores(app)
+            .await?
+            .into_iter()
+            .find_map(|store| store.copy)
+            .context("no copy")?;
+        ensure!(
+            status.pending_backups + status.pending_archives == 0,
+            "{status:?}"
+        );
+        Ok(holds(&format!("{segment}-"))?.then_some(()))
+    })
+    .await?;
+
+    ensure!(holds(&expired.id)?);
+    app.expect("backup policy hue --daily 0 --weekly 0 --monthly 0", 0, &[])?;
+    until("expiry", TIMEOUT, async || {
+        Ok((app.list("hue").await?.backups.len() == 1).then_some(()))
+    })
+    .await?;
+    ensure!(!holds(&expired.id)?, "expiry did not reach the copy");
+    app.expect("backup policy hue --daily 7", 0, &[])?;
+
+    let before = files_below(copy)?;
+    fs::rename(first, first.with_extension("lost"))?;
+    fs::create_dir(first)?;
+    app.expect(
+        &format!("restore hue --backup {} --confirm hue", backup.id),
+        0,
+        &[],
+    )?;
+    app.expect_digest("hue", &backed_up).await?;
+    app.expect(&format!("restore hue --time {time} --confirm hue"), 0, &[])?;
+    app.expect_digest("hue", &at_time).await?;
+    ensure!(before.iter().all(|file| file.exists()), "the copy lost files");
+
+    app.expect("backup store rm vn --force", 0, &[])?;
+    ensure!(app.back_up("hue").await?.store == "far");
+    app.expect(&format!("backup verify hue {}", backup.id), 0, &[])
+        .map(drop)
+}
+
+fn folder(app: &Hospitals<'_>, name: &str, mode: u32) -> Result<PathBuf> {
+    let path = app.fleet.dir().join(name);
+    fs::create_dir(&path)?;
+    fs::set_permissions(&path, Permissions::from_mode(mode))?;
+    Ok(path)
+}
+
+/// Before 2.53, pgBackRest cannot verify a certificate for an address.
+fn bucket_flags(app: &Hospitals<'_>, server: &Server) -> Result<String> {
+    let flags = super::s3::flags(app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
+    Ok(format!("{flags} --ca-file {}", server.ca_file().display()))
+}
+
+async fn stores(app: &Hospitals<'_>) -> Result<Vec<v1::Store>> {
+    let listed = app
+        .fleet
+        .api()
+        .backups()
+        .list_stores(v1::ListStoresRequest::default())
+        .await?;
+    Ok(listed.into_inner().stores)
+}

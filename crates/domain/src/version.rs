@@ -12,9 +12,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::differences;
+use crate::{backup};
+use crate::backup::{differences};
 use crate::command::Command;
 use crate::ids::NodeId;
+use crate::operation::StepResult;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::Create;
@@ -120,6 +122,15 @@ pub fn since(command: &Command) -> u32 {
         Command::Backup(order) if order.is_about_checks_or_copies() => CHECKED_RESTORES,
         Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_replication()) => {
             REPLICATION
+        }
+        Command::Backup(
+            backup::Command::Evacuate(_)
+            | backup::Command::AdvanceEvacuation(_)
+            | backup::Command::CancelEvacuation(_)
+            | backup::Command::GiveUp(_),
+        ) => CHECKED_RESTORES,
+        Command::ReportStep(report) if matches!(report.result, Some(StepResult::ServerReplaced(_))) => {
+            CHECKED_RESTORES
         }
         Command::Backup(_) => BACKUPS,
         Command::Migration(_) => MIGRATIONS,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use aws_lc_rs::rand;
+use aws_lc_rs::{hmac, rand};
 
 /// Why bytes could not be encrypted or decrypted.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +72,22 @@ impl EnvelopeKey {
         let len = plain.len();
         body.truncate(len);
         Ok(body)
+    }
+}
+
+/// Derives secrets that are always the same for one key and one purpose.
+#[derive(Clone, Debug)]
+pub struct DerivationKey(hmac::Key);
+
+impl DerivationKey {
+    /// Takes a 256-bit key.
+    pub fn new(key: &[u8; 32]) -> DerivationKey {
+        DerivationKey(hmac::Key::new(hmac::HMAC_SHA256, key))
+    }
+
+    /// The HMAC-SHA256 of `purpose`.
+    pub fn derive(&self, purpose: &str) -> Vec<u8> {
+        hmac::sign(&self.0, purpose.as_bytes()).as_ref().to_vec()
     }
 }
 

@@ -8,6 +8,7 @@ pub mod backup;
 pub mod backup_store;
 mod claim;
 mod credential;
+mod evacuation;
 mod group;
 mod group_config;
 mod health;
@@ -30,6 +31,7 @@ pub use alert::alert;
 pub use audit::{record, record_from_wire};
 pub use claim::{claim, claim_from_wire, claims_from_wire, domain};
 pub use credential::credential;
+pub use evacuation::evacuation;
 pub use group::{endpoint, group, member_state, region};
 pub use group_config::{config_status, config_update_from_wire, group_config};
 pub use health::{

@@ -4,6 +4,7 @@ use reeve_domain::backup::relocate::Move;
 use reeve_domain::backup::restore::{Loaded, Restore, Source};
 use reeve_domain::backup::take::{Take, Taken};
 use reeve_domain::backup::{BackupRef, deleted, differences, former, self};
+use reeve_domain::backup::whole_server::{ServerRestore, self};
 use reeve_domain::operation::{Goal, StepResult, Task};
 use reeve_domain::{Operation, Stamp, State};
 
@@ -64,6 +65,15 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             }),
             ..take_backup(state, take)
         }),
+        (Source::Server(server), Goal::RestoreServer) => {
+            Input::RestoreServer(restore_server(state, operation, server))
+        }
+        (Source::Server(server), Goal::ReplaceServer) => {
+            Input::ReplaceServer(restore_server(state, operation, server))
+        }
+        (_, Goal::AdoptDatabase) => Input::AdoptDatabase(v1::AdoptDatabase {
+            has_schema: state.tenants.get(&operation.tenant)?.schema.applied > 0,
+        }),
         (Source::Upload { schema_version }, Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
             database: staged,
             source: Some(v1::load_database::Source::Upload(transfer(operation))),
@@ -87,6 +97,18 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
         }),
         _ => return None,
     })
+}
+
+fn restore_server(state: &State, operation: &Operation, server: &ServerRestore) -> v1::RestoreServer {
+    let tenants = whole_server::tenants(state, &server.archive.group);
+    v1::RestoreServer {
+        id: operation.id.digits().to_string(),
+        point_in_time: Some(v1::PointInTime {
+            archive: Some(wal_archive::archive_ref(&server.archive)),
+            time: server.micros.map(time::from_micros),
+        }),
+        tenant_ids: tenants.map(ToString::to_string).collect(),
+    }
 }
 
 fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> Option<Input> {
@@ -160,6 +182,11 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
                 rows: taken.rows,
                 schema_version: taken.schema_version,
             })
+        }
+        v1::step_report::Result::ServerReplaced(replaced) => {
+            let micros = replaced.data_time.as_ref().and_then(time::micros);
+            let micros = micros.ok_or_else(|| BadField::new("server_replaced.data_time", "is required"))?;
+            StepResult::ServerReplaced(Stamp(micros.unsigned_abs() / 1_000))
         }
         v1::step_report::Result::SchemaChanged(changed) => {
             StepResult::SchemaChanged(migration::changed_from_wire(changed)?)

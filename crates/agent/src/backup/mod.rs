@@ -27,9 +27,10 @@ mod verify;
 use reeve_client::grpc::Api;
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{BackupRef, DeleteBackups, StoreAccess};
+use sqlx::{PgConnection};
 
 pub(crate) use self::side::SideDatabase;
-use crate::postgres::Error;
+use crate::postgres::{Error, Instance, connect};
 use crate::steps::{Context, Outcome, Proof, StepResult};
 
 /// What these steps need in addition to a step's context.
@@ -52,6 +53,8 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         Some(Input::SwapDatabase(order)) => swap::swap(context, order).await,
         Some(Input::DropSideDatabase(order)) => drop_side(context, &order.databases).await,
         Some(Input::ExportDatabase(order)) => transfer::export(services, context, order).await,
+        Some(Input::RestoreServer(order)) => services.pitr.restore_server(order, context.progress).await,
+        Some(Input::ReplaceServer(order)) => services.pitr.replace_server(order, context.progress).await,
         _ => Err(bad_order("it lacks the step's input")),
     }
 }
@@ -60,8 +63,27 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
 pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
     match context.input {
         Some(Input::LoadDatabase(order)) => drop_side(context, std::slice::from_ref(&order.database)).await,
+        Some(Input::RestoreServer(_)) => match context.backups {
+            Some(services) => services.pitr.discard_restored_server().await,
+            None => Err(bad_order("this agent was started without backups")),
+        },
         _ => Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped"))),
     }
+}
+
+/// A session of the dump role in a tenant's database.
+pub(crate) async fn dump_session(host: &Instance, database: &str) -> Result<PgConnection, Error> {
+    roles::admit_dump(&mut host.control("postgres").await?, database).await?;
+    Ok(connect(&dump::Server::live(host).options(roles::DUMP_ROLE, database)).await?)
+}
+
+/// The schema version of a tenant's database, and its checksum.
+pub(crate) async fn schema_of(host: &Instance, database: &str) -> Result<(u32, String), Error> {
+    roles::admit_dump(&mut host.control("postgres").await?, database).await?;
+    dump::Snapshot::open(&dump::Server::live(host), database)
+        .await?
+        .schema()
+        .await
 }
 
 async fn read_back(services: &Services, context: &Context<'_>, backup: &BackupRef) -> StepResult {

@@ -394,7 +394,8 @@ impl StepExecutor {
         let touched = tenants
             .iter()
             .filter(|(_, tenant_lock)| tenant_lock.is_being_modified() || *tenant_lock.ended.lock() >= since);
-        touched.map(|(id, _)| id.clone()).collect()
+        let arrivals = self.backups.iter().flat_map(|services| services.pitr.arrivals());
+        touched.map(|(id, _)| id.clone()).chain(arrivals).collect()
     }
 
     async fn execute(
@@ -465,7 +466,7 @@ impl StepExecutor {
             Goal::ProveAbsence => drop(self.ordered.lock().insert(tenant.clone(), true)),
             // After a move, or a failed one, the tenant is on another group.
             Goal::DropRoles => drop(self.ordered.lock().remove(tenant)),
-            Goal::CreateRoles if undo => drop(self.ordered.lock().remove(tenant)),
+            Goal::CreateRoles | Goal::AdoptDatabase if undo => drop(self.ordered.lock().remove(tenant)),
             Goal::Probe if !undo => drop(self.proved.lock().insert(tenant.clone())),
             _ => {}
         }

@@ -3,6 +3,7 @@
 //! ```text
 //! primary:  archive_command ─► repository ◄─ base backups      listing ─► continuity ─► report to the registry
 //! restore:  base backup + WAL ─► scratch server ─► an ordinary backup of one tenant
+//! recover:  base backup + WAL ─► scratch server ─► this host's own server
 //! ```
 
 mod archiver;
@@ -14,6 +15,7 @@ mod pgbackrest;
 mod recover;
 mod scratch;
 mod store_check;
+mod server;
 mod wal;
 mod writer;
 
@@ -33,6 +35,7 @@ pub struct Pitr {
     scratch: Arc<tokio::sync::Mutex<scratch::Slot>>,
     /// A recovery has failed, so the archive may not be as it was last listed.
     is_listing_due: Arc<AtomicBool>,
+    arrivals: Arc<parking_lot::Mutex<server::Arrivals>>,
 }
 
 impl Pitr {
@@ -43,6 +46,7 @@ impl Pitr {
             api,
             scratch: Arc::default(),
             is_listing_due: Arc::default(),
+            arrivals: Arc::default(),
         };
         tokio::spawn(archiver::run(pitr.clone()));
         tokio::spawn(wal::protect_disk(pitr.host.clone()));

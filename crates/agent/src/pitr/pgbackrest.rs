@@ -60,10 +60,23 @@ impl PgBackRest {
     }
 
     /// Runs a backup or a restore, and calls `progress` for each file.
-    pub(super) async fn copy(&self, args: &[&str], mut progress: impl FnMut()) -> Result<(), Error> {
+    pub(super) async fn copy(&self, args: &[&str], progress: impl FnMut()) -> Result<(), Error> {
         // It shares the host with every tenant.
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let processes = format!("--process-max={}", (cores / 4).clamp(1, 8));
+        self.copy_with((cores() / 4).clamp(1, 8), args, progress).await
+    }
+
+    /// The same on a host without tenants.
+    pub(super) async fn copy_on_idle_host(&self, args: &[&str], progress: impl FnMut()) -> Result<(), Error> {
+        self.copy_with(cores().min(16), args, progress).await
+    }
+
+    async fn copy_with(
+        &self,
+        processes: usize,
+        args: &[&str],
+        mut progress: impl FnMut(),
+    ) -> Result<(), Error> {
+        let processes = format!("--process-max={processes}");
         let args = [args, &[&processes]].concat();
         self.execute(&args, "detail", FILE_TIMEOUT, |_| progress()).await
     }
@@ -128,6 +141,10 @@ impl PgBackRest {
             "pgbackrest {name} failed ({status}): {why}"
         )))
     }
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// The start of one of pgBackRest's errors, in one line. What follows `***` is a dump of an HTTP exchange.

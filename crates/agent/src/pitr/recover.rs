@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use reeve_domain::backup::evacuation::NOT_IN_ARCHIVE;
 use reeve_proto::convert::time;
 use reeve_proto::v1::{GetWalRepositoryRequest, PointInTime, WalRepository};
 use tokio::sync::OwnedMutexGuard;
@@ -38,7 +39,7 @@ pub(crate) struct Recovered {
     pub(crate) server: Server,
     /// It holds what was committed by then.
     pub(crate) data_time_micros: i64,
-    slot: OwnedMutexGuard<Slot>,
+    pub(super) slot: OwnedMutexGuard<Slot>,
 }
 
 impl Drop for Recovered {
@@ -52,7 +53,8 @@ impl Drop for Recovered {
 struct Recovery<'a> {
     host: &'a Instance,
     pgbackrest: PgBackRest,
-    database: &'a str,
+    /// `None`: the whole server, which is then not shared with other steps.
+    database: Option<&'a str>,
     target: Option<Timestamp>,
     progress: &'a Progress,
 }
@@ -62,6 +64,15 @@ impl Pitr {
         &self,
         point: &PointInTime,
         database: &str,
+        progress: &Progress,
+    ) -> Result<Recovered, Error> {
+        self.recover_databases(point, Some(database), progress).await
+    }
+
+    pub(super) async fn recover_databases(
+        &self,
+        point: &PointInTime,
+        database: Option<&str>,
         progress: &Progress,
     ) -> Result<Recovered, Error> {
         let host = &self.host;
@@ -110,7 +121,7 @@ impl Pitr {
         })
     }
 
-    async fn wait_for_slot(&self, progress: &Progress) -> OwnedMutexGuard<Slot> {
+    pub(super) async fn wait_for_slot(&self, progress: &Progress) -> OwnedMutexGuard<Slot> {
         let mut slot = pin!(self.scratch.clone().lock_owned());
         loop {
             match tokio::time::timeout(WATCH_EVERY, &mut slot).await {
@@ -159,23 +170,24 @@ impl Recovery<'_> {
             .complete
             .as_ref()
             .is_some_and(|(of, last, _)| (of, *last) == (&repository, run.last));
-        if !(is_there && self.target.is_none() && slot.is_running()) {
+        let is_shared = self.target.is_none() && self.database.is_some();
+        if !(is_there && is_shared && slot.is_running()) {
             self.restore_and_replay(slot, &listing, run, base).await?;
-            slot.complete = self
-                .target
-                .is_none()
-                .then(|| (repository, run.last, Instant::now()));
+            slot.complete = is_shared.then(|| (repository, run.last, Instant::now()));
         }
         let mut session = connect(&scratch::server(self.host).options("ctl_agent", "postgres")).await?;
         let (exists, last_commit): (bool, Option<i64>) = sqlx::query_as(RECOVERED)
             .bind(self.database)
             .fetch_one(&mut session)
             .await?;
-        if !exists {
-            return Err(Error::permanent(
-                "RECOVERY_FAILED",
-                "the tenant had no database on this group at that time",
-            ));
+        if !exists && self.database.is_some() {
+            return Err(match self.target {
+                Some(_) => Error::permanent(
+                    "RECOVERY_FAILED",
+                    "the tenant had no database on this group at that time",
+                ),
+                None => Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no database of this tenant"),
+            });
         }
         Ok(self
             .target
@@ -231,10 +243,10 @@ impl Recovery<'_> {
         base: &Base,
     ) -> Result<(), Error> {
         let mut only = Vec::new();
-        if self.target.is_some() {
+        if let Some(database) = self.database.filter(|_| self.target.is_some()) {
             only = self.pgbackrest.databases(base).await?;
             // A side database may have been renamed since. The canary keeps the list from being empty, which means all.
-            only.retain(|name| name.starts_with(self.database) || name == CANARY);
+            only.retain(|name| name.starts_with(database) || name == CANARY);
         }
         loop {
             slot.stop(self.host).await?;
@@ -280,7 +292,11 @@ impl Recovery<'_> {
         let mut args = vec!["restore", "--set", &base.label, "--pg1-path", &data_dir];
         args.extend(["--tablespace-map-all", &tablespaces]);
         args.extend(only.iter().flat_map(|name| ["--db-include", name.as_str()]));
-        self.pgbackrest.copy(&args, || self.progress.advance(1)).await
+        let advance = || self.progress.advance(1);
+        match self.database {
+            Some(_) => self.pgbackrest.copy(&args, advance).await,
+            None => self.pgbackrest.copy_on_idle_host(&args, advance).await,
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin};
 use tokio::time::Instant;
 use tracing::warn;
@@ -123,6 +124,32 @@ impl Slot {
         remove(&server(host).socket_dir).await?;
         remove(&folder(host).join("tablespaces")).await?;
         remove(&data_dir(host)).await
+    }
+
+    /// Stops the server cleanly and flushes its data directory, which it wrote without `fsync`.
+    pub(super) async fn shut_down(&mut self, host: &Instance, progress: &Progress) -> Result<(), Error> {
+        let failed = |what: &str| Error::retry("RECOVERY_FAILED", format!("the restored server {what}"));
+        let Some((child, _)) = &mut self.process else {
+            return Err(failed("is not running"));
+        };
+        if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            kill_process(pid, Signal::INT).map_err(io::Error::from)?;
+        }
+        if !child.wait().await?.success() {
+            return Err(failed("did not shut down cleanly"));
+        }
+        self.process = None;
+        progress.keep_alive();
+        let mut sync = host.command("initdb");
+        sync.arg("--sync-only").arg(std::path::absolute(data_dir(host))?);
+        let synced = sync.kill_on_drop(true).output().await?;
+        match synced.status.success() {
+            true => Ok(()),
+            false => Err(failed(&format!(
+                "cannot be written to disk: {}",
+                summary(&String::from_utf8_lossy(&synced.stderr))
+            ))),
+        }
     }
 
     pub(super) fn is_running(&mut self) -> bool {
@@ -244,7 +271,7 @@ fn tail(path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-async fn remove(folder: &Path) -> io::Result<()> {
+pub(super) async fn remove(folder: &Path) -> io::Result<()> {
     match tokio::fs::remove_dir_all(folder).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

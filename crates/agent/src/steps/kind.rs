@@ -154,6 +154,10 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::LoadDatabase => (Operation, NoProgress, Primary, true, Read),
         Goal::DropSideDatabase => (Operation, NoProgress, Primary, true, Unused),
         Goal::SwapDatabase => (Tenant, NoProgress, Primary, true, Unused),
+        Goal::RestoreServer => (Operation, NoProgress, Primary, false, Unused),
+        // It closes the server for a moment, which would end a step of the primary.
+        Goal::ReplaceServer => (Operation, NoProgress, AnyMember, false, Unused),
+        Goal::AdoptDatabase => (Tenant, Total, Primary, true, Unused),
         Goal::Activate
         | Goal::Release
         | Goal::KeepDoors

@@ -7,6 +7,7 @@
 //! Each can be repeated after a crash. [`kind`] says how the executor treats it.
 
 mod absence;
+mod adopt;
 mod change_schema;
 pub(crate) mod database;
 mod drift;
@@ -124,7 +125,8 @@ pub(crate) type StepResult = Result<Outcome, postgres::Error>;
 /// The login that a step must be given.
 pub fn needs(goal: Goal, undo: bool, tenant: &TenantSpec) -> Option<CredentialSelector> {
     match (goal, undo) {
-        (Goal::CloseDoors, true) | (Goal::CreateRoles | Goal::Probe | Goal::RetireLogin, false) => {
+        (Goal::CloseDoors, true)
+        | (Goal::CreateRoles | Goal::AdoptDatabase | Goal::Probe | Goal::RetireLogin, false) => {
             Some(CredentialSelector::InForce)
         }
         (Goal::PrepareLogin, false) => Some(CredentialSelector::Next {
@@ -153,6 +155,8 @@ pub async fn forward(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::CloseDoors => hba::close(context).await,
         Goal::FreezeWrites => relocate::freeze(context).await,
         Goal::RetireDatabase => relocate::retire(context).await,
+        Goal::AdoptDatabase => adopt::adopt(context).await,
+        Goal::RestoreServer | Goal::ReplaceServer => Box::pin(backup::forward(context)).await,
         Goal::DropDatabase => database::drop(context).await,
         Goal::DropRoles => roles::drop(context).await,
         Goal::ProveAbsence => absence::prove(context).await,
@@ -180,6 +184,8 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::OpenDoors => hba::close(context).await,
         Goal::CloseDoors => hba::reopen(context).await,
         Goal::FreezeWrites => relocate::unfreeze(context).await,
+        Goal::AdoptDatabase => adopt::undo(context).await,
+        Goal::RestoreServer => backup::undo(context).await,
         // The order of an undo carries the tenant's unchanged allowlist.
         Goal::ChangeDoors => hba::set(context).await,
         Goal::PrepareLogin => rotate::take_back(context).await,
@@ -197,6 +203,7 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         | Goal::DropSideDatabase
         | Goal::ExportDatabase => backup::undo(context).await,
         Goal::RetireLogin
+        | Goal::ReplaceServer
         | Goal::RetireDatabase
         | Goal::DropDatabase
         | Goal::DropRoles

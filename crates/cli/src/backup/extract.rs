@@ -63,7 +63,7 @@ struct Search {
 }
 
 pub(super) async fn run(args: Extract, session: &Session) -> Result<(), Failure> {
-    let root_key = read_root_key(&args.root_key)?;
+    let root_key = EnvelopeKey::new(&*read_root_key(&args.root_key)?);
     let store = open(&args.url, &args.bucket)?;
     let wanted = args.tenant.map(|tenant| tenant.trim().to_ascii_lowercase());
     let backups = search(session, &store, &root_key, wanted.as_deref()).await?;
@@ -100,7 +100,7 @@ pub(super) async fn run(args: Extract, session: &Session) -> Result<(), Failure>
     })
 }
 
-fn open(url: &str, bucket: &store::Bucket) -> Result<Store, Failure> {
+pub(super) fn open(url: &str, bucket: &store::Bucket) -> Result<Store, Failure> {
     let unusable = |why: String| Failure::usage("the store cannot be read", why);
     let location =
         Location::parse(&store::url_of(url)?).map_err(|why| unusable(why.replace("backup.s3", "--help")))?;
@@ -114,7 +114,7 @@ fn open(url: &str, bucket: &store::Bucket) -> Result<Store, Failure> {
     store::open(&location, &options, keys.as_ref()).map_err(unreadable)
 }
 
-fn read_root_key(path: &Path) -> Result<EnvelopeKey, Failure> {
+pub(super) fn read_root_key(path: &Path) -> Result<Zeroizing<[u8; 32]>, Failure> {
     let unusable = |why: String| Failure::usage(format!("{} is not a root key", path.display()), why);
     let text = Zeroizing::new(std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?);
     let mut key = Zeroizing::new([0; 32]);
@@ -122,7 +122,7 @@ fn read_root_key(path: &Path) -> Result<EnvelopeKey, Failure> {
         unusable("it does not hold 64 hex digits".to_owned())
             .fix("give the root.key that a registry node's configuration names, and not the CA's key")
     })?;
-    Ok(EnvelopeKey::new(&key))
+    Ok(key)
 }
 
 /// The backups of one tenant or of all, by slug and then newest first. Warns of what cannot be read.
@@ -231,7 +231,7 @@ async fn copy(session: &Session, found: &Found, mut to: impl Write) -> Result<()
     to.flush().map_err(export::cannot_write)
 }
 
-fn unreadable(error: StoreError) -> Failure {
+pub(super) fn unreadable(error: StoreError) -> Failure {
     match error.reason {
         Reason::Damaged => {
             Failure::error("the backup is damaged", error.what).fix("choose another one with --backup")

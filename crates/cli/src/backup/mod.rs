@@ -1,5 +1,6 @@
 //! `reeve backup`: takes, lists and verifies tenants' backups. The other ways in and out of a database are here too.
 
+pub(crate) mod evacuation;
 pub(crate) mod export;
 mod extract;
 pub(crate) mod hold;
@@ -9,6 +10,7 @@ pub(crate) mod recover;
 pub(crate) mod relocate;
 mod remove;
 pub(crate) mod restore;
+mod restore_server;
 mod store;
 mod store_check;
 mod transfer;
@@ -49,6 +51,7 @@ enum Verb {
     Verify(Verify),
     Rm(remove::Remove),
     Extract(Box<extract::Extract>),
+    RestoreServer(Box<restore_server::RestoreServer>),
     Policy(policy::Policy),
     /// Add, list and remove the folders and buckets that hold backups
     #[command(subcommand)]
@@ -122,6 +125,7 @@ pub async fn run(backup: Backup, session: &Session) -> Result<(), Failure> {
         Verb::Verify(args) => verify(args, session).await,
         Verb::Rm(args) => remove::run(args, session).await,
         Verb::Extract(args) => extract::run(*args, session).await,
+        Verb::RestoreServer(args) => restore_server::run(*args, session).await,
         Verb::Policy(args) => policy::run(args, session).await,
         Verb::Store(verb) => store::run(verb, session).await,
     }

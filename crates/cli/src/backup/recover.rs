@@ -3,26 +3,24 @@
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use futures::{StreamExt, stream};
-use reeve_client::v1;
+use reeve_client::v1::{self, evacuated_tenant};
+use reeve_domain::plan::AGENT_SILENT_MS;
 use serde::Serialize;
 
+use super::{evacuation, refused};
 use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
+use crate::args::timestamp::Timestamp;
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, col, lines, rough, table, time, to_the_second, wide, wrap};
 use crate::session::Session;
-use crate::tenant;
-use crate::wait::{self, ExpectedOutcome};
-
-/// Tenants that are recovered at once. Those that have not started stay on the lost group, so a second run finds them.
-const AT_ONCE: usize = 4;
+use crate::wait::WaitArgs;
 
 /// Restore a lost group's tenants on another group, when none of its members survives
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group fence vn-1 --confirm vn-1\n  reeve group recover vn-1 --to vn-2 --confirm vn-1\n  reeve group recover vn-1 --to vn-3 --tenants cho-ray,bach-mai --from-backups\n\nThe lost group must be fenced. Each tenant keeps its id and passwords, and is restored to the end of the group's WAL archive, or else from its last backup. Run the command again to continue after a failure or an interruption."
+    after_help = "Examples:\n  reeve group fence vn-1 --confirm vn-1\n  reeve group recover vn-1 --to vn-2 --confirm vn-1\n  reeve group recover vn-1 --to vn-2 --time 2026-03-01T14:30:05+07:00\n  reeve group recover vn-1 --to vn-3 --tenants cho-ray,bach-mai --from-backups\n\nThe lost group must be fenced. An empty target without standbys takes over the whole server, which pgBackRest restores; any other loads one tenant at a time. Tenants keep their ids and passwords. The registry does the work, and continues if this command exits. Run it again to retry tenants that failed."
 )]
 pub struct Recover {
     /// The lost group
@@ -33,6 +31,12 @@ pub struct Recover {
     /// Only these tenants, in this order
     #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
     tenants: Vec<String>,
+    /// Restore to this time, and not to the end of the WAL archive
+    #[arg(long, conflicts_with = "from_backups", value_name = "TIME")]
+    time: Option<Timestamp>,
+    /// Load each tenant by itself, even if the whole server could be restored
+    #[arg(long)]
+    logical: bool,
     /// Use each tenant's last backup, even if there is a WAL archive
     #[arg(long)]
     from_backups: bool,
@@ -43,6 +47,8 @@ pub struct Recover {
     differences: DifferencesArgs,
     #[command(flatten)]
     trial: DryRunArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 #[derive(Serialize)]
@@ -54,18 +60,18 @@ struct Report {
     tenants: Vec<Outcome>,
 }
 
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 struct Outcome {
     tenant: String,
     recovered: bool,
+    /// "server", "archive" or "backup".
+    method: String,
     operation: String,
     /// It has what was committed by then.
     data_time: String,
     /// From `data_time` to `last_seen`, or else to the start of the recovery.
     lost_ms_at_most: Option<u64>,
     error: String,
-    #[serde(skip)]
-    exit: Option<Exit>,
 }
 
 pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
@@ -82,57 +88,91 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
             "if all its members are lost, run `reeve group fence {group}` first"
         )));
     }
-    let tenants = match args.tenants.is_empty() {
-        true => placed_on(session, group).await?,
-        false => args.tenants.clone(),
+    let tenants = match args.tenants.len() {
+        0 => lost.databases as usize,
+        count => count,
     };
-    let plan = format!("the tenants of {group} ({}) on {}", tenants.len(), args.to);
+    let plan = format!("the tenants of {group} ({tenants}) on {}", args.to);
+    let without = match args.time {
+        Some(time) => format!("without the writes after {time}"),
+        None => "without the writes that had not reached the backup store".to_owned(),
+    };
     let confirmation = Confirmation {
         expected: group,
         stays: not_recovered.clone(),
-        warning: format!("this restores {plan}, without the writes that had not reached the backup store"),
+        warning: format!("this restores {plan}, {without}"),
     };
-    if confirmed(args.confirm.clone(), &confirmation, args.trial)? != *group {
+    let confirm = confirmed(args.confirm.clone(), &confirmation, args.trial)?;
+    if confirm != *group {
         return Err(Failure::usage(not_recovered, format!("--confirm is not {group}")));
     }
     let now = SystemTime::now();
-    let silences = lost
-        .members
-        .iter()
-        .filter_map(|member| Duration::try_from(member.last_seen?).ok());
-    let last_seen = silences.min().and_then(|silence| now.checked_sub(silence));
-    let count = tenants.len();
-    let each = stream::iter(tenants).map(|tenant| one(session, &args, tenant, last_seen.unwrap_or(now)));
-    let (mut running, mut outcomes) = (each.buffer_unordered(AT_ONCE), Vec::new());
-    while let Some(outcome) = running.next().await {
-        if outcome.exit == Some(Exit::Interrupted) {
-            let why = format!(
-                "{} of {count} tenants have finished, and those that have started continue",
-                outcomes.len()
-            );
-            let failure = Failure::new(Exit::Interrupted, "interrupted", why);
-            return Err(failure.fix("run the command again for the others"));
-        }
-        outcomes.push(outcome);
+    let last_seen = silence(&lost).and_then(|silence| now.checked_sub(silence));
+    let request = v1::RecoverGroupRequest {
+        request_id: session.request_id(),
+        group: group.clone(),
+        to_group: args.to.clone(),
+        tenants: args.tenants.clone(),
+        time: args.time.map(Timestamp::to_wire),
+        logical: args.logical,
+        from_backups: args.from_backups,
+        confirm,
+        validate_only: args.trial.dry_run,
+    };
+    let response = session.api()?.backups().recover_group(session.ask(request)).await;
+    let response = response.map_err(refused(not_recovered))?.into_inner();
+    let mut recovery = response.evacuation.unwrap_or_default();
+    if let Some(time) = args.time {
+        session.say(&format!("restoring to {time}"));
     }
-    outcomes.sort_by(|a, b| a.tenant.cmp(&b.tenant));
-    let failed: Vec<Exit> = outcomes.iter().filter_map(|outcome| outcome.exit).collect();
-    let what = format!("{} of {count} tenants were not recovered", failed.len());
-    let report = Report {
+    if !recovery.per_tenant_reason.is_empty() {
+        session.say(&format!(
+            "loading one tenant at a time, and not the whole server: {}",
+            recovery.per_tenant_reason
+        ));
+    }
+    if !args.trial.dry_run {
+        if args.wait.no_wait {
+            return session.print(&evacuation::View::from(recovery));
+        }
+        recovery = evacuation::follow(session, recovery).await?;
+    }
+    let outcomes = recovery
+        .tenants
+        .iter()
+        .map(|tenant| outcome(tenant, last_seen.unwrap_or(now)));
+    let mut report = Report {
         group: group.clone(),
         to: args.to.clone(),
         last_seen: time(last_seen.map(Into::into)),
-        tenants: outcomes,
+        tenants: outcomes.collect(),
     };
+    report.tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     args.trial
         .print(session, format!("this would restore {plan}"), report)?;
-    match failed.first() {
-        None => Ok(()),
-        Some(exit) => {
-            Err(Failure::new(*exit, what, "the report says why")
-                .fix("correct that, and run the command again"))
-        }
-    }
+    evacuation::verdict(&recovery, "were not recovered").map_err(|failure| {
+        failure.fix(
+            "correct that and run the command again, perhaps with --logical or --from-backups; \
+             or give a tenant up with `reeve tenant delete --no-backup`",
+        )
+    })
+}
+
+/// Whether a group is fenced and none of its agents reports. False if that cannot be read.
+pub(crate) async fn is_lost(session: &Session, group: &str) -> bool {
+    let is_silent =
+        |group: &v1::Group| silence(group).is_none_or(|time| time >= Duration::from_millis(AGENT_SILENT_MS));
+    get(session, group)
+        .await
+        .is_ok_and(|group| group.fenced && is_silent(&group))
+}
+
+/// Since a member last reported. `None` if none has reported to the registry's present leader.
+fn silence(group: &v1::Group) -> Option<Duration> {
+    let members = group.members.iter();
+    members
+        .filter_map(|member| Duration::try_from(member.last_seen?).ok())
+        .min()
 }
 
 async fn get(session: &Session, group: &str) -> Result<v1::Group, Failure> {
@@ -144,84 +184,18 @@ async fn get(session: &Session, group: &str) -> Result<v1::Group, Failure> {
     Ok(response.into_inner().group.unwrap_or_default())
 }
 
-async fn placed_on(session: &Session, group: &str) -> Result<Vec<String>, Failure> {
-    let (all, _) = tenant::list(session, "", v1::tenant::State::Unspecified).await?;
-    let is_here = |tenant: &v1::Tenant| {
-        tenant
-            .placement
-            .as_ref()
-            .is_some_and(|placement| placement.group == group)
-    };
-    Ok(all
-        .into_iter()
-        .filter(is_here)
-        .map(|tenant| tenant.slug)
-        .collect())
-}
-
-async fn one(session: &Session, args: &Recover, tenant: String, lost_at: SystemTime) -> Outcome {
-    let mut outcome = Outcome {
-        tenant,
-        ..Outcome::default()
-    };
-    match recover(session, args, &mut outcome).await {
-        Ok(data_time) => {
-            let restored_to = data_time.and_then(|at| SystemTime::try_from(at).ok());
-            let lost = restored_to.map(|at| lost_at.duration_since(at).unwrap_or_default());
-            outcome.lost_ms_at_most = lost.map(|lost| lost.as_millis() as u64);
-            outcome.data_time = time(data_time);
-            outcome.recovered = !args.trial.dry_run;
-        }
-        Err(failure) => {
-            let parts = [failure.what, failure.why]
-                .into_iter()
-                .filter(|part| !part.is_empty());
-            outcome.error = parts.collect::<Vec<_>>().join(": ");
-            outcome.exit = Some(failure.exit);
-        }
+fn outcome(tenant: &v1::EvacuatedTenant, lost_at: SystemTime) -> Outcome {
+    let restored_to = tenant.data_time.and_then(|at| SystemTime::try_from(at).ok());
+    let lost = restored_to.map(|at| lost_at.duration_since(at).unwrap_or_default());
+    Outcome {
+        tenant: tenant.slug.clone(),
+        recovered: tenant.state() == evacuated_tenant::State::Done,
+        method: evacuation::method_of(tenant),
+        operation: tenant.operation_id.clone(),
+        data_time: time(tenant.data_time),
+        lost_ms_at_most: lost.map(|lost| lost.as_millis() as u64),
+        error: evacuation::error_of(tenant),
     }
-    if !args.trial.dry_run {
-        let result = if outcome.recovered {
-            "recovered"
-        } else {
-            &outcome.error
-        };
-        session.say(&format!("{}: {result}", outcome.tenant));
-    }
-    outcome
-}
-
-/// Returns the time that the tenant's data is from, which a dry run knows only for a backup.
-async fn recover(
-    session: &Session,
-    args: &Recover,
-    outcome: &mut Outcome,
-) -> Result<Option<prost_types::Timestamp>, Failure> {
-    let request = v1::RecoverTenantRequest {
-        request_id: reeve_client::request_id(),
-        tenant: outcome.tenant.clone(),
-        from_group: args.group.clone(),
-        to_group: args.to.clone(),
-        from_backup: args.from_backups,
-        validate_only: args.trial.dry_run,
-        accept_differences: args.differences.accept_differences,
-    };
-    let response = session
-        .api()?
-        .backups()
-        .recover_tenant(session.ask(request))
-        .await?;
-    let operation = response.into_inner().operation.unwrap_or_default();
-    if args.trial.dry_run {
-        return Ok(operation.data_time);
-    }
-    session.say(&format!(
-        "{}: started (reeve op watch {})",
-        outcome.tenant, operation.id
-    ));
-    outcome.operation = operation.id;
-    let ended = wait::quietly(session, &outcome.operation).await?;
-    wait::verdict(&ended, ExpectedOutcome::Done).map(|()| ended.data_time)
 }
 
 impl Show for Report {
@@ -234,6 +208,7 @@ impl Show for Report {
             vec![
                 outcome.tenant.clone(),
                 if outcome.recovered { "yes" } else { "no" }.to_owned(),
+                outcome.method.clone(),
                 to_the_second(&outcome.data_time),
                 outcome.lost_ms_at_most.map(rough).unwrap_or_default(),
                 outcome.error.clone(),
@@ -243,6 +218,7 @@ impl Show for Report {
         let head = [
             col("TENANT"),
             col("RECOVERED"),
+            col("FROM"),
             col("RESTORED TO"),
             col("LOST AT MOST"),
             wrap("ERROR"),

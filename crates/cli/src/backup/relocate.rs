@@ -6,14 +6,14 @@ use clap::Args;
 use reeve_client::v1;
 use serde::Serialize;
 
-use super::{finish, list, refused};
-use crate::args::differences::DifferencesArgs;
+use crate::args::differences::{DifferencesArgs};
+use super::{evacuation, finish, list, refused};
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::output::{Page, Show, bytes, col, lines, rough, table, wide, wrap};
 use crate::session::Session;
-use crate::wait::{self, ExpectedOutcome, WaitArgs};
+use crate::wait::WaitArgs;
 use crate::{group, tenant};
 
 /// For the steps whose duration does not depend on the size.
@@ -45,7 +45,7 @@ pub struct Move {
 /// Move all tenants of a group to other groups, one after the other
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group drain vn-1 --dry-run\n  reeve group drain vn-1 --to vn-3\n\nEach tenant's writes are refused while it is copied; see `reeve tenant move`. Run the command again to continue after a failure or an interruption. New tenants are still placed on the group until it is fenced."
+    after_help = "Examples:\n  reeve group drain vn-1 --dry-run\n  reeve group drain vn-1 --to vn-3\n\nEach tenant's writes are refused while it is copied; see `reeve tenant move`. The registry does the work, and continues if this command exits. Run it again to retry tenants that failed. New tenants are still placed on the group until it is fenced."
 )]
 pub struct Drain {
     /// The group's name
@@ -57,6 +57,8 @@ pub struct Drain {
     differences: DifferencesArgs,
     #[command(flatten)]
     trial: DryRunArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 #[derive(Serialize)]
@@ -120,62 +122,38 @@ pub async fn drain(args: Drain, session: &Session) -> Result<(), Failure> {
     for plan in report.tenants.iter().filter(|_| !args.trial.dry_run) {
         session.say(&format!("{}: {}", plan.tenant, plan.pause()));
     }
-    let mut failed = Vec::new();
-    for outcome in &mut report.tenants {
-        let Err(failure) = move_one(session, &args, outcome).await else {
-            continue;
-        };
-        // That move goes on, and another one must not start beside it.
-        if matches!(failure.exit, Exit::Interrupted | Exit::TimedOut) {
-            return Err(failure);
-        }
-        outcome.error = failure.why;
-        failed.push(failure.exit);
-    }
-    let what = format!(
-        "{} of {} tenants stay on {}",
-        failed.len(),
-        report.tenants.len(),
-        args.group
-    );
-    args.trial
-        .print(session, format!("{} would be drained", args.group), report)?;
-    match failed.first() {
-        None => Ok(()),
-        Some(exit) => {
-            Err(Failure::new(*exit, what, "the report says why")
-                .fix("correct that, and run the command again"))
-        }
-    }
-}
-
-async fn move_one(session: &Session, args: &Drain, outcome: &mut Outcome) -> Result<(), Failure> {
-    let request = v1::MoveTenantRequest {
-        request_id: reeve_client::request_id(),
-        tenant: outcome.tenant.clone(),
-        to: args.to.clone().unwrap_or_default(),
-        turn: SchedulingArgs::queued().wire(),
+    let request = v1::DrainGroupRequest {
+        request_id: session.request_id(),
+        group: args.group.clone(),
+        to: args.to.unwrap_or_default(),
         validate_only: args.trial.dry_run,
         accept_differences: args.differences.accept_differences,
     };
-    let operation = start(session, request, outcome)
-        .await?
-        .operation
-        .unwrap_or_default();
-    if args.trial.dry_run {
-        return Ok(());
+    let response = session.api()?.backups().drain_group(session.ask(request)).await;
+    let response = response.map_err(refused(format!("{} was not drained", args.group)))?;
+    let mut drain = response.into_inner().evacuation.unwrap_or_default();
+    if !args.trial.dry_run {
+        if args.wait.no_wait {
+            return session.print(&evacuation::View::from(drain));
+        }
+        drain = evacuation::follow(session, drain).await?;
     }
-    session.say(&format!(
-        "{}: moving to {} (reeve op watch {})",
-        outcome.tenant, outcome.to, operation.id
-    ));
-    outcome.operation = operation.id;
-    wait::verdict(
-        &wait::quietly(session, &outcome.operation).await?,
-        ExpectedOutcome::Done,
-    )?;
-    outcome.moved = true;
-    Ok(())
+    let estimates = std::mem::take(&mut report.tenants);
+    for tenant in &drain.tenants {
+        let estimate = estimates.iter().find(|estimate| estimate.tenant == tenant.slug);
+        report.tenants.push(Outcome {
+            tenant: tenant.slug.clone(),
+            to: tenant.to_group.clone(),
+            database_bytes: estimate.and_then(|estimate| estimate.database_bytes),
+            expected_pause_ms: estimate.and_then(|estimate| estimate.expected_pause_ms),
+            moved: tenant.state() == v1::evacuated_tenant::State::Done,
+            operation: tenant.operation_id.clone(),
+            error: evacuation::error_of(tenant),
+        });
+    }
+    args.trial
+        .print(session, format!("{} would be drained", args.group), report)?;
+    evacuation::verdict(&drain, &format!("stay on {}", args.group))
 }
 
 async fn start(

@@ -72,7 +72,7 @@ pub(super) struct Bucket {
     instance_role: bool,
     /// A PEM file with the only CAs to trust for the endpoint
     #[arg(long, value_name = "FILE")]
-    ca_file: Option<PathBuf>,
+    pub(super) ca_file: Option<PathBuf>,
     /// Put the bucket's name in the host name, and not in the path
     #[arg(long)]
     virtual_hosted: bool,

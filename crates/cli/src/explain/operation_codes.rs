@@ -32,6 +32,23 @@ pub(super) const CODES: &[Row] = &[
         "Try another time, or restore a backup. For a lost group, add --from-backups.",
     ),
     (
+        "NOT_IN_ARCHIVE",
+        "The tenant came to its group so shortly before the group was lost that the WAL archive has no complete \
+         database of it.",
+        "`reeve group recover` uses its last backup instead, if it has one and no --time was given. Otherwise give it \
+         up with `reeve tenant delete --no-backup`, and create it again.",
+    ),
+    (
+        "SERVER_NOT_EMPTY",
+        "A whole server was to be restored on a group whose own server has a database or a standby.",
+        "Choose another group, or add --logical to load the tenants next to what is there.",
+    ),
+    (
+        "COLLATION_CHANGED",
+        "A restored server's indexes were built with another version of glibc or ICU than this host has.",
+        "Run `reeve group recover` again. It then loads the tenant, which builds its indexes anew.",
+    ),
+    (
         "PITR_UNSUPPORTED",
         "This host cannot use the WAL archive: pgBackRest is missing or too old, PostgreSQL has another major \
          version, or the server has a tablespace.",

@@ -57,6 +57,8 @@ enum Verb {
     Reinit(manage::Reinit),
     Drain(crate::backup::relocate::Drain),
     Recover(crate::backup::recover::Recover),
+    Progress(crate::backup::evacuation::Progress),
+    Cancel(crate::backup::evacuation::Cancel),
 }
 
 /// Disconnect and refuse all clients of a group, regardless of its state
@@ -108,6 +110,8 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
         Verb::Reinit(args) => manage::reinit(args, session).await,
         Verb::Drain(args) => crate::backup::relocate::drain(args, session).await,
         Verb::Recover(args) => crate::backup::recover::run(args, session).await,
+        Verb::Progress(args) => crate::backup::evacuation::progress(args, session).await,
+        Verb::Cancel(args) => crate::backup::evacuation::cancel(args, session).await,
     }
 }
 

@@ -14,7 +14,7 @@ use crate::wait::{ExpectedOutcome, WaitArgs};
 /// Delete a tenant and its database, after a final backup
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run\n\nThe database is dropped only after the final backup has been restored once, to a scratch database. `reeve tenant undelete` brings it back while its backups are kept. If none of its regions has a backup store, its data is permanently lost."
+    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --confirm cho-ray --dry-run\n\nThe database is dropped only after the final backup has been restored once, to a scratch database. `reeve tenant undelete` brings it back while its backups are kept. If none of its regions has a backup store, its data is permanently lost.\n\nIf its group is lost, that is fenced with no agent reporting, --no-backup gives the tenant up: its names are free at once, and its database stays on the lost hosts."
 )]
 pub struct Delete {
     /// The tenant's id or slug
@@ -42,7 +42,19 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let summary = crate::backup::summary_of(session, id).await?;
     let store = Some(&summary.store).filter(|store| !store.is_empty());
     let takes_backup = store.is_some() && !args.no_backup;
+    let group = tenant.placement.as_ref().map_or("", |placement| &placement.group);
+    let is_lost = crate::backup::recover::is_lost(session, group).await;
+    let give_up = is_lost && args.no_backup;
+    if is_lost && !give_up {
+        session.say(&format!("group {group} is fenced and does not report, so the deletion will wait for it; if it is lost, add --no-backup"));
+    }
     let (warning, how) = match store {
+        _ if give_up => (
+            format!(
+                "this gives up {slug} ({id}), whose group {group} is lost; its database is not dropped from that group's hosts"
+            ),
+            "without its lost group",
+        ),
         Some(store) if takes_backup && args.no_drill => (
             format!(
                 "this deletes {slug} ({id}) after a final backup to store {store}, without checking that it restores"
@@ -81,6 +93,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
         turn: args.scheduling.wire(),
         skip_backup: args.no_backup,
         skip_drill: args.no_drill,
+        give_up,
     };
     let answer = session.api()?.tenants().delete_tenant(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;

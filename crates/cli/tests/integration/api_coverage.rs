@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 /// What programs call, and people never do by hand: each with who does.
-const OF_PROGRAMS: [(&str, &str); 16] = [
+const OF_PROGRAMS: [(&str, &str); 17] = [
     ("Join", "the agent"),
     ("Session", "the agent"),
     ("Renew", "the agent"),
@@ -22,6 +22,7 @@ const OF_PROGRAMS: [(&str, &str); 16] = [
     ("BatchResolve", "the client, when it warms up"),
     ("WaitOperation", "clients that cannot read a stream"),
     ("Empty", "`reeve bench`"),
+    ("RecoverTenant", "`reeve group recover` of release 0.1"),
     ("GetBackupStore", "the agent"),
     ("GetBackupKey", "the agent"),
     ("SyncStores", "the agent"),

@@ -18,6 +18,9 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));
         return digest::of(&(&change.resource, channel));
     }
+    if let Some(evacuation) = backup::evacuation::of_resource(state, &change.resource) {
+        return digest::of(&(&change.resource, evacuation));
+    }
     if change.resource.starts_with(backup::RESOURCE_PREFIX) {
         if let Some(group) = &change.group {
             return digest::of(&(&change.resource, state.wal_archives.get(group)));

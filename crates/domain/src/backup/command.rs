@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{deleted, expire, export, policy, relocate, remove, restore, store, store_check, store_copy, take, verify, wal_archive};
+use super::{deleted, evacuation, expire, export, give_up, policy, relocate, remove, restore, store, store_check, store_copy, take, verify, wal_archive};
 use crate::command::Answer;
 use crate::ids::Stamp;
 use crate::refusal::Refusal;
@@ -29,6 +29,10 @@ pub enum Command {
     Undelete(Box<deleted::Undelete>),
     Import(Box<restore::Import>),
     Recover(restore::Recover),
+    Evacuate(evacuation::Start),
+    AdvanceEvacuation(evacuation::Advance),
+    CancelEvacuation(evacuation::Cancel),
+    GiveUp(give_up::GiveUp),
     Export(export::Start),
     Move(relocate::Start),
     ReportWalArchive(wal_archive::Report),
@@ -60,7 +64,11 @@ impl Command {
             Command::Clone(order) => restore::clone_tenant(state, at, actor, *order),
             Command::Undelete(order) => deleted::undelete(state, at, actor, *order),
             Command::Import(order) => restore::import(state, at, actor, *order),
-            Command::Recover(order) => restore::recover(state, at, actor, order),
+            Command::Recover(order) => restore::recover(state, at, actor, order, None),
+            Command::Evacuate(order) => evacuation::start(state, at, actor, order),
+            Command::AdvanceEvacuation(order) => evacuation::advance(state, at, &order),
+            Command::CancelEvacuation(order) => evacuation::cancel(state, at, &order),
+            Command::GiveUp(order) => give_up::give_up(state, at, actor, order),
             Command::Export(order) => export::start(state, at, actor, order),
             Command::Move(order) => relocate::start(state, at, actor, order),
             Command::ReportWalArchive(report) => wal_archive::report(state, at, report),
@@ -117,6 +125,10 @@ impl Command {
             Command::Undelete(order) => ("tenant.undelete", format!("was {}", order.tenant)),
             Command::Import(order) => ("tenant.import", order.create.slug.to_string()),
             Command::Recover(order) => ("tenant.recover", format!("from {} to {}", order.from, order.to)),
+            Command::Evacuate(order) => (order.plan.action(), order.group.to_string()),
+            Command::AdvanceEvacuation(order) => ("evacuation.advance", order.group.to_string()),
+            Command::CancelEvacuation(order) => ("evacuation.cancel", order.group.to_string()),
+            Command::GiveUp(_) => ("tenant.delete", "given up with its lost group".to_owned()),
             Command::Export(order) => ("tenant.export", order.operation.to_string()),
             Command::Move(order) => ("tenant.move", order.operation.to_string()),
             Command::ReportWalArchive(report) => ("wal_archive.report", report.archive.folder()),

@@ -15,6 +15,7 @@ use super::deleted::{self, Identity, Profile};
 use super::take::Take;
 use super::wal_archive::ArchiveRef;
 use super::{Backup, BackupRef, DAMAGED, KeptDatabase, differences, former, policy, verify, window};
+use super::whole_server::{ServerRestore};
 use crate::group;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
@@ -67,6 +68,8 @@ pub enum Source {
     },
     /// A database that an earlier restore replaced.
     Kept(KeptDatabase),
+    /// The whole server of a lost group, restored in place of the target's.
+    Server(ServerRestore),
 }
 
 /// What becomes of the database.
@@ -255,7 +258,14 @@ pub(super) fn into_new_tenant(
 }
 
 /// The tenant is placed on its new group at once, so that this group's agents get its credential and HBA rules.
-pub(super) fn recover(state: &mut State, at: Stamp, actor: &str, order: Recover) -> Result<Change, Refusal> {
+/// Without a `source`, it is the end of the WAL archive or the last backup.
+pub(super) fn recover(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: Recover,
+    source: Option<Source>,
+) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?.clone();
     if tenant.placement.group != order.from {
         return Err(tenant.wrong_state(&format!("it is on group {}", tenant.placement.group)));
@@ -279,9 +289,11 @@ pub(super) fn recover(state: &mut State, at: Stamp, actor: &str, order: Recover)
     if !matches!(status, tenant::Status::Active | tenant::Status::Suspended) {
         return Err(tenant.wrong_state("only an active or a suspended tenant can be recovered"));
     }
-    let source = match window::archive_to_end(state, &tenant, &from).filter(|_| !order.from_backup) {
-        Some(archive) => Source::archive(state, &tenant, archive, None, &order.operation)?,
-        None => Source::of(super::find(state, &tenant.id, None)?),
+    let archive = window::archive_to_end(state, &tenant, &from).filter(|_| !order.from_backup);
+    let source = match (source, archive) {
+        (Some(source), _) => source,
+        (None, Some(archive)) => Source::archive(state, &tenant, archive, None, &order.operation)?,
+        (None, None) => Source::of(super::find(state, &tenant.id, None)?),
     };
     operation::abandon(state, at, "its group was lost", |o| o.tenant == tenant.id);
     state.set_placement(&tenant.id, at, &order.to)?;
@@ -335,7 +347,7 @@ impl Source {
         }
     }
 
-    fn archive(
+    pub(super) fn archive(
         state: &State,
         tenant: &Tenant,
         archive: ArchiveRef,
@@ -355,6 +367,7 @@ impl Source {
             Source::Backup { data_time, .. } => Some(*data_time),
             Source::Archive { take, .. } => take.data_time,
             Source::Kept(kept) => Some(kept.replaced),
+            Source::Server(server) => server.data_time,
             Source::Upload { .. } => None,
         }
     }
@@ -390,13 +403,17 @@ impl Restore {
             Source::Archive { .. } => &[Goal::TakeBackup, Goal::LoadDatabase, Goal::SwapDatabase],
             Source::Backup { .. } | Source::Upload { .. } => &[Goal::LoadDatabase, Goal::SwapDatabase],
             Source::Kept(_) => &[Goal::SwapDatabase],
+            Source::Server(_) => &[],
         };
         let before: &[Goal] = &[Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
         let after: &[Goal] = &[Goal::DropSideDatabase, Goal::Probe, Goal::Audit, Goal::Activate];
         let (kind, goals) = match self.purpose {
             Purpose::Replace => (Kind::Restore, load.to_vec()),
             Purpose::NewTenant(_) | Purpose::Undelete(_) => (Kind::Onboard, [before, load, after].concat()),
-            Purpose::Recover { .. } => (Kind::Recover, [before, load, after].concat()),
+            Purpose::Recover { .. } => match &self.source {
+                Source::Server(server) => (Kind::Recover, server.goals()),
+                _ => (Kind::Recover, [before, load, after].concat()),
+            },
         };
         if self.accept_differences {
             differences::check_supported(state, &state.tenant(&tenant)?.placement.group)?;
@@ -463,7 +480,13 @@ impl Restore {
             Purpose::Recover { from, status } => {
                 window::depart(state, at, tenant, from);
                 super::edit(state, tenant, |catalog| {
-                    catalog.kept.retain(|kept| kept.group != *from)
+                    catalog.kept.retain(|kept| kept.group != *from);
+                    // Its last backup may be from after that time.
+                    if let Source::Server(ServerRestore { micros: Some(_), .. })
+                    | Source::Archive { micros: Some(_), .. } = self.source
+                    {
+                        catalog.replaced = Some(at);
+                    }
                 });
                 state.set_status(tenant, at, *status)
             }
@@ -513,6 +536,24 @@ impl Workflow for Restore {
             Ok(())
         } else if operation.is_running(Goal::SwapDatabase) {
             self.swapped(state, at, operation)
+        } else if operation.is_running(Goal::AdoptDatabase) {
+            let Some(StepResult::DatabaseLoaded(loaded)) = result else {
+                return Err(task::missing_result());
+            };
+            state.set_schema(
+                &operation.tenant,
+                at,
+                loaded.schema_version,
+                &loaded.schema_checksum,
+            )
+        } else if operation.is_running(Goal::ReplaceServer) {
+            let (Source::Server(server), Some(StepResult::ServerReplaced(data_time))) =
+                (&mut self.source, result)
+            else {
+                return Err(task::missing_result());
+            };
+            server.replaced(state, data_time.min(at));
+            Ok(())
         } else if operation.is_running(Goal::Activate) {
             self.activated(state, at, &operation.tenant)
         } else if let Source::Archive { take, .. } = &mut self.source {
@@ -557,6 +598,12 @@ impl Workflow for Restore {
 
     fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {
         let step = operation.steps.get(operation.cursor)?;
+        if step.goal == Goal::ReplaceServer {
+            return Some((
+                "being recovered",
+                "its new group's server is being replaced; wait for that",
+            ));
+        }
         let why = "its database is being swapped; wait for that, then run `reeve restore undo`";
         (self.purpose == Purpose::Replace && step.goal == Goal::SwapDatabase)
             .then_some(("being restored", why))
@@ -566,7 +613,7 @@ impl Workflow for Restore {
         match &self.source {
             Source::Backup { backup, .. } => std::slice::from_ref(backup),
             Source::Archive { take, .. } => take.backups(),
-            Source::Upload { .. } | Source::Kept(_) => &[],
+            Source::Upload { .. } | Source::Kept(_) | Source::Server(_) => &[],
         }
     }
 }

@@ -97,6 +97,11 @@ impl ArchiveRef {
     }
 }
 
+/// The purpose for which the root key derives the passphrase of the archive in this folder.
+pub fn passphrase_purpose(folder: &str) -> String {
+    format!("wal_archive/{folder}")
+}
+
 impl Archive {
     /// What can be restored, as last reported.
     pub fn ranges(&self) -> &[Range] {

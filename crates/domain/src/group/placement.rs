@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::{Facts, Group, MemberStatus};
+use crate::backup::whole_server;
 use crate::refusal::Refusal;
 use crate::schema;
 use crate::state::State;
@@ -161,6 +162,8 @@ pub enum PlacementObstacle {
     Dedicated,
     /// Somebody is there, and the tenant wants to be alone.
     NotEmpty,
+    /// A lost group's server is about to replace its own.
+    Reserved,
 }
 
 impl fmt::Display for PlacementObstacle {
@@ -175,6 +178,7 @@ impl fmt::Display for PlacementObstacle {
             PlacementObstacle::Full(capacity) => write!(f, "is full: it holds {capacity} databases"),
             PlacementObstacle::Dedicated => f.write_str("is dedicated to one tenant"),
             PlacementObstacle::NotEmpty => f.write_str("is not empty"),
+            PlacementObstacle::Reserved => f.write_str("is taking over the server of a lost group"),
         }
     }
 }
@@ -197,6 +201,7 @@ fn obstacle(state: &State, group: &Group, class: Class) -> Option<PlacementObsta
     let status = group.primary_member().map(|member| member.status);
     match class {
         _ if group.fenced => Some(PlacementObstacle::Fenced),
+        _ if whole_server::is_reserved(state, &group.name) => Some(PlacementObstacle::Reserved),
         _ if !state.has_primary(&group.name) => Some(PlacementObstacle::NoPrimary),
         _ if status != Some(MemberStatus::Ready) => Some(PlacementObstacle::NotReady(
             status.unwrap_or(MemberStatus::Joining),

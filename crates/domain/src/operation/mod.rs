@@ -44,6 +44,7 @@ use crate::group::Group;
 use crate::ids::{Epoch, OperationId, Revision, Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
+use crate::tenant::Tenant;
 use crate::values::{Cidr, Name, Slug};
 
 /// One durable job.
@@ -313,6 +314,39 @@ pub(crate) fn open(
     };
     enter(state, at, operation)?;
     Ok(change)
+}
+
+/// Removes a tenant with an operation that has only the registry's own step, and so is done at once.
+pub(crate) fn release_at_once(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    id: OperationId,
+    tenant: &Tenant,
+    proof: String,
+) -> Result<Change, Refusal> {
+    if state.operations.contains_key(&id) {
+        return Err(Refusal::AlreadyExists(format!("operation {id}")));
+    }
+    let mut step = Step::new(Goal::Release, StepAssignee::Registry);
+    step.open(at);
+    step.proof.push(proof);
+    let mut operation = Operation {
+        status: Status::Running,
+        steps: vec![step],
+        ..Operation::queued(
+            state,
+            at,
+            actor,
+            id,
+            Kind::Offboard,
+            tenant.id.clone(),
+            tenant.slug.clone(),
+        )
+    };
+    state.remove_tenant(&tenant.id, at);
+    report::advance(state, at, &mut operation)?;
+    Ok(report::store(state, at, operation))
 }
 
 /// Assigns a group's operations to its primary. An interrupted attempt starts again, and does not count.

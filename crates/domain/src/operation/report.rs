@@ -134,7 +134,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
             }
         }
         // Only the agent knows that nothing was swapped. After a timeout it may have been, so the swap is tried again.
-        Outcome::Failed if step.goal == Goal::SwapDatabase => {
+        Outcome::Failed if matches!(step.goal, Goal::SwapDatabase | Goal::ReplaceServer) => {
             give_up(state, at, &mut operation, &report.code)?
         }
         Outcome::Failed if !on_standby => fail(state, at, &mut operation, &report.code)?,

@@ -78,11 +78,17 @@ pub enum Goal {
     SwitchGroup,
     /// The database that a tenant has left is kept under another name, and needs none of its roles.
     RetireDatabase,
+    /// A lost group's server is restored and replayed next to the target's own.
+    RestoreServer,
+    /// The target runs that server in place of its own.
+    ReplaceServer,
+    /// The tenant's database in that server has the registry's credential.
+    AdoptDatabase,
 }
 
 impl Goal {
     /// All of them.
-    pub const ALL: [Goal; 31] = [
+    pub const ALL: [Goal; 34] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -114,6 +120,9 @@ impl Goal {
         Goal::FreezeWrites,
         Goal::SwitchGroup,
         Goal::RetireDatabase,
+        Goal::RestoreServer,
+        Goal::ReplaceServer,
+        Goal::AdoptDatabase,
     ];
 
     /// Its name on the wire and on the operator's screen.
@@ -150,6 +159,9 @@ impl Goal {
             Goal::FreezeWrites => "freeze_writes",
             Goal::SwitchGroup => "switch_group",
             Goal::RetireDatabase => "retire_database",
+            Goal::RestoreServer => "restore_server",
+            Goal::ReplaceServer => "replace_server",
+            Goal::AdoptDatabase => "adopt_database",
         }
     }
 
@@ -165,6 +177,8 @@ impl Goal {
                 | Goal::CloseDoors
                 | Goal::LoadDatabase
                 | Goal::FreezeWrites
+                | Goal::RestoreServer
+                | Goal::AdoptDatabase
                 // The undo of these stops the work.
                 | Goal::TakeBackup
                 | Goal::VerifyBackup
@@ -206,6 +220,7 @@ impl Goal {
             Goal::CheckDrift => 1_200_000,
             Goal::TakeBackup | Goal::VerifyBackup | Goal::DeleteBackups => 600_000,
             Goal::LoadDatabase | Goal::DropSideDatabase | Goal::ExportDatabase => 600_000,
+            Goal::RestoreServer | Goal::ReplaceServer => 600_000,
             _ => 60_000,
         }
     }

@@ -32,6 +32,8 @@ pub enum StepResult {
     DatabaseLoaded(backup::restore::Loaded),
     SchemaChanged(migration::migrate::Changed),
     DriftChecked(migration::drift::Checked),
+    /// The restored server holds what was committed by then.
+    ServerReplaced(Stamp),
 }
 
 /// Runs `$call` on whichever workflow a task holds.

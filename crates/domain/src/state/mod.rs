@@ -116,6 +116,9 @@ pub struct State {
     /// Each group's WAL archives, oldest first. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub wal_archives: OrdMap<Name, Vec<backup::wal_archive::Archive>>,
+    /// Each group's last drain or recovery. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub evacuations: OrdMap<Name, Arc<backup::evacuation::Evacuation>>,
     /// Rollouts, and what is known of migrated tenants. Left out while empty.
     #[serde(default, skip_serializing_if = "Migrations::is_empty")]
     pub migrations: Migrations,

@@ -9,6 +9,7 @@ mod alerts;
 mod backups;
 mod cluster_version;
 mod database_stats;
+mod evacuations;
 mod liveness;
 mod migrations;
 mod operations;
@@ -35,6 +36,7 @@ use crate::config::Rotation;
 pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: &CancellationToken) {
     tasks.spawn(alerts::run(node.clone(), stop.clone()));
     tasks.spawn(backups::run(node.clone(), stop.clone()));
+    tasks.spawn(evacuations::run(node.clone(), stop.clone()));
     tasks.spawn(migrations::run(node.clone(), stop.clone()));
     tasks.spawn(operations::run(node.clone(), stop.clone()));
     tasks.spawn(replication::run(node.clone(), stop.clone()));

@@ -3,9 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use aws_lc_rs::hmac;
 use reeve_domain::secret::{Parts, Sealed};
-use reeve_storage::envelope::{self, EnvelopeKey};
+use reeve_storage::envelope::{self, DerivationKey, EnvelopeKey};
 use zeroize::Zeroizing;
 
 use crate::keys::Error;
@@ -29,7 +28,7 @@ pub trait KeyProvider: Send + Sync {
 #[derive(Clone, Debug)]
 pub struct RootKey {
     sealer: EnvelopeKey,
-    deriver: hmac::Key,
+    deriver: DerivationKey,
     kid: String,
 }
 
@@ -59,7 +58,7 @@ impl RootKey {
         let id = reeve_domain::digest::of_bytes(&[b"reeve root key id", key]);
         RootKey {
             sealer: EnvelopeKey::new(key),
-            deriver: hmac::Key::new(hmac::HMAC_SHA256, key),
+            deriver: DerivationKey::new(key),
             kid: format!("file/{}", hex::encode(&id[..4])),
         }
     }
@@ -71,7 +70,7 @@ impl KeyProvider for RootKey {
     }
 
     fn derive(&self, purpose: &str) -> Zeroizing<Vec<u8>> {
-        Zeroizing::new(hmac::sign(&self.deriver, purpose.as_bytes()).as_ref().to_vec())
+        Zeroizing::new(self.deriver.derive(purpose))
     }
 
     fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, Error> {

@@ -249,6 +249,13 @@ fn for_backup(command: &backup::Command) -> Requirement<'_> {
         Restore(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         UndoRestore(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         Recover(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
+        GiveUp(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
+        Evacuate(order) => match order.plan {
+            backup::evacuation::Plan::Drain { .. } => Requirement::Action(Action::ChangeTenant, None),
+            backup::evacuation::Plan::Recover(_) => Requirement::Action(Action::DeleteTenant, None),
+        },
+        CancelEvacuation(_) => Requirement::Action(Action::ChangeTenant, None),
+        AdvanceEvacuation(_) => Requirement::Pilot,
         Clone(_) | Undelete(_) | Import(_) => Requirement::Action(Action::CreateTenant, None),
         Export(order) => Requirement::Action(Action::ExportTenant, Some(&order.tenant)),
         Move(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),

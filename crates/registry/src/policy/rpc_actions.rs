@@ -96,7 +96,9 @@ pub fn action(rpc: Rpc) -> Action {
         Rpc::BackupExportTenant => Action::ExportTenant,
         Rpc::AgentGetBackupStore | Rpc::AgentGetBackupKey | Rpc::AgentSyncStores => Action::ServeAsAgent,
         Rpc::AgentSyncWalArchive | Rpc::AgentGetWalRepository => Action::ServeAsAgent,
-        Rpc::BackupMoveTenant => Action::ChangeTenant,
+        Rpc::BackupMoveTenant | Rpc::BackupDrainGroup | Rpc::BackupCancelEvacuation => Action::ChangeTenant,
+        Rpc::BackupRecoverGroup => Action::DeleteTenant,
+        Rpc::BackupGetEvacuation => Action::ReadTenant,
 
         Rpc::MigrationGetSchemaStatus | Rpc::MigrationGetRollout | Rpc::MigrationListRollouts => {
             Action::ReadTenant

@@ -60,6 +60,10 @@ const MATRIX: &str = "\
 /reeve.v1.BackupService/UndeleteTenant         ---o-a
 /reeve.v1.BackupService/RecoverTenant          ---o-a
 /reeve.v1.BackupService/MoveTenant             ---o-a
+/reeve.v1.BackupService/DrainGroup             ---o-a
+/reeve.v1.BackupService/RecoverGroup           ---o-a
+/reeve.v1.BackupService/GetEvacuation          ---oua
+/reeve.v1.BackupService/CancelEvacuation       ---o-a
 /reeve.v1.BackupService/ExportTenant           -----a
 /reeve.v1.BenchService/Empty                   --so-a
 /reeve.v1.ClusterService/GetCluster            n--oua

@@ -130,7 +130,8 @@ async fn create(store: &Store, name: &str, bytes: Vec<u8>) -> Result<(), StoreEr
     }
 }
 
-async fn folders(store: &Store, name: &str) -> Result<Vec<String>, StoreError> {
+/// The names of the folders in a folder of a store.
+pub async fn folders(store: &Store, name: &str) -> Result<Vec<String>, StoreError> {
     let listing = store.objects().list_with_delimiter(Some(&store.path(name))).await;
     let prefixes = listing.map_err(failed)?.common_prefixes;
     Ok(prefixes

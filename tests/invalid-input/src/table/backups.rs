@@ -14,6 +14,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
     specs.extend(lists());
     specs.extend(of_a_tenant());
     specs.extend(of_agents());
+    specs.extend(of_a_group());
     specs.push(change(
         "BackupService/RemoveStore",
         json!({"store": "nowhere"}),
@@ -91,6 +92,41 @@ fn lists() -> [RpcSpec; 3] {
             json!({"tenant": "cho-ray"}),
             vec![("tenant", NEVER)],
         ),
+    ]
+}
+
+fn of_a_group() -> [RpcSpec; 4] {
+    let unknown = |call, mut base: Value, fields| {
+        base["group"] = json!("nowhere");
+        change(
+            call,
+            base,
+            Reason::GroupNotFound,
+            all([vec![("group", NEVER)], fields]),
+        )
+    };
+    [
+        unknown("BackupService/DrainGroup", json!({}), vec![("to", EMPTY_OR_NOT)]),
+        unknown("BackupService/CancelEvacuation", json!({}), Vec::new()),
+        unknown(
+            "BackupService/RecoverGroup",
+            json!({"toGroup": "vn-1", "tenants": ["cho-ray"], "confirm": "nowhere"}),
+            vec![
+                ("to_group", NEVER),
+                ("tenants", FieldKind::Many(2_000)),
+                ("time", FieldKind::Length(is_time)),
+                ("logical", ANY),
+                ("from_backups", ANY),
+                CONFIRM,
+            ],
+        ),
+        RpcSpec {
+            call: "BackupService/GetEvacuation",
+            who: Caller::Admin,
+            base: json!({"group": "nowhere"}),
+            ends: BaselineOutcome::Refused(Reason::GroupNotFound),
+            fields: all([vec![("group", NEVER)], read()]),
+        },
     ]
 }
 

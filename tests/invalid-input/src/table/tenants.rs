@@ -187,6 +187,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     CONFIRM,
                     ("skip_backup", ANY),
                     ("skip_drill", ANY),
+                    ("give_up", ANY),
                     ("validate_only", ANY),
                 ],
                 scheduling(),

@@ -8,4 +8,5 @@ pub(super) mod logs;
 pub(super) mod orphan;
 pub(super) mod os_user;
 pub(super) mod postmaster;
+mod replace;
 mod standby;

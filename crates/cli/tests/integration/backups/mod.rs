@@ -15,6 +15,7 @@ mod status;
 mod stores;
 mod transfer;
 mod wal_faults;
+mod whole_server;
 
 use anyhow::{Context, Result};
 

@@ -240,7 +240,10 @@ impl TestCluster {
                 rows: 42,
                 schema_version: LOADED_VERSION,
             })),
-            (Goal::LoadDatabase, Direction::Forward, Outcome::Done) => {
+            (Goal::ReplaceServer, Direction::Forward, Outcome::Done) => {
+                Some(StepResult::ServerReplaced(Stamp(self.now)))
+            }
+            (Goal::LoadDatabase | Goal::AdoptDatabase, Direction::Forward, Outcome::Done) => {
                 Some(StepResult::DatabaseLoaded(Loaded {
                     schema_version: LOADED_VERSION,
                     schema_checksum: "10aded".into(),

@@ -6,8 +6,9 @@ use reeve_domain::backup::{
     Command as Backup, deleted, expire, export, policy, relocate, remove, store, store_check, store_copy, take,
     verify,
 };
+use reeve_domain::backup::{evacuation, give_up};
 use reeve_domain::group::{Facts, ReportMember};
-use reeve_domain::operation::{Goal, Outcome};
+use reeve_domain::operation::{Goal, Outcome, StepResult};
 use reeve_domain::tenant::Delete;
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, Command, Epoch, OperationId, Stamp};
@@ -224,6 +225,34 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         ("Backup.ReportWalArchive", wal_report()),
+        (
+            "Backup.Evacuate",
+            Backup::Evacuate(evacuation::Start {
+                group: name("vn-1"),
+                plan: super::evacuation::recovery(evacuation::Method::Server, Some(1_000)),
+                tenants: vec![tenant()],
+            }),
+        ),
+        (
+            "Backup.AdvanceEvacuation",
+            Backup::AdvanceEvacuation(evacuation::Advance {
+                group: name("vn-1"),
+                operation: operation(),
+            }),
+        ),
+        (
+            "Backup.CancelEvacuation",
+            Backup::CancelEvacuation(evacuation::Cancel { group: name("vn-1") }),
+        ),
+        (
+            "Backup.GiveUp",
+            Backup::GiveUp(give_up::GiveUp {
+                tenant: tenant(),
+                operation: operation(),
+                etag: String::new(),
+                confirm: confirm(),
+            }),
+        ),
     ];
     assert_eq!(orders.len(), gold::variants::<Backup>().len());
     let accepting = Vec::from_iter(orders.iter().filter_map(|(_, order)| accepting(order.clone())));
@@ -256,6 +285,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let differing = super::differences::loaded_with_difference(&world, &steps[1]);
     commands.push(("ReportStep.DatabaseLoaded.differences", differing));
     let [taken, loaded] = steps.map(|id| Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap()));
+    let Command::ReportStep(mut replaced) = loaded.clone() else {
+        unreachable!();
+    };
+    replaced.result = Some(StepResult::ServerReplaced(Stamp(1_000)));
     commands.extend([
         (
             "Backup.AddStore.copy_of",
@@ -265,6 +298,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             "Backup.ReportStoreCopy.Archives",
             Command::Backup(archives_copied()),
         ),
+        ("ReportStep.ServerReplaced", Command::ReportStep(replaced)),
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
         ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),
         (

@@ -3,6 +3,7 @@
 mod deletion;
 pub mod differences;
 mod early;
+pub mod evacuation;
 pub mod fixture;
 mod former;
 pub mod golden;

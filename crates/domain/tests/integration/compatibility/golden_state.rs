@@ -255,6 +255,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         backup_policy: _,
         backups: _,
         wal_archives: _,
+        evacuations: _,
         migrations: _,
     } = &state;
     let counts = [

@@ -2,12 +2,13 @@
 
 use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::Point;
-use reeve_domain::operation::Goal;
+use reeve_domain::backup::{Command, evacuation};
+use reeve_domain::operation::{Goal};
 
 use crate::backups::differences;
 use crate::backups::fixture::{DAY, add_store, announce};
 use crate::backups::store_copies::{answer, copied, copy};
-use crate::fixture::TestCluster;
+use crate::fixture::{TestCluster, name};
 
 pub fn life_cycle(world: &mut TestCluster) {
     world.create(90, "lyon", "eu", None);
@@ -55,4 +56,12 @@ pub fn life_cycle(world: &mut TestCluster) {
     world.finish(&delete);
     let undelete = world.start_undelete(90, 91).unwrap();
     world.finish(&undelete);
+    // Its tenants are refused: the region has no other group.
+    let drain = evacuation::Start {
+        group: name("eu-1"),
+        plan: evacuation::Plan::Drain { to: None },
+        tenants: Vec::new(),
+    };
+    world.backup(Command::Evacuate(drain)).unwrap();
+    crate::backups::evacuation::advance(world);
 }

@@ -98,6 +98,9 @@ canonical!(
     UndeleteTenantRequest,
     RecoverTenantRequest,
     MoveTenantRequest,
+    DrainGroupRequest,
+    RecoverGroupRequest,
+    CancelEvacuationRequest,
     ExportTenantRequest,
     RemoveNodeRequest,
     RevokePrincipalRequest

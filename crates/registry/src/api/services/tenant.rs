@@ -1,5 +1,6 @@
 //! TenantService: lists, onboards, changes and offboards tenants.
 
+use reeve_domain::backup::give_up::GiveUp;
 use reeve_domain::backup::{self, restore::Import};
 use reeve_domain::operation::SetAllowlist;
 use reeve_domain::tenant::{Delete, Update};
@@ -221,7 +222,16 @@ impl TenantService for TenantHandler {
             skip_drill: wire.skip_drill && self.ctx.state().cluster.version >= version::CHECKED_RESTORES,
             turn: scheduling,
         };
-        let intent = Intent::new(Command::DeleteTenant(order)).once(key);
+        let command = match wire.give_up {
+            true => Command::Backup(reeve_domain::backup::Command::GiveUp(GiveUp {
+                tenant: order.tenant,
+                operation: order.operation,
+                etag: order.etag,
+                confirm: order.confirm,
+            })),
+            false => Command::DeleteTenant(order),
+        };
+        let intent = Intent::new(command).once(key);
         let answered = self
             .ctx
             .propose_or_dry_run(&call, permit, intent, wire.validate_only)

@@ -1,6 +1,7 @@
 //! BackupService: stores, policies, the catalog, and the operations that back up, restore and export a tenant.
 
 pub(super) mod access;
+mod evacuation;
 mod new_store;
 pub(super) mod stores;
 pub(super) mod wal_archive;
@@ -433,6 +434,44 @@ impl BackupService for BackupHandler {
             response.operation = Some(self.ctx.liveness().await.operation(&operation));
         }
         Ok(Response::new(response))
+    }
+
+    async fn drain_group(
+        &self,
+        request: Request<v1::DrainGroupRequest>,
+    ) -> Result<Response<v1::DrainGroupResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        evacuation::drain(&self.ctx, &call, &wire)
+            .await
+            .map(Response::new)
+    }
+
+    async fn recover_group(
+        &self,
+        request: Request<v1::RecoverGroupRequest>,
+    ) -> Result<Response<v1::RecoverGroupResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        evacuation::recover(&self.ctx, &call, &wire)
+            .await
+            .map(Response::new)
+    }
+
+    async fn get_evacuation(
+        &self,
+        request: Request<v1::GetEvacuationRequest>,
+    ) -> Result<Response<v1::GetEvacuationResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        evacuation::get(&self.ctx, &call, &wire).await.map(Response::new)
+    }
+
+    async fn cancel_evacuation(
+        &self,
+        request: Request<v1::CancelEvacuationRequest>,
+    ) -> Result<Response<v1::CancelEvacuationResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        evacuation::cancel(&self.ctx, &call, &wire)
+            .await
+            .map(Response::new)
     }
 
     async fn export_tenant(

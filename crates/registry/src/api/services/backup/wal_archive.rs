@@ -2,6 +2,7 @@
 
 use reeve_domain::backup::restore::{Restore, Source};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Report};
+use reeve_domain::backup::whole_server::ServerRestore;
 use reeve_domain::backup::{self, store};
 use reeve_domain::operation::{self, Task};
 use reeve_domain::{Command, Operation, Refusal, State, digest};
@@ -64,10 +65,10 @@ pub(crate) async fn get(
 ) -> Result<v1::GetWalRepositoryResponse, Status> {
     let wanted = convert::archive_ref_from_wire("archive", wire.archive.as_ref())?;
     let reads_it = |operation: &Operation| {
-        matches!(
-            operation.task.as_deref(),
-            Some(Task::Restore(Restore { source: Source::Archive { archive, .. }, .. })) if *archive == wanted
-        )
+        let Some(Task::Restore(Restore { source, .. })) = operation.task.as_deref() else {
+            return false;
+        };
+        matches!(source, Source::Archive { archive, .. } | Source::Server(ServerRestore { archive, .. }) if *archive == wanted)
     };
     let agent = call.caller.agent();
     let has_step = |state: &State| {
@@ -98,7 +99,7 @@ pub(super) fn repository(
     Ok(v1::WalRepository {
         archive: Some(convert::archive_ref(archive)),
         store: Some(store_message(authority, store)?),
-        password: digest::hex(&authority.root().derive(&format!("wal_archive/{folder}"))),
+        password: digest::hex(&authority.root().derive(&wal_archive::passphrase_purpose(&folder))),
         folder,
         keep_days: store.pitr_days,
         copy: copy_message(authority, state, store)?,

@@ -192,6 +192,38 @@ async fn every_change_has_a_dry_run() {
         "BAD_FIELD"
     );
     seen.extend(["move_tenant", "recover_tenant"]);
+    let recover = v1::RecoverGroupRequest {
+        group: "vn-1".into(),
+        to_group: "vn-1".into(),
+        tenants: vec!["hue".into()],
+        confirm: "vn-1".into(),
+        request_id: id(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let would = backups.recover_group(recover).await.unwrap().into_inner();
+    assert_eq!(would.evacuation.unwrap().tenants[0].reason, "BAD_FIELD");
+    let cancel = v1::CancelEvacuationRequest {
+        request_id: id(),
+        group: "vn-1".into(),
+        validate_only: true,
+    };
+    // The dry run has started nothing.
+    assert_eq!(
+        reason(&backups.cancel_evacuation(cancel).await.unwrap_err()),
+        "OPERATION_NOT_FOUND"
+    );
+    let drain = v1::DrainGroupRequest {
+        request_id: id(),
+        group: "vn-2".into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    assert_eq!(
+        reason(&backups.drain_group(drain).await.unwrap_err()),
+        "GROUP_NOT_FOUND"
+    );
+    seen.extend(["recover_group", "cancel_evacuation", "drain_group"]);
 
     let remove = v1::RemoveStoreRequest {
         store: "vn".into(),

@@ -1,0 +1,79 @@
+//! The step `adopt_database`: takes over a tenant whose database and roles came with a restored server.
+
+use reeve_domain::backup::evacuation::NOT_IN_ARCHIVE;
+use reeve_proto::v1::step_order::Input;
+use reeve_proto::v1::{DatabaseLoaded, step_report};
+
+use super::{Context, Outcome, Proof, StepResult, close_role, database, relocate, roles};
+use crate::backup;
+use crate::postgres::identifiers::{Ident, literal};
+use crate::postgres::{Error, verifier};
+
+/// The collations of the database and of its indexes whose library has another version here than when they were made.
+const CHANGED_COLLATIONS: &str = "SELECT 'the default collation' FROM pg_catalog.pg_database \
+    WHERE datname = pg_catalog.current_database() \
+      AND datcollversion <> pg_catalog.pg_database_collation_actual_version(oid) \
+    UNION ALL SELECT 'collation ' || collname FROM pg_catalog.pg_collation \
+    WHERE CASE WHEN oid IN (SELECT pg_catalog.unnest(indcollation) FROM pg_catalog.pg_index) \
+        THEN collversion <> pg_catalog.pg_collation_actual_version(oid) END";
+
+pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
+    let (host, tenant, login) = (context.host, &context.tenant.id, context.login()?);
+    let Some(Input::AdoptDatabase(order)) = context.input else {
+        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+    };
+    if let Some(services) = context.backups {
+        services.pitr.note_adopted(tenant);
+    }
+    let absent = || {
+        Error::permanent(
+            NOT_IN_ARCHIVE,
+            "the WAL archive has no complete database of this tenant",
+        )
+    };
+    if database::comment(host, tenant.as_str()).await?.as_deref() != Some(database::READY) {
+        return Err(absent());
+    }
+    // A database is created empty, before it is migrated or a loaded one is swapped in.
+    let (schema_version, schema_checksum) = backup::schema_of(host, tenant.as_str()).await?;
+    if order.has_schema && schema_version == 0 {
+        return Err(absent());
+    }
+    let mut session = backup::dump_session(host, tenant.as_str()).await?;
+    let changed: Option<String> = sqlx::query_scalar(CHANGED_COLLATIONS)
+        .fetch_optional(&mut session)
+        .await?;
+    drop(session);
+    if let Some(collation) = changed {
+        let why = format!(
+            "{collation} has another version on this host, so its indexes may give wrong results; run the recovery \
+             again, which loads this tenant and builds them anew"
+        );
+        return Err(Error::permanent("COLLATION_CHANGED", why));
+    }
+
+    // A move or a migration may have been under way.
+    relocate::unfreeze(context).await?;
+    close_role(host, tenant).await?;
+    let (ending, verifier) = (login.slot.ending(), verifier(&login.password));
+    host.want_login(tenant, ending, &verifier)?;
+    let role = Ident::role(tenant, ending).quoted();
+    let enable = format!("ALTER ROLE {role} LOGIN PASSWORD {}", literal(&verifier));
+    host.in_one_transaction("postgres", &[enable]).await?;
+    Ok(Outcome::Done(Proof {
+        result: Some(step_report::Result::DatabaseLoaded(DatabaseLoaded {
+            schema_version,
+            schema_checksum,
+            ..DatabaseLoaded::default()
+        })),
+        ..Proof::of(format!(
+            "the restored database is at schema version {schema_version}; only the password in force logs in"
+        ))
+    }))
+}
+
+/// The WAL archive still has the data.
+pub(super) async fn undo(context: &Context<'_>) -> StepResult {
+    database::drop(context).await?;
+    roles::drop(context).await
+}

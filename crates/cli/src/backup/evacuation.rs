@@ -1,0 +1,256 @@
+//! `reeve group progress` and `reeve group cancel`, and waiting for a drain or a recovery that the registry runs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use reeve_client::v1::evacuated_tenant::State;
+use reeve_client::v1::{self, EvacuatedTenant, Evacuation};
+use serde::Serialize;
+
+use super::refused;
+use crate::args::dry_run::DryRunArgs;
+use crate::failure::{Exit, Failure, exit_of};
+use crate::output::{Page, Show, col, lines, plain, table, time, to_the_second, wide, wrap};
+use crate::session::Session;
+
+const POLL: Duration = Duration::from_millis(300);
+
+/// Show a group's running or last drain or recovery, tenant by tenant
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  reeve group progress vn-1\n  reeve group progress vn-1 -o json")]
+pub struct Progress {
+    /// The group that is drained or recovered
+    group: String,
+}
+
+/// Stop a group's drain or recovery; tenants that have started continue
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve group cancel vn-1\n\nThe restore of a whole server is undone, until the target's server has been replaced. After that the recovery cannot be cancelled."
+)]
+pub struct Cancel {
+    /// The group that is drained or recovered
+    group: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+pub async fn progress(args: Progress, session: &Session) -> Result<(), Failure> {
+    session.print(&View::from(get(session, &args.group).await?))
+}
+
+pub async fn cancel(args: Cancel, session: &Session) -> Result<(), Failure> {
+    let request = v1::CancelEvacuationRequest {
+        request_id: session.request_id(),
+        group: args.group.clone(),
+        validate_only: args.trial.dry_run,
+    };
+    let response = session
+        .api()?
+        .backups()
+        .cancel_evacuation(session.ask(request))
+        .await;
+    let response = response.map_err(refused("nothing was cancelled"))?.into_inner();
+    let would = format!("no further tenant would leave {}", args.group);
+    args.trial.print(
+        session,
+        would,
+        View::from(response.evacuation.unwrap_or_default()),
+    )
+}
+
+async fn get(session: &Session, group: &str) -> Result<Evacuation, Failure> {
+    let request = v1::GetEvacuationRequest {
+        group: group.to_owned(),
+        read: None,
+    };
+    let response = session
+        .api()?
+        .backups()
+        .get_evacuation(session.ask(request))
+        .await?;
+    Ok(response.into_inner().evacuation.unwrap_or_default())
+}
+
+/// Says what becomes of each tenant, until the evacuation has ended.
+pub(super) async fn follow(session: &Session, started: Evacuation) -> Result<Evacuation, Failure> {
+    let group = started.group.clone();
+    let stopped = |exit, why: &str| {
+        let why = format!("{why}; the registry continues");
+        let failure = Failure::new(exit, format!("stopped waiting for {group}"), why);
+        failure.fix(format!("`reeve group progress {group}` shows how far it is"))
+    };
+    let timeout = async {
+        match session.flags().timeout {
+            Some(timeout) => tokio::time::sleep(timeout).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        ended = poll(session, started) => ended,
+        () = timeout => Err(stopped(Exit::TimedOut, "it did not finish within --timeout")),
+        _ = tokio::signal::ctrl_c() => Err(stopped(Exit::Interrupted, "interrupted")),
+    }
+}
+
+async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuation, Failure> {
+    let (mut reported, mut is_answered) = (BTreeMap::new(), true);
+    loop {
+        for tenant in &evacuation.tenants {
+            let line = match tenant.state() {
+                State::Waiting | State::Skipped => continue,
+                State::Running => format!(
+                    "started, to {} (reeve op watch {})",
+                    tenant.to_group, tenant.operation_id
+                ),
+                State::Done => format!("now on {}", tenant.to_group),
+                _ => error_of(tenant),
+            };
+            if reported.insert(tenant.tenant_id.clone(), line.clone()).as_ref() != Some(&line) {
+                session.say(&format!("{}: {line}", tenant.slug));
+            }
+        }
+        if evacuation.end_time.is_some() {
+            return Ok(evacuation);
+        }
+        if !evacuation.stuck_operation_id.is_empty() {
+            let id = evacuation.stuck_operation_id;
+            let failure = Failure::new(
+                Exit::NeedsPerson,
+                format!("{id} is stuck and needs an operator"),
+                "all tenants wait for it",
+            );
+            return Err(failure.fix(format!(
+                "`reeve op get {id}` says why; after `reeve op retry {id}` the recovery continues"
+            )));
+        }
+        tokio::time::sleep(POLL).await;
+        match get(session, &evacuation.group).await {
+            Ok(newer) => (evacuation, is_answered) = (newer, true),
+            Err(failure) if failure.exit != Exit::Unavailable => return Err(failure),
+            Err(_) if std::mem::take(&mut is_answered) => session.say("no node answers; still trying"),
+            Err(_) => {}
+        }
+    }
+}
+
+/// Empty unless the tenant has stayed.
+pub(super) fn error_of(tenant: &EvacuatedTenant) -> String {
+    match (tenant.state(), tenant.reason.as_str()) {
+        (State::Refused, _) | (_, "") => tenant.error.clone(),
+        (_, reason) => format!("{reason}: {}", tenant.error),
+    }
+}
+
+pub(super) fn method_of(tenant: &EvacuatedTenant) -> String {
+    plain(tenant.method().as_str_name(), "METHOD_")
+}
+
+/// Fails with the exit code of the first tenant that has stayed. `what` follows "2 of 5 tenants".
+pub(super) fn verdict(evacuation: &Evacuation, what: &str) -> Result<(), Failure> {
+    let exit = |tenant: &EvacuatedTenant| match tenant.state() {
+        State::Refused => {
+            Some(reeve_proto::error::reason_from_name(&tenant.reason).map_or(Exit::Error, exit_of))
+        }
+        State::Undone | State::Skipped => Some(Exit::RolledBack),
+        State::Stuck => Some(Exit::NeedsPerson),
+        State::Unspecified | State::Waiting | State::Running | State::Done => None,
+    };
+    let failed: Vec<Exit> = evacuation.tenants.iter().filter_map(exit).collect();
+    let Some(exit) = failed.first() else {
+        return Ok(());
+    };
+    let what = format!("{} of {} tenants {what}", failed.len(), evacuation.tenants.len());
+    Err(Failure::new(*exit, what, "the report says why").fix("correct that, and run the command again"))
+}
+
+#[derive(Serialize)]
+pub(super) struct View {
+    group: String,
+    kind: String,
+    to: String,
+    actor: String,
+    create_time: String,
+    /// Empty while it runs.
+    end_time: String,
+    per_tenant_reason: String,
+    tenants: Vec<TenantView>,
+}
+
+#[derive(Serialize)]
+struct TenantView {
+    tenant: String,
+    state: String,
+    method: String,
+    to: String,
+    operation: String,
+    data_time: String,
+    error: String,
+}
+
+impl From<Evacuation> for View {
+    fn from(from: Evacuation) -> View {
+        let tenant = |tenant: &EvacuatedTenant| TenantView {
+            tenant: tenant.slug.clone(),
+            state: plain(tenant.state().as_str_name(), "STATE_"),
+            method: method_of(tenant),
+            to: tenant.to_group.clone(),
+            operation: tenant.operation_id.clone(),
+            data_time: time(tenant.data_time),
+            error: error_of(tenant),
+        };
+        View {
+            kind: plain(from.kind().as_str_name(), "KIND_"),
+            tenants: from.tenants.iter().map(tenant).collect(),
+            create_time: time(from.create_time),
+            end_time: time(from.end_time),
+            group: from.group,
+            to: from.to,
+            actor: from.actor,
+            per_tenant_reason: from.per_tenant_reason,
+        }
+    }
+}
+
+impl Show for View {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.tenants)
+    }
+
+    fn page(&self) -> Page {
+        let row = |one: &TenantView| {
+            [
+                &one.tenant,
+                &one.state,
+                &one.method,
+                &one.to,
+                &one.error,
+                &one.operation,
+            ]
+            .map(String::clone)
+            .to_vec()
+        };
+        let head = [
+            col("TENANT"),
+            col("STATE"),
+            col("METHOD"),
+            col("TO"),
+            wrap("ERROR"),
+            wide("OPERATION"),
+        ];
+        let end = match self.end_time.as_str() {
+            "" => "is running".to_owned(),
+            at => format!("ended at {}", to_the_second(at)),
+        };
+        let summary = format!(
+            "`reeve group {} {}` began at {} and {end}.",
+            self.kind,
+            self.group,
+            to_the_second(&self.create_time)
+        );
+        table(head, self.tenants.iter().map(row))
+            .or(&format!("{} had no tenants", self.group))
+            .over(summary)
+    }
+}

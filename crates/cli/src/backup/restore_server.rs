@@ -1,0 +1,568 @@
+//! `reeve backup restore-server`: restores a group's whole server into a folder, with only the store and the root key.
+
+use std::fs;
+use std::os::unix::fs::{DirBuilderExt, chown};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use clap::Args;
+use reeve_domain::backup::wal_archive::passphrase_purpose;
+use reeve_storage::envelope::DerivationKey;
+use reeve_storage::store::Location;
+use serde::Serialize;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{Connection, PgConnection};
+use tokio::process::Command;
+use zeroize::Zeroizing;
+
+use super::{extract, store};
+use crate::args::timestamp::Timestamp;
+use crate::failure::{Exit, Failure};
+use crate::output::{Page, Show, col, lines, table};
+use crate::session::Session;
+
+const NOT_RESTORED: &str = "the server was not restored";
+const ARCHIVES: &str = "instances";
+const SUPERUSER: &str = "ctl_agent";
+const POLL: Duration = Duration::from_millis(100);
+const SEGMENT_BYTES: u64 = 16 << 20;
+/// With the socket's name, a longer path does not fit into a Unix socket's address.
+const OUT_BYTES_MAX: usize = 90;
+
+/// Only the folder's owner can reach the socket. Without hot standby, recovery needs none of the original's limits.
+const SETTINGS: &str = "listen_addresses = ''\nport = 5432\nunix_socket_permissions = 0700\nhot_standby = off\n\
+    archive_mode = off\nmax_locks_per_transaction = 512\nmax_logical_replication_workers = 0\n\
+    lc_messages = 'C'\ntimezone = 'UTC'\n";
+
+/// The time of the last replayed commit, where replay ended, and the databases.
+const RESTORED: &str = "SELECT coalesce(to_json(pg_last_xact_replay_timestamp()) #>> '{}', ''), \
+    (pg_last_wal_replay_lsn() - '0/0')::int8, \
+    array(SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' ORDER BY 1)";
+
+/// Restore a group's whole PostgreSQL server from its WAL archive into a folder; needs no registry
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve backup restore-server /mnt/backups --root-key root.key\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --out /srv/vn-1\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --print-config\n\nWithout --out, it lists the WAL archives in the store. It needs pgBackRest and the archive's major version of PostgreSQL on this machine. The folder holds every tenant's data and is NOT encrypted. The store is only read."
+)]
+pub struct RestoreServer {
+    /// The store: a folder, or s3://bucket/prefix
+    url: String,
+    /// The group's name, or the archive's if the group has more than one
+    archive: Option<String>,
+    /// The cluster's root.key
+    #[arg(long, value_name = "FILE")]
+    root_key: PathBuf,
+    /// A folder that does not exist yet
+    #[arg(long, requires = "archive", value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Restore to this time, and not to the end of the archive
+    #[arg(long, requires = "out", value_name = "TIME")]
+    time: Option<Timestamp>,
+    /// Print pgBackRest's configuration for the archive, with its passphrase, and restore nothing
+    #[arg(long, requires = "archive", conflicts_with = "out")]
+    print_config: bool,
+    /// Where PostgreSQL's programs are; by default where Debian and Red Hat install them
+    #[arg(long, value_name = "DIR")]
+    bin_dir: Option<PathBuf>,
+    /// The user that runs pgBackRest and PostgreSQL when this command runs as root
+    #[arg(long, default_value = "postgres", value_name = "USER")]
+    run_as: String,
+    #[command(flatten)]
+    bucket: store::Bucket,
+}
+
+/// The new folder, and who owns it.
+struct Target {
+    folder: PathBuf,
+    /// `None`: the user of this process.
+    owner: Option<(u32, u32)>,
+}
+
+pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Failure> {
+    let root_key = DerivationKey::new(&*extract::read_root_key(&args.root_key)?);
+    let store = extract::open(&args.url, &args.bucket)?;
+    let mut archives = reeve_storage::backup::folders(&store, ARCHIVES)
+        .await
+        .map_err(extract::unreadable)?;
+    archives.sort();
+    let wanted = args.archive.as_ref().map(|name| name.trim().to_ascii_lowercase());
+    archives.retain(|name| {
+        wanted
+            .as_ref()
+            .is_none_or(|wanted| wanted == name || wanted == group_of(name))
+    });
+    if args.out.is_none() && !args.print_config {
+        let listed = |archive: String| Listed {
+            group: group_of(&archive).to_owned(),
+            archive,
+        };
+        let archives = archives.into_iter().map(listed).collect();
+        return session.print(&Listing { archives });
+    }
+    let archive = only(&archives, &wanted.unwrap_or_default())?;
+    let passphrase = Zeroizing::new(hex::encode(Zeroizing::new(
+        root_key.derive(&passphrase_purpose(archive)),
+    )));
+    let config = config(&args, archive, &passphrase)?;
+    let Some(out) = &args.out else {
+        return session.out(config.trim_end());
+    };
+    let target = Target::create(out, &args.run_as)?;
+    let restored = tokio::select! {
+        restored = target.restore(session, &args, &config) => restored,
+        _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Interrupted, NOT_RESTORED, "interrupted")),
+    };
+    // It holds the passphrase and the bucket's keys.
+    let _ = fs::remove_file(target.folder.join("pgbackrest.conf"));
+    if restored.is_err() {
+        // This command created it, and half a server is of no use.
+        let _ = fs::remove_dir_all(&target.folder);
+    }
+    session.print(&restored?)
+}
+
+/// An archive is named GROUP.SYSTEM_IDENTIFIER.EPOCH.
+fn group_of(archive: &str) -> &str {
+    archive.rsplitn(3, '.').last().unwrap_or(archive)
+}
+
+fn only<'a>(archives: &'a [String], wanted: &str) -> Result<&'a str, Failure> {
+    match archives {
+        [archive] => Ok(archive),
+        [] => Err(Failure::new(
+            Exit::NotFound,
+            format!("the store has no WAL archive of {wanted}"),
+            "",
+        )
+        .fix("run this with only the store and --root-key to list its archives")),
+        several => Err(Failure::new(
+            Exit::Conflict,
+            format!("group {wanted} has more than one WAL archive"),
+            several.join(", "),
+        )
+        .fix("name one; of two that differ only in their last number, the higher is the newer")),
+    }
+}
+
+/// pgBackRest's configuration for reading an archive.
+fn config(args: &RestoreServer, archive: &str, passphrase: &str) -> Result<Zeroizing<String>, Failure> {
+    let location =
+        Location::parse(&store::url_of(&args.url)?).map_err(|why| Failure::usage(NOT_RESTORED, why))?;
+    let mut settings = vec![
+        ("repo1-cipher-type", "aes-256-cbc".to_owned()),
+        ("repo1-cipher-pass", passphrase.to_owned()),
+    ];
+    let root = match location {
+        Location::Folder(root) => root,
+        Location::Bucket { bucket, prefix } => {
+            let (options, keys) = args.bucket.to_wire()?;
+            let region = Some(options.region).filter(|region| !region.is_empty());
+            let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+            let endpoint = match options.endpoint.trim_end_matches('/').to_ascii_lowercase() {
+                endpoint if endpoint.is_empty() => format!("s3.{region}.amazonaws.com"),
+                endpoint => endpoint.trim_start_matches("https://").to_owned(),
+            };
+            let style = if options.virtual_hosted { "host" } else { "path" };
+            settings.extend([
+                ("repo1-type", "s3".to_owned()),
+                ("repo1-s3-bucket", bucket),
+                ("repo1-s3-endpoint", endpoint),
+                ("repo1-s3-region", region),
+                ("repo1-s3-uri-style", style.to_owned()),
+            ]);
+            match keys {
+                Some(keys) => settings.extend([
+                    ("repo1-s3-key", keys.access_key),
+                    ("repo1-s3-key-secret", keys.secret_key),
+                ]),
+                None => settings.push(("repo1-s3-key-type", "auto".to_owned())),
+            }
+            if let Some(file) = &args.bucket.ca_file {
+                settings.push(("repo1-storage-ca-file", absolute(file)?.display().to_string()));
+            }
+            Path::new("/").join(prefix)
+        }
+    };
+    settings.push((
+        "repo1-path",
+        absolute(&root.join(ARCHIVES).join(archive))?
+            .display()
+            .to_string(),
+    ));
+    let mut text = Zeroizing::new("# The stanza is named reeve.\n[global]\nlog-level-file=off\n".to_owned());
+    for (name, value) in settings {
+        // The file has no quoting.
+        if value.contains(char::is_control) {
+            return Err(Failure::usage(
+                NOT_RESTORED,
+                format!("pgBackRest's {name} cannot hold a control character"),
+            ));
+        }
+        text.push_str(&format!("{name}={value}\n"));
+    }
+    Ok(text)
+}
+
+impl Target {
+    fn create(out: &Path, run_as: &str) -> Result<Target, Failure> {
+        let folder = absolute(out)?;
+        let text = folder.to_str().unwrap_or("\n");
+        if text.len() > OUT_BYTES_MAX || text.contains(|c: char| c.is_control() || "\",".contains(c)) {
+            let why = format!(
+                "PostgreSQL's socket goes into --out, so its path must have at most {OUT_BYTES_MAX} bytes, and no comma or double quote"
+            );
+            return Err(Failure::usage(NOT_RESTORED, why));
+        }
+        let owner = rustix::process::geteuid()
+            .is_root()
+            .then(|| user(run_as))
+            .transpose()?;
+        fs::DirBuilder::new()
+            .mode(0o700)
+            .create(&folder)
+            .map_err(|error| {
+                Failure::usage(format!("{text} cannot be created"), error.to_string())
+                    .fix("name a new folder inside one that exists")
+            })?;
+        let target = Target { folder, owner };
+        target.give(&target.folder)?;
+        Ok(target)
+    }
+
+    async fn restore(
+        &self,
+        session: &Session,
+        args: &RestoreServer,
+        config: &str,
+    ) -> Result<Restored, Failure> {
+        let folder = self.folder.display();
+        self.write(
+            "pgbackrest.conf",
+            &format!("{config}lock-path={folder}\nspool-path={folder}\n"),
+        )?;
+        let info = self
+            .pgbackrest(&["info".to_owned(), "--output=json".to_owned()])
+            .await?;
+        let (version, newest_segment) = read_info(&info)?;
+        let bin_dir = find_programs(args.bin_dir.as_deref(), &version)?;
+        let time = args.time.map(|time| postgres_time(time.to_wire())).transpose()?;
+
+        session.say("restoring a base backup");
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let mut restore = vec![
+            "restore".to_owned(),
+            format!("--pg1-path={folder}/data"),
+            format!("--tablespace-map-all={folder}/tablespaces"),
+            format!("--process-max={}", cores.min(16)),
+        ];
+        // With these, pgBackRest chooses a base backup from before that time.
+        restore.extend(
+            time.iter()
+                .flat_map(|time| ["--type=time".to_owned(), format!("--target={time}")]),
+        );
+        self.pgbackrest(&restore).await?;
+
+        session.say("replaying WAL");
+        let (last_commit, end_lsn, databases) = self.replay(&bin_dir, time.as_deref()).await?;
+        let is_cut_short = time.is_none() && newest_segment > end_lsn.unsigned_abs();
+        if is_cut_short {
+            session.complain("warning: replay ended before the archive's newest WAL segment; one before it is missing or damaged");
+        }
+        Ok(Restored {
+            data_dir: format!("{folder}/data"),
+            socket_dir: folder.to_string(),
+            bin_dir: bin_dir.display().to_string(),
+            owner: self.owner.map(|_| args.run_as.clone()).unwrap_or_default(),
+            last_commit,
+            wal_missing: is_cut_short,
+            databases,
+        })
+    }
+
+    /// Runs PostgreSQL until its recovery has ended, and shuts it down. Replaces every configuration file of the backup.
+    async fn replay(
+        &self,
+        bin_dir: &Path,
+        time: Option<&str>,
+    ) -> Result<(String, i64, Vec<String>), Failure> {
+        let socket_dir = self
+            .folder
+            .display()
+            .to_string()
+            .replace('\\', r"\\")
+            .replace('\'', "''");
+        let settings = format!("{SETTINGS}unix_socket_directories = '\"{socket_dir}\"'\n");
+        self.write("data/postgresql.conf", &settings)?;
+        self.write("data/postgresql.auto.conf", "")?;
+        self.write("data/pg_hba.conf", "local all all trust\n")?;
+        self.write("data/pg_ident.conf", "")?;
+        // PostgreSQL would take a store that is down for the end of the archive. Only exit code 1 means that.
+        let fetch = "pgbackrest --config=\"$(pwd -P)/../pgbackrest.conf\" --stanza=reeve --pg1-path=\"$(pwd -P)\" \
+            archive-get %f %p || exit $(($? == 1 ? 1 : 255))";
+        let log_path = self.folder.join("recovery.log");
+        let log = fs::File::create(&log_path).map_err(failed)?;
+        let mut command = self.command(&bin_dir.join("postgres"));
+        command.arg("-D").arg(self.folder.join("data"));
+        command.args([
+            &format!("--restore_command={fetch}"),
+            "--recovery_target_action=promote",
+        ]);
+        command.args(time.map(|time| format!("--recovery_target_time={time}")));
+        command.stdout(log.try_clone().map_err(failed)?).stderr(log);
+        let mut server = command.spawn().map_err(failed)?;
+        let pid_file = self.folder.join("data/postmaster.pid");
+        while fs::read_to_string(&pid_file)
+            .unwrap_or_default()
+            .lines()
+            .nth(7)
+            .map(str::trim)
+            != Some("ready")
+        {
+            if server.try_wait().map_err(failed)?.is_some() {
+                return Err(replay_failure(&String::from_utf8_lossy(
+                    &fs::read(&log_path).unwrap_or_default(),
+                )));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        let options = PgConnectOptions::new_without_pgpass()
+            .socket(&self.folder)
+            .port(5432);
+        let options = options
+            .username(SUPERUSER)
+            .database("postgres")
+            .ssl_mode(PgSslMode::Disable);
+        let mut connection = PgConnection::connect_with(&options).await.map_err(failed)?;
+        let restored = sqlx::query_as(RESTORED)
+            .fetch_one(&mut connection)
+            .await
+            .map_err(failed)?;
+        connection.close().await.map_err(failed)?;
+        if let Some(pid) = server
+            .id()
+            .and_then(|id| rustix::process::Pid::from_raw(id.try_into().ok()?))
+        {
+            rustix::process::kill_process(pid, rustix::process::Signal::INT).map_err(failed)?;
+        }
+        match server.wait().await.map_err(failed)?.success() {
+            true => Ok(restored),
+            false => Err(failed("PostgreSQL did not shut down cleanly")),
+        }
+    }
+
+    async fn pgbackrest(&self, args: &[String]) -> Result<String, Failure> {
+        let mut command = self.command(Path::new("pgbackrest"));
+        command.arg(format!("--config={}/pgbackrest.conf", self.folder.display()));
+        command.args([
+            "--stanza=reeve",
+            "--log-level-console=off",
+            "--log-level-stderr=error",
+        ]);
+        let output = command.args(args).output().await.map_err(|error| {
+            failed(format!("pgbackrest cannot be run: {error}")).fix("install the package pgbackrest")
+        })?;
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false => Err(failed(summary(&String::from_utf8_lossy(&output.stderr)))),
+        }
+    }
+
+    /// This process's environment does not configure it.
+    fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
+            command.env_remove(name);
+        }
+        if let Some((uid, gid)) = self.owner {
+            command.uid(uid).gid(gid);
+        }
+        command
+            .current_dir("/")
+            .env("LC_ALL", "C.UTF-8")
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        command
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), Failure> {
+        let path = self.folder.join(name);
+        let file = reeve_storage::files::AtomicWrite::new(&path).owner(self.owner);
+        file.write(text.as_bytes()).map_err(failed)
+    }
+
+    fn give(&self, path: &Path) -> Result<(), Failure> {
+        let (uid, gid) = self.owner.unzip();
+        chown(path, uid, gid).map_err(failed)
+    }
+}
+
+/// From `pgbackrest info`: PostgreSQL's major version, and the position at which the newest WAL segment begins.
+fn read_info(output: &str) -> Result<(String, u64), Failure> {
+    if output.contains("[FormatError]") || output.contains("[CryptoError]") {
+        let failure = failed("the archive cannot be decrypted, or its backup.info is damaged");
+        return Err(failure.fix("give the root.key of the cluster that wrote it, and keep its folder's name"));
+    }
+    let info: serde_json::Value = serde_json::from_str(output).map_err(failed)?;
+    let text = |pointer: &str| {
+        info.pointer(pointer)
+            .and_then(|value| value.as_str())
+            .unwrap_or_default()
+    };
+    if info.pointer("/0/backup/0").is_none() {
+        let why = format!(
+            "pgBackRest finds no base backup: {}",
+            summary(text("/0/repo/0/status/message"))
+        );
+        return Err(failed(why).fix(
+            "check that PostgreSQL's user can read the store",
+        ));
+    }
+    let newest = text("/0/archive/0/max");
+    let part = |at: usize| u64::from_str_radix(newest.get(at..at + 8).unwrap_or_default(), 16).unwrap_or(0);
+    Ok((
+        text("/0/db/0/version").to_owned(),
+        (part(8) << 32) + part(16) * SEGMENT_BYTES,
+    ))
+}
+
+fn find_programs(given: Option<&Path>, version: &str) -> Result<PathBuf, Failure> {
+    let candidates = match given {
+        Some(folder) => vec![absolute(folder)?],
+        None => vec![
+            format!("/usr/lib/postgresql/{version}/bin").into(),
+            format!("/usr/pgsql-{version}/bin").into(),
+        ],
+    };
+    let found = candidates
+        .into_iter()
+        .find(|folder| folder.join("postgres").exists());
+    found.ok_or_else(|| {
+        Failure::usage(
+            NOT_RESTORED,
+            format!("the archive is of PostgreSQL {version}, which was not found"),
+        )
+        .fix("install it, or name its programs' folder with --bin-dir")
+    })
+}
+
+fn replay_failure(log: &str) -> Failure {
+    if log.contains("recovery ended before configured recovery target was reached") {
+        return failed("the archive has no commit after that time")
+            .fix("choose an earlier time, or leave out --time");
+    }
+    let errors = log.lines().filter(|line| {
+        ["ERROR:", "FATAL:", "PANIC:"]
+            .iter()
+            .any(|level| line.contains(level))
+    });
+    failed(format!(
+        "PostgreSQL stopped: {}",
+        summary(&errors.take(2).collect::<Vec<_>>().join("; "))
+    ))
+}
+
+/// One line of an error. What follows `***` in pgBackRest's is a dump of an HTTP exchange.
+fn summary(error: &str) -> String {
+    let words = error.split("***").next().unwrap_or_default().split_whitespace();
+    words
+        .collect::<Vec<_>>()
+        .join(" ")
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(400)
+        .collect()
+}
+
+fn postgres_time(time: prost_types::Timestamp) -> Result<String, Failure> {
+    let time = jiff::Timestamp::new(time.seconds, time.nanos).map_err(failed)?;
+    Ok(time.strftime("%F %T%.6f+00").to_string())
+}
+
+/// PostgreSQL refuses to run as root.
+fn user(name: &str) -> Result<(u32, u32), Failure> {
+    let users = fs::read_to_string("/etc/passwd").map_err(failed)?;
+    let ids = users.lines().find_map(|line| {
+        let mut fields = line.strip_prefix(name)?.strip_prefix(':')?.split(':').skip(1);
+        Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
+    });
+    ids.filter(|(uid, _)| *uid != 0).ok_or_else(|| {
+        Failure::usage(
+            NOT_RESTORED,
+            format!("{name} is not an unprivileged user on this machine"),
+        )
+        .fix("name one with --run-as")
+    })
+}
+
+/// pgBackRest takes only absolute paths, without doubled or trailing slashes.
+fn absolute(path: &Path) -> Result<PathBuf, Failure> {
+    Ok(std::path::absolute(path).map_err(failed)?.components().collect())
+}
+
+fn failed(why: impl ToString) -> Failure {
+    Failure::error(NOT_RESTORED, why.to_string())
+}
+
+#[derive(Serialize)]
+struct Listed {
+    group: String,
+    archive: String,
+}
+
+#[derive(Serialize)]
+struct Listing {
+    archives: Vec<Listed>,
+}
+
+impl Show for Listing {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.archives)
+    }
+
+    fn page(&self) -> Page {
+        let rows = self
+            .archives
+            .iter()
+            .map(|one| vec![one.group.clone(), one.archive.clone()]);
+        table(["GROUP", "ARCHIVE"].map(col), rows)
+            .or("no WAL archive was found; give the URL that the store was added with")
+    }
+}
+
+#[derive(Serialize)]
+struct Restored {
+    data_dir: String,
+    socket_dir: String,
+    bin_dir: String,
+    /// Empty: the user that ran the command.
+    owner: String,
+    /// Empty if no transaction was replayed.
+    last_commit: String,
+    wal_missing: bool,
+    /// Each is named after its tenant's id.
+    databases: Vec<String>,
+}
+
+impl Show for Restored {
+    fn page(&self) -> Page {
+        let quoted = |text: &str| shlex::try_quote(text).unwrap_or_default().into_owned();
+        let sudo = match self.owner.as_str() {
+            "" => String::new(),
+            owner => format!("sudo -u {} ", quoted(owner)),
+        };
+        let until = match self.last_commit.as_str() {
+            "" => "as of its base backup".to_owned(),
+            at => format!("up to the commit at {at}"),
+        };
+        format!(
+            "restored {} tenants' databases {until}. PostgreSQL is stopped; to read them:\n  \
+             {sudo}{}/pg_ctl -D {} start\n  {sudo}psql -h {} -U {SUPERUSER} -d postgres -c '\\l'",
+            self.databases.len(),
+            quoted(&self.bin_dir),
+            quoted(&self.data_dir),
+            quoted(&self.socket_dir),
+        )
+        .into()
+    }
+}

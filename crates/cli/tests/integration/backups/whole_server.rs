@@ -1,0 +1,216 @@
+//! Restores a lost group's whole server with real pgBackRest: on an empty group, and into a folder without a registry.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use reeve_local::until;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
+
+const RELEASE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../tests/releases/32243215.tar.gz"
+);
+const TARGET: &str = "eu-1";
+/// A load would give the table another file.
+const FILE: &str = "SELECT pg_relation_filepath('patient')";
+const PATIENTS: &str = "SELECT count(*) FROM patient";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
+    let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
+    let app = Hospitals::new(&fleet, &[]).await?;
+    fleet.add_backup_stores(7).await?;
+    for slug in ["hue", "vinh", "gone"] {
+        app.onboard_movable(slug).await?;
+    }
+    app.open_window("hue").await?;
+    let mut expected = Vec::new();
+    for slug in ["hue", "vinh"] {
+        expected.push((slug, app.digest(slug).await?, app.sql(slug, FILE).await?));
+    }
+    let time = app.now().await?;
+    app.sql("hue", "DELETE FROM patient WHERE id > 7").await?;
+    app.expect("secret rotate vinh --leaked", 0, &[])?;
+    app.expect("tenant delete gone --no-backup --confirm gone", 0, &[])?;
+    app.onboard_movable("late").await?;
+    let switch = "SELECT pg_walfile_name(pg_switch_wal() - 1)";
+    app.wait_archived(&app.as_superuser("postgres", switch).await?)
+        .await?;
+    fleet.lose_host(GROUP)?;
+    app.expect(&format!("group fence {GROUP} --confirm {GROUP}"), 0, &[])?;
+
+    restores_without_a_registry(&app, &time).context("offline")?;
+
+    let recover = format!("group recover {GROUP} --to {TARGET} --confirm {GROUP} --time");
+    app.expect(
+        &format!("{recover} 2020-01-01T00:00:00Z"),
+        2,
+        &["not in the WAL archive"],
+    )?;
+    let recover = format!("{recover} {time}");
+    app.expect(
+        &format!("{recover} --dry-run"),
+        4,
+        &["hue no server", "after that time"],
+    )?;
+    let target = fleet.postgres(TARGET)?;
+    target.ask("postgres", "CREATE DATABASE reports").await?;
+    app.expect(&recover, 8, &["SERVER_NOT_EMPTY", "reports", "was not restored"])?;
+    target.ask("postgres", "DROP DATABASE reports").await?;
+
+    // The command exits before anything is restored.
+    app.expect(&format!("{recover} --no-wait"), 0, &["is running"])?;
+    let progress = format!("group progress {GROUP}");
+    app.eventually(&progress, |found| found["end_time"] != "").await?;
+    app.expect(
+        &progress,
+        0,
+        &["hue done server", "vinh done server", "late refused"],
+    )?;
+    for (slug, digest, file) in expected {
+        app.expect_digest(slug, &digest).await?;
+        app.expect_sql(slug, FILE, &file).await?;
+        app.admit(slug, 1).await?;
+    }
+    let left = "SELECT count(*), (SELECT count(*) FROM pg_roles WHERE rolname ~ '^t_') FROM pg_database WHERE datname ~ '^t_'";
+    let left = target.ask("postgres", left).await?;
+    ensure!(left == "2|10", "databases and roles: {left}");
+
+    let delete = "tenant delete late --no-backup --confirm late";
+    until("the lost agent's silence", TIMEOUT, async || {
+        app.expect(&format!("{delete} --dry-run"), 0, &["lost group"])
+            .map(Some)
+    })
+    .await?;
+    app.expect(delete, 0, &["gives up late"])?;
+    app.onboard("eu", &["late"]).await?;
+    app.expect("isolation scan --all", 0, &[])?;
+    app.open_window("hue").await?;
+    app.expect(&format!("group cancel {GROUP}"), 0, &["ended at"])?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+fn restores_without_a_registry(app: &Hospitals<'_>, time: &str) -> Result<()> {
+    let (folder, store) = (open_folder()?, app.fleet.backup_dir("vn"));
+    let key = app.fleet.dir().join("root.key");
+    let command = |key: &Path, rest: &str| {
+        format!(
+            "backup restore-server {} --root-key {} {rest}",
+            store.display(),
+            key.display()
+        )
+    };
+    let out = |name: &str| folder.path().join(name);
+    let into = |name: &str| format!("{GROUP} --out {}", out(name).display());
+    app.expect(&command(&key, ""), 0, &["vn-1 vn-1."])?;
+    app.expect(&command(&key, "vn-1 --print-config"), 0, &["repo1-cipher-pass="])?;
+    app.expect(&command(&key, "vn-9 --print-config"), 3, &["no WAL archive"])?;
+    fs::write(out("wrong.key"), "07".repeat(32))?;
+    app.expect(&command(&out("wrong.key"), &into("then")), 1, &["root.key"])?;
+    ensure!(!out("then").exists(), "a failed restore left its folder");
+
+    let hue = app.admin.json("tenant get hue", 0)?["id"]
+        .as_str()
+        .context("no id")?
+        .to_owned();
+    for (name, flags, patients) in [
+        ("then", format!("--time {time}"), "100"),
+        ("last", String::new(), "7"),
+    ] {
+        let restored = app
+            .admin
+            .json(&command(&key, &format!("{} {flags}", into(name))), 0)?;
+        ensure!(restored["wal_missing"] == false && !out(name).join("pgbackrest.conf").exists());
+        ensure!(ask(&restored, &hue, PATIENTS)? == patients, "{restored}");
+    }
+    app.expect(&command(&key, &into("last")), 2, &["cannot be created"])?;
+    ensure!(out("last/data/PG_VERSION").exists());
+    Ok(())
+}
+
+#[test]
+fn the_wal_archive_of_release_0_1_is_restored() -> Result<()> {
+    let folder = open_folder()?;
+    let run = |program: &str, args: &[&str]| {
+        let output = Command::new(program)
+            .args(args)
+            .current_dir(folder.path())
+            .output()?;
+        ensure!(
+            output.status.success(),
+            "{program}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(output.stdout)
+    };
+    run(
+        "tar",
+        &["-xzf", RELEASE, "./store", "./root.key", "./time-with-150-rows"],
+    )?;
+    run("chmod", &["-R", "a+rX", "store"])?;
+    let time = fs::read_to_string(folder.path().join("time-with-150-rows"))?;
+    let restore = |flags: &[&str]| -> Result<Value> {
+        let command = [
+            "backup",
+            "restore-server",
+            "store",
+            "vn-1",
+            "--root-key",
+            "root.key",
+            "-o",
+            "json",
+        ];
+        Ok(serde_json::from_slice(&run(
+            env!("CARGO_BIN_EXE_reeve"),
+            &[&command, flags].concat(),
+        )?)?)
+    };
+    for (flags, rows) in [
+        (&["--out", "last"][..], "170"),
+        (&["--out", "then", "--time", time.trim()], "150"),
+    ] {
+        let restored = restore(flags)?;
+        ensure!(
+            ask(&restored, "t_63d21e40ccb5", "SELECT count(*) FROM note")? == rows,
+            "{restored}"
+        );
+    }
+    let error = restore(&["--out", "later", "--time", "2099-01-01T00:00:00Z"]).unwrap_err();
+    ensure!(error.to_string().contains("no commit after that time"), "{error}");
+    Ok(())
+}
+
+/// One that PostgreSQL's user can enter.
+fn open_folder() -> Result<TempDir> {
+    let folder = tempfile::tempdir()?;
+    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
+    Ok(folder)
+}
+
+/// The first value of a query, from a stopped server that `backup restore-server` has reported.
+fn ask(restored: &Value, database: &str, sql: &str) -> Result<String> {
+    let path = |field: &str| restored[field].as_str().map(Path::new).context("no path");
+    let owner = fs::metadata(path("data_dir")?)?;
+    let mut postgres = Command::new(path("bin_dir")?.join("postgres"));
+    postgres
+        .args(["--single", "-D"])
+        .arg(path("data_dir")?)
+        .arg(database);
+    postgres.uid(owner.uid()).gid(owner.gid()).current_dir("/");
+    let mut child = postgres.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    writeln!(child.stdin.take().context("no input")?, "{sql}")?;
+    let output = String::from_utf8(child.wait_with_output()?.stdout)?;
+    let value = output
+        .split_once(" = \"")
+        .and_then(|(_, rest)| rest.split_once('"'));
+    Ok(value.with_context(|| format!("no row: {output}"))?.0.to_owned())
+}

@@ -1,0 +1,524 @@
+//! Takes the tenants of a group to other groups: a drain moves them, and a recovery restores those of a lost group.
+//!
+//! An evacuation is a list of tenants. The leader proposes [`Advance`] whenever [`due`] names a group, and each one
+//! records the operations that have ended and starts at most one more.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::restore::{self, Source};
+use super::whole_server::{self, ServerRestore};
+use super::{RESOURCE_PREFIX, relocate};
+use crate::group::MemberStatus;
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::operation::{self, Operation, SchedulingOptions, Status, Task};
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::tenant::Tenant;
+use crate::values::{Name, Slug};
+
+/// The code with which an agent reports that the end of a WAL archive has no complete database of a tenant.
+pub const NOT_IN_ARCHIVE: &str = "NOT_IN_ARCHIVE";
+/// Tenants that are recovered at once. A drain moves one at a time.
+const RECOVERIES_AT_ONCE: usize = 4;
+
+/// What an operator asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Plan {
+    Drain {
+        /// A group, or else a region. `None`: the group's own region.
+        to: Option<Name>,
+    },
+    Recover(Recovery),
+}
+
+/// How to recover a lost group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Recovery {
+    pub to: Name,
+    /// The most exact method that may be used.
+    pub method: Method,
+    /// Microseconds since the Unix epoch. `None`: the end of the WAL archive.
+    pub micros: Option<i64>,
+}
+
+/// How a tenant's database gets to its new group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Method {
+    Move,
+    /// With the whole server, which pgBackRest restores.
+    Server,
+    /// Dumped from a scratch server that has replayed the WAL archive, and loaded.
+    Archive,
+    Backup,
+}
+
+/// A group's last drain or recovery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Evacuation {
+    pub plan: Plan,
+    pub actor: String,
+    pub started: Stamp,
+    pub ended: Option<Stamp>,
+    /// In the order in which they start.
+    pub tenants: Vec<Entry>,
+    /// Set if the whole server is restored.
+    pub server: Option<ServerRestore>,
+    /// Why it is not, although the plan allows it.
+    pub why_not_server: Option<String>,
+    /// Why the tenants that still wait will not start.
+    pub stopped: Option<String>,
+}
+
+/// One tenant of an evacuation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Entry {
+    pub tenant: TenantId,
+    pub slug: Slug,
+    pub method: Method,
+    pub progress: Progress,
+    pub operation: Option<OperationId>,
+    pub to: Option<Name>,
+    /// A recovered database holds what was committed by then.
+    pub data_time: Option<Stamp>,
+}
+
+/// How far one tenant is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Progress {
+    Waiting,
+    Running,
+    Done,
+    /// Its operation could not start.
+    Refused(Box<Refusal>),
+    Failed {
+        is_undone: bool,
+        reason: String,
+        detail: String,
+    },
+}
+
+/// Starts an evacuation. Repeating it while it runs changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    pub group: Name,
+    pub plan: Plan,
+    /// Empty: all of the group's.
+    pub tenants: Vec<TenantId>,
+}
+
+/// The leader's order to continue an evacuation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Advance {
+    pub group: Name,
+    /// For the operation that it may start.
+    pub operation: OperationId,
+}
+
+/// Starts no further tenant of an evacuation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Cancel {
+    pub group: Name,
+}
+
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+    let group = state.group(&order.group)?;
+    let tenants = chosen(state, &order);
+    if let Some(running) = open(state, &order.group) {
+        let is_listed = |id: &TenantId| running.tenants.iter().any(|entry| entry.tenant == *id);
+        if running.plan == order.plan && running.stopped.is_none() && order.tenants.iter().all(is_listed) {
+            return Ok(Change::none());
+        }
+        // A drain cannot finish once its group is lost.
+        if !(group.fenced
+            && matches!(
+                (&running.plan, &order.plan),
+                (Plan::Drain { .. }, Plan::Recover(_))
+            ))
+        {
+            let name = &order.group;
+            return Err(Refusal::AlreadyExists(format!(
+                "a drain or recovery of group {name} (see `reeve group progress {name}` and `reeve group cancel {name}`)"
+            )));
+        }
+    }
+    let mut evacuation = Evacuation {
+        tenants: tenants?.iter().map(|t| Entry::new(t, &order.plan)).collect(),
+        plan: order.plan.clone(),
+        actor: actor.to_owned(),
+        started: at,
+        ended: None,
+        server: None,
+        why_not_server: None,
+        stopped: None,
+    };
+    if let Plan::Recover(recovery) = &order.plan {
+        state.group(&recovery.to)?;
+        if !group.fenced {
+            let why = format!(
+                "is not fenced; if it is lost, run `reeve group fence {}`",
+                group.name
+            );
+            return Err(Refusal::field("group", why));
+        }
+        whole_server::choose(state, at, &order.group, recovery, &mut evacuation)?;
+    }
+    evacuation.ended = evacuation.tenants.is_empty().then_some(at);
+    state
+        .evacuations
+        .insert(order.group.clone(), Arc::new(evacuation));
+    Ok(changed(&order.group))
+}
+
+/// The named tenants in their order, or all of the group's by slug.
+fn chosen<'a>(state: &'a State, order: &Start) -> Result<Vec<&'a Tenant>, Refusal> {
+    let mut seen = BTreeSet::new();
+    let named = order.tenants.iter().filter(|id| seen.insert(*id));
+    let mut tenants: Vec<&Tenant> = named.map(|id| state.tenant(id)).collect::<Result<_, _>>()?;
+    if tenants.is_empty() {
+        let placed = state.placed.get(&order.group).into_iter().flatten();
+        tenants.extend(placed.filter_map(|id| state.tenant(id).ok()));
+        tenants.sort_by_key(|tenant| tenant.slug.as_str());
+    }
+    Ok(tenants)
+}
+
+/// The groups for which an [`Advance`] would change something.
+pub fn due(state: &State) -> Vec<Name> {
+    let is_due = |e: &Evacuation| {
+        e.ended.is_none()
+            && (e.is_finished()
+                || e.next(state).is_some()
+                || e.tenants.iter().any(|entry| e.outcome(state, entry).is_some()))
+    };
+    let all = state.evacuations.iter();
+    all.filter(|(_, e)| is_due(e))
+        .map(|(group, _)| group.clone())
+        .collect()
+}
+
+pub(super) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<Change, Refusal> {
+    if !due(state).contains(&order.group) {
+        return Ok(Change::none());
+    }
+    // It is out of State meanwhile, so that the reservation of its target does not keep its own tenants out.
+    let mut evacuation = take(state, &order.group)?;
+    evacuation.record_outcomes(state);
+    let mut started = None;
+    while let Some(index) = evacuation.next(state).filter(|_| started.is_none()) {
+        started = evacuation.start_tenant(state, at, &order.group, index, order.operation.clone());
+    }
+    evacuation.ended = evacuation.is_finished().then_some(at);
+    state
+        .evacuations
+        .insert(order.group.clone(), Arc::new(evacuation));
+    Ok(started.unwrap_or_else(|| changed(&order.group)))
+}
+
+pub(super) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Change, Refusal> {
+    let mut evacuation = take(state, &order.group)?;
+    if evacuation.ended.is_some() || evacuation.stopped.is_some() {
+        return Ok(Change::none());
+    }
+    let mut change = changed(&order.group);
+    if evacuation.awaits_server() {
+        let running = evacuation
+            .tenants
+            .iter()
+            .find(|e| e.progress == Progress::Running);
+        let running = running.and_then(|entry| state.operations.get(entry.operation.as_ref()?));
+        if let Some(operation) = running.filter(|o| !o.has_ended()).map(|o| o.id.clone()) {
+            let reason = "its group's recovery was cancelled".to_owned();
+            let cancelled = operation::cancel(state, at, operation::Cancel { operation, reason })?;
+            change = if cancelled.happened { cancelled } else { change };
+        }
+    } else if evacuation.server.is_some() && evacuation.is_target_ready(state) {
+        let why = "its server is restored already, and the last tenants are being taken over; wait for that";
+        return Err(Refusal::field("group", why));
+    }
+    evacuation.stopped = Some("it was cancelled".to_owned());
+    state
+        .evacuations
+        .insert(order.group.clone(), Arc::new(evacuation));
+    Ok(change)
+}
+
+/// A group's evacuation, with the refusal that each waiting tenant would get now, or else its method and its target.
+pub fn preview(state: &State, at: Stamp, group: &Name) -> Result<Evacuation, Refusal> {
+    let mut state = state.clone();
+    let mut evacuation = take(&mut state, group)?;
+    for index in 0..evacuation.tenants.len() {
+        if evacuation.tenants[index].progress == Progress::Waiting {
+            let operation = OperationId::from_random(u64::MAX - index as u64);
+            if evacuation
+                .start_tenant(&mut state, at, group, index, operation)
+                .is_some()
+            {
+                let entry = &mut evacuation.tenants[index];
+                (entry.progress, entry.operation) = (Progress::Waiting, None);
+            }
+        }
+    }
+    Ok(evacuation)
+}
+
+/// A group's last evacuation.
+pub fn get<'a>(state: &'a State, group: &Name) -> Result<&'a Evacuation, Refusal> {
+    state.group(group)?;
+    let found = state.evacuations.get(group).map(Arc::as_ref);
+    found.ok_or_else(|| Refusal::OperationNotFound(format!("that drains or recovers group {group}")))
+}
+
+/// A group's evacuation, if it has not ended.
+pub(super) fn open<'a>(state: &'a State, group: &Name) -> Option<&'a Evacuation> {
+    get(state, group)
+        .ok()
+        .filter(|evacuation| evacuation.ended.is_none())
+}
+
+fn take(state: &mut State, group: &Name) -> Result<Evacuation, Refusal> {
+    let evacuation = get(state, group)?.clone();
+    state.evacuations.remove(group);
+    Ok(evacuation)
+}
+
+fn changed(group: &Name) -> Change {
+    Change::of(format!("{RESOURCE_PREFIX}evacuation/{group}"))
+}
+
+/// The evacuation that an audit record's resource names.
+pub(crate) fn of_resource<'a>(state: &'a State, resource: &str) -> Option<&'a Evacuation> {
+    let group = resource
+        .strip_prefix(RESOURCE_PREFIX)?
+        .strip_prefix("evacuation/")?;
+    get(state, &Name::parse(group).ok()?).ok()
+}
+
+impl Plan {
+    pub(super) fn action(&self) -> &'static str {
+        match self {
+            Plan::Drain { .. } => "group.drain",
+            Plan::Recover(_) => "group.recover",
+        }
+    }
+}
+
+impl Entry {
+    fn new(tenant: &Tenant, plan: &Plan) -> Entry {
+        Entry {
+            tenant: tenant.id.clone(),
+            slug: tenant.slug.clone(),
+            method: match plan {
+                Plan::Drain { .. } => Method::Move,
+                Plan::Recover(recovery) if recovery.method == Method::Backup => Method::Backup,
+                Plan::Recover(_) => Method::Archive,
+            },
+            progress: Progress::Waiting,
+            operation: None,
+            to: None,
+            data_time: None,
+        }
+    }
+
+    /// Copies what its operation knows of the method, the target and the data.
+    fn note(&mut self, operation: &Operation) {
+        match operation.task.as_deref() {
+            Some(Task::Move(task)) => self.to = Some(task.to.clone()),
+            Some(Task::Restore(restore)) => {
+                self.data_time = restore.source.data_time();
+                if let Source::Backup { .. } = restore.source {
+                    self.method = Method::Backup;
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Evacuation {
+    /// Whether the target's server is still to be replaced. Until then only the operation that does it runs.
+    pub fn awaits_server(&self) -> bool {
+        self.server
+            .as_ref()
+            .is_some_and(|server| server.data_time.is_none())
+    }
+
+    /// The group that takes a lost group's tenants.
+    pub fn target(&self) -> Option<&Name> {
+        match &self.plan {
+            Plan::Drain { .. } => None,
+            Plan::Recover(recovery) => Some(&recovery.to),
+        }
+    }
+
+    fn is_target_fenced(&self, state: &State) -> bool {
+        let target = self.target().and_then(|name| state.groups.get(name));
+        target.is_some_and(|group| group.fenced)
+    }
+
+    fn is_target_ready(&self, state: &State) -> bool {
+        let Some(group) = self.target().and_then(|name| state.groups.get(name)) else {
+            return true;
+        };
+        let status = group.primary_member().map(|member| member.status);
+        !group.fenced && state.has_primary(&group.name) && status == Some(MemberStatus::Ready)
+    }
+
+    fn count(&self, progress: &Progress) -> usize {
+        self.tenants.iter().filter(|e| e.progress == *progress).count()
+    }
+
+    fn is_finished(&self) -> bool {
+        self.count(&Progress::Running) == 0 && (self.stopped.is_some() || self.count(&Progress::Waiting) == 0)
+    }
+
+    /// The tenant that may start now. A target that restarts is waited for; a fenced one refuses the tenant.
+    fn next(&self, state: &State) -> Option<usize> {
+        let at_once = match self.plan {
+            Plan::Recover(_) if !self.awaits_server() => RECOVERIES_AT_ONCE,
+            _ => 1,
+        };
+        let may_start = self.stopped.is_none()
+            && self.count(&Progress::Running) < at_once
+            && (self.is_target_ready(state) || self.is_target_fenced(state));
+        let waiting = self.tenants.iter().position(|e| e.progress == Progress::Waiting);
+        waiting.filter(|_| may_start)
+    }
+
+    /// How a running tenant's operation has ended, if it has. A stuck one holds up the others only if they need its server.
+    fn outcome(&self, state: &State, entry: &Entry) -> Option<Progress> {
+        let id = entry
+            .operation
+            .as_ref()
+            .filter(|_| entry.progress == Progress::Running)?;
+        let failed = |is_undone, reason: &str, detail: &str| Progress::Failed {
+            is_undone,
+            reason: reason.to_owned(),
+            detail: operation::clip(detail),
+        };
+        let Some(operation) = state.operations.get(id) else {
+            return Some(failed(
+                false,
+                "",
+                "its outcome was not recorded; see `reeve op get`",
+            ));
+        };
+        match operation.status {
+            Status::Done => Some(Progress::Done),
+            Status::Undone => Some(failed(true, &operation.reason, &operation.detail)),
+            Status::Stuck if operation.has_ended() || !self.awaits_server() => {
+                Some(failed(false, &operation.reason, &operation.detail))
+            }
+            _ if self.is_target_fenced(state) => Some(failed(false, "", "the target group was fenced")),
+            _ => None,
+        }
+    }
+
+    fn record_outcomes(&mut self, state: &State) {
+        let is_to_the_end = matches!(self.plan, Plan::Recover(Recovery { micros: None, .. }));
+        for index in 0..self.tenants.len() {
+            let Some(outcome) = self.outcome(state, &self.tenants[index]) else {
+                continue;
+            };
+            if self.awaits_server() {
+                let why = "the server was not restored";
+                self.stopped.get_or_insert_with(|| why.to_owned());
+            }
+            let entry = &mut self.tenants[index];
+            if let Some(operation) = entry.operation.as_ref().and_then(|id| state.operations.get(id)) {
+                entry.note(operation);
+            }
+            let is_absent = matches!(&outcome, Progress::Failed { is_undone: true, reason, .. } if reason == NOT_IN_ARCHIVE);
+            entry.progress = outcome;
+            if is_absent && is_to_the_end && super::find(state, &entry.tenant, None).is_ok() {
+                (entry.method, entry.progress) = (Method::Backup, Progress::Waiting);
+            }
+        }
+    }
+
+    /// Starts one tenant's operation, or records why it was refused.
+    fn start_tenant(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        group: &Name,
+        index: usize,
+        operation: OperationId,
+    ) -> Option<Change> {
+        // A refusal may come after State was changed.
+        let mut next = state.clone();
+        let started = self.open_operation(&mut next, at, group, &self.tenants[index], operation.clone());
+        let (target, awaits_server) = (self.target().cloned(), self.awaits_server());
+        let entry = &mut self.tenants[index];
+        match started {
+            Ok(change) => {
+                *state = next;
+                entry.to = target;
+                (entry.progress, entry.operation) = (Progress::Running, Some(operation.clone()));
+                entry.note(state.operations.get(&operation)?);
+                Some(change)
+            }
+            Err(refusal) => {
+                entry.progress = Progress::Refused(Box::new(refusal));
+                let needs_server = |e: &Entry| e.method == Method::Server && e.progress == Progress::Waiting;
+                if awaits_server && !self.tenants.iter().any(needs_server) {
+                    self.server = None;
+                }
+                None
+            }
+        }
+    }
+
+    fn open_operation(
+        &self,
+        state: &mut State,
+        at: Stamp,
+        group: &Name,
+        entry: &Entry,
+        operation: OperationId,
+    ) -> Result<Change, Refusal> {
+        let tenant = state.tenant(&entry.tenant)?;
+        if tenant.placement.group != *group {
+            return Err(tenant.wrong_state(&format!("it is on group {}", tenant.placement.group)));
+        }
+        match &self.plan {
+            Plan::Drain { to } => {
+                let order = relocate::Start {
+                    tenant: entry.tenant.clone(),
+                    operation,
+                    to: to.clone(),
+                    turn: SchedulingOptions {
+                        queue: true,
+                        ..SchedulingOptions::default()
+                    },
+                };
+                relocate::start(state, at, &self.actor, order)
+            }
+            Plan::Recover(recovery) => {
+                let source = match (&self.server, entry.method, recovery.micros) {
+                    (Some(server), Method::Server, _) => Some(Source::Server(server.clone())),
+                    (_, _, Some(micros)) => Some(whole_server::source_at(state, tenant, micros, &operation)?),
+                    _ => None,
+                };
+                let order = restore::Recover {
+                    tenant: entry.tenant.clone(),
+                    operation,
+                    from: group.clone(),
+                    to: recovery.to.clone(),
+                    from_backup: entry.method == Method::Backup,
+                };
+                restore::recover(state, at, &self.actor, order, source)
+            }
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Decides whether a lost group is recovered as a whole server, and from which WAL archive.
+//!
+//! ```text
+//! first tenant:   restore_server ─► replace_server ─► adopt_database ─► HBA rules ─► checks ─► activate
+//! the others:                                         adopt_database ─► HBA rules ─► checks ─► activate
+//! ```
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::evacuation::{self, Entry, Evacuation, Method, Progress, Recovery};
+use super::restore::Source;
+use super::wal_archive::{self, ArchiveRef, REFRESH_MS, Range};
+use super::window;
+use crate::group;
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::operation::{self, Goal};
+use crate::refusal::Refusal;
+use crate::state::State;
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// The restore of a lost group's server on another group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ServerRestore {
+    pub archive: ArchiveRef,
+    /// Microseconds since the Unix epoch. `None`: the end of the archive.
+    pub micros: Option<i64>,
+    /// Set once the target runs the restored server, which holds what was committed by then.
+    pub data_time: Option<Stamp>,
+}
+
+impl ServerRestore {
+    /// The steps of one tenant's recovery.
+    pub(super) fn goals(&self) -> Vec<Goal> {
+        let first = [Goal::RestoreServer, Goal::ReplaceServer].into_iter();
+        let each = [
+            Goal::AdoptDatabase,
+            Goal::OpenDoors,
+            Goal::Probe,
+            Goal::Audit,
+            Goal::Activate,
+        ];
+        first.filter(|_| self.data_time.is_none()).chain(each).collect()
+    }
+
+    /// Records that the target runs the restored server.
+    pub(super) fn replaced(&mut self, state: &mut State, data_time: Stamp) {
+        self.data_time = Some(data_time);
+        if let Some(evacuation) = state.evacuations.get_mut(&self.archive.group) {
+            Arc::make_mut(evacuation).server = Some(self.clone());
+        }
+    }
+}
+
+/// Checks a new recovery's time, and has it restore the whole server if it may and can.
+pub(super) fn choose(
+    state: &State,
+    now: Stamp,
+    group: &Name,
+    recovery: &Recovery,
+    evacuation: &mut Evacuation,
+) -> Result<(), Refusal> {
+    if let Some(micros) = recovery.micros {
+        if recovery.method == Method::Backup {
+            return Err(Refusal::field(
+                "time",
+                "needs the WAL archive; backups have times of their own",
+            ));
+        }
+        if stamp(micros) > now {
+            return Err(Refusal::field("time", "is in the future"));
+        }
+        archive_at(state, group, micros)?;
+    }
+    if recovery.method != Method::Server || evacuation.tenants.is_empty() {
+        return Ok(());
+    }
+    match check(state, group, recovery, &evacuation.tenants) {
+        Ok((archive, held)) => {
+            for entry in evacuation.tenants.iter_mut().filter(|e| held.contains(&e.tenant)) {
+                entry.method = Method::Server;
+            }
+            // The others are loaded into the restored server.
+            evacuation
+                .tenants
+                .sort_by_key(|entry| entry.method != Method::Server);
+            evacuation.server = Some(ServerRestore {
+                archive,
+                micros: recovery.micros,
+                data_time: None,
+            });
+        }
+        Err(why) => evacuation.why_not_server = Some(why),
+    }
+    Ok(())
+}
+
+/// The archive and the tenants whose newest data it holds, or why the whole server cannot be restored.
+fn check(
+    state: &State,
+    group: &Name,
+    recovery: &Recovery,
+    entries: &[Entry],
+) -> Result<(ArchiveRef, Vec<TenantId>), String> {
+    let to = &recovery.to;
+    let target = state.group(to).map_err(|refusal| refusal.to_string())?;
+    if state.databases_in(to) > 0 || is_reserved(state, to) || has_other_databases(state, to) {
+        return Err(format!("group {to} is not empty"));
+    }
+    if target.members.len() > 1 {
+        return Err(format!("group {to} has standbys"));
+    }
+    operation::check_supported(state, &target.primary, Goal::RestoreServer).map_err(|r| r.to_string())?;
+    let tenants: Vec<&Tenant> = entries
+        .iter()
+        .filter_map(|e| state.tenant(&e.tenant).ok())
+        .collect();
+    let chosen = tenants.iter().filter(|tenant| tenant.placement.group == *group);
+    if chosen.count() < state.databases_in(group) {
+        return Err(format!("only some tenants of group {group} were named"));
+    }
+    let mut found: Option<(ArchiveRef, Vec<TenantId>)> = None;
+    for tenant in tenants
+        .iter()
+        .filter(|t| t.has_database() && t.placement.group == *group)
+    {
+        group::check_fits(state, tenant, to)?;
+        let archive = match recovery.micros {
+            Some(micros) => tenants_archive_at(state, tenant, micros).ok(),
+            None => window::archive_to_end(state, tenant, group),
+        };
+        if let Some(archive) = archive {
+            found
+                .get_or_insert((archive, Vec::new()))
+                .1
+                .push(tenant.id.clone());
+        }
+    }
+    let (archive, held) =
+        found.ok_or_else(|| format!("no WAL archive of group {group} holds its tenants"))?;
+    // The restored server would write other WAL under the same names into that archive.
+    let mut own = wal_archive::of(state, to).iter();
+    if own.any(|known| known.at.system_identifier == archive.system_identifier) {
+        return Err(format!("group {to} has run this server before"));
+    }
+    Ok((archive, held))
+}
+
+/// Whether a group keeps a replaced database, or is about to get one by a move or another recovery.
+fn has_other_databases(state: &State, group: &Name) -> bool {
+    let mut kept = state.backups.values().flat_map(|catalog| &catalog.kept);
+    let mut moving = state.open_operations();
+    let mut recoveries = state.evacuations.values().filter(|e| e.ended.is_none());
+    kept.any(|kept| kept.group == *group)
+        || moving.any(|o| super::relocate::involves(state, &o.tenant, group))
+        || recoveries.any(|evacuation| evacuation.target() == Some(group))
+}
+
+/// Whether a group's server is about to be replaced, so that nothing may be put there.
+pub(crate) fn is_reserved(state: &State, group: &Name) -> bool {
+    let mut all = state.evacuations.values();
+    all.any(|e| e.ended.is_none() && e.awaits_server() && e.target() == Some(group))
+}
+
+/// The tenants of a lost group whose databases stay in its restored server.
+pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = &'a TenantId> + use<'a> {
+    let entries = evacuation::open(state, group)
+        .into_iter()
+        .flat_map(|e| &e.tenants);
+    entries
+        .filter(|e| e.method == Method::Server && matches!(e.progress, Progress::Waiting | Progress::Running))
+        .map(|entry| &entry.tenant)
+}
+
+/// For loading one tenant of a lost group as it was at a time.
+pub(super) fn source_at(
+    state: &State,
+    tenant: &Tenant,
+    micros: i64,
+    operation: &OperationId,
+) -> Result<Source, Refusal> {
+    tenant.check_has_database()?;
+    let archive = tenants_archive_at(state, tenant, micros)?;
+    Source::archive(state, tenant, archive, Some(micros), operation)
+}
+
+fn tenants_archive_at(state: &State, tenant: &Tenant, micros: i64) -> Result<ArchiveRef, Refusal> {
+    let arrived = window::arrival(state, &tenant.id).unwrap_or(tenant.created);
+    if arrived > stamp(micros) {
+        let why = format!(
+            "it came to its group after that time, at {}; recover it without --time",
+            arrived.rfc3339()
+        );
+        return Err(tenant.wrong_state(&why));
+    }
+    archive_at(state, &tenant.placement.group, micros)
+}
+
+/// Growth is reported only now and then, so a lost group's archive may reach further than its last report says.
+fn archive_at(state: &State, group: &Name, micros: i64) -> Result<ArchiveRef, Refusal> {
+    let mut ranges: Vec<(&ArchiveRef, Range, u64)> = Vec::new();
+    for archive in wal_archive::of(state, group) {
+        for (index, range) in archive.ranges().iter().enumerate() {
+            let grew = index + 1 == archive.ranges().len() && archive.was_growing();
+            ranges.push((&archive.at, *range, if grew { REFRESH_MS } else { 0 }));
+        }
+    }
+    let time = stamp(micros);
+    let found = ranges
+        .iter()
+        .rfind(|(_, range, more_ms)| (range.from..=range.until.plus_millis(*more_ms)).contains(&time));
+    let why = match (found, ranges.last()) {
+        (Some((archive, ..)), _) => return Ok((*archive).clone()),
+        (None, Some((_, last, _))) => format!(
+            "{} is not in the WAL archive of group {group}, whose newest part is from {} to about {}",
+            time.rfc3339(),
+            last.from.rfc3339(),
+            last.until.rfc3339()
+        ),
+        (None, None) => format!("group {group} has no WAL archive; recover it without --time"),
+    };
+    Err(Refusal::field("time", why))
+}
+
+fn stamp(micros: i64) -> Stamp {
+    Stamp(micros.unsigned_abs() / 1_000)
+}

@@ -1,0 +1,137 @@
+//! Starts, shows and cancels a group's drain or recovery. Each call is about all its tenants, and needs the whole fleet's scope.
+
+use reeve_domain::backup::Command;
+use reeve_domain::backup::evacuation::{self, Cancel, Method, Plan, Recovery, Start};
+use reeve_domain::group::CAPACITY_DEFAULT;
+use reeve_domain::request::Key;
+use reeve_domain::values::Name;
+use reeve_proto::convert::{self, BadField};
+use reeve_proto::{error, v1};
+use tonic::Status;
+
+use super::intent;
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::request::{lookup, parse};
+use crate::api::status;
+use crate::{controllers, policy};
+
+pub(super) async fn drain(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::DrainGroupRequest,
+) -> Result<v1::DrainGroupResponse, Status> {
+    let key = ctx.key(call, wire)?;
+    let group = parse::name("group", &wire.group)?;
+    let to = (!wire.to.is_empty())
+        .then(|| parse::name("to", &wire.to))
+        .transpose()?;
+    let command = Command::Evacuate(Start {
+        group: group.clone(),
+        plan: Plan::Drain { to },
+        tenants: Vec::new(),
+    });
+    let evacuation = propose(ctx, call, key, &group, command, wire.validate_only).await?;
+    Ok(v1::DrainGroupResponse { evacuation })
+}
+
+pub(super) async fn recover(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::RecoverGroupRequest,
+) -> Result<v1::RecoverGroupResponse, Status> {
+    let key = ctx.key(call, wire)?;
+    let group = parse::name("group", &wire.group)?;
+    let recovery = recovery(wire)?;
+    if wire.tenants.len() > CAPACITY_DEFAULT as usize {
+        return Err(BadField::new("tenants", format!("must name at most {CAPACITY_DEFAULT}")).into());
+    }
+    for text in &wire.tenants {
+        lookup::check_short_text("tenants", text)?;
+    }
+    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+    policy::decide(&state, &call.caller, call.action(), None)?;
+    parse::confirmed(&wire.confirm, group.as_str(), "the group")?;
+    let mut tenants = Vec::new();
+    for text in &wire.tenants {
+        tenants.push(
+            state
+                .find_tenant(text)
+                .map_err(|_| status::no_tenant(text))?
+                .id
+                .clone(),
+        );
+    }
+    let command = Command::Evacuate(Start {
+        group: group.clone(),
+        plan: Plan::Recover(recovery),
+        tenants,
+    });
+    let evacuation = propose(ctx, call, key, &group, command, wire.validate_only).await?;
+    Ok(v1::RecoverGroupResponse { evacuation })
+}
+
+fn recovery(wire: &v1::RecoverGroupRequest) -> Result<Recovery, Status> {
+    let micros = wire.time.as_ref().map(|time| {
+        convert::time::micros(time)
+            .ok_or_else(|| BadField::new("time", "is not a time between 1970 and 9999"))
+    });
+    Ok(Recovery {
+        to: parse::name("to_group", &wire.to_group)?,
+        method: match (wire.from_backups, wire.logical) {
+            (true, _) => Method::Backup,
+            (false, true) => Method::Archive,
+            (false, false) => Method::Server,
+        },
+        micros: micros.transpose()?,
+    })
+}
+
+pub(super) async fn get(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::GetEvacuationRequest,
+) -> Result<v1::GetEvacuationResponse, Status> {
+    let group = parse::name("group", &wire.group)?;
+    let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+    let reading = ctx.read(call, level).await?;
+    policy::decide(&reading.state, &call.caller, call.action(), None)?;
+    let found = evacuation::get(&reading.state, &group).map_err(|refusal| error::refusal(&refusal))?;
+    Ok(v1::GetEvacuationResponse {
+        evacuation: Some(convert::evacuation(&reading.state, &group, found)),
+        freshness: Some(reading.freshness),
+    })
+}
+
+pub(super) async fn cancel(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::CancelEvacuationRequest,
+) -> Result<v1::CancelEvacuationResponse, Status> {
+    let key = ctx.key(call, wire)?;
+    let group = parse::name("group", &wire.group)?;
+    let command = Command::CancelEvacuation(Cancel { group: group.clone() });
+    let evacuation = propose(ctx, call, key, &group, command, wire.validate_only).await?;
+    Ok(v1::CancelEvacuationResponse { evacuation })
+}
+
+/// A dry run also tries each waiting tenant.
+async fn propose(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    key: Key,
+    group: &Name,
+    command: Command,
+    validate_only: bool,
+) -> Result<Option<v1::Evacuation>, Status> {
+    let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
+    let outcome = ctx.propose_or_dry_run(call, permit, intent(command, key), validate_only);
+    let state = outcome.await?.state;
+    let found = match validate_only {
+        true => evacuation::preview(&state, controllers::now(&state), group),
+        false => evacuation::get(&state, group).cloned(),
+    };
+    let found = found.map_err(|refusal| error::refusal(&refusal))?;
+    Ok(Some(convert::evacuation(&state, group, &found)))
+}

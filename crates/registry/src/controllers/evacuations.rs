@@ -1,0 +1,51 @@
+//! Continues the drains and recoveries of groups, on the leader only.
+
+use std::time::Duration;
+
+use reeve_domain::backup::{self, evacuation};
+use reeve_domain::values::Name;
+use reeve_domain::{Command, OperationId};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{NodeContext, policy};
+
+const PAUSE_IDLE: Duration = Duration::from_millis(250);
+/// After a step forward, the next tenant may be able to start at once.
+const PAUSE_BUSY: Duration = Duration::from_millis(10);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
+    let mut pause = PAUSE_IDLE;
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(pause) => {}
+        }
+        pause = PAUSE_IDLE;
+        if !node.consensus.is_leader() {
+            continue;
+        }
+        let due = evacuation::due(&node.consensus.published().state);
+        for group in due {
+            match advance(&node, group.clone()).await {
+                Ok(()) => pause = PAUSE_BUSY,
+                Err(error) => {
+                    warn!(%group, error, "a drain or recovery was not continued; the leader keeps trying")
+                }
+            }
+        }
+    }
+}
+
+async fn advance(node: &NodeContext, group: Name) -> Result<(), String> {
+    let permit = policy::for_controller(&node.consensus).await;
+    let permit = permit.map_err(|error| error.to_string())?;
+    let command = Command::Backup(backup::Command::AdvanceEvacuation(evacuation::Advance {
+        group,
+        operation: OperationId::from_random(rand::random()),
+    }));
+    let committed = policy::propose(node, permit, command, PROPOSE_TIMEOUT).await;
+    let outcome = committed.map_err(|error| error.to_string())?.outcome;
+    outcome.map(drop).map_err(|refusal| refusal.to_string())
+}

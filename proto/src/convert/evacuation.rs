@@ -1,0 +1,82 @@
+//! Converts a group's drain or recovery.
+
+use reeve_domain::backup::evacuation::{Entry, Evacuation, Method, Plan, Progress};
+use reeve_domain::operation::Status;
+use reeve_domain::values::Name;
+use reeve_domain::{State, stored_text};
+
+use crate::convert::time;
+use crate::v1::evacuated_tenant::{Method as WireMethod, State as WireState};
+use crate::{error, v1};
+
+/// An evacuation with each of its tenants.
+pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuation {
+    let (kind, to) = match &from.plan {
+        Plan::Drain { to, .. } => (v1::evacuation::Kind::Drain, to.as_ref()),
+        Plan::Recover(recovery) => (v1::evacuation::Kind::Recover, Some(&recovery.to)),
+    };
+    let running = from.tenants.iter().filter(|e| e.progress == Progress::Running);
+    let mut operations = running.filter_map(|entry| state.operations.get(entry.operation.as_ref()?));
+    let stuck = operations.find(|o| from.awaits_server() && o.status == Status::Stuck && !o.has_ended());
+    v1::Evacuation {
+        group: group.to_string(),
+        kind: kind as i32,
+        to: to.map(ToString::to_string).unwrap_or_default(),
+        actor: from.actor.clone(),
+        create_time: Some(time::timestamp(from.started)),
+        end_time: from.ended.map(time::timestamp),
+        tenants: from.tenants.iter().map(|entry| tenant(from, entry)).collect(),
+        per_tenant_reason: from.why_not_server.clone().unwrap_or_default(),
+        stuck_operation_id: stuck.map(|o| o.id.to_string()).unwrap_or_default(),
+    }
+}
+
+fn tenant(evacuation: &Evacuation, from: &Entry) -> v1::EvacuatedTenant {
+    let (state, reason, error) = match (&from.progress, &evacuation.stopped) {
+        (Progress::Waiting, Some(why)) => (WireState::Skipped, "", why.clone()),
+        (Progress::Waiting, None) => (WireState::Waiting, "", String::new()),
+        (Progress::Running, _) => (WireState::Running, "", String::new()),
+        (Progress::Done, _) => (WireState::Done, "", String::new()),
+        (Progress::Refused(refusal), _) => (
+            WireState::Refused,
+            error::reason_name(error::reason(refusal)),
+            refusal.to_string(),
+        ),
+        (
+            Progress::Failed {
+                is_undone,
+                reason,
+                detail,
+            },
+            _,
+        ) => {
+            let state = if *is_undone {
+                WireState::Undone
+            } else {
+                WireState::Stuck
+            };
+            (state, reason.as_str(), detail.clone())
+        }
+    };
+    let method = match from.method {
+        Method::Move => WireMethod::Move,
+        Method::Server => WireMethod::Server,
+        Method::Archive => WireMethod::Archive,
+        Method::Backup => WireMethod::Backup,
+    };
+    v1::EvacuatedTenant {
+        tenant_id: from.tenant.to_string(),
+        slug: from.slug.to_string(),
+        state: state as i32,
+        method: method as i32,
+        to_group: from.to.as_ref().map(ToString::to_string).unwrap_or_default(),
+        operation_id: from
+            .operation
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        data_time: from.data_time.filter(|_| error.is_empty()).map(time::timestamp),
+        reason: reason.to_owned(),
+        error: stored_text::message(&error),
+    }
+}

@@ -12,8 +12,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{backup};
-use crate::backup::{differences};
+use crate::backup;
+use crate::backup::differences;
 use crate::command::Command;
 use crate::ids::NodeId;
 use crate::operation::StepResult;
@@ -108,6 +108,13 @@ pub fn since(command: &Command) -> u32 {
             CHECKED_RESTORES
         }
         Command::Witness(witness) if witness.validity.is_some() => CERTIFICATE_EXPIRY,
+        Command::PushSchema(order) if order.large_objects => CHECKED_RESTORES,
+        Command::CreateTenant(order) if !order.database_settings.is_empty() => CHECKED_RESTORES,
+        Command::Backup(crate::backup::Command::Import(order))
+            if !order.create.database_settings.is_empty() =>
+        {
+            CHECKED_RESTORES
+        }
         Command::UploadSchemaChunks(_) | Command::PushSchema(_) => SCHEMAS,
         Command::ReportMember(order) if order.facts.schemas.is_some() => SCHEMAS,
         Command::UpdateGroupConfig(_) | Command::RestartGroup { .. } => GROUP_CONFIG,

@@ -20,7 +20,7 @@ pub use file::File;
 pub use folder::{Folder, Options};
 pub use layout::Layout;
 pub use migration::{Kind, Migration};
-pub use sql::{Action, Extension, Harm, Interruption, Script, Statement, Unit, Warning, lint, split};
+pub use sql::{Action, Extension, Harm, Interruption, Script, Statement, Unit, Warning, lexer, lint, split};
 
 /// The most that one folder may hold, with its down scripts and seeds.
 pub mod limits {

@@ -88,6 +88,8 @@ pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
         credential_version: tenant.credential.version,
         schema_revision: pushed.map_or(0, |channel| channel.revision.0),
         locale: state.locales.get(&tenant.id).cloned().unwrap_or_default(),
+        database_settings: super::tenant::database_settings(state, &tenant.id),
+        large_objects: pushed.is_some_and(|channel| channel.large_objects),
     }
 }
 

@@ -26,6 +26,7 @@ pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
         seeds: list(&from.seeds),
         push_time: Some(time::timestamp(from.pushed_at)),
         pushed_by: from.pushed_by.clone(),
+        large_objects: from.large_objects,
     }
 }
 
@@ -86,6 +87,7 @@ pub fn push_from_wire(wire: &v1::PushSchemaRequest) -> Result<Push, BadField> {
         seeds: (wire.remove_seeds || !seeds.is_empty()).then_some(seeds),
         allow_out_of_order: wire.allow_out_of_order,
         replace: wire.replace,
+        large_objects: wire.large_objects,
     })
 }
 

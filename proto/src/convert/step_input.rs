@@ -3,8 +3,8 @@
 use reeve_domain::backup::relocate::Move;
 use reeve_domain::backup::restore::{Loaded, Restore, Source};
 use reeve_domain::backup::take::{Take, Taken};
-use reeve_domain::backup::{BackupRef, deleted, differences, former, self};
-use reeve_domain::backup::whole_server::{ServerRestore, self};
+use reeve_domain::backup::whole_server::{self, ServerRestore};
+use reeve_domain::backup::{self, BackupRef, deleted, differences, former};
 use reeve_domain::operation::{Goal, StepResult, Task};
 use reeve_domain::{Operation, Stamp, State};
 

@@ -1,9 +1,10 @@
 //! Converts tenants, and requests to create one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use prost_types::value::Kind;
 use reeve_domain::operation::SchedulingOptions;
+use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
 use reeve_domain::tenant::{AccessMode, Class, Setting, Status};
 use reeve_domain::values::{Cidr, Claim, Name, Slug};
 use reeve_domain::{State, Tenant};
@@ -72,7 +73,26 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
             .collect(),
         not_ready: from.unready.as_deref().map(not_ready),
         locale: state.locales.get(&from.id).cloned().unwrap_or_default(),
+        database_settings: database_settings(state, &from.id),
     }
+}
+
+/// The settings of a tenant's database as the wire writes them.
+pub(super) fn database_settings(state: &State, id: &reeve_domain::TenantId) -> HashMap<String, String> {
+    let settings = state.database_settings.get(id);
+    settings.cloned().into_iter().flatten().collect()
+}
+
+fn database_settings_from_wire(import: Option<&v1::Import>) -> Result<DatabaseSettings, BadField> {
+    let mut settings = DatabaseSettings::new();
+    for (name, value) in import.iter().flat_map(|import| &import.database_settings) {
+        let bad = |why: String| BadField::new("import.database_settings", why);
+        let name = database_settings::check(name, value).map_err(|error| bad(error.to_string()))?;
+        if settings.insert(name.clone(), value.clone()).is_some() {
+            return Err(bad(format!("has {name} twice")));
+        }
+    }
+    Ok(settings)
 }
 
 /// A class as the wire writes it.
@@ -121,6 +141,7 @@ pub struct NewTenantSpec {
     pub labels: BTreeMap<String, String>,
     pub scheduling: SchedulingOptions,
     pub locale: Option<String>,
+    pub database_settings: DatabaseSettings,
 }
 
 /// Connections of a tenant that does not say.
@@ -190,6 +211,7 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
         settings: settings_from_wire("settings", wire.settings.as_ref())?,
         labels: labels_from_wire("labels", &wire.labels)?,
         scheduling: scheduling_from_wire(wire.turn.as_ref())?,
+        database_settings: database_settings_from_wire(wire.import.as_ref())?,
         locale: match wire.locale.as_str() {
             "" => None,
             text => Some(reeve_domain::tenant::locale::parse(text).map_err(|e| BadField::new("locale", e))?),

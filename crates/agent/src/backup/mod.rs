@@ -27,7 +27,7 @@ mod verify;
 use reeve_client::grpc::Api;
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{BackupRef, DeleteBackups, StoreAccess};
-use sqlx::{PgConnection};
+use sqlx::PgConnection;
 
 pub(crate) use self::side::SideDatabase;
 use crate::postgres::{Error, Instance, connect};

@@ -12,7 +12,7 @@ use super::dump::{NO_TRANSACTION_TIMEOUT, Server};
 use super::roles::{self, LOAD_ROLE};
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::postgres::{Error, Instance, connect, random_password, verifier};
-use crate::steps::{Context, database};
+use crate::steps::{Context, database, database_settings};
 
 pub(crate) struct SideDatabase<'a> {
     host: &'a Instance,
@@ -95,6 +95,7 @@ impl<'a> SideDatabase<'a> {
         self.host
             .in_one_transaction(self.name, &database::inside(self.tenant))
             .await?;
+        database_settings::apply(context, self.name).await?;
         roles::admit_dump(&mut self.host.control("postgres").await?, self.name).await?;
         Ok(Loader { side: self, password })
     }

@@ -656,6 +656,8 @@ fn spec(order: &StepOrder) -> Result<TenantSpec, StepFailure> {
         active_slot: if wire.active_slot == "b" { Slot::B } else { Slot::A },
         credential_version: wire.credential_version,
         locale: wire.locale.clone(),
+        database_settings: wire.database_settings.clone().into_iter().collect(),
+        large_objects: wire.large_objects,
     })
 }
 
@@ -670,6 +672,8 @@ fn unplaced(tenant: &TenantId, active_slot: Slot) -> TenantSpec {
         active_slot,
         credential_version: 0,
         locale: String::new(),
+        database_settings: Default::default(),
+        large_objects: false,
     }
 }
 

@@ -14,8 +14,8 @@ mod listing;
 mod pgbackrest;
 mod recover;
 mod scratch;
-mod store_check;
 mod server;
+mod store_check;
 mod wal;
 mod writer;
 

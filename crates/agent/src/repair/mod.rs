@@ -16,7 +16,7 @@ use crate::checks::isolation::AllowedObjects;
 use crate::credentials::Login;
 use crate::postgres::identifiers::{Ident, RoleSuffix, quoted};
 use crate::postgres::{CANARY, Error, Instance, Statement};
-use crate::steps::acts_as_owner;
+use crate::steps::{acts_as_owner, database_settings};
 
 /// Rules that can be mended without asking anybody.
 pub const MENDABLE: [Rule; 7] = [
@@ -138,6 +138,7 @@ async fn forget_settings(
     let names: Vec<String> = names.map(|name| name.as_str().to_owned()).collect();
     let mut statements = resets(host, allowed, &names, false).await?;
     statements.push(acts_as_owner(tenant));
+    statements.extend(database_settings::reapply(host, tenant).await?);
     alter(host, tenant, &statements).await
 }
 

@@ -13,7 +13,7 @@ use reeve_schema::{Migration, Script};
 use sqlx::PgConnection;
 
 use super::migrate::{channel, checksum};
-use super::{Context, Outcome, Proof, StepResult, migration_role};
+use super::{Context, Outcome, Proof, StepResult, database_settings, migration_role};
 use crate::postgres::Error;
 use crate::schema::checkpoint::Checkpoint;
 use crate::schema::ledger::{self, Ledger};
@@ -27,6 +27,7 @@ const HALF_APPLIED: &str = "HALF_APPLIED";
 const CLEANUP_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
+    database_settings::catch_up(context).await?;
     run(context, false).await
 }
 

@@ -2,7 +2,7 @@
 
 use reeve_domain::TenantId;
 
-use super::{Context, Outcome, Proof, StepResult, locale};
+use super::{Context, Outcome, Proof, StepResult, database_settings, locale};
 use crate::backup;
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::postgres::{Error, Instance, Statement};
@@ -32,6 +32,7 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     host.in_one_transaction("postgres", &outside(&tenant.id)).await?;
     host.in_one_transaction(database.as_str(), &inside(&tenant.id))
         .await?;
+    database_settings::apply(context, database.as_str()).await?;
     if host.has_standbys() {
         // A standby cannot do this when it takes the first backup.
         backup::roles::admit_dump(&mut host.control("postgres").await?, database.as_str()).await?;
@@ -86,8 +87,10 @@ pub(crate) fn inside(tenant: &TenantId) -> Vec<Statement> {
         format!("{default} IN SCHEMA public GRANT EXECUTE ON FUNCTIONS TO {group}"),
         "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC".to_owned(),
         format!("GRANT USAGE ON LANGUAGE plpgsql TO {ddl}"),
-        "REVOKE EXECUTE ON FUNCTION lo_create(oid), lo_creat(integer), lo_from_bytea(oid, bytea) FROM PUBLIC"
-            .to_owned(),
+        format!(
+            "REVOKE EXECUTE ON FUNCTION {} FROM PUBLIC",
+            database_settings::CREATE_LARGE_OBJECTS
+        ),
         format!("CREATE SCHEMA IF NOT EXISTS _reeve AUTHORIZATION {ddl}"),
         // So that whoever comes in may see which version it meets.
         format!("GRANT USAGE ON SCHEMA _reeve TO {group}"),

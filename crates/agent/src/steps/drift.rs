@@ -150,6 +150,8 @@ fn shadow_spec(tenant: &TenantSpec) -> TenantSpec {
         allowlist: Vec::new(),
         active_slot: Slot::A,
         credential_version: 1,
+        // What it holds is cached for all tenants of the channel.
+        database_settings: Default::default(),
         ..tenant.clone()
     }
 }

@@ -5,9 +5,12 @@
 
 use sqlx::{AssertSqlSafe, PgConnection};
 
+use super::TenantSpec;
 use crate::postgres::{Error, sqlstate_of};
 
 const FORBIDDEN: &str = "42501";
+/// A channel can allow this one.
+const CREATE_LARGE_OBJECT: &str = "SELECT pg_catalog.lo_creat(-1)";
 
 /// In a transaction that is taken back. `{db}` is the tenant's own database.
 const HELD: [&str; 34] = [
@@ -15,7 +18,7 @@ const HELD: [&str; 34] = [
     "SELECT pg_catalog.pg_read_file('/etc/passwd')",
     "SELECT pg_catalog.pg_stat_file('pg_hba.conf')",
     "SELECT pg_catalog.lo_import('/etc/passwd')",
-    "SELECT pg_catalog.lo_creat(-1)",
+    CREATE_LARGE_OBJECT,
     "SELECT pg_catalog.pg_ls_logdir()",
     "COPY (SELECT 1) TO PROGRAM 'true'",
     "COPY (SELECT 1) TO '/dev/null'",
@@ -65,8 +68,11 @@ const STANDALONE: [&str; 8] = [
 ];
 
 /// Tries each in the tenant's session; how many were refused.
-pub(super) async fn try_all(session: &mut PgConnection, database: &str) -> Result<usize, Error> {
-    for text in HELD.iter().map(|text| text.replace("{db}", database)) {
+pub(super) async fn try_all(session: &mut PgConnection, tenant: &TenantSpec) -> Result<usize, Error> {
+    let database = tenant.id.as_str();
+    let mut held = HELD.to_vec();
+    held.retain(|text| !(tenant.large_objects && *text == CREATE_LARGE_OBJECT));
+    for text in held.iter().map(|text| text.replace("{db}", database)) {
         say(session, "BEGIN").await?;
         let tried = say(session, &text).await;
         let taken_back = say(session, "ROLLBACK").await;
@@ -77,7 +83,7 @@ pub(super) async fn try_all(session: &mut PgConnection, database: &str) -> Resul
         let tried = say(session, &text).await;
         check_outcome(&text, tried, true)?;
     }
-    Ok(HELD.len() + STANDALONE.len())
+    Ok(held.len() + STANDALONE.len())
 }
 
 /// Those that a session is refused for want of a right, in its own database: who has every right is refused none, and only

@@ -4,6 +4,7 @@ use std::fmt;
 
 use reeve_domain::backup::differences;
 use reeve_domain::operation::Goal;
+use reeve_domain::tenant::database_settings;
 
 use crate::postgres::Error;
 
@@ -73,10 +74,11 @@ impl StepKind {
         kind.ok_or_else(|| unsupported(name))
     }
 
-    /// The steps that the registry orders only from an agent that lists them.
+    /// The steps that the registry orders only from an agent that lists them, and the capabilities listed with them.
     pub fn announced() -> Vec<String> {
         let kinds = StepKind::all().filter(|kind| kind.goal.must_be_announced());
-        let names = kinds.map(StepKind::name).chain([differences::CAPABILITY]);
+        let capabilities = [differences::CAPABILITY, database_settings::CAPABILITY];
+        let names = kinds.map(StepKind::name).chain(capabilities);
         names.map(str::to_owned).collect()
     }
 

@@ -10,6 +10,7 @@ mod absence;
 mod adopt;
 mod change_schema;
 pub(crate) mod database;
+pub(crate) mod database_settings;
 mod drift;
 mod escape_probe;
 mod grants;
@@ -64,6 +65,9 @@ pub struct TenantSpec {
     pub credential_version: u64,
     /// An ICU locale; empty for the instance's default.
     pub locale: String,
+    pub database_settings: BTreeMap<String, String>,
+    /// Its channel allows large objects.
+    pub large_objects: bool,
 }
 
 /// What a step works with.

@@ -105,7 +105,7 @@ fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error>
 /// From inside nothing leads out.
 async fn reach(context: &Context<'_>) -> Result<String, Error> {
     let mut session = login(context).await?;
-    let refused = escape_probe::try_all(&mut session, context.tenant.id.as_str()).await?;
+    let refused = escape_probe::try_all(&mut session, context.tenant).await?;
     let _ = session.close().await;
     Ok(format!(
         "refused (42501): {refused} attempts to escape the tenant's database"

@@ -7,7 +7,7 @@ use reeve_proto::v1::step_order::Input;
 use tokio::time::Instant;
 
 use super::sessions::POLL_INTERVAL;
-use super::{Context, Outcome, Proof, StepResult, database, roles};
+use super::{Context, Outcome, Proof, StepResult, database, database_settings, roles};
 use crate::backup::SideDatabase;
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::postgres::{Error, Instance, Statement};
@@ -30,15 +30,41 @@ const ADD_TRIGGERS: [&str; 3] = [
 ];
 const DROP_TRIGGERS: &str = "DROP FUNCTION IF EXISTS pg_catalog.reeve_refuse_write() CASCADE";
 
+const ADD_GUARDS: &str = include_str!("freeze.sql");
+const DROP_GUARDS: &str = include_str!("unfreeze.sql");
+/// Drivers call these without the planner, so only a privilege can stop them.
+const CHANGE_LARGE_OBJECTS: &str = "lo_put(oid, bigint, bytea), lowrite(integer, bytea), lo_truncate(integer, integer), \
+    lo_truncate64(integer, bigint), lo_unlink(oid)";
+
+/// The defaults of a frozen login. No table can be created in `pg_global`, which stops `EXPLAIN ANALYZE CREATE TABLE AS`:
+/// it fires no event trigger.
+const READ_ONLY_DEFAULTS: [(&str, &str); 2] = [
+    ("default_transaction_read_only", "on"),
+    ("default_tablespace", "pg_global"),
+];
+
 /// Ends those sessions of the logins `$1` that began before `$2` and are idle, or with `$3` all of them. Counts them all.
 const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE usename::text = ANY ($1) AND backend_start < $2::timestamptz";
 
-/// Afterwards no write can commit. The read-only default also stops `nextval`, which no trigger sees.
+/// Afterwards no write can commit.
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
     set_read_only(host, tenant, true).await?;
-    // Creating a trigger waits for the table's writers.
+
+    let mut guards = vec![DROP_GUARDS.to_owned(), ADD_GUARDS.to_owned()];
+    if context.tenant.large_objects {
+        guards.push(format!(
+            "REVOKE EXECUTE ON FUNCTION {}, {CHANGE_LARGE_OBJECTS} FROM PUBLIC, {}",
+            database_settings::CREATE_LARGE_OBJECTS,
+            Ident::of(tenant).quoted()
+        ));
+    }
+    host.execute_ending_blockers(tenant.as_str(), &guards).await?;
+    // An earlier session may be creating a table, or have a cached plan that calls the real `nextval`.
+    end_earlier_sessions(host, tenant).await?;
+
+    // The set of tables is final now. Creating a trigger waits for the table's writers.
     let statements = [DROP_TRIGGERS].into_iter().chain(ADD_TRIGGERS);
     host.execute_ending_blockers(
         tenant.as_str(),
@@ -53,8 +79,14 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
 pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
     if database::exists(host, tenant).await? {
-        host.execute_ending_blockers(tenant.as_str(), &[DROP_TRIGGERS.to_owned()])
-            .await?;
+        let mut statements = vec![DROP_TRIGGERS.to_owned(), DROP_GUARDS.to_owned()];
+        if context.tenant.large_objects {
+            statements.push(format!(
+                "GRANT EXECUTE ON FUNCTION {CHANGE_LARGE_OBJECTS} TO PUBLIC"
+            ));
+        }
+        host.execute_ending_blockers(tenant.as_str(), &statements).await?;
+        database_settings::catch_up(context).await?;
     }
     set_read_only(host, tenant, false).await?;
     Ok(Outcome::Done(Proof::of(
@@ -62,33 +94,39 @@ pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
     )))
 }
 
-/// A session keeps the default that it began with, so the earlier ones are ended.
+/// A session keeps the defaults that it began with, so the earlier ones are ended.
 async fn set_read_only(host: &Instance, tenant: &TenantId, is_on: bool) -> Result<(), Error> {
-    let logins = [RoleSuffix::A, RoleSuffix::B].map(|suffix| Ident::role(tenant, suffix));
-    let (change, comment) = match is_on {
-        true => ("SET default_transaction_read_only = on", literal(FROZEN)),
-        false => ("RESET default_transaction_read_only", "NULL".to_owned()),
-    };
-    let statements = logins.iter().map(Ident::quoted).flat_map(|login| {
-        [
-            format!("ALTER ROLE {login} {change}"),
-            format!("COMMENT ON ROLE {login} IS {comment}"),
-        ]
-    });
-    host.execute_ending_blockers("postgres", &statements.collect::<Vec<_>>())
-        .await?;
-    let changed: String = sqlx::query_scalar("SELECT clock_timestamp()::text")
+    let comment = if is_on { literal(FROZEN) } else { "NULL".to_owned() };
+    let mut statements = Vec::new();
+    for login in logins(tenant).iter().map(Ident::quoted) {
+        statements.extend(READ_ONLY_DEFAULTS.map(|(name, value)| match is_on {
+            true => format!("ALTER ROLE {login} SET {name} = {value}"),
+            false => format!("ALTER ROLE {login} RESET {name}"),
+        }));
+        statements.push(format!("COMMENT ON ROLE {login} IS {comment}"));
+    }
+    host.execute_ending_blockers("postgres", &statements).await?;
+    end_earlier_sessions(host, tenant).await
+}
+
+async fn end_earlier_sessions(host: &Instance, tenant: &TenantId) -> Result<(), Error> {
+    let now: String = sqlx::query_scalar("SELECT clock_timestamp()::text")
         .fetch_one(host)
         .await?;
-    let (names, began) = (logins.map(|login| login.as_str().to_owned()), Instant::now());
+    let names = logins(tenant).map(|login| login.as_str().to_owned());
+    let began = Instant::now();
     loop {
-        let end = sqlx::query_scalar(END_EARLIER).bind(&names[..]).bind(&changed);
+        let end = sqlx::query_scalar(END_EARLIER).bind(&names[..]).bind(&now);
         let left: i64 = end.bind(began.elapsed() >= GRACE).fetch_one(host).await?;
         if left == 0 {
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+fn logins(tenant: &TenantId) -> [Ident; 2] {
+    [RoleSuffix::A, RoleSuffix::B].map(|suffix| Ident::role(tenant, suffix))
 }
 
 /// Keeps the database under another name, and makes all kept ones independent of the tenant's roles.
@@ -134,7 +172,10 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
             host.execute_ending_blockers("postgres", &allow(true)).await?;
             host.execute_ending_blockers(&name, &disown).await?;
         }
-        host.execute_ending_blockers("postgres", &allow(false)).await?;
+        // The isolation check accepts a database's settings only while the tenant's roles exist.
+        let [close] = allow(false);
+        let reset = format!("ALTER DATABASE {} RESET ALL", quoted(&name));
+        host.execute_ending_blockers("postgres", &[close, reset]).await?;
     }
     Ok(Outcome::Done(Proof::of(format!(
         "the former database is kept as {}",

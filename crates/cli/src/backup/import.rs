@@ -2,23 +2,29 @@
 //!
 //! `pg_dump` runs on this machine, so a database host never connects to an address that a user names.
 
-use std::io;
-use std::process::Stdio;
+use std::io::{self, BufWriter, Read, Write};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use clap::Args;
-use reeve_client::v1;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, Command};
+use reeve_client::v1::{self, ErrorReason};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{mpsc, oneshot};
 
+use super::dump::properties::Properties;
+use super::dump::{Dump, Encoding};
 use super::transfer::{self, Connection, FRAME_BYTES_MAX, Stopped};
 use crate::args::differences::DifferencesArgs;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::tenant::create::{self, Create};
 use crate::wait::{self, ExpectedOutcome};
 
-/// How a dump in pg_dump's custom format begins.
-const MAGIC: &[u8] = b"PGDMP";
+/// Frames that wait for the network.
+const FRAMES_AHEAD: usize = 4;
+/// How long the rollback of a refused import is waited for, so that its slug is free for the next try.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Create a tenant from a dump, or from a live PostgreSQL database
 #[derive(Debug, Args)]
@@ -26,158 +32,203 @@ const MAGIC: &[u8] = b"PGDMP";
     mut_arg("schema_version", |arg| arg.help(
         "The version of the channel that the database is at, by number or name; by default read from its migration history"
     )),
-    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n\nThe dump is loaded as the tenant's own migration role, without its owners and privileges. A live database is read with this machine's pg_dump and is not changed; what is written to it afterwards is not imported."
+    mut_arg("locale", |arg| arg.help(
+        "ICU locale by which its database sorts text, such as vi-VN, or C for code points; by default the dump's"
+    )),
+    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n\nThe dump is loaded as the tenant's own migration role, without its owners and privileges. --dry-run reads all of it, and says what would not be kept. A live database is read with this machine's pg_dump and is not changed; what is written to it afterwards is not imported."
 )]
 pub struct Import {
-    /// A dump from `pg_dump --format custom`, - for standard input, or a postgresql:// URL
+    /// A dump in any of pg_dump's formats, also gzipped; - for standard input; or a postgresql:// URL
     #[arg(long, value_name = "FILE|URL")]
     from: String,
+    /// The encoding of the text in a SQL_ASCII database, such as WIN1252; UTF-8 by default
+    #[arg(long, value_parser = Encoding::parse)]
+    encoding: Option<Encoding>,
+    /// A PostgreSQL setting of its database, such as timezone=Europe/Berlin, in place of the dump's; NAME= leaves one out
+    #[arg(long, value_parser = create::label, value_name = "NAME=VALUE")]
+    database_setting: Vec<(String, String)>,
     #[command(flatten)]
     differences: DifferencesArgs,
     #[command(flatten)]
     create: Create,
 }
 
-/// A dump whose first bytes have been read and are right.
-struct Dump {
-    rest: Box<dyn AsyncRead + Unpin>,
-    size: Option<u64>,
-    pg_dump: Option<Child>,
-}
-
-pub async fn run(
-    Import {
-        from,
-        differences,
-        create: args,
-    }: Import,
-    session: &Session,
-) -> Result<(), Failure> {
+pub async fn run(import: Import, session: &Session) -> Result<(), Failure> {
+    let (from, encoding, mut args) = (import.from, import.encoding, import.create);
     let not_imported = format!("{} was not imported", args.slug);
-    let dump = Dump::open(&from)
-        .await
-        .map_err(|failure| failure.doing(&not_imported))?;
+    let refused = |failure: Failure| failure.doing(&not_imported);
+    let dump = on_thread(move || open(&from, encoding)).await.map_err(refused)?;
+
+    let properties = Properties::of(&dump, args.locale.as_deref(), &import.database_setting);
+    if let Some(locale) = &properties.locale {
+        session.say(&format!("locale: {locale}"));
+    }
+    for (name, value) in &properties.settings {
+        session.say(&format!("database setting: {name} = {value}"));
+    }
+    for warning in &properties.warnings {
+        session.complain(&format!("warning: {warning}"));
+    }
+    if dump.has_large_objects() {
+        check_large_objects(session, &args.channel)
+            .await
+            .map_err(refused)?;
+    }
+    args.locale = properties.locale;
     let import = v1::Import {
         schema_version: args.version(session).await?,
-        accept_differences: differences.accept_differences,
+        accept_differences: import.differences.accept_differences,
+        database_settings: properties.settings.into_iter().collect(),
     };
-    let Some(operation) = create::start(&args, 0, Some(import), session).await? else {
-        return Ok(());
-    };
-    transfer::run(session, &operation.id, async |agent| {
-        dump.send(session, agent).await
-    })
-    .await?;
-    wait::answer(session, Some(operation), &args.wait, ExpectedOutcome::Done).await
+    if args.trial.dry_run {
+        let read = on_thread(move || dump.write(&mut io::sink()).map_err(cannot_read));
+        read.await.map_err(refused)?;
+        return create::start(&args, 0, Some(import), session).await.map(drop);
+    }
+    let operation = wait::started(create::start(&args, 0, Some(import), session).await?)?;
+    let sent = transfer::run(session, &operation.id, async |agent| {
+        send(dump, session, agent).await
+    });
+    match sent.await {
+        Ok(()) => wait::answer(session, Some(operation), &args.wait, ExpectedOutcome::Done).await,
+        Err(failure) if failure.exit == Exit::Usage => {
+            let _ = tokio::time::timeout(ROLLBACK_TIMEOUT, wait::quietly(session, &operation.id)).await;
+            Err(refused(failure))
+        }
+        Err(failure) => Err(failure),
+    }
 }
 
-impl Dump {
-    async fn open(from: &str) -> Result<Dump, Failure> {
-        let mut dump = match from.split_once("://") {
-            Some(("postgres" | "postgresql", _)) => Dump::of_database(from)?,
-            // Not repeated: it may hold a password.
-            Some(_) => {
-                let failure = Failure::usage("--from is a URL, but not a postgresql:// one", "");
-                return Err(failure.fix("download the dump first, or pipe it in with --from -"));
+fn open(from: &str, encoding: Option<Encoding>) -> Result<Dump, Failure> {
+    let dump = match from.split_once("://") {
+        Some(("postgres" | "postgresql", _)) => Dump::of_stream(PgDump::start(from)?, encoding),
+        // Not repeated: it may hold a password.
+        Some(_) => {
+            let failure = Failure::usage("--from is a URL, but not a postgresql:// one", "");
+            return Err(failure.fix("download the dump first, or pipe it in with --from -"));
+        }
+        None if from == "-" => Dump::of_stream(io::stdin(), encoding),
+        None => match Dump::of_path(Path::new(from), encoding) {
+            Err(error) if error.raw_os_error().is_some() => {
+                return Err(Failure::usage(format!("cannot read {from}"), error.to_string()));
             }
-            None if from == "-" => Dump::of(tokio::io::stdin(), None),
-            None => Dump::of_file(from).await?,
-        };
-        let mut head = Vec::new();
-        let mut first = (&mut dump.rest).take(MAGIC.len() as u64);
-        first.read_to_end(&mut head).await.map_err(cannot_read)?;
-        if head == MAGIC {
-            return Ok(dump);
-        }
-        dump.finish().await?;
-        let (why, fix) = match head.as_slice() {
-            [] => ("it is empty", "check the command that made it"),
-            [0x1f, 0x8b, ..] => (
-                "it is compressed with gzip",
-                "run `gunzip -c FILE | reeve tenant import ... --from -`",
-            ),
-            _ => (
-                "it may be plain SQL or a tar archive",
-                "make one with `pg_dump --format custom`, or give the database's URL with --from",
-            ),
-        };
-        Err(Failure::usage("the dump is not in pg_dump's custom format", why).fix(fix))
-    }
+            opened => opened,
+        },
+    };
+    dump.map_err(cannot_read)
+}
 
-    fn of(reader: impl AsyncRead + Unpin + 'static, size: Option<u64>) -> Dump {
-        Dump {
-            rest: Box::new(reader),
-            size,
-            pg_dump: None,
-        }
+/// The agent refuses them too, but only after the tenant has been created.
+async fn check_large_objects(session: &Session, channel: &str) -> Result<(), Failure> {
+    let is_refused = match crate::schema::get(session, channel).await {
+        Ok(schema) => !schema.large_objects,
+        // The caller may not be allowed to read channels.
+        Err(failure) => failure.reason == Some(ErrorReason::SchemaNotFound),
+    };
+    if !is_refused {
+        return Ok(());
     }
+    let why = format!("channel {channel} does not allow them");
+    Err(Failure::usage("the dump has large objects", why).fix(format!(
+        "run `reeve schema push {channel} DIR --large-objects`, or leave them out with `pg_dump --no-blobs`"
+    )))
+}
 
-    async fn of_file(path: &str) -> Result<Dump, Failure> {
-        let unreadable = |error: io::Error| Failure::usage(format!("cannot read {path}"), error.to_string());
-        let file = tokio::fs::File::open(path).await.map_err(unreadable)?;
-        let metadata = file.metadata().await.map_err(unreadable)?;
-        if metadata.is_dir() {
-            let failure = Failure::usage(format!("{path} is a folder"), "");
-            return Err(failure
-                .fix("make a dump with `pg_dump --format custom`, or give the database's URL with --from"));
-        }
-        Ok(Dump::of(file, metadata.is_file().then_some(metadata.len())))
-    }
-
-    /// pg_dump's own messages go to standard error.
-    fn of_database(url: &str) -> Result<Dump, Failure> {
-        let mut command = Command::new("pg_dump");
-        command.args(["--format=custom", "--no-privileges", "--dbname", url]);
-        let child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn();
-        let mut child = child.map_err(|error| {
-            Failure::error("pg_dump could not be started", error.to_string()).fix(
-                "install PostgreSQL's client (Debian: postgresql-client), of the source's version or later",
-            )
-        })?;
-        let output = child
-            .stdout
-            .take()
-            .ok_or_else(|| cannot_read(io::ErrorKind::BrokenPipe.into()))?;
-        Ok(Dump {
-            pg_dump: Some(child),
-            ..Dump::of(output, None)
-        })
-    }
-
-    async fn send(mut self, session: &Session, mut agent: Connection) -> Result<(), Stopped> {
-        let bar = transfer::bar(session, "sent", self.size);
-        let mut buffer = vec![0; FRAME_BYTES_MAX];
-        buffer[..MAGIC.len()].copy_from_slice(MAGIC);
-        let mut length = MAGIC.len();
-        while length > 0 {
-            agent.write_u32(length as u32).await.map_err(Stopped::Agent)?;
-            agent.write_all(&buffer[..length]).await.map_err(Stopped::Agent)?;
-            agent.flush().await.map_err(Stopped::Agent)?;
-            bar.inc(length as u64);
-            let read = self.rest.read(&mut buffer).await;
-            length = read.map_err(|error| Stopped::Here(cannot_read(error)))?;
-        }
-        // Without the last frame, the agent discards what a failed pg_dump has written.
-        self.finish().await.map_err(Stopped::Here)?;
-        agent.write_u32(0).await.map_err(Stopped::Agent)?;
+async fn send(dump: Dump, session: &Session, mut agent: Connection) -> Result<(), Stopped> {
+    let bar = transfer::bar(session, "sent", None);
+    let (sender, mut frames) = mpsc::channel(FRAMES_AHEAD);
+    let converted = on_thread(move || {
+        let mut out = BufWriter::with_capacity(FRAME_BYTES_MAX, Frames(sender));
+        dump.write(&mut out).map_err(cannot_read)
+    });
+    while let Some(frame) = frames.recv().await {
+        agent
+            .write_u32(frame.len() as u32)
+            .await
+            .map_err(Stopped::Agent)?;
+        agent.write_all(&frame).await.map_err(Stopped::Agent)?;
         agent.flush().await.map_err(Stopped::Agent)?;
-        // The agent closes when it has read everything. The operation says whether it did.
-        let _ = agent.read_u8().await;
+        bar.inc(frame.len() as u64);
+    }
+    // Without the last frame, the agent discards what it has received.
+    converted.await.map_err(Stopped::Here)?;
+    agent.write_u32(0).await.map_err(Stopped::Agent)?;
+    agent.flush().await.map_err(Stopped::Agent)?;
+    // The agent closes when it has read everything. The operation says whether it did.
+    let _ = agent.read_u8().await;
+    Ok(())
+}
+
+/// Starts `work` at once. Unlike a blocking task, a thread that waits for input does not keep the program from exiting.
+fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> impl Future<Output = Result<T, Failure>> {
+    let (sender, result) = oneshot::channel();
+    std::thread::spawn(move || drop(sender.send(work())));
+    async {
+        let panicked = |_| Failure::error("reading the dump failed unexpectedly", "");
+        result.await.map_err(panicked)?
+    }
+}
+
+struct Frames(mpsc::Sender<Vec<u8>>);
+
+impl Write for Frames {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let frame = &bytes[..bytes.len().min(FRAME_BYTES_MAX)];
+        let sent = self.0.blocking_send(frame.to_vec());
+        sent.map(|()| frame.len())
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
 
-    async fn finish(self) -> Result<(), Failure> {
-        drop(self.rest);
-        let Some(mut pg_dump) = self.pg_dump else {
-            return Ok(());
-        };
-        match pg_dump.wait().await.map_err(cannot_read)? {
-            status if status.success() => Ok(()),
-            status => Err(Failure::error("pg_dump failed", status.to_string()).fix("its message is above")),
+/// The output of `pg_dump`, which ends in an error if it fails. Its own messages go to standard error.
+struct PgDump(Child);
+
+impl PgDump {
+    fn start(url: &str) -> Result<PgDump, Failure> {
+        let mut command = Command::new("pg_dump");
+        command.args(["--format=custom", "--compress=0", "--dbname", url]);
+        command
+            .stdout(Stdio::piped())
+            .spawn()
+            .map(PgDump)
+            .map_err(|error| {
+                Failure::error("pg_dump could not be started", error.to_string()).fix(
+                "install PostgreSQL's client (Debian: postgresql-client), of the source's version or later",
+            )
+            })
+    }
+}
+
+impl Read for PgDump {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let length = self.0.stdout.as_mut().map_or(Ok(0), |output| output.read(out))?;
+        if length == 0 && !out.is_empty() && !self.0.wait()?.success() {
+            return Err(io::Error::other("pg_dump failed; its message is above"));
         }
+        Ok(length)
+    }
+}
+
+impl Drop for PgDump {
+    fn drop(&mut self) {
+        // It has usually ended already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
 
 fn cannot_read(error: io::Error) -> Failure {
-    Failure::error("the dump cannot be read", error.to_string())
+    let what = "the dump cannot be read";
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => {
+            Failure::usage(what, "it is incomplete").fix("make it or copy it again")
+        }
+        io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => Failure::usage(what, error.to_string()),
+        _ => Failure::error(what, error.to_string()),
+    }
 }

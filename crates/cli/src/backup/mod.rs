@@ -1,5 +1,6 @@
 //! `reeve backup`: takes, lists and verifies tenants' backups. The other ways in and out of a database are here too.
 
+mod dump;
 pub(crate) mod evacuation;
 pub(crate) mod export;
 mod extract;

@@ -6,8 +6,8 @@ use clap::Args;
 use reeve_client::v1;
 use serde::Serialize;
 
-use crate::args::differences::{DifferencesArgs};
 use super::{evacuation, finish, list, refused};
+use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
 use crate::failure::Failure;

@@ -414,9 +414,7 @@ fn read_info(output: &str) -> Result<(String, u64), Failure> {
             "pgBackRest finds no base backup: {}",
             summary(text("/0/repo/0/status/message"))
         );
-        return Err(failed(why).fix(
-            "check that PostgreSQL's user can read the store",
-        ));
+        return Err(failed(why).fix("check that PostgreSQL's user can read the store"));
     }
     let newest = text("/0/archive/0/max");
     let part = |at: usize| u64::from_str_radix(newest.get(at..at + 8).unwrap_or_default(), 16).unwrap_or(0);

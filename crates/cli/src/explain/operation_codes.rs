@@ -174,6 +174,13 @@ pub(super) const CODES: &[Row] = &[
         "Let that user write to it, or name a new directory.",
     ),
     (
+        "DATABASE_SETTING",
+        "PostgreSQL does not accept the value of a setting that the tenant's database was imported with, such as a \
+         time zone that this server lacks.",
+        "Import it with `--database-setting NAME=VALUE`, or with `NAME=` to leave the setting out. After a move, update \
+         the target's time zone data.",
+    ),
+    (
         "UNKNOWN_LOCALE",
         "The server's ICU library does not know a part of the tenant's locale, or PostgreSQL was built \
          without ICU.",

@@ -36,6 +36,9 @@ pub struct Push {
     /// Replace changed or missing versions, or the layout, if no tenant has applied them
     #[arg(long)]
     replace: bool,
+    /// Let the channel's tenants have large objects, from now on; existing ones get them with their next migration
+    #[arg(long)]
+    large_objects: bool,
     #[command(flatten)]
     trial: DryRunArgs,
 }
@@ -84,6 +87,7 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         timeout: session.flags().timeout,
         replace: args.replace,
         remove_seeds: args.remove_seeds,
+        large_objects: args.large_objects,
         dry_run: args.trial.dry_run,
     };
     let pushed = push_folder(session.api()?, channel, &folder, &options).await;

@@ -25,6 +25,7 @@ pub(crate) struct PushOptions {
     pub timeout: Option<Duration>,
     pub replace: bool,
     pub remove_seeds: bool,
+    pub large_objects: bool,
     pub dry_run: bool,
 }
 
@@ -57,6 +58,7 @@ pub(crate) async fn push_folder(
         remove_seeds: options.remove_seeds,
         allow_out_of_order: folder.layout.allows_out_of_order(),
         replace: options.replace,
+        large_objects: options.large_objects,
         validate_only: true,
     };
     let plan = api

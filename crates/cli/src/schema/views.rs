@@ -231,6 +231,8 @@ pub struct Channel {
     push_time: String,
     pushed_by: String,
     migrations: Vec<Entry>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    large_objects: bool,
 }
 
 impl From<&v1::SchemaChannel> for Channel {
@@ -241,6 +243,7 @@ impl From<&v1::SchemaChannel> for Channel {
             revision: wire.revision,
             push_time: time(wire.push_time),
             pushed_by: wire.pushed_by.clone(),
+            large_objects: wire.large_objects,
             migrations: Entry::all(wire).map(|(entry, _)| entry).collect(),
         }
     }
@@ -275,6 +278,10 @@ impl Show for Channel {
         pairs([
             ("channel", self.name.clone()),
             ("layout", self.layout.clone()),
+            (
+                "large objects",
+                if self.large_objects { "allowed" } else { "" }.to_owned(),
+            ),
             (
                 "pushed",
                 format!("{} by {}", to_the_second(&self.push_time), self.pushed_by),

@@ -41,13 +41,13 @@ pub struct Create {
     subject: Vec<String>,
     /// Schema channel: the set of migrations to apply
     #[arg(long, visible_alias = "schema", default_value = DEFAULT_CHANNEL, value_name = "NAME")]
-    channel: String,
+    pub channel: String,
     /// Schema version, by number or by its name in a pushed channel; the newest by default
     #[arg(long, value_name = "VERSION")]
     schema_version: Option<String>,
     /// ICU locale by which its database sorts text, such as vi-VN; by code point by default. Cannot be changed later
     #[arg(long, value_name = "LOCALE")]
-    locale: Option<String>,
+    pub locale: Option<String>,
     /// Display name
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
@@ -67,7 +67,7 @@ pub struct Create {
     #[arg(long, value_parser = super::setting::pair, value_name = "NAME=VALUE")]
     setting: Vec<(String, Setting)>,
     #[command(flatten)]
-    trial: DryRunArgs,
+    pub trial: DryRunArgs,
     #[command(flatten)]
     order: PriorityArgs,
     #[command(flatten)]
@@ -199,7 +199,7 @@ fn claims(args: &Create) -> Result<Vec<v1::Claim>, Failure> {
     Ok(claims.iter().map(convert::claim).collect())
 }
 
-pub(super) fn label(text: &str) -> Result<(String, String), String> {
+pub(crate) fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.trim().is_empty() => {
             Ok((name.trim().to_owned(), value.trim().to_owned()))

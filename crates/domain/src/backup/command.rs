@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{deleted, evacuation, expire, export, give_up, policy, relocate, remove, restore, store, store_check, store_copy, take, verify, wal_archive};
+use super::{
+    deleted, evacuation, expire, export, give_up, policy, relocate, remove, restore, store, store_check,
+    store_copy, take, verify, wal_archive,
+};
 use crate::command::Answer;
 use crate::ids::Stamp;
 use crate::refusal::Refusal;

@@ -45,6 +45,8 @@ pub struct Profile {
     pub settings: BTreeMap<String, Setting>,
     pub labels: BTreeMap<String, String>,
     pub locale: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub database_settings: crate::tenant::database_settings::DatabaseSettings,
 }
 
 /// The ids and secrets of a new tenant, made before the command is proposed.
@@ -83,6 +85,7 @@ impl Profile {
             settings: tenant.settings,
             labels: tenant.labels,
             locale: state.locales.get(id).cloned(),
+            database_settings: state.database_settings.get(id).cloned().unwrap_or_default(),
         })
     }
 
@@ -106,6 +109,7 @@ impl Profile {
             audit_key: identity.audit_key,
             turn: Default::default(),
             locale: self.locale,
+            database_settings: self.database_settings,
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::backup::whole_server;
 use crate::refusal::Refusal;
 use crate::schema;
 use crate::state::State;
-use crate::tenant::{Class, Create, Tenant};
+use crate::tenant::{Class, Create, Tenant, database_settings};
 use crate::values::Name;
 
 /// Chooses where a new database goes: in its home region, ready, unfenced, with room, with no member in a region that the
@@ -28,6 +28,8 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
     let lacks_locale = |group: &Group| {
         order.locale.is_some() && !group.primary_member().is_some_and(|m| m.facts.icu_locales)
     };
+    let has_settings = !order.database_settings.is_empty() || schema::allows_large_objects(state, channel);
+    let lacks_settings = |group: &Group| has_settings.then(|| database_settings::obstacle(group))?;
     let fit = of_region(state, region).filter(|group| obstacle(state, group, class).is_none());
     let member_elsewhere = |group: &Group| {
         let mut regions = state.replication.get(&group.name)?.regions.iter();
@@ -39,6 +41,7 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
             member_elsewhere(group).is_some(),
             rank,
             lacks_locale(group),
+            lacks_settings(group).is_some(),
             state.databases_in(&group.name),
             &group.name,
         )
@@ -63,7 +66,11 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
                 format!("agent {agent} is too old to create a database with a locale; upgrade agent {agent}");
             Err(Refusal::field("locale", why))
         }
-        None => Ok(best),
+        None => match lacks_settings(best) {
+            Some(why) if order.database_settings.is_empty() => Err(Refusal::field("schema.channel", why)),
+            Some(why) => Err(Refusal::field("import.database_settings", why)),
+            None => Ok(best),
+        },
     }
 }
 
@@ -75,6 +82,11 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     }
     if let Some(obstacle) = obstacle(state, group, tenant.class) {
         return Err(format!("group {name} {obstacle}"));
+    }
+    let has_settings = state.database_settings.contains_key(&tenant.id)
+        || schema::allows_large_objects(state, &tenant.schema.channel);
+    if let Some(why) = database_settings::obstacle(group).filter(|_| has_settings) {
+        return Err(why);
     }
     let members = state
         .replication

@@ -42,6 +42,9 @@ pub struct Channel {
     /// When a push after the first last changed the repeatable files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeatables_changed: Option<Stamp>,
+    /// Its tenants may have large objects. This is never turned off, because their backups could not be loaded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub large_objects: bool,
 }
 
 /// A version, a repeatable migration or a seed.
@@ -96,6 +99,11 @@ pub fn channel_names(state: &State) -> BTreeSet<&Name> {
         .filter_map(|member| member.facts.schemas.as_ref())
         .flat_map(|support| support.folders.keys());
     state.schemas.keys().chain(folders).collect()
+}
+
+/// Whether the tenants of a channel may have large objects.
+pub fn allows_large_objects(state: &State, channel: &Name) -> bool {
+    state.schemas.get(channel).is_some_and(|c| c.large_objects)
 }
 
 /// Says that a channel does not exist, which ones do, and how to create it.

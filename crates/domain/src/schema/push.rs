@@ -38,6 +38,9 @@ pub struct Push {
     pub allow_out_of_order: bool,
     /// Conflicting versions are replaced if no tenant has applied them.
     pub replace: bool,
+    /// Allows large objects from now on. False keeps what the channel has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub large_objects: bool,
 }
 
 impl Push {
@@ -46,7 +49,11 @@ impl Push {
         let newest = self.versions.last().map_or("none", |version| &version.name);
         let replace = if self.replace { ", replace" } else { "" };
         let count = self.versions.len();
-        format!("{}, {count} versions, last {newest}{replace}", self.layout)
+        let large_objects = if self.large_objects { ", large objects" } else { "" };
+        format!(
+            "{}, {count} versions, last {newest}{replace}{large_objects}",
+            self.layout
+        )
     }
 }
 
@@ -119,6 +126,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         pushed_by: String::new(),
         current: None,
         repeatables_changed: None,
+        large_objects: false,
     };
     let before = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
     let incoming = by_name(&order.versions);
@@ -167,6 +175,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
             .current
             .filter(|_| pushed.added == 0 && pushed.replaced == 0),
         repeatables_changed: before.repeatables_changed,
+        large_objects: before.large_objects || order.large_objects,
     };
     check_size(&after)?;
     pushed.repeatables_changed = after.repeatables != before.repeatables;

@@ -95,6 +95,9 @@ pub struct State {
     /// The ICU locale of each tenant that has one. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub locales: OrdMap<TenantId, String>,
+    /// The settings of each tenant's database that has some. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub database_settings: OrdMap<TenantId, crate::tenant::database_settings::DatabaseSettings>,
     /// The replication state of each group that has had a second member. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub replication: OrdMap<Name, Replication>,
@@ -391,6 +394,7 @@ impl State {
         }
         self.holders.remove(id);
         self.locales.remove(id);
+        self.database_settings.remove(id);
         self.migrations.remove_tenant(id);
         self.tombstones.insert(id.clone(), at);
     }

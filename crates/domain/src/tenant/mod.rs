@@ -1,6 +1,7 @@
 //! Tenants, each with its own database, and the commands that create, update and delete them.
 
 pub mod counts;
+pub mod database_settings;
 pub mod locale;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -234,6 +235,8 @@ pub struct Create {
     /// An ICU locale, as `locale::parse` returns it. `None`: text sorts by code point.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub database_settings: database_settings::DatabaseSettings,
 }
 
 /// Most claims one tenant may hold.
@@ -263,6 +266,11 @@ pub(crate) fn reserve(state: &mut State, at: Stamp, order: Create) -> Result<(),
         return Err(Refusal::field("region_policy.home", "is required"));
     };
     let group = group::place(state, &home, &order)?.name.clone();
+    if !order.database_settings.is_empty() {
+        state
+            .database_settings
+            .insert(order.id.clone(), order.database_settings);
+    }
     if let Some(locale) = order.locale {
         state.locales.insert(order.id.clone(), locale);
     }

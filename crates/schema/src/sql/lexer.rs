@@ -3,7 +3,7 @@
 use memchr::{memchr, memchr2, memmem};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Class {
+pub enum Class {
     /// A keyword, or an identifier without quotes.
     Word,
     QuotedName,
@@ -19,24 +19,24 @@ pub(super) enum Class {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Token<'a> {
-    pub(super) class: Class,
-    pub(super) start: usize,
-    pub(super) text: &'a str,
+pub struct Token<'a> {
+    pub class: Class,
+    pub start: usize,
+    pub text: &'a str,
 }
 
 impl<'a> Token<'a> {
     /// Whether this is the given keyword or symbol.
-    pub(super) fn is(&self, text: &str) -> bool {
+    pub fn is(&self, text: &str) -> bool {
         self.text.eq_ignore_ascii_case(text)
     }
 
-    pub(super) fn end(&self) -> usize {
+    pub fn end(&self) -> usize {
         self.start + self.text.len()
     }
 
     /// The name or string that the token stands for. Backslash escapes are left as they are.
-    pub(super) fn value(&self) -> String {
+    pub fn value(&self) -> String {
         let quote = match self.class {
             Class::QuotedName => "\"",
             Class::String => "'",
@@ -53,15 +53,15 @@ impl<'a> Token<'a> {
     }
 }
 
-pub(super) struct Lexer<'a> {
+pub struct Lexer<'a> {
     text: &'a str,
-    pub(super) position: usize,
+    pub position: usize,
     /// `standard_conforming_strings`. Without it, a backslash escapes in every string.
-    pub(super) standard_strings: bool,
+    pub standard_strings: bool,
 }
 
 impl<'a> Lexer<'a> {
-    pub(super) fn new(text: &'a str) -> Lexer<'a> {
+    pub fn new(text: &'a str) -> Lexer<'a> {
         Lexer {
             text,
             position: 0,

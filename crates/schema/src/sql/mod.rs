@@ -1,7 +1,7 @@
 //! Turns SQL text into the statements that the agent sends one by one.
 
 mod keywords;
-mod lexer;
+pub mod lexer;
 mod lint;
 mod refusals;
 mod split;

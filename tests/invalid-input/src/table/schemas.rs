@@ -43,6 +43,7 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
                     ("remove_seeds", ANY),
                     ("allow_out_of_order", ANY),
                     ("replace", ANY),
+                    ("large_objects", ANY),
                     ("validate_only", ANY),
                 ],
                 migrations("versions"),

@@ -11,6 +11,8 @@ use crate::postgres::{Error, Instance, Statement};
 const CHECK_QUERY: &str = "
     SELECT format('extension %s', extname) FROM pg_extension WHERE extname <> ALL ($1)
     UNION ALL SELECT format('event trigger %s', evtname) FROM pg_event_trigger
+        -- That of a move.
+        WHERE evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_ddl')
     UNION ALL SELECT format('foreign data wrapper %s', fdwname) FROM pg_foreign_data_wrapper
     UNION ALL SELECT format('foreign server %s', srvname) FROM pg_foreign_server
     UNION ALL SELECT format('publication %s', pubname) FROM pg_publication
@@ -77,6 +79,9 @@ macro_rules! added_rights {
             WHERE g.grantee <> s.owner AND NOT EXISTS (
                 SELECT FROM aclexplode(s.init) o
                 WHERE o.grantee = g.grantee AND o.privilege_type = g.privilege_type)
+              -- Large objects, where the agent has allowed them. Only a superuser can change that setting.
+              AND NOT (s.what IN ('function lo_create(oid)', 'function lo_creat(integer)', 'function lo_from_bytea(oid,bytea)')
+                AND pg_get_userbyid(g.grantee) = left(current_database(), 14) AND current_setting('lo_compat_privileges')::boolean)
             LIMIT 200"
         )
     };

@@ -164,7 +164,10 @@ const CHECK_QUERIES: [(Rule, &str); 10] = [
              WHERE NOT (s.setdatabase = 0 AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_mig$', false)
                         AND v = 'role=' || left(r.rolname, 14) || '_ddl')
                AND NOT (coalesce(r.rolname ~ '_new_[0-9a-f]{16}$', false) AND v = 'temp_file_limit=-1')
-               AND NOT (v = 'default_transaction_read_only=on'
+               AND NOT (s.setrole = 0 AND v IN (
+                    SELECT string_to_table(shobj_description(o.oid, 'pg_authid'), chr(10)) FROM pg_authid o
+                    WHERE o.rolname = (left(d.datname, 14) || '_ddl')::name))
+               AND NOT (v IN ('default_transaction_read_only=on', 'default_tablespace=pg_global')
                         AND shobj_description(s.setrole, 'pg_authid') IS NOT DISTINCT FROM 'reeve: read-only for a move')
                AND (r.rolname IS NULL OR r.rolname <> ALL ($1) OR r.rolname = 'ctl_agent')
              UNION ALL

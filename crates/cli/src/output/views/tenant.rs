@@ -27,6 +27,8 @@ pub struct Tenant {
     /// Left out for a database that sorts by code point.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub locale: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub database_settings: BTreeMap<String, String>,
     pub schema_channel: String,
     pub schema_applied: u32,
     /// 0: the newest.
@@ -76,6 +78,7 @@ impl From<v1::Tenant> for Tenant {
             group: placement.group,
             database: placement.database,
             locale: tenant.locale,
+            database_settings: tenant.database_settings.into_iter().collect(),
             schema_channel: schema.channel,
             schema_applied: schema.applied_version,
             schema_target: schema.target_version,
@@ -129,6 +132,14 @@ impl Show for Tenant {
             ("group", self.group.clone()),
             ("database", self.database.clone()),
             ("locale", self.locale.clone()),
+            (
+                "database settings",
+                self.database_settings
+                    .iter()
+                    .map(label)
+                    .collect::<Vec<_>>()
+                    .join("\n"),
+            ),
             ("schema", self.schema()),
             (
                 "claims",

@@ -4,6 +4,7 @@ mod damage;
 mod disk_full;
 mod exact;
 mod fixture;
+mod import;
 mod kills;
 mod point_in_time;
 mod relocate;

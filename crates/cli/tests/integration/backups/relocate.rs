@@ -140,7 +140,7 @@ async fn a_move_survives_kills_and_leaves_earlier_times_restorable() -> Result<(
     fleet.shutdown().await
 }
 
-async fn start_move(app: &Hospitals<'_>, slug: &str, to: &str) -> Result<Operation> {
+pub async fn start_move(app: &Hospitals<'_>, slug: &str, to: &str) -> Result<Operation> {
     let request = v1::MoveTenantRequest {
         request_id: reeve_client::request_id(),
         tenant: slug.to_owned(),

@@ -68,9 +68,9 @@ async fn bad_dumps_leave_nothing(app: &Hospitals<'_>) -> Result<()> {
     let command = format!("{} --schema-version 1", import("bad", &file));
     let whole = fs::read(app.file("hue.dump"))?;
     fs::write(&file, &whole[..whole.len() / 2])?;
-    app.expect(&command, 8, &["LOAD_FAILED"])?;
-    fs::write(&file, "CREATE TABLE patient ();")?;
-    app.expect(&command, 2, &["custom format"])?;
+    app.expect(&command, 2, &["incomplete"])?;
+    fs::write(&file, "CREATE TABLE patient ();\n\\! true")?;
+    app.expect(&command, 2, &["line 2", "psql commands"])?;
 
     let source = app.fleet.postgres(SOURCE)?;
     // The constraint runs the statement while the row is loaded, and not in the source.
@@ -94,7 +94,6 @@ async fn bad_dumps_leave_nothing(app: &Hospitals<'_>) -> Result<()> {
         ),
         (while_loading(&format!("RAISE '{NAME}'")), "RESTORE_DIFFERS"),
         ("CREATE EXTENSION file_fdw".to_owned(), "EXTENSION"),
-        ("SELECT lo_create(0)".to_owned(), "large objects"),
         (
             "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'".to_owned(),
             "RESTORE_DIFFERS",

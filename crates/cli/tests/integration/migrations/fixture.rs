@@ -59,6 +59,11 @@ impl<'a> Channel<'a> {
         self.expect(&push, code, texts)
     }
 
+    /// Where the channel's files are.
+    pub fn folder(&self) -> String {
+        self.dir.path().display().to_string()
+    }
+
     pub async fn onboard(&self, region: &str, slugs: &[&str]) -> Result<()> {
         let api = self.fleet.api();
         let onboard = async |slug: &&str| {

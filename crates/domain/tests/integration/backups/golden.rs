@@ -3,8 +3,8 @@
 use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
 use reeve_domain::backup::{
-    Command as Backup, deleted, expire, export, policy, relocate, remove, store, store_check, store_copy, take,
-    verify,
+    Command as Backup, deleted, expire, export, policy, relocate, remove, store, store_check, store_copy,
+    take, verify,
 };
 use reeve_domain::backup::{evacuation, give_up};
 use reeve_domain::group::{Facts, ReportMember};

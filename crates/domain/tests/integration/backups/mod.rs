@@ -1,5 +1,6 @@
 //! Backups, restores and their schedules, with simulated agents.
 
+pub mod database_settings;
 mod deletion;
 pub mod differences;
 mod early;

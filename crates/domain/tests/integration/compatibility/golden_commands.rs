@@ -460,6 +460,7 @@ fn grown() -> Vec<(&'static str, Command)> {
         }
         _ => None,
     }));
+    grown.extend(crate::backups::database_settings::commands());
     grown.extend(replication());
     grown.extend(crate::backups::golden::commands().into_iter().skip(1));
     grown.extend(crate::migrations::golden::commands().into_iter().skip(1));

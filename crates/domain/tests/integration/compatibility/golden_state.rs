@@ -247,6 +247,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         certificates: _,
         group_configs: _,
         locales: _,
+        database_settings: _,
         replication: _,
         // Covered in `backups::golden` and `migrations::golden`.
         backup_stores: _,

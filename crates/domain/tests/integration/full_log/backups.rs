@@ -3,7 +3,7 @@
 use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::{Command, evacuation};
-use reeve_domain::operation::{Goal};
+use reeve_domain::operation::Goal;
 
 use crate::backups::differences;
 use crate::backups::fixture::{DAY, add_store, announce};

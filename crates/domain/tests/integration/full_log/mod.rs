@@ -44,6 +44,9 @@ pub fn entries() -> Vec<Entry> {
     standbys::failover(&mut world);
     backups::life_cycle(&mut world);
     migrations::rollout(&mut world);
+    for (_, command) in crate::backups::database_settings::commands() {
+        world.say(command);
+    }
     for (number, entry) in world.log.iter_mut().enumerate() {
         entry.request.get_or_insert_with(|| Key {
             id: RequestId::parse(&format!("e-{number}")).unwrap(),

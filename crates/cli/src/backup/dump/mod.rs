@@ -1,0 +1,130 @@
+//! Reads a dump in any of pg_dump's formats, and writes it as the one kind of archive that agents load.
+//!
+//! ```text
+//! plain SQL ────────────┐
+//! custom ───────────────┼─► entries and rows, in UTF-8 ─► a custom archive that PostgreSQL 15 can read
+//! directory, tar ───────┘
+//! ```
+//! Nothing in a dump runs on this machine. All of this blocks, so it runs on a thread of its own.
+
+mod archive;
+mod encoding;
+mod input;
+mod names;
+mod plain;
+pub(super) mod properties;
+mod script;
+#[cfg(test)]
+mod tests;
+mod toc;
+mod writer;
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use self::archive::Files;
+pub(super) use self::encoding::Encoding;
+use self::input::{Format, Reader};
+use self::toc::{Entry, Toc};
+use self::writer::Writer;
+
+/// A dump whose definitions have been read.
+pub(super) struct Dump {
+    entries: Vec<Entry>,
+    rows: Rows,
+}
+
+/// Where the rows are.
+enum Rows {
+    Plain(File, Option<Encoding>),
+    Custom(Toc, Reader),
+    Files(Toc, Files),
+}
+
+impl Dump {
+    /// `encoding` is that of the text in a dump which does not declare one, or declares SQL_ASCII.
+    pub(super) fn of_path(path: &Path, encoding: Option<Encoding>) -> io::Result<Dump> {
+        if path.is_dir() {
+            return Dump::of_files(Files::Folder(path.to_owned()), encoding);
+        }
+        let file = File::open(path)?;
+        let again = match file.metadata()?.is_file() {
+            true => Some(file.try_clone()?),
+            false => None,
+        };
+        Dump::open(Box::new(file), again, encoding)
+    }
+
+    pub(super) fn of_stream(
+        stream: impl Read + Send + 'static,
+        encoding: Option<Encoding>,
+    ) -> io::Result<Dump> {
+        Dump::open(Box::new(stream), None, encoding)
+    }
+
+    /// `file` has the same bytes as `stream`, if they can be read a second time.
+    fn open(
+        stream: Box<dyn Read + Send>,
+        file: Option<File>,
+        encoding: Option<Encoding>,
+    ) -> io::Result<Dump> {
+        let mut input = input::open(stream)?;
+        match input.format {
+            Format::Custom => {
+                let (toc, entries) = toc::read(&mut input.reader, true, encoding)?;
+                let rows = Rows::Custom(toc, input.reader);
+                Ok(Dump { entries, rows })
+            }
+            Format::Tar => {
+                let file = file.filter(|_| !input.is_compressed);
+                let file = file.map_or_else(|| input::spool(input.reader), Ok)?;
+                Dump::of_files(Files::of_tar(file)?, encoding)
+            }
+            Format::Plain => {
+                let file = file.map_or_else(|| input::spool(input.reader), Ok)?;
+                let mut nowhere = io::sink();
+                let mut checker = Writer::new(&mut nowhere);
+                let entries = plain::convert(input::reopen(&file)?, encoding, &mut checker)?;
+                checker.finish()?;
+                let rows = Rows::Plain(file, encoding);
+                Ok(Dump { entries, rows })
+            }
+        }
+    }
+
+    fn of_files(files: Files, encoding: Option<Encoding>) -> io::Result<Dump> {
+        let (toc, entries) = toc::read(&mut files.open("toc.dat")?, false, encoding)?;
+        let rows = Rows::Files(toc, files);
+        Ok(Dump { entries, rows })
+    }
+
+    pub(super) fn has_large_objects(&self) -> bool {
+        self.entries.iter().any(|entry| entry.kind.starts_with("BLOB"))
+    }
+
+    /// After an error, what was written must not be loaded.
+    pub(super) fn write(self, out: &mut dyn Write) -> io::Result<()> {
+        toc::write(out, &self.entries)?;
+        let mut writer = Writer::new(out);
+        match self.rows {
+            Rows::Custom(toc, reader) => archive::copy_custom(&toc, &self.entries, reader, &mut writer)?,
+            Rows::Files(toc, files) => archive::copy_files(&toc, &self.entries, &files, &mut writer)?,
+            Rows::Plain(file, encoding) => {
+                if plain::convert(input::reopen(&file)?, encoding, &mut writer)? != self.entries {
+                    return Err(invalid("it changed while it was read"));
+                }
+            }
+        }
+        writer.finish()
+    }
+}
+
+/// The dump is at fault, and not this machine.
+fn invalid(why: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.into())
+}
+
+fn cut_short() -> io::Error {
+    io::ErrorKind::UnexpectedEof.into()
+}

@@ -1,0 +1,64 @@
+//! Makes a statement name its table's schema. Until 2018, pg_dump left that to the `search_path`.
+
+use reeve_schema::lexer::Class;
+
+use super::script::Words;
+use super::toc::Entry;
+
+/// The entry's `COPY` statement as pg_dump writes it today, with every name in quotes; empty if it has none.
+pub(super) fn copy(entry: &Entry) -> String {
+    if entry.copy.is_empty() {
+        return String::new();
+    }
+    let words = Words::of(&entry.copy, true);
+    let list = words
+        .0
+        .iter()
+        .skip_while(|token| !token.is("("))
+        .take_while(|token| !token.is(")"));
+    let names = list.filter(|token| matches!(token.class, Class::Word | Class::QuotedName));
+    let columns = match names.map(|token| quoted(&token.value())).collect::<Vec<_>>() {
+        names if names.is_empty() => String::new(),
+        names => format!("({}) ", names.join(", ")),
+    };
+    let (schema, table) = words.name(1);
+    let schema = schema.as_ref().unwrap_or(&entry.schema);
+    let schema = if schema.is_empty() {
+        String::new()
+    } else {
+        quoted(schema) + "."
+    };
+    format!("COPY {schema}{} {columns}FROM stdin;\n", quoted(&table))
+}
+
+/// `sql` may be only the first line of a statement. Anything but an `INSERT` without a schema stays as it is.
+pub(super) fn insert(sql: &str, schema: &str) -> String {
+    let words = Words::of(sql, true);
+    match words.0.get(2) {
+        Some(table) if words.starts("insert into") && !words.has_at(3, ".") && !schema.is_empty() => {
+            format!(
+                "{}{}.{}",
+                &sql[..table.start],
+                quoted(schema),
+                &sql[table.start..]
+            )
+        }
+        _ => sql.to_owned(),
+    }
+}
+
+/// The entry's definition, after the `search_path` that it was written for.
+pub(super) fn definition(entry: &Entry) -> String {
+    if entry.schema.is_empty() || entry.definition.is_empty() {
+        return entry.definition.clone();
+    }
+    let schema = quoted(&entry.schema);
+    format!(
+        "SET search_path = {schema}, pg_catalog, public;\n{}",
+        entry.definition
+    )
+}
+
+pub(super) fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}

@@ -1,0 +1,360 @@
+//! Converts dumps that pg_dump wrote, and hand-made ones, and reads the result back.
+
+use std::io::{self, Cursor, Write};
+use std::path::PathBuf;
+
+use super::properties::Properties;
+use super::toc::{DATA, POST_DATA, PRE_DATA};
+use super::{Dump, Encoding};
+
+const ROWS: [&[u8]; 3] = ["1\tJürgen\n".as_bytes(), b"2\tO'Brien\n\\.\n", b"\x00\xff\r\n"];
+
+fn fixture(name: &str) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/dumps")
+        .join(name)
+}
+
+fn bytes(name: &str) -> Vec<u8> {
+    std::fs::read(fixture(name)).unwrap()
+}
+
+fn open(dump: impl Into<Vec<u8>>, encoding: Option<&str>) -> io::Result<Dump> {
+    let encoding = encoding.map(|name| Encoding::parse(name).unwrap());
+    Dump::of_stream(Cursor::new(dump.into()), encoding)
+}
+
+fn written(dump: io::Result<Dump>) -> io::Result<Vec<u8>> {
+    let mut archive = Vec::new();
+    dump?.write(&mut archive).map(|()| archive)
+}
+
+fn contains(archive: &[u8], part: &[u8]) -> bool {
+    archive.windows(part.len()).any(|window| window == part)
+}
+
+fn refusal(dump: impl Into<Vec<u8>>, encoding: Option<&str>) -> String {
+    written(open(dump, encoding)).unwrap_err().to_string()
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(bytes).unwrap();
+    encoder.finish().unwrap()
+}
+
+#[test]
+fn every_format_and_version_becomes_the_same_kind_of_archive() {
+    for name in ["9.6.sql", "9.6.dump", "18.sql", "18.dump", "18.tar.gz"] {
+        let dump = Dump::of_path(&fixture(name), None).unwrap();
+        assert!(dump.has_large_objects(), "{name}");
+        let archive = written(Ok(dump)).unwrap();
+        assert!(ROWS.iter().all(|row| contains(&archive, row)), "{name}");
+        assert!(contains(&archive, b"client_encoding = 'UTF8'"), "{name}");
+        for left_out in ["hunter2", "GRANT", "CREATE DATABASE", "pg_restore_relation_stats"] {
+            assert!(!contains(&archive, left_out.as_bytes()), "{name}: {left_out}");
+        }
+        assert_eq!(
+            written(open(bytes(name), None)).unwrap(),
+            archive,
+            "{name} as a stream"
+        );
+        assert!(
+            contains(&archive, br#"COPY "desk"."author" ("id", "name") FROM stdin;"#),
+            "{name}"
+        );
+        assert!(
+            contains(&written(open(archive, None)).unwrap(), ROWS[0]),
+            "{name} twice"
+        );
+    }
+}
+
+#[test]
+fn a_directory_is_read_like_a_tar_archive_and_must_be_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let packed = bytes("18.tar.gz");
+    let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(packed.as_slice()));
+    tar.unpack(folder.path()).unwrap();
+    let read = || written(Dump::of_path(folder.path(), None));
+    let expected = written(open(packed, None)).unwrap();
+    assert_eq!(read().unwrap(), expected);
+
+    let files = std::fs::read_dir(folder.path())
+        .unwrap()
+        .map(|file| file.unwrap().path());
+    let mut tables = files.filter(|path| std::fs::read(path).unwrap().starts_with(ROWS[0]));
+    let table = tables.next().unwrap();
+    let rows = std::fs::read(&table).unwrap();
+    std::fs::write(&table, ROWS[0]).unwrap();
+    assert!(
+        read()
+            .unwrap_err()
+            .to_string()
+            .contains("table desk.author are incomplete")
+    );
+    std::fs::remove_file(&table).unwrap();
+    assert!(read().unwrap_err().to_string().contains("is missing"));
+    for (ending, content) in [
+        ("dat.gz", gzip(&rows)),
+        ("dat.zst", zstd::encode_all(&*rows, 1).unwrap()),
+    ] {
+        std::fs::write(table.with_extension(ending), content).unwrap();
+        assert_eq!(read().unwrap(), expected, "{ending}");
+        std::fs::remove_file(table.with_extension(ending)).unwrap();
+    }
+    std::fs::write(table.with_extension("dat.lz4"), "").unwrap();
+    assert!(read().unwrap_err().to_string().contains("LZ4"));
+
+    let toc = folder.path().join("toc.dat");
+    assert!(refusal(std::fs::read(&toc).unwrap(), None).contains("give the directory"));
+    std::fs::remove_file(toc).unwrap();
+    assert!(read().unwrap_err().to_string().contains("no toc.dat"));
+}
+
+#[test]
+fn a_plain_dump_is_the_same_however_it_was_saved() {
+    let sql = String::from_utf8(bytes("18.sql")).unwrap();
+    let expected = written(open(sql.clone(), None)).unwrap();
+    let windows = format!("\u{feff}{}", sql.replace('\n', "\r\n"));
+    let utf16 = |order: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(order).collect::<Vec<u8>>();
+    for (what, variant) in [
+        ("CR LF", sql.replace('\n', "\r\n").into_bytes()),
+        ("BOM", windows.clone().into_bytes()),
+        (
+            "BOM and another declared encoding",
+            windows.replacen("'UTF8'", "'LATIN1'", 1).into_bytes(),
+        ),
+        ("UTF-16LE", utf16(u16::to_le_bytes)),
+        ("UTF-16BE", utf16(u16::to_be_bytes)),
+        ("no last line feed", sql.trim_end().into()),
+        ("gzip", gzip(sql.as_bytes())),
+        ("zstd", zstd::encode_all(sql.as_bytes(), 1).unwrap()),
+    ] {
+        assert!(written(open(variant, None)).unwrap() == expected, "{what}");
+    }
+}
+
+#[test]
+fn a_dump_that_was_cut_anywhere_is_refused() {
+    for name in ["9.6.sql", "9.6.dump", "18.dump", "18.tar.gz"] {
+        let whole = bytes(name);
+        // Only comments follow the last of a plain dump's statements.
+        for length in (0..whole.len() - 10).step_by(53) {
+            assert!(
+                written(open(&whole[..length], None)).is_err(),
+                "{name} cut at {length}"
+            );
+        }
+    }
+}
+
+#[test]
+fn statements_without_comments_are_sorted_into_sections() {
+    let sql = r#"
+        DROP TABLE old; ALTER TABLE ONLY old DROP CONSTRAINT c; SET standard_conforming_strings = off;
+        CREATE TABLE a (x text DEFAULT 'it\'s;'); /* a; comment */ ;
+        /* and
+           another */
+        INSERT INTO a VALUES ('1;'); INSERT INTO a VALUES ('2');
+        ALTER TABLE a DISABLE TRIGGER ALL; CREATE UNIQUE INDEX i ON a (x); ALTER TABLE a CLUSTER ON i; COMMENT ON INDEX i IS '';
+        DROP TABLE IF EXISTS s.b; CREATE UNLOGGED TABLE IF NOT EXISTS s.b (x text);
+        CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT CASE WHEN true THEN 1 END AS end; SELECT 2; END;
+        CREATE RULE r AS ON DELETE TO a DO (NOTIFY x; NOTIFY y);
+        INSERT INTO s.b VALUES ('3'); ALTER TABLE s.b SET (fillfactor = 70);
+        ALTER TABLE s.b ADD CONSTRAINT k FOREIGN KEY (x) REFERENCES a (x); CREATE MATERIALIZED VIEW v AS TABLE a;
+    "#;
+    let entries = open(sql, None).unwrap().entries;
+    let of = |section| {
+        let entries = entries[2..].iter().filter(|entry| entry.section == section);
+        entries
+            .map(|entry| entry.kind.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    assert_eq!(of(PRE_DATA), "TABLE, DROP, TABLE, FUNCTION, ALTER");
+    assert_eq!(of(DATA), "TABLE DATA, TABLE DATA");
+    assert_eq!(
+        of(POST_DATA),
+        "INDEX, COMMENT, RULE, FK CONSTRAINT, MATERIALIZED VIEW"
+    );
+    let index = entries.iter().find(|entry| entry.kind == "INDEX").unwrap();
+    assert_eq!(index.qualified_name(), "public.i");
+    assert!(index.definition.ends_with("CLUSTER ON i;\n"));
+    let archive = written(open(sql, None)).unwrap();
+    assert!(contains(
+        &archive,
+        b"INSERT INTO \"public\".a VALUES ('1;');\nINSERT INTO \"public\".a VALUES ('2');\n"
+    ));
+}
+
+#[test]
+fn what_is_not_a_dump_of_one_database_is_refused_with_its_line() {
+    let table = "CREATE TABLE a (x text);\n";
+    for (rest, why) in [
+        ("\\! true", "line 2: Reeve does not run psql commands"),
+        ("SELECT 1 \\gexec", "line 2: this statement has a psql command"),
+        ("\\connect other", "line 2: this is about a whole server"),
+        ("CREATE ROLE app;", "whole server"),
+        ("CREATE DATABASE a; CREATE DATABASE b;", "second database"),
+        ("-- PostgreSQL database cluster dump", "whole server"),
+        ("-- MySQL dump 10.13", "MySQL"),
+        (
+            "UPDATE a SET x = 'Lan';",
+            "line 2: pg_dump writes no such statement",
+        ),
+        ("DROP TABLE a;", "no such statement"),
+        ("SET timezone = 'UTC';", "no such statement"),
+        ("COPY a FROM '/tmp/Lan';", "no such statement"),
+        (
+            "COPY a FROM stdin;\nLan\n",
+            "line 2: the rows of this COPY have no end",
+        ),
+        ("INSERT INTO a VALUES ('Lan\n\n", "line 2: this is not a complete"),
+        ("SELECT pg_catalog.lowrite(0, '\\x00');", "no such statement"),
+        ("SELECT pg_catalog.lo_open('1', 131072);", "has no end"),
+        ("SET client_encoding = 'EUC_TW';", "pg_dump --encoding=UTF8"),
+        ("\0", "not a dump"),
+    ] {
+        let error = refusal(format!("{table}{rest}"), None);
+        assert!(error.contains(why) && !error.contains("Lan"), "{rest}: {error}");
+    }
+    for (dump, why) in [
+        (&b""[..], "empty"),
+        (b"-- nothing\n", "no definitions"),
+        (b"PK\x03\x04", "unzip"),
+        (b"BZh9", "bzcat"),
+        (b"\xfd7zXZ\0", "xzcat"),
+        (b"\x04\x22\x4d\x18", "lz4cat"),
+        (b"\xff\xfeP\0G\0D\0M\0P\0", "pg_dump --file"),
+        (b"\xff\xfe\0\xd8a\0", "not valid UTF-16"),
+        (b"PGDMP\x01\x11\0\x04\x08\x01", "version 1.17"),
+    ] {
+        let error = refusal(dump, None);
+        assert!(error.contains(why), "{why}: {error}");
+    }
+}
+
+#[test]
+fn text_is_converted_and_invalid_bytes_are_named_by_table() {
+    let dump = |declared: &str, row: &[u8]| {
+        let head = format!("SET client_encoding = '{declared}';\nCOPY a FROM stdin;\nplain\n");
+        [
+            head.as_bytes(),
+            row,
+            b"\n",
+            row,
+            b"\n\\.\nINSERT INTO s.b VALUES ('",
+            row,
+            b"');\n",
+        ]
+        .concat()
+    };
+    for (declared, given, row, text) in [
+        ("LATIN1", None, &b"gr\xfcn\x80"[..], "grün\u{80}"),
+        ("LATIN1", Some("iso-8859-1"), b"\xc3\xbc", "Ã¼"),
+        ("SQL_ASCII", Some("windows-1252"), b"gr\xfcn\x80", "grün€"),
+        ("SQL_ASCII", None, "grün".as_bytes(), "grün"),
+        // The second byte is a backslash in ASCII.
+        ("SJIS", None, b"\x95\x5c", "表"),
+    ] {
+        let archive = written(open(dump(declared, row), given)).unwrap();
+        assert!(
+            contains(&archive, format!("plain\n{text}\n").as_bytes()),
+            "{declared}"
+        );
+    }
+    for (declared, given, row, why) in [
+        ("SQL_ASCII", None, &b"gr\xfcn"[..], "--encoding"),
+        ("UTF8", None, b"gr\xfcn", "not valid UTF8"),
+        ("WIN1252", None, b"\x81", "not valid WIN1252"),
+        ("SQL_ASCII", Some("LATIN1"), "grün".as_bytes(), "in UTF-8 already"),
+    ] {
+        let error = refusal(dump(declared, row), given);
+        let tables = "row 2 and 1 more of table public.a; row 1 of table s.b";
+        assert!(error.contains(why) && error.contains(tables), "{error}");
+    }
+    assert!(refusal(dump("UTF8", b""), Some("LATIN1")).contains("only for a dump in SQL_ASCII"));
+    assert!(refusal(&b"\nCOMMENT ON TABLE a IS '\xfc';"[..], None).contains("the statement on line 2"));
+}
+
+#[test]
+fn the_locale_and_settings_are_kept_or_named() {
+    for name in ["18.sql", "18.dump"] {
+        let dump = Dump::of_path(&fixture(name), None).unwrap();
+        let found = Properties::of(&dump, None, &[]);
+        assert_eq!(found.locale.as_deref(), Some("vi-VN"));
+        let settings = format!("{:?}", found.settings);
+        assert_eq!(
+            settings,
+            r#"{"search_path": "\"$user\", desk, public", "timezone": "Asia/Ho_Chi_Minh"}"#
+        );
+        assert_eq!(found.warnings.len(), 2, "{:?}", found.warnings);
+        assert_eq!(found.warnings[0], "the database setting app.secret is not kept");
+
+        let given =
+            [("TimeZone", ""), ("search_path", "desk")].map(|(name, value)| (name.into(), value.into()));
+        let found = Properties::of(&dump, Some("C"), &given);
+        assert_eq!(
+            (found.locale, found.settings.into_values().collect()),
+            (None, vec!["desk".to_owned()])
+        );
+    }
+    for (sql, locale, warning) in [
+        ("", None, "pass --locale"),
+        ("", None, "pg_dump --create"),
+        ("CREATE DATABASE a;", None, "pass --locale"),
+        ("CREATE DATABASE a LOCALE = 'C.UTF-8';", None, "time zone"),
+        (
+            "CREATE DATABASE a LC_COLLATE = 'de_DE@euro';",
+            Some("de-DE"),
+            "becomes ICU's de-DE",
+        ),
+        (
+            "CREATE DATABASE a LOCALE = 'English_United States.1252';",
+            None,
+            "is not kept",
+        ),
+        (
+            "CREATE DATABASE a LOCALE_PROVIDER = icu ICU_LOCALE = 'de-u-co-phonebk';",
+            None,
+            "is not kept",
+        ),
+        (
+            "CREATE DATABASE a LOCALE_PROVIDER = icu ICU_LOCALE = 'de' ICU_RULES = '&a<b';",
+            Some("de"),
+            "rules",
+        ),
+        ("ALTER DATABASE a CONNECTION LIMIT = 5;", None, "--connections"),
+        (
+            "ALTER DATABASE a SET temp_file_limit TO '-1';",
+            None,
+            "temp_file_limit is not kept",
+        ),
+        (
+            "ALTER ROLE app IN DATABASE a SET search_path TO 'x';",
+            None,
+            "search_path of role app",
+        ),
+        (
+            "CREATE SCHEMA app; ALTER SCHEMA app OWNER TO app;",
+            None,
+            "will not find these schemas",
+        ),
+        ("CREATE PUBLICATION p;", None, "publications (public.p)"),
+        ("SET default_tablespace = fast;", None, "tablespaces (public.t)"),
+        ("SET default_with_oids = true;", None, "WITH OIDS (public.t)"),
+    ] {
+        let found = Properties::of(
+            &open(format!("{sql} CREATE TABLE t ();"), None).unwrap(),
+            None,
+            &[],
+        );
+        assert_eq!(found.locale.as_deref(), locale, "{sql}");
+        assert!(
+            found.warnings.iter().any(|one| one.contains(warning)),
+            "{sql}: {:?}",
+            found.warnings
+        );
+    }
+}

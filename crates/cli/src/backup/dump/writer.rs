@@ -1,0 +1,107 @@
+//! Writes the data blocks of a custom archive, and collects the tables whose rows have invalid bytes.
+
+use std::io::{self, Write};
+
+use super::Encoding;
+use super::toc::put_int;
+
+pub(super) const ROWS_BLOCK: u8 = 1;
+pub(super) const LARGE_OBJECTS_BLOCK: u8 = 3;
+const CHUNK_BYTES: usize = 64 << 10;
+const TABLES_NAMED_MAX: usize = 20;
+
+pub(super) struct Writer<'a> {
+    out: &'a mut dyn Write,
+    chunk: Vec<u8>,
+    /// Once there is one, nothing more is written. The rest is only searched for other such tables.
+    invalid: Vec<InvalidRows>,
+}
+
+struct InvalidRows {
+    table: String,
+    encoding: Encoding,
+    first: u64,
+    count: u64,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(out: &'a mut dyn Write) -> Writer<'a> {
+        Writer {
+            out,
+            chunk: Vec::new(),
+            invalid: Vec::new(),
+        }
+    }
+
+    /// Rows follow, or for each large object its OID and its bytes. An OID of 0 ends those.
+    pub(super) fn begin(&mut self, block: u8, entry: i64) -> io::Result<()> {
+        if self.invalid.is_empty() {
+            self.out.write_all(&[block])?;
+        }
+        self.int(entry)
+    }
+
+    pub(super) fn int(&mut self, number: i64) -> io::Result<()> {
+        match self.invalid.is_empty() {
+            true => put_int(self.out, number),
+            false => Ok(()),
+        }
+    }
+
+    /// Ends the rows of a table, or the bytes of a large object.
+    pub(super) fn end(&mut self) -> io::Result<()> {
+        self.flush()?;
+        self.int(0)
+    }
+
+    /// Records that a row, counted from 1, is not in its encoding.
+    pub(super) fn refuse(&mut self, table: &str, row: u64, encoding: Encoding) {
+        match self.invalid.last_mut().filter(|last| last.table == table) {
+            Some(last) => last.count += 1,
+            None => self.invalid.push(InvalidRows {
+                table: table.to_owned(),
+                encoding,
+                first: row,
+                count: 1,
+            }),
+        }
+    }
+
+    pub(super) fn finish(self) -> io::Result<()> {
+        let Some(encoding) = self.invalid.first().map(|rows| rows.encoding) else {
+            return self.out.flush();
+        };
+        let name = |rows: &InvalidRows| match rows.count - 1 {
+            0 => format!("row {} of table {}", rows.first, rows.table),
+            more => format!("row {} and {more} more of table {}", rows.first, rows.table),
+        };
+        let mut places: Vec<String> = self.invalid.iter().take(TABLES_NAMED_MAX).map(name).collect();
+        if self.invalid.len() > TABLES_NAMED_MAX {
+            places.push(format!(
+                "rows of {} more tables",
+                self.invalid.len() - TABLES_NAMED_MAX
+            ));
+        }
+        Err(encoding.refusal(&places.join("; ")))
+    }
+}
+
+impl Write for Writer<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = bytes.len().min(CHUNK_BYTES);
+        self.chunk.extend_from_slice(&bytes[..length]);
+        if self.chunk.len() >= CHUNK_BYTES {
+            self.flush()?;
+        }
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.invalid.is_empty() && !self.chunk.is_empty() {
+            put_int(self.out, self.chunk.len() as i64)?;
+            self.out.write_all(&self.chunk)?;
+        }
+        self.chunk.clear();
+        Ok(())
+    }
+}

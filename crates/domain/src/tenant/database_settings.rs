@@ -1,0 +1,50 @@
+//! The PostgreSQL settings that a tenant's database can have of its own, because it had them before it was imported.
+
+use std::collections::BTreeMap;
+
+use crate::group::Group;
+use crate::group::protected::VALUE_BYTES_MAX;
+
+/// Values by name in lower case, as `SHOW` prints them.
+pub type DatabaseSettings = BTreeMap<String, String>;
+
+/// What an agent lists with its steps if it applies a database's settings and can allow large objects.
+pub const CAPABILITY: &str = "database_settings";
+
+/// Any session can change these for itself, and the agent's sessions set those that they depend on. Custom settings are
+/// left out: they may be an extension's, or hold a secret.
+const ALLOWED: &str = "search_path timezone timezone_abbreviations datestyle intervalstyle bytea_output \
+    extra_float_digits default_text_search_config default_transaction_isolation statement_timeout lock_timeout \
+    idle_in_transaction_session_timeout work_mem maintenance_work_mem jit random_page_cost effective_cache_size \
+    default_statistics_target max_parallel_workers_per_gather";
+
+/// Why a database cannot have a setting.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SettingError {
+    #[error("a tenant's database can have only these settings: {}", ALLOWED.replace(' ', ", "))]
+    Name,
+    #[error("a value must be one line of at most {VALUE_BYTES_MAX} bytes, without control characters")]
+    Value,
+}
+
+/// Returns the setting's name in lower case. Whether the value is valid is for PostgreSQL to say.
+pub fn check(name: &str, value: &str) -> Result<String, SettingError> {
+    let name = name.to_ascii_lowercase();
+    if !ALLOWED.split(' ').any(|allowed| allowed == name) {
+        return Err(SettingError::Name);
+    }
+    if value.len() > VALUE_BYTES_MAX || value.chars().any(char::is_control) {
+        return Err(SettingError::Value);
+    }
+    Ok(name)
+}
+
+/// Why a group cannot hold a database that has settings or may have large objects. Standbys count, because an older agent
+/// would remove the settings once it is promoted.
+pub(crate) fn obstacle(group: &Group) -> Option<String> {
+    let mut members = group.members.iter();
+    let agent = &members.find(|m| !m.facts.steps.contains(CAPABILITY))?.name;
+    Some(format!(
+        "agent {agent} is too old for a database with settings or large objects; upgrade agent {agent}"
+    ))
+}

@@ -1,0 +1,146 @@
+//! The settings of an imported database, and channels that allow large objects.
+
+use reeve_domain::backup::restore::{CloneTenant, Import, Point};
+use reeve_domain::backup::{self, deleted, relocate};
+use reeve_domain::group::ReportMember;
+use reeve_domain::operation::Status;
+use reeve_domain::schema::{Push, allows_large_objects};
+use reeve_domain::tenant::Create;
+use reeve_domain::tenant::database_settings::{CAPABILITY, SettingError, check};
+use reeve_domain::values::Slug;
+use reeve_domain::{Command, OperationId, version};
+
+use super::fixture::*;
+use crate::fixture::schema::push_of;
+use crate::fixture::{TestCluster, name};
+
+fn with_settings(world: &TestCluster) -> Create {
+    Create {
+        database_settings: [("timezone".into(), "Asia/Ho_Chi_Minh".into())].into(),
+        ..world.order(7, "hue", "vn", None)
+    }
+}
+
+fn import(world: &TestCluster) -> backup::Command {
+    backup::Command::Import(Box::new(Import {
+        create: with_settings(world),
+        schema_version: None,
+    }))
+}
+
+fn with_large_objects() -> Push {
+    Push {
+        large_objects: true,
+        ..push_of("a")
+    }
+}
+
+/// By the names of their golden files.
+pub fn commands() -> Vec<(&'static str, Command)> {
+    let world = cluster();
+    vec![
+        ("Backup.Import.database_settings", Command::Backup(import(&world))),
+        (
+            "CreateTenant.database_settings",
+            Command::CreateTenant(with_settings(&world)),
+        ),
+        (
+            "PushSchema.large_objects",
+            Command::PushSchema(with_large_objects()),
+        ),
+    ]
+}
+
+fn upgrade(world: &mut TestCluster, agent: &str) {
+    let agent = name(agent);
+    let mut facts = world.state.groups[&agent].members[0].facts.clone();
+    facts.steps.insert(CAPABILITY.to_owned());
+    facts.schemas.get_or_insert_default();
+    world
+        .say(Command::ReportMember(ReportMember { agent, facts }))
+        .outcome
+        .unwrap();
+}
+
+#[test]
+fn only_harmless_settings_are_accepted_and_only_at_version_10() {
+    assert_eq!(check("TimeZone", "UTC").as_deref(), Ok("timezone"));
+    for name in [
+        "role",
+        "lo_compat_privileges",
+        "temp_file_limit",
+        "app.secret",
+        "",
+    ] {
+        assert_eq!(check(name, "x"), Err(SettingError::Name), "{name}");
+    }
+    for value in ["a\nrole=postgres", &"a".repeat(256)] {
+        assert_eq!(check("search_path", value), Err(SettingError::Value));
+    }
+    for (name, command) in commands() {
+        assert_eq!(version::since(&command), version::CHECKED_RESTORES, "{name}");
+    }
+}
+
+#[test]
+fn settings_follow_the_tenant_but_not_to_an_old_agent() {
+    let mut world = cluster();
+    assert_refused(world.backup(import(&world)), "upgrade agent vn-1");
+    upgrade(&mut world, "vn-1");
+    world.backup(import(&world)).unwrap();
+    assert_eq!(world.finish(&OperationId::from_random(7)), Status::Done);
+    let settings = with_settings(&world).database_settings;
+
+    world.enrol("vn-2", "vn");
+    world.up("vn-2", true);
+    announce(&mut world, "vn-2");
+    let moved = world.start(|operation| {
+        backup::Command::Move(relocate::Start {
+            tenant: tenant(7),
+            operation,
+            to: None,
+            turn: Default::default(),
+        })
+    });
+    assert_refused(moved, "upgrade agent vn-2");
+
+    world.back_up(7);
+    let clone = CloneTenant {
+        original: tenant(7),
+        point: Point::Latest,
+        slug: Slug::parse("copy").unwrap(),
+        identity: identity(8),
+    };
+    world.backup(backup::Command::Clone(Box::new(clone))).unwrap();
+    assert_eq!(world.finish(&OperationId::from_random(8)), Status::Done);
+    let delete = world.start_delete(7, false).unwrap();
+    assert_eq!(world.finish(&delete), Status::Done);
+    let undelete = deleted::Undelete {
+        tenant: tenant(7),
+        identity: identity(9),
+    };
+    world
+        .backup(backup::Command::Undelete(Box::new(undelete)))
+        .unwrap();
+    let found: Vec<_> = world.state.database_settings.iter().collect();
+    assert_eq!(found, [(&tenant(8), &settings), (&tenant(9), &settings)]);
+}
+
+#[test]
+fn a_channel_keeps_allowing_large_objects_and_needs_a_new_agent_for_that() {
+    let mut world = TestCluster::with_regions(&["vn"]);
+    world.report_folders("vn-1", &[]);
+    world.push("a", push_of("a")).unwrap();
+    assert!(!allows_large_objects(&world.state, &name("ehr")));
+    assert!(world.push("a", with_large_objects()).unwrap().changed);
+    assert!(!world.push("a", push_of("a")).unwrap().changed);
+    assert!(allows_large_objects(&world.state, &name("ehr")));
+
+    let create = Command::CreateTenant(world.order(1, "hue", "vn", None));
+    assert_refused(
+        world.say(create.clone()).outcome,
+        "too old for a database with settings or large objects",
+    );
+    upgrade(&mut world, "vn-1");
+    world.say(create).outcome.unwrap();
+}

@@ -12,7 +12,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup;
 use crate::backup::differences;
 use crate::command::Command;
 use crate::ids::NodeId;

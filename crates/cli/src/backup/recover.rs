@@ -116,6 +116,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         time: args.time.map(Timestamp::to_wire),
         logical: args.logical,
         from_backups: args.from_backups,
+        accept_differences: args.differences.accept_differences,
         confirm,
         validate_only: args.trial.dry_run,
     };

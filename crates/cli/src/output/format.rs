@@ -52,7 +52,7 @@ const LISTING: [&str; 9] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 73] = [
+const SHOWING: [&str; 74] = [
     "tenant create",
     "tenant get",
     "tenant status",

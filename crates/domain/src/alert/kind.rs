@@ -57,7 +57,7 @@ pub enum Kind {
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 22] = [
+    pub const ALL: [Kind; 23] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,

@@ -62,6 +62,7 @@ pub enum Method {
 #[serde(deny_unknown_fields)]
 pub struct Evacuation {
     pub plan: Plan,
+    pub accept_differences: bool,
     pub actor: String,
     pub started: Stamp,
     pub ended: Option<Stamp>,
@@ -111,6 +112,7 @@ pub enum Progress {
 pub struct Start {
     pub group: Name,
     pub plan: Plan,
+    pub accept_differences: bool,
     /// Empty: all of the group's.
     pub tenants: Vec<TenantId>,
 }
@@ -136,7 +138,8 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     let tenants = chosen(state, &order);
     if let Some(running) = open(state, &order.group) {
         let is_listed = |id: &TenantId| running.tenants.iter().any(|entry| entry.tenant == *id);
-        if running.plan == order.plan && running.stopped.is_none() && order.tenants.iter().all(is_listed) {
+        let is_same = running.plan == order.plan && running.accept_differences == order.accept_differences;
+        if is_same && running.stopped.is_none() && order.tenants.iter().all(is_listed) {
             return Ok(Change::none());
         }
         // A drain cannot finish once its group is lost.
@@ -155,6 +158,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     let mut evacuation = Evacuation {
         tenants: tenants?.iter().map(|t| Entry::new(t, &order.plan)).collect(),
         plan: order.plan.clone(),
+        accept_differences: order.accept_differences,
         actor: actor.to_owned(),
         started: at,
         ended: None,
@@ -497,6 +501,7 @@ impl Evacuation {
                     tenant: entry.tenant.clone(),
                     operation,
                     to: to.clone(),
+                    accept_differences: self.accept_differences,
                     turn: SchedulingOptions {
                         queue: true,
                         ..SchedulingOptions::default()
@@ -516,6 +521,7 @@ impl Evacuation {
                     from: group.clone(),
                     to: recovery.to.clone(),
                     from_backup: entry.method == Method::Backup,
+                    accept_differences: self.accept_differences,
                 };
                 restore::recover(state, at, &self.actor, order, source)
             }

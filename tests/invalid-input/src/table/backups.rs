@@ -106,7 +106,11 @@ fn of_a_group() -> [RpcSpec; 4] {
         )
     };
     [
-        unknown("BackupService/DrainGroup", json!({}), vec![("to", EMPTY_OR_NOT)]),
+        unknown(
+            "BackupService/DrainGroup",
+            json!({}),
+            vec![("to", EMPTY_OR_NOT), ("accept_differences", ANY)],
+        ),
         unknown("BackupService/CancelEvacuation", json!({}), Vec::new()),
         unknown(
             "BackupService/RecoverGroup",
@@ -116,6 +120,7 @@ fn of_a_group() -> [RpcSpec; 4] {
                 ("tenants", FieldKind::Many(2_000)),
                 ("time", FieldKind::Length(is_time)),
                 ("logical", ANY),
+                ("accept_differences", ANY),
                 ("from_backups", ANY),
                 CONFIRM,
             ],
@@ -154,13 +159,18 @@ fn of_a_tenant() -> Vec<RpcSpec> {
             ("source", FieldKind::Part(Some("source"))),
             ("source.backup", NEVER),
             ("source.time", FieldKind::OnlyBad(&FieldKind::Length(is_time))),
+            ("accept_differences", ANY),
         ]
     };
     let latest = json!({"backup": "latest"});
     vec![
         unknown("BackupService/CreateBackup", json!({}), Vec::new()),
         unknown("BackupService/ExportTenant", json!({}), Vec::new()),
-        unknown("BackupService/UndeleteTenant", json!({}), Vec::new()),
+        unknown(
+            "BackupService/UndeleteTenant",
+            json!({}),
+            vec![("accept_differences", ANY)],
+        ),
         unknown(
             "BackupService/SetLegalHold",
             json!({}),
@@ -186,7 +196,10 @@ fn of_a_tenant() -> Vec<RpcSpec> {
         unknown(
             "BackupService/MoveTenant",
             json!({}),
-            all([vec![("to", EMPTY_OR_NOT)], scheduling()]),
+            all([
+                vec![("to", EMPTY_OR_NOT), ("accept_differences", ANY)],
+                scheduling(),
+            ]),
         ),
         unknown(
             "BackupService/CloneTenant",
@@ -196,7 +209,12 @@ fn of_a_tenant() -> Vec<RpcSpec> {
         unknown(
             "BackupService/RecoverTenant",
             json!({"fromGroup": "vn-1", "toGroup": "vn-2"}),
-            vec![("from_group", NEVER), ("to_group", NEVER), ("from_backup", ANY)],
+            vec![
+                ("from_group", NEVER),
+                ("to_group", NEVER),
+                ("from_backup", ANY),
+                ("accept_differences", ANY),
+            ],
         ),
         confirmed(
             "BackupService/RestoreTenant",

@@ -88,6 +88,9 @@ mod tests {
     /// Stored backups hold such hashes.
     #[test]
     fn the_hash_of_a_row_never_changes() {
-        assert_eq!(sum("1\tLan\n", None).digest().hash, "PINNED");
+        assert_eq!(
+            sum("1\tLan\n", None).digest().hash,
+            "87fc0e3ff0bc2127c29789338d7c2301"
+        );
     }
 }

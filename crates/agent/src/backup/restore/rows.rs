@@ -153,8 +153,8 @@ impl Rows<'_> {
                     continue;
                 };
                 let ends = target.row_ends(rows);
-                // Class 42 is about the table, and not about a row.
-                let can_split = ends.len() > 1 && !rejection.code.starts_with("42");
+                // If it fails without rows too, the table is at fault.
+                let can_split = ends.len() > 1 && self.insert(session, target, &[]).await?.is_none();
                 if can_split && target.splits.fetch_add(1, Ordering::Relaxed) < SPLITS_MAX {
                     let (front, back) = rows.split_at(ends[ends.len() / 2 - 1]);
                     pending.extend([back, front]);

@@ -11,6 +11,7 @@ use crate::postgres::identifiers::tenants_own;
 
 const DEADLOCK: &str = "40P01";
 const RAISED: &str = "P0001";
+const NOT_SUPPORTED: &str = "0A000";
 const INVALID_BYTES: [&str; 2] = ["22021", "22P05"];
 
 /// Why PostgreSQL rejected a statement, without row data.
@@ -30,6 +31,7 @@ impl Rejection {
         let code = rejected.code().unwrap_or_default().into_owned();
         let reason = match code.as_str() {
             RAISED => "a function raised an error, which is in PostgreSQL's log",
+            NOT_SUPPORTED => "PostgreSQL does not support that",
             code if INVALID_BYTES.contains(&code) => "it has bytes that are not valid in the encoding UTF-8",
             _ => without_values(rejected.message()),
         };

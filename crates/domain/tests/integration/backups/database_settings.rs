@@ -23,6 +23,7 @@ fn with_settings(world: &TestCluster) -> Create {
 
 fn import(world: &TestCluster) -> backup::Command {
     backup::Command::Import(Box::new(Import {
+        accept_differences: false,
         create: with_settings(world),
         schema_version: None,
     }))
@@ -96,6 +97,7 @@ fn settings_follow_the_tenant_but_not_to_an_old_agent() {
     announce(&mut world, "vn-2");
     let moved = world.start(|operation| {
         backup::Command::Move(relocate::Start {
+            accept_differences: false,
             tenant: tenant(7),
             operation,
             to: None,
@@ -106,6 +108,7 @@ fn settings_follow_the_tenant_but_not_to_an_old_agent() {
 
     world.back_up(7);
     let clone = CloneTenant {
+        accept_differences: false,
         original: tenant(7),
         point: Point::Latest,
         slug: Slug::parse("copy").unwrap(),
@@ -116,6 +119,7 @@ fn settings_follow_the_tenant_but_not_to_an_old_agent() {
     let delete = world.start_delete(7, false).unwrap();
     assert_eq!(world.finish(&delete), Status::Done);
     let undelete = deleted::Undelete {
+        accept_differences: false,
         tenant: tenant(7),
         identity: identity(9),
     };

@@ -49,6 +49,7 @@ fn drain(to: &str) -> Plan {
 
 fn start(world: &mut TestCluster, plan: Plan, tenants: &[u64]) -> Result<(), Refusal> {
     world.backup(Backup::Evacuate(Start {
+        accept_differences: false,
         group: name("vn-1"),
         plan,
         tenants: tenants.iter().map(|number| tenant(*number)).collect(),

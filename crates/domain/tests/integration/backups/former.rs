@@ -26,6 +26,7 @@ fn after_a_deletion(cluster_version: u32, skip_backup: bool) -> (TestCluster, u6
 
 fn copy(world: &mut TestCluster, original: u64, time: u64, new: u64) -> Result<OperationId, Refusal> {
     world.backup(backup::Command::Clone(Box::new(CloneTenant {
+        accept_differences: false,
         original: tenant(original),
         point: at(time),
         slug: Slug::parse(&format!("copy-{new}")).unwrap(),

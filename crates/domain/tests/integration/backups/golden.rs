@@ -228,6 +228,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         (
             "Backup.Evacuate",
             Backup::Evacuate(evacuation::Start {
+                accept_differences: false,
                 group: name("vn-1"),
                 plan: super::evacuation::recovery(evacuation::Method::Server, Some(1_000)),
                 tenants: vec![tenant()],

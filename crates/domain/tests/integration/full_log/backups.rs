@@ -1,6 +1,5 @@
 //! The part of that log in which a tenant is backed up, restored, deleted and undeleted.
 
-use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::{Command, evacuation};
 use reeve_domain::operation::Goal;
@@ -58,6 +57,7 @@ pub fn life_cycle(world: &mut TestCluster) {
     world.finish(&undelete);
     // Its tenants are refused: the region has no other group.
     let drain = evacuation::Start {
+        accept_differences: false,
         group: name("eu-1"),
         plan: evacuation::Plan::Drain { to: None },
         tenants: Vec::new(),

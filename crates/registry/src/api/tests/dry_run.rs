@@ -32,7 +32,7 @@ const READ_VERBS: [&str; 9] = [
     "Empty",
 ];
 /// Writes that have no dry run, and why.
-const NOT_TRIED: [(&str, &str); 11] = [
+const NOT_TRIED: [(&str, &str); 12] = [
     (
         "AgentService/SyncReplication",
         "a program's: what its PostgreSQL is doing",

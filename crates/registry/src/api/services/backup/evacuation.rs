@@ -28,6 +28,7 @@ pub(super) async fn drain(
         .then(|| parse::name("to", &wire.to))
         .transpose()?;
     let command = Command::Evacuate(Start {
+        accept_differences: wire.accept_differences,
         group: group.clone(),
         plan: Plan::Drain { to },
         tenants: Vec::new(),
@@ -64,6 +65,7 @@ pub(super) async fn recover(
         );
     }
     let command = Command::Evacuate(Start {
+        accept_differences: wire.accept_differences,
         group: group.clone(),
         plan: Plan::Recover(recovery),
         tenants,

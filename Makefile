@@ -12,15 +12,16 @@ help: ## list the targets
 setup: ## install the missing Debian packages, or name them
 	@scripts/setup.sh demo
 
-build: setup ## build the three programs, development profile
-	@cargo build --locked --workspace --bins
+# Selecting an example gives the dependencies the same features as in the tests, so both use one build of them.
+build: setup ## build the three programs and the example service, development profile
+	@cargo build --locked --workspace --bin reeve --bin reeve-agent --bin reeve-registry --example clinic
 
 release: ## build the three programs, optimized
 	@scripts/setup.sh release
 	@cargo build --release --locked -p reeve-cli -p reeve-agent -p reeve-registry
 	@printf 'release: %s\n' "$(CARGO_TARGET_DIR)"/release/{reeve,reeve-agent,reeve-registry}
 
-release-pgo: ## the same with a profile-guided registry; an hour on two cores
+release-pgo: ## the same with fat LTO and a profile-guided registry; an hour on two cores
 	@scripts/setup.sh bench
 	@scripts/release-pgo.sh
 
@@ -35,7 +36,6 @@ demo: build ## run a fleet of eight hospitals with injected failures, in a few m
 ifdef SCHEMA
 	@$(reeve) demo --schema "$$SCHEMA"
 else
-	@cargo build --locked -p reeve-client --example clinic
 	@$(reeve) demo --clinic $(CARGO_TARGET_DIR)/debug/examples/clinic
 endif
 
@@ -59,11 +59,11 @@ bench: ## compare the registry with a local etcd: ratios, plots and a CPU profil
 
 bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at 200 MB and 2 GB, and time the database swap
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
-	@"$(CARGO_TARGET_DIR)/release/reeve-bench-backup" $(ARGS)
+	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-backup" $(ARGS)
 
 bench-databases: setup ## time onboarding, connecting and the isolation check, with up to 1,000 tenants on one PostgreSQL
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
+	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/lto"
 
 bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each of a lost host, a killed PostgreSQL and a switchover
 	@scripts/setup.sh bench
@@ -71,7 +71,7 @@ bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each o
 
 bench-rollout: setup ## compare a migration of 200 tenants with a psql loop, and time a no-op rollout over 10,000
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent reeve-bench-rollout
-	@"$(CARGO_TARGET_DIR)/release/reeve-bench-rollout" $(ARGS)
+	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-rollout" $(ARGS)
 
 chaos: ## inject random faults for MINUTES (10) from SEED; a failed round prints how to reproduce it
 	@scripts/setup.sh test

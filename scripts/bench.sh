@@ -54,12 +54,12 @@ commit=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)
 scripts/bench-build.sh reeve-bench
 case " $* " in
 *" --plot"[\ =]*)
-    "$CARGO_TARGET_DIR/release/reeve-bench" "$@"
+    "$CARGO_TARGET_DIR/lto/reeve-bench" "$@"
     exit
     ;;
 *" --quick "* | *" --help "* | *" -h "*)
     scripts/bench-build.sh reeve-registry
-    programs=$CARGO_TARGET_DIR/release
+    programs=$CARGO_TARGET_DIR/lto
     ;;
 *)
     scripts/release-pgo.sh reeve-registry
@@ -69,7 +69,7 @@ esac
 
 etcd=$(scripts/etcd.sh "$results/etcd")
 memory=$(awk '/^MemTotal/ { printf "%.0f GiB", $2 / 1048576 }' /proc/meminfo)
-"$CARGO_TARGET_DIR/release/reeve-bench" --etcd "$etcd" --bin-dir "$programs" \
+"$CARGO_TARGET_DIR/lto/reeve-bench" --etcd "$etcd" --bin-dir "$programs" \
     --commit "$commit" --out "$results/summary.json" "$@"
 case " $* " in
 *" --part"[\ =]* | *" --help "* | *" -h "*) ;;

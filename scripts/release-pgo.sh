@@ -26,14 +26,14 @@ registry_with() {
 }
 
 guided_registry() {
-    local profdata counts=$guided/counts profile=$guided/registry.profdata counting=$guided/counting/$host/release
+    local profdata counts=$guided/counts profile=$guided/registry.profdata counting=$guided/counting/$host/lto
     profdata=$(scripts/llvm.sh profdata)
     registry_with counting "-Cprofile-generate=$counts" -Cdebuginfo=0
     scripts/bench-build.sh reeve-bench
     # The same sources are not trained twice: other counts would build all of it anew.
-    if [ "$counting/reeve-registry" -nt "$profile" ] || [ "$target/release/reeve-bench" -nt "$profile" ]; then
+    if [ "$counting/reeve-registry" -nt "$profile" ] || [ "$target/lto/reeve-bench" -nt "$profile" ]; then
         rm -rf "$counts"
-        env -u LLVM_PROFILE_FILE "$target/release/reeve-bench" --train --bin-dir "$counting"
+        env -u LLVM_PROFILE_FILE "$target/lto/reeve-bench" --train --bin-dir "$counting"
         "$profdata" merge --output "$profile.new" "$counts"/*.profraw
         mv "$profile.new" "$profile"
     fi
@@ -45,11 +45,11 @@ for program; do
     case $program in
     reeve-registry)
         guided_registry
-        built=$guided/final/$host/release/$program
+        built=$guided/final/$host/lto/$program
         ;;
     reeve | reeve-agent)
         scripts/bench-build.sh "$program"
-        built=$target/release/$program
+        built=$target/lto/$program
         ;;
     *)
         echo "release-pgo: there is no program $program; there are reeve, reeve-agent and reeve-registry" >&2

@@ -30,7 +30,7 @@ pub use clinic::Clinic;
 pub use fault_proxy::{FaultProxies, FaultProxy, ProxyMode};
 pub use fleet::{Builder, Fleet, RestartPolicy};
 pub use node::Node;
-pub use poll::until;
+pub use poll::{until, until_precisely};
 pub use postgres::Postgres;
 pub use schemas::{EXAMPLE_CHANNELS, examples_dir};
 pub use system::binaries::{Binaries, program, registry as registry_program};

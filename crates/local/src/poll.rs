@@ -4,18 +4,40 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 
-/// Between two looks; short beside everything that is waited for.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Looks until there is an answer. An error counts as "not yet" and is told when the patience ends.
+/// Repeats a check until it returns a value. An error counts as "not yet", and the last one is reported on timeout.
+///
+/// A slow check, such as one that starts a program, is repeated less often as the wait gets longer.
 pub async fn until<T>(
     what: &str,
     timeout: Duration,
+    check: impl AsyncFnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    poll(what, timeout, PAUSE_MAX, check).await
+}
+
+/// Like [`until`], but always with the shortest pause. For waits whose duration is measured.
+pub async fn until_precisely<T>(
+    what: &str,
+    timeout: Duration,
+    check: impl AsyncFnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    poll(what, timeout, PAUSE_MIN, check).await
+}
+
+async fn poll<T>(
+    what: &str,
+    timeout: Duration,
+    pause_max: Duration,
     mut check: impl AsyncFnMut() -> Result<Option<T>>,
 ) -> Result<T> {
-    let end = Instant::now() + timeout;
+    let start = Instant::now();
+    let end = start + timeout;
     let mut last = anyhow!("the condition was never met");
     loop {
+        let check_start = Instant::now();
         match tokio::time::timeout_at(end.into(), check()).await {
             Ok(Ok(Some(found))) => return Ok(found),
             Ok(Ok(None)) => {}
@@ -25,13 +47,32 @@ pub async fn until<T>(
         if Instant::now() >= end {
             return Err(last.context(format!("waited {} s for {what}", timeout.as_secs())));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let pause = pause(check_start.elapsed(), start.elapsed()).min(pause_max);
+        tokio::time::sleep(pause).await;
     }
+}
+
+/// Aims to spend a tenth of the time on checks, without making the wait more than a fifth longer.
+fn pause(check_took: Duration, waited: Duration) -> Duration {
+    (check_took * 9).min(waited / 5).max(PAUSE_MIN)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_slow_check_in_a_long_wait_is_repeated_less_often() {
+        let ms = Duration::from_millis;
+        for (check_took, waited, expected) in [
+            (1, 60_000, 20),
+            (100, 100, 20),
+            (100, 1_000, 200),
+            (100, 60_000, 900),
+        ] {
+            assert_eq!(pause(ms(check_took), ms(waited)), ms(expected));
+        }
+    }
 
     #[tokio::test]
     async fn a_condition_is_met_or_named() {

@@ -23,7 +23,7 @@ use reeve_load::driver::Load;
 use reeve_load::tally::Tally;
 use reeve_load::target::Target;
 use reeve_load::{resolve, write};
-use reeve_local::{Fleet, Node, fake_agent, http, tenants, until};
+use reeve_local::{Fleet, Node, fake_agent, http, tenants, until_precisely};
 
 use crate::plan::{CONNECTIONS, NODES, Plan};
 use crate::registry::{self, REGION, wait_whole};
@@ -251,7 +251,7 @@ async fn load(fleet: &Fleet, from: usize, to: usize, onboarded: &mut OnboardingT
 async fn onboard(api: &Api, number: usize) -> Result<Duration> {
     let order = tenants::order(&slug(number), &domain(number), REGION, "ehr");
     let mut operation = tenants::create(api, order).await?;
-    until("an onboarding to end", TIMEOUT, async || {
+    until_precisely("an onboarding to end", TIMEOUT, async || {
         let request = WaitOperationRequest {
             operation: operation.id.clone(),
             timeout: None,
@@ -413,7 +413,7 @@ async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     change(fleet, "meanwhile", tenants, vec![leader.address().to_owned()]).await?;
     // The log goes with a snapshot that was begun late enough, and one of many tenants takes longer than the changes do.
     let mut since = (snapshots_of(leader, "write").await?, Instant::now());
-    until("the leader's last snapshot", TIMEOUT, async || {
+    until_precisely("the leader's last snapshot", TIMEOUT, async || {
         let made = snapshots_of(leader, "write").await?;
         if made != since.0 {
             since = (made, Instant::now());
@@ -476,7 +476,7 @@ async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
         level: Some(Level::Linearizable(Default::default())),
     };
     for node in fleet.nodes() {
-        until("a restarted node to answer", TIMEOUT, async || {
+        until_precisely("a restarted node to answer", TIMEOUT, async || {
             let request = ResolveRequest {
                 claim: Some(v1::Claim {
                     kind: claim::Kind::Domain.into(),
@@ -506,7 +506,7 @@ async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> 
     set(fleet, "scrub", "mb_per_s", Some(SCRUB_MB_PER_S))?;
     restart_all(fleet, snapshot_entries).await?;
     for node in fleet.nodes() {
-        until("a node to read its files again", TIMEOUT, async || {
+        until_precisely("a node to read its files again", TIMEOUT, async || {
             let page = http::get(node.http(), "/metrics").await?;
             let last = process_stats::gauge(&page, "reeve_data_scrub_last_timestamp_seconds");
             Ok((last > 0.0).then_some(()))
@@ -544,7 +544,7 @@ async fn revision(node: &Node, level: Level) -> Result<u64> {
 }
 
 async fn wait_for(node: &Node, wanted: u64) -> Result<()> {
-    until("a node to catch up", TIMEOUT, async || {
+    until_precisely("a node to catch up", TIMEOUT, async || {
         let has = revision(node, Level::Stale(Default::default())).await?;
         Ok((has >= wanted).then_some(()))
     })

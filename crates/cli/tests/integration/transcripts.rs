@@ -160,6 +160,8 @@ impl Shell {
             .args(["-c", &command])
             .current_dir(self.dir.path())
             .env_clear()
+            // Without it, an instrumented program writes its coverage counters to a new file here, where they are lost.
+            .envs(std::env::vars_os().filter(|(name, _)| name == "LLVM_PROFILE_FILE"))
             .env("PATH", format!("{}:/usr/bin:/bin", beside.display()))
             .env("HOME", &self.home)
             .env("REEVE_CONFIG", self.home.join("config.toml"))

@@ -55,6 +55,7 @@ fn read_commands_fit(admin: &Admin<'_>) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<()> {
     let fleet = Fleet::builder()
+        .nodes(1)
         .regions(["vn"])
         .schema("ehr", examples_dir()?.join("ehr"))
         .direct()

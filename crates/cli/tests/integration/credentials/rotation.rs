@@ -33,6 +33,7 @@ async fn write(service: &Service, domain: &str) -> Result<()> {
 async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()> {
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let fleet = Fleet::builder()
+        .nodes(1)
         .regions(["vn"])
         .schema("ehr", examples)
         .start()
@@ -111,6 +112,7 @@ async fn the_schedule_changes_what_is_old_and_services_follow() -> Result<()> {
     let settings: toml::Table =
         toml::from_str("[rotation]\nevery_ms = 10000\ngrace_ms = 60000\nat_once = 1")?;
     let fleet = Fleet::builder()
+        .nodes(1)
         .regions(["vn"])
         .schema("ehr", examples)
         .node_settings(settings)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use reeve_client::v1::Operation;
 use reeve_client::v1::operation::State;
 use reeve_domain::isolation::Rule;
 use reeve_local::{Builder, Fleet, Postgres, until};
@@ -50,7 +51,7 @@ fn ci(admin: &Admin<'_>, words: &str, code: i32) -> Result<String> {
 
 fn fleet() -> Builder {
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
-    Fleet::builder().regions(["vn"]).schema("ehr", examples)
+    Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", examples)
 }
 
 async fn started(repair: &str) -> Result<Fleet> {
@@ -143,10 +144,20 @@ async fn whatever_breaks_is_found_within_a_minute() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wall_that_breaks_is_told_shown_and_closed_and_keeps_tenants_out_meanwhile() -> Result<()> {
+async fn findings_are_reported_and_closed_and_leftovers_are_dropped() -> Result<()> {
     let fleet = started("[]").await?;
-    let admin = Admin::of(&fleet)?;
     let made = onboard(&fleet, "cho-ray").await?;
+    a_finding_is_reported_and_blocks_onboarding(&fleet, &made)
+        .await
+        .context("a finding")?;
+    only_a_deleted_tenants_leftovers_are_dropped(&fleet, &made.tenant_id)
+        .await
+        .context("leftovers")?;
+    fleet.shutdown().await
+}
+
+async fn a_finding_is_reported_and_blocks_onboarding(fleet: &Fleet, made: &Operation) -> Result<()> {
+    let admin = Admin::of(fleet)?;
     ensure!(made.state() == State::Done, "{made:?}");
     ensure!(
         made.steps.iter().any(|step| step.name == "audit"),
@@ -194,7 +205,7 @@ async fn a_wall_that_breaks_is_told_shown_and_closed_and_keeps_tenants_out_meanw
     let scanned = admin.json("isolation scan cho-ray nowhere", FOUND)?;
     ensure!(scanned["scans"][0]["reason"] == "FINDING", "{scanned}");
     // It is served all the same, and nobody else comes in.
-    let refused = onboard(&fleet, "bach-mai").await?;
+    let refused = onboard(fleet, "bach-mai").await?;
     ensure!(
         refused.state() == State::Undone && refused.reason == "FINDING",
         "{refused:?}"
@@ -214,7 +225,7 @@ async fn a_wall_that_breaks_is_told_shown_and_closed_and_keeps_tenants_out_meanw
     .await?;
     let findings = closed["findings"].as_array().context("no findings")?;
     ensure!(findings.len() == 3, "what was closed is still shown: {closed}");
-    ensure!(onboard(&fleet, "bach-mai").await?.state() == State::Done);
+    ensure!(onboard(fleet, "bach-mai").await?.state() == State::Done);
     let scanned = admin.json("isolation scan --all", 0)?;
     ensure!(
         scanned["scans"].as_array().is_some_and(|all| all.len() == 2),
@@ -237,20 +248,17 @@ async fn a_wall_that_breaks_is_told_shown_and_closed_and_keeps_tenants_out_meanw
     );
     let page = admin.json("isolation report --tenant bach-mai --closed", 0)?;
     ensure!(page["findings"].as_array().is_some_and(Vec::is_empty), "{page}");
-    fleet.shutdown().await
+    Ok(())
 }
 
-/// The bytes of an offboarded tenant come back, as with an old disk; beside them is somebody's whom nobody knows.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_tenant_that_is_gone_left_is_told_and_then_taken_away_and_nobody_elses() -> Result<()> {
-    let fleet = started("[]").await?;
-    let admin = Admin::of(&fleet)?;
-    let tenant = onboard(&fleet, "cho-ray").await?.tenant_id;
+/// A deleted tenant's database and roles come back, as with an old disk, beside those of an unknown tenant.
+async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &str) -> Result<()> {
+    let admin = Admin::of(fleet)?;
     let ended = admin.json("tenant delete cho-ray --confirm cho-ray", 0)?;
     ensure!(ended["state"] == "done", "{ended}");
     let postgres = fleet.agent("vn-1")?.postgres().clone();
     let stranger = "t_00000000abcd";
-    for id in [tenant.as_str(), stranger] {
+    for id in [tenant, stranger] {
         for sql in [
             format!("CREATE ROLE {id}"),
             format!("CREATE ROLE {id}_a LOGIN IN ROLE {id}"),
@@ -269,7 +277,7 @@ async fn what_a_tenant_that_is_gone_left_is_told_and_then_taken_away_and_nobody_
     };
     let closed = |all: &[Value]| all.iter().filter(|one| one["close_time"] != "").count();
     let seen = report(&admin, "its leavings to be told and taken away", FOUND, |seen| {
-        let its = of(seen, &tenant);
+        let its = of(seen, tenant);
         its.len() >= 3 && closed(&its) == its.len()
     })
     .await?;
@@ -285,7 +293,7 @@ async fn what_a_tenant_that_is_gone_left_is_told_and_then_taken_away_and_nobody_
     ensure!(its.len() >= 3 && closed(&its) == 0, "{its:?}");
     let kept = postgres.ask(stranger, "SELECT count(*) FROM patient").await;
     ensure!(kept? == "0", "its table is gone");
-    fleet.shutdown().await
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

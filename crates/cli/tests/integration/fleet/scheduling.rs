@@ -22,6 +22,7 @@ fn begun(operation: &Value) -> Result<String> {
 async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let fleet = Fleet::builder()
+        .nodes(1)
         .regions(["vn"])
         .schema("ehr", examples)
         .start()

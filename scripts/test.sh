@@ -65,6 +65,18 @@ take_oldest() {
     [ -x "$bin/postgres" ] || return 0
     "$bin/postgres" --version
     export REEVE_TEST_PG_BIN=$bin REEVE_AGENT_POSTGRES__BIN_DIR=$bin
+    # Debian's /usr/bin/psql is a Perl wrapper, which takes longer to start than most queries run.
+    PATH=$bin:$PATH
+}
+# Tier one keeps its files in memory, where fsync is free. It needs room for several fleets, and runs scripts from there.
+keep_files_in_memory() {
+    local needed_kb=$((4 << 20))
+    if [ -z "${TMPDIR-}" ] && findmnt --types tmpfs --options rw,nonoexec /dev/shm >/dev/null &&
+        [ "$(df --block-size=1K --output=avail /dev/shm | tail -n 1)" -ge $needed_kb ] &&
+        [ "$(awk '/^MemAvailable/ { print $2 }' /proc/meminfo)" -ge $needed_kb ]; then
+        export TMPDIR=/dev/shm
+    fi
+    echo "== temporary files are in ${TMPDIR:-/tmp}"
 }
 # Without them, the upgrade test reports itself as skipped.
 build_last_release() {
@@ -138,6 +150,7 @@ if is_full_run; then phase "client without default features" check_minimal_clien
 if is_full_run; then phase "libraries of the Python and Node clients" scripts/interop.sh; fi
 if [ "$tier" != one ] && ! is_selection; then phase "programs of the last release" build_last_release; fi
 take_oldest
+if [ "$tier" = one ]; then keep_files_in_memory; fi
 phase tests run_tests
 if is_full_run; then phase "doc tests" run_doc_tests; fi
 if is_full_run; then phase quickstart run_quickstart; fi

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 /// What programs call, and people never do by hand: each with who does.
-const OF_PROGRAMS: [(&str, &str); 17] = [
+const OF_PROGRAMS: [(&str, &str); 18] = [
     ("Join", "the agent"),
     ("Session", "the agent"),
     ("Renew", "the agent"),

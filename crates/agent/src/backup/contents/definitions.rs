@@ -31,6 +31,8 @@ pub(in crate::backup) fn compare(
     let mut found: BTreeMap<_, _> = found.iter().map(|one| (key(&one.name), one)).collect();
     for wanted in expected {
         match found.remove(&key(&wanted.name)) {
+            // Its table is named.
+            None if wanted.name.starts_with("column order of ") => {}
             None => differences.add(&wanted.name, "is missing"),
             Some(one) if one.structure != wanted.structure || (compares_text && one.text != wanted.text) => {
                 differences.add(&wanted.name, "differs from the source");

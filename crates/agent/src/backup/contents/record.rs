@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
 use reeve_storage::backup::{Contents, Digest, RowSet, Table};
+use sqlx::PgConnection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::process::ChildStdout;
 
@@ -167,7 +168,7 @@ impl Recorded {
                 };
                 if relation.can_be_queried(snapshot, current).await? {
                     let id = FIRST_APPENDED_ID + index as u32;
-                    set.digest = append(snapshot, out, relation, id).await?;
+                    set.digest = append(snapshot, current, out, relation, id).await?;
                     set.columns.clone_from(&relation.stored_columns);
                     (set.block, set.replaces) = (Some(id.into()), self.entries[index].clone());
                 } else {
@@ -185,13 +186,21 @@ impl Recorded {
 
 async fn append(
     snapshot: &mut Snapshot,
+    current: &mut PgConnection,
     out: &mut DuplexStream,
     relation: &Relation,
     id: u32,
 ) -> Result<Digest, Error> {
     out.write_all(&archive::block_start(id)).await?;
     let (mut sum, mut data) = (Sum::default(), Vec::new());
-    for copy in relation.copies(&relation.stored_columns, true) {
+    let copies = relation.copies(&relation.stored_columns, true);
+    for (leaf, copy) in copies.into_iter().enumerate() {
+        if !relation.is_safe_to_plan(current, leaf..leaf + 1).await? {
+            return Err(Error::retry(
+                "DUMP_FAILED",
+                format!("{} was altered during the backup", relation.label()),
+            ));
+        }
         let mut rows = snapshot.session.copy_out_raw(&copy).await?;
         while let Some(row) = rows.try_next().await? {
             sum.add_row(&row);

@@ -4,6 +4,8 @@
 //! read those, but planning it simplifies the expressions of indexes and statistics, which can call a function. So a
 //! query is used only after [`Relation::can_be_queried`].
 
+use std::ops::Range;
+
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::backup::dump::Snapshot;
@@ -88,11 +90,7 @@ impl Relation {
     ) -> Result<bool, Error> {
         let session = &mut snapshot.session;
         sqlx::raw_sql(BEFORE_QUERY).execute(&mut *session).await?;
-        let query = sqlx::query_scalar(IS_SAFE_TO_PLAN)
-            .bind(&self.leaf_oids)
-            .bind(&self.leaf_names);
-        let is_safe: bool = query.fetch_one(current).await?;
-        if !is_safe {
+        if !self.is_safe_to_plan(current, 0..self.leaf_oids.len()).await? {
             return Ok(false);
         }
         let trials = self
@@ -110,7 +108,19 @@ impl Relation {
         }
     }
 
-    /// The statements that send these columns of all its rows.
+    /// For some of its leaves. A migration can change the answer at any time, so ask just before each query.
+    pub(in crate::backup) async fn is_safe_to_plan(
+        &self,
+        current: &mut PgConnection,
+        leaves: Range<usize>,
+    ) -> Result<bool, Error> {
+        let query = sqlx::query_scalar(IS_SAFE_TO_PLAN)
+            .bind(&self.leaf_oids[leaves.clone()])
+            .bind(&self.leaf_names[leaves]);
+        Ok(query.fetch_one(current).await?)
+    }
+
+    /// One for each leaf: the statements that send these columns of all its rows.
     pub(in crate::backup) fn copies(&self, columns: &[String], uses_query: bool) -> Vec<String> {
         let copy = |leaf: &String| match uses_query {
             true => format!("COPY (SELECT {} FROM ONLY {leaf}) TO STDOUT", joined(columns)),

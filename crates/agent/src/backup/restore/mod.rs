@@ -205,7 +205,8 @@ impl Restore<'_> {
     ) -> Result<(), Error> {
         let allows_large_objects = large_objects::are_allowed(&mut sessions[0]).await?;
         if !allows_large_objects && script.entries.iter().any(|entry| entry.kind.starts_with("BLOB")) {
-            let why = "the dump has large objects, which the tenant's channel does not allow";
+            let why = "the dump has large objects, which the tenant's channel does not allow; push it with \
+                       --large-objects";
             self.go_on_without("large objects", Error::permanent("LOAD_FAILED", why), differences)?;
         }
         let (computed, tables) = Computed::prepare(self.context.host, self.side, self.row_sets).await?;

@@ -12,6 +12,8 @@ use crate::postgres::identifiers::tenants_own;
 const DEADLOCK: &str = "40P01";
 const RAISED: &str = "P0001";
 const NOT_SUPPORTED: &str = "0A000";
+/// Of a column, a table or another object. Their messages quote no row.
+const INVALID_DEFINITION: [&str; 3] = ["42611", "42P16", "42P17"];
 const INVALID_BYTES: [&str; 2] = ["22021", "22P05"];
 
 /// Why PostgreSQL rejected a statement, without row data.
@@ -32,6 +34,7 @@ impl Rejection {
         let reason = match code.as_str() {
             RAISED => "a function raised an error, which is in PostgreSQL's log",
             NOT_SUPPORTED => "PostgreSQL does not support that",
+            code if INVALID_DEFINITION.contains(&code) => rejected.message(),
             code if INVALID_BYTES.contains(&code) => "it has bytes that are not valid in the encoding UTF-8",
             _ => without_values(rejected.message()),
         };

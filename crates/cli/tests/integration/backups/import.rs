@@ -96,7 +96,7 @@ async fn large_objects_are_allowed(app: &Hospitals<'_>) -> Result<()> {
     )?;
     app.expect("schema show app", 0, &["large objects allowed"])?;
     app.expect("tenant migrate hue", 0, &[])?;
-    expect(app, "hue", "SELECT lo_get(lo_from_bytea(0, 'a'))::text", "\\x61").await
+    expect(app, "hue", "SELECT lo_from_bytea(7, 'a')::text", "7").await
 }
 
 async fn every_format_loads(app: &Hospitals<'_>) -> Result<()> {

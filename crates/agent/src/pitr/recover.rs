@@ -250,7 +250,17 @@ impl Recovery<'_> {
         }
         loop {
             slot.stop(self.host).await?;
-            self.restore(base, &only).await?;
+            if let Err(error) = self.restore(base, &only).await {
+                // A base backup lists a database that was dropped while it ran, such as a drill's, and has no files of it.
+                let (message, before) = (error.to_string(), only.len());
+                only.retain(|name| {
+                    !message.contains(&format!("database to include '{name}' does not exist"))
+                });
+                match only.len() < before {
+                    true => continue,
+                    false => return Err(error),
+                }
+            }
             self.progress.begin("replaying WAL", 0, "");
             match slot
                 .replay(self.host, listing.history.timeline, self.target, self.progress)

@@ -213,7 +213,9 @@ fn a_copy_has_one_original_in_its_region_and_a_place_of_its_own() {
 #[test]
 fn each_group_copies_its_own_and_the_first_also_those_of_a_fenced_one() {
     let mut world = with_copy();
-    let (older, newer) = (world.back_up(1), world.back_up(2));
+    let older = world.back_up(1);
+    world.now += HOUR;
+    let newer = world.back_up(2);
     archive(&mut world, "vn-1");
     archive(&mut world, "vn-2");
     assert_eq!(work(&world, "vn-1"), (vec![newer.clone(), older.clone()], 1));

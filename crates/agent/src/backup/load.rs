@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt};
 use reeve_proto::v1::load_database::Source;
 use reeve_proto::v1::{self, LoadDatabase};
 use reeve_schema::Layout;
-use reeve_storage::backup::Manifest;
+use reeve_storage::backup::{Manifest, Repository};
 use sqlx::{Connection, PgConnection};
 use tracing::warn;
 
@@ -56,7 +56,8 @@ async fn load_into(
     order: &LoadDatabase,
     side: &SideDatabase<'_>,
 ) -> Result<Proof, Error> {
-    let (chunks, manifest) = open_source(services, context, order).await?;
+    let (chunks, backup) = open_source(services, context, order).await?;
+    let (manifest, repository) = backup.unzip();
     let total = manifest.as_ref().map_or(0, |manifest| manifest.parts.dump_bytes);
     context.progress.begin("loading", total, "bytes");
     let mut archive = Archive::open(chunks).await?;
@@ -103,7 +104,11 @@ async fn load_into(
     loaded.differences = differences.check(order.accept_differences)?;
     verify::isolation(context, side).await?;
     side.mark_ready().await?;
-    Ok(proof(loaded, &compared, indexes, &differences))
+    let mut proof = proof(loaded, &compared, indexes, &differences);
+    if let Some((summary, repository)) = proof.lines.last_mut().zip(repository) {
+        *summary += &access::fallback_note(&repository);
+    }
+    Ok(proof)
 }
 
 /// Grants what the tenant's logins need, and records the schema version of an upload.
@@ -193,18 +198,18 @@ fn proof(loaded: v1::DatabaseLoaded, compared: &str, indexes: usize, differences
     }
 }
 
-/// The dump, and its manifest if it is a backup.
+/// The dump, and its manifest and repository if it is a backup.
 async fn open_source(
     services: &Services,
     context: &Context<'_>,
     order: &LoadDatabase,
-) -> Result<(Chunks<'static>, Option<Manifest>), Error> {
+) -> Result<(Chunks<'static>, Option<(Manifest, Repository)>), Error> {
     match &order.source {
         Some(Source::Backup(backup)) => {
             let repository = access::existing(&services.api, backup).await?;
             let manifest = repository.manifest(&backup.backup_id).await?;
             let parts = repository.read(&backup.backup_id, &manifest.parts);
-            Ok((parts.err_into().boxed(), Some(manifest)))
+            Ok((parts.err_into().boxed(), Some((manifest, repository))))
         }
         Some(Source::Upload(upload)) => Ok((transfer::receive(services, context, upload).await?, None)),
         None => Err(bad_order("it names no source")),

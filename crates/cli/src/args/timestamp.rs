@@ -51,6 +51,14 @@ impl TimeArg {
         Some((time, format!("--time '{}' means {time}{how}", self.text)))
     }
 
+    /// How the text was understood, where `latest` means the end of a WAL archive.
+    pub fn explain_for_archive(&self) -> String {
+        match self.resolve(&RestoreWindow::default()) {
+            Some((_, line)) => line,
+            None => format!("--time '{}' means the end of the WAL archive", self.text),
+        }
+    }
+
     fn parse(text: &str, now: jiff::Timestamp) -> Result<TimeArg, String> {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         let lower = text.to_ascii_lowercase();

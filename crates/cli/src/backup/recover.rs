@@ -11,7 +11,7 @@ use super::{evacuation, refused};
 use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
-use crate::args::timestamp::Timestamp;
+use crate::args::timestamp::{TimeArg, Timestamp};
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, col, lines, rough, table, time, to_the_second, wide, wrap};
 use crate::session::Session;
@@ -31,9 +31,9 @@ pub struct Recover {
     /// Only these tenants, in this order
     #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
     tenants: Vec<String>,
-    /// Restore to this time, and not to the end of the WAL archive
+    /// Restore to this time, such as '10m ago'; by default, and with `latest`, to the end of the WAL archive
     #[arg(long, conflicts_with = "from_backups", value_name = "TIME")]
-    time: Option<Timestamp>,
+    time: Option<TimeArg>,
     /// Load each tenant by itself, even if the whole server could be restored
     #[arg(long)]
     logical: bool,
@@ -93,7 +93,8 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         count => count,
     };
     let plan = format!("the tenants of {group} ({tenants}) on {}", args.to);
-    let without = match args.time {
+    let until = args.time.as_ref().and_then(TimeArg::fixed);
+    let without = match until {
         Some(time) => format!("without the writes after {time}"),
         None => "without the writes that had not reached the backup store".to_owned(),
     };
@@ -113,7 +114,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         group: group.clone(),
         to_group: args.to.clone(),
         tenants: args.tenants.clone(),
-        time: args.time.map(Timestamp::to_wire),
+        time: until.map(Timestamp::to_wire),
         logical: args.logical,
         from_backups: args.from_backups,
         accept_differences: args.differences.accept_differences,
@@ -123,8 +124,8 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     let response = session.api()?.backups().recover_group(session.ask(request)).await;
     let response = response.map_err(refused(not_recovered))?.into_inner();
     let mut recovery = response.evacuation.unwrap_or_default();
-    if let Some(time) = args.time {
-        session.say(&format!("restoring to {time}"));
+    if let Some(time) = &args.time {
+        session.say(&time.explain_for_archive());
     }
     if !recovery.per_tenant_reason.is_empty() {
         session.say(&format!(

@@ -17,7 +17,7 @@ use tokio::process::Command;
 use zeroize::Zeroizing;
 
 use super::{extract, store};
-use crate::args::timestamp::Timestamp;
+use crate::args::timestamp::TimeArg;
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, col, lines, table};
 use crate::session::Session;
@@ -56,9 +56,9 @@ pub struct RestoreServer {
     /// A folder that does not exist yet
     #[arg(long, requires = "archive", value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Restore to this time, and not to the end of the archive
+    /// Restore to this time, such as '10m ago'; by default, and with `latest`, to the end of the archive
     #[arg(long, requires = "out", value_name = "TIME")]
-    time: Option<Timestamp>,
+    time: Option<TimeArg>,
     /// Print pgBackRest's configuration for the archive, with its passphrase, and restore nothing
     #[arg(long, requires = "archive", conflicts_with = "out")]
     print_config: bool,
@@ -108,6 +108,10 @@ pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Fa
     let Some(out) = &args.out else {
         return session.out(config.trim_end());
     };
+    let time = args.time.as_ref().and_then(TimeArg::fixed);
+    if time.is_some_and(|time| time.to_wire().seconds > jiff::Timestamp::now().as_second()) {
+        return Err(Failure::usage(NOT_RESTORED, "--time is in the future"));
+    }
     let target = Target::create(out, &args.run_as)?;
     let restored = tokio::select! {
         restored = target.restore(session, &args, &config) => restored,
@@ -246,7 +250,11 @@ impl Target {
             .await?;
         let (version, newest_segment) = read_info(&info)?;
         let bin_dir = find_programs(args.bin_dir.as_deref(), &version)?;
-        let time = args.time.map(|time| postgres_time(time.to_wire())).transpose()?;
+        if let Some(time) = &args.time {
+            session.say(&time.explain_for_archive());
+        }
+        let time = args.time.as_ref().and_then(TimeArg::fixed);
+        let time = time.map(|time| postgres_time(time.to_wire())).transpose()?;
 
         session.say("restoring a base backup");
         let cores = std::thread::available_parallelism().map_or(1, usize::from);

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -12,7 +12,7 @@ use reeve_local::until;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
+use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
 
 const RELEASE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -111,7 +111,7 @@ fn restores_without_a_registry(app: &Hospitals<'_>, time: &str) -> Result<()> {
     };
     let out = |name: &str| folder.path().join(name);
     let into = |name: &str| format!("{GROUP} --out {}", out(name).display());
-    app.expect(&command(&key, ""), 0, &["vn-1 vn-1."])?;
+    app.expect(&command(&key, "vn-1"), 0, &["vn-1 vn-1."])?;
     app.expect(&command(&key, "vn-1 --print-config"), 0, &["repo1-cipher-pass="])?;
     app.expect(&command(&key, "vn-9 --print-config"), 3, &["no WAL archive"])?;
     fs::write(out("wrong.key"), "07".repeat(32))?;
@@ -124,7 +124,7 @@ fn restores_without_a_registry(app: &Hospitals<'_>, time: &str) -> Result<()> {
         .to_owned();
     for (name, flags, patients) in [
         ("then", format!("--time {time}"), "100"),
-        ("last", String::new(), "7"),
+        ("last", "--time latest".to_owned(), "7"),
     ] {
         let restored = app
             .admin
@@ -184,7 +184,18 @@ fn the_wal_archive_of_release_0_1_is_restored() -> Result<()> {
             "{restored}"
         );
     }
-    let error = restore(&["--out", "later", "--time", "2099-01-01T00:00:00Z"]).unwrap_err();
+    let wal = files_below(&folder.path().join("store/instances"))?;
+    let is_eighth = |file: &&PathBuf| file.to_string_lossy().contains("/000000010000000000000008-");
+    let eighth = wal.iter().find(is_eighth).context("no such segment")?;
+    fs::rename(eighth, folder.path().join("away"))?;
+    ensure!(restore(&["--out", "gap", "--time", "latest"])?["wal_missing"] == true);
+    let error = restore(&[
+        "--out",
+        "later",
+        "--time",
+        &(time.trim().parse::<jiff::Timestamp>()? + jiff::SignedDuration::from_secs(120)).to_string(),
+    ])
+    .unwrap_err();
     ensure!(error.to_string().contains("no commit after that time"), "{error}");
     Ok(())
 }

@@ -1,14 +1,14 @@
 //! Restoring a deleted or undeleted tenant to a time before its deletion.
 
 use reeve_domain::backup::restore::CloneTenant;
-use reeve_domain::backup::{self, Kind, deleted, window};
+use reeve_domain::backup::{self, Kind, deleted, give_up, window};
 use reeve_domain::operation::{Goal, Status};
 use reeve_domain::values::Slug;
-use reeve_domain::{OperationId, Refusal, Stamp, version};
+use reeve_domain::{Command, OperationId, Refusal, Stamp, version};
 
 use super::fixture::*;
 use super::wal_archive::{archiving, at, report, send};
-use crate::fixture::TestCluster;
+use crate::fixture::{TestCluster, name};
 
 /// Tenant 1 was deleted a minute after the returned time, which its group's archive holds.
 fn after_a_deletion(cluster_version: u32, skip_backup: bool) -> (TestCluster, u64) {
@@ -55,6 +55,28 @@ fn a_deleted_tenant_is_restored_up_to_when_its_deletion_began() {
     }
     let (mut world, before) = after_a_deletion(version::BACKUPS, false);
     assert_refused(copy(&mut world, 1, before, 7), "only from a backup");
+}
+
+#[test]
+fn a_tenant_that_was_given_up_is_restored_from_its_lost_groups_archive() {
+    let mut world = archiving();
+    let start = world.now;
+    world.now += HOUR;
+    let listed = report(&world, "vn-1", &[(start, start + 1_000)]);
+    send(&mut world, listed);
+    world.say(Command::FenceGroup { group: name("vn-1") });
+    let order = |operation| {
+        backup::Command::GiveUp(give_up::GiveUp {
+            tenant: tenant(1),
+            operation,
+            etag: String::new(),
+            confirm: "cho-ray".to_owned(),
+        })
+    };
+    world.start(order).unwrap();
+    assert_refused(copy(&mut world, 1, start + 1_001, 7), "outside the window");
+    let operation = copy(&mut world, 1, start + 1_000, 7).unwrap();
+    assert_eq!(world.finish(&operation), Status::Done);
 }
 
 #[test]

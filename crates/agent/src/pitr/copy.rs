@@ -65,15 +65,16 @@ impl Pitr {
             jiff::Timestamp::now().as_microsecond(),
         );
         let (files, present) = (from.list_below(&folder).await?, to.list_below(&folder).await?);
-        check_same_repository(&from, to, &folder).await?;
+        let copy =
+            PgBackRest::configure(host, &in_copy(repository), host.work_folder().join("copy-to")).await?;
+        if INFO_FILES[..2].iter().any(|name| present.contains(*name)) {
+            // The last pass may have been interrupted before it did this.
+            give_to_postgres(to, &folder, &original).await?;
+            check_same_repository(&original, &copy).await?;
+        }
 
         let copying = copy_files(&from, to, &folder, plan(&labels, &files, &present)).await;
-        if let Some(root) = to.folder().filter(|root| root.join(&folder).exists()) {
-            let owner = fs::metadata(&original.folder)?;
-            let root = root.to_owned();
-            let giving = tokio::task::spawn_blocking(move || give(&root, &folder, &owner));
-            giving.await.map_err(archive_error)??;
-        }
+        give_to_postgres(to, &folder, &original).await?;
         match copying {
             Ok(true) => {}
             Ok(false) => return Ok(unfinished(present.contains(INFO_FILES[3]))),
@@ -81,7 +82,7 @@ impl Pitr {
             Err(error) if error.reason == Reason::Missing => return Ok(unfinished(false)),
             Err(error) => return Err(error.into()),
         }
-        self.register(&in_copy(repository), &labels, &present).await?;
+        Pitr::register(&copy, &labels, &present).await?;
         Ok(Copied {
             is_current: true,
             has_more: false,
@@ -89,13 +90,7 @@ impl Pitr {
     }
 
     /// Makes the copy's `backup.info` list the base backups that the copy holds.
-    async fn register(
-        &self,
-        copy: &WalRepository,
-        labels: &[&str],
-        present: &BTreeSet<String>,
-    ) -> Result<(), Error> {
-        let copy = PgBackRest::configure(&self.host, copy, self.host.work_folder().join("copy-to")).await?;
+    async fn register(copy: &PgBackRest, labels: &[&str], present: &BTreeSet<String>) -> Result<(), Error> {
         let unlisted = |bases: &[Base]| {
             let is_listed = |label: &&str| bases.iter().any(|base| base.label == *label);
             labels.iter().copied().find(|label| !is_listed(label))
@@ -227,19 +222,43 @@ async fn copy_files(from: &Store, to: &Store, folder: &str, plan: Plan<'_>) -> R
     Ok(true)
 }
 
-/// A repository that was created again has other keys, and its files would be unreadable in the copy.
-async fn check_same_repository(from: &Store, to: &Store, folder: &str) -> Result<(), Error> {
-    let (mut original, mut copy) = (Vec::new(), Vec::new());
-    for name in &INFO_FILES[..2] {
-        original.extend(from.read(&format!("{folder}/{name}")).await?);
-        copy.extend(to.read(&format!("{folder}/{name}")).await?);
-    }
-    match copy.is_empty() || copy.iter().any(|info| original.contains(info)) {
+/// A repository that was created again has another key, and its files would be unreadable in the copy.
+async fn check_same_repository(original: &PgBackRest, copy: &PgBackRest) -> Result<(), Error> {
+    match wal_key(original).await? == wal_key(copy).await? {
         true => Ok(()),
-        false => Err(archive_error(format!(
-            "the copy holds another repository in {folder}; move that away"
-        ))),
+        false => Err(archive_error(
+            "the copy holds another repository of this name; move that away",
+        )),
     }
+}
+
+/// The info files cannot be compared as they are stored: each base backup encrypts them anew.
+async fn wal_key(repository: &PgBackRest) -> Result<String, Error> {
+    let mut outcome = Err(archive_error("archive.info holds no key"));
+    for name in &INFO_FILES[..2] {
+        match repository.run(&["repo-get", name]).await {
+            Ok(info) => {
+                if let Some(key) = info.lines().find(|line| line.starts_with("cipher-pass=")) {
+                    return Ok(key.to_owned());
+                }
+            }
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}
+
+async fn give_to_postgres(to: &Store, folder: &str, original: &PgBackRest) -> Result<(), Error> {
+    let Some(root) = to.folder().filter(|root| root.join(folder).exists()) else {
+        return Ok(());
+    };
+    let (root, folder, owner) = (
+        root.to_owned(),
+        folder.to_owned(),
+        fs::metadata(&original.folder)?,
+    );
+    let giving = tokio::task::spawn_blocking(move || give(&root, &folder, &owner));
+    Ok(giving.await.map_err(archive_error)??)
 }
 
 /// Gives a repository to PostgreSQL's user, as pgBackRest would have created it.

@@ -1,7 +1,7 @@
 //! The test of a store before it is added, and a second store that gets a copy.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -114,6 +114,19 @@ async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str
         &["passed"],
     )?;
     app.open_window("hue").await?;
+    until("the first base backup to be copied", TIMEOUT, async || {
+        pgbackrest(app, "copy-to", "info")
+            .await
+            .map(|info| info.contains("full backup").then_some(()))
+    })
+    .await?;
+    // The agent would take the next one tomorrow.
+    pgbackrest(
+        app,
+        "archive",
+        "backup --type=diff --exclude=log/ --exclude=reeve_server.key",
+    )
+    .await?;
     app.admit("hue", 1).await?;
     let (backed_up, backup) = (app.digest("hue").await?, app.back_up("hue").await?);
     app.admit("hue", 1).await?;
@@ -137,6 +150,10 @@ async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str
             .context("no copy")?;
         ensure!(
             status.pending_backups + status.pending_archives == 0,
+            "{status:?}"
+        );
+        ensure!(
+            pgbackrest(app, "copy-to", "info").await?.contains("diff backup"),
             "{status:?}"
         );
         Ok(holds(&format!("{segment}-"))?.then_some(()))
@@ -169,6 +186,18 @@ async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str
     ensure!(app.back_up("hue").await?.store == "far");
     app.expect(&format!("backup verify hue {}", backup.id), 0, &[])
         .map(drop)
+}
+
+/// Runs pgBackRest as PostgreSQL's user, with one of the agent's configurations.
+async fn pgbackrest(app: &Hospitals<'_>, config: &str, args: &str) -> Result<String> {
+    let data_dir = app.as_superuser("postgres", "SHOW data_directory").await?;
+    let owner = fs::metadata(&data_dir)?;
+    let mut command = tokio::process::Command::new("pgbackrest");
+    command.arg(format!("--config={data_dir}.reeve/{config}/pgbackrest.conf"));
+    command.arg("--stanza=reeve").args(args.split(' '));
+    let output = command.uid(owner.uid()).gid(owner.gid()).output().await?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 fn folder(app: &Hospitals<'_>, name: &str, mode: u32) -> Result<PathBuf> {

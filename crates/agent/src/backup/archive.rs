@@ -144,6 +144,13 @@ impl<'a> Archive<'a> {
             };
         }
         let [kind] = self.bytes().await?;
+        if kind == 0 && self.expected.is_empty() {
+            // `pg_dump > FILE` may append a second table of contents.
+            while self.fill().await? {
+                self.current.clear();
+            }
+            return Ok(None);
+        }
         let id = self.int().await?;
         self.expected.remove(&id);
         match kind {

@@ -21,7 +21,8 @@ pub(super) fn copy_custom(
 ) -> io::Result<()> {
     let with_data = entries.iter().filter(|entry| entry.has_data);
     let mut pending: HashMap<i64, &Entry> = with_data.map(|entry| (entry.id, entry)).collect();
-    while let Some(&block) = reader.fill_buf()?.first() {
+    while !pending.is_empty() {
+        let block = *reader.fill_buf()?.first().ok_or_else(cut_short)?;
         reader.consume(1);
         let entry = pending.remove(&toc::int(&mut reader)?).ok_or_else(toc::damaged)?;
         writer.begin(block, entry.id)?;
@@ -45,7 +46,8 @@ pub(super) fn copy_custom(
             _ => return Err(toc::damaged()),
         }
     }
-    pending.is_empty().then_some(()).ok_or_else(cut_short)
+    // `pg_dump > FILE` may append a second table of contents. A failed pg_dump or gzip shows only at the end.
+    io::copy(&mut reader, &mut io::sink()).map(drop)
 }
 
 pub(super) fn copy_files(

@@ -56,7 +56,6 @@ fn upgrade(world: &mut TestCluster, agent: &str) {
     let agent = name(agent);
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.steps.insert(CAPABILITY.to_owned());
-    facts.schemas.get_or_insert_default();
     world
         .say(Command::ReportMember(ReportMember { agent, facts }))
         .outcome

@@ -6,12 +6,13 @@ use std::io;
 use super::invalid;
 
 /// PostgreSQL's name for each encoding, then the label of the same one, or of a superset, in `encoding_rs`.
+/// The Korean ones and EUC_CN are left out, because its tables for them differ from PostgreSQL's.
 const NAMES: &str = "UTF8=utf-8 SQL_ASCII=utf-8 LATIN1=iso-8859-1 LATIN2=iso-8859-2 LATIN3=iso-8859-3 LATIN4=iso-8859-4 \
     LATIN5=iso-8859-9 LATIN6=iso-8859-10 LATIN7=iso-8859-13 LATIN8=iso-8859-14 LATIN9=iso-8859-15 LATIN10=iso-8859-16 \
     ISO_8859_5=iso-8859-5 ISO_8859_6=iso-8859-6 ISO_8859_7=iso-8859-7 ISO_8859_8=iso-8859-8 KOI8R=koi8-r WIN866=ibm866 \
     WIN874=windows-874 WIN1250=windows-1250 WIN1251=windows-1251 WIN1252=windows-1252 WIN1253=windows-1253 \
     WIN1254=windows-1254 WIN1255=windows-1255 WIN1256=windows-1256 WIN1257=windows-1257 WIN1258=windows-1258 \
-    EUC_JP=euc-jp SJIS=shift_jis EUC_KR=euc-kr UHC=euc-kr EUC_CN=gbk GBK=gbk";
+    EUC_JP=euc-jp SJIS=shift_jis GBK=gbk";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Encoding {

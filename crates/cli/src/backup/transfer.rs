@@ -25,6 +25,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the agent's own reason for ending a transfer is waited for.
 const REASON_TIMEOUT: Duration = Duration::from_secs(20);
+const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) type Connection = TlsStream<TcpStream>;
 
@@ -73,6 +74,8 @@ pub(super) async fn run(
         .operations()
         .cancel_operation(session.ask(request))
         .await;
+    // An import holds its slug until it is undone, and the user may repeat the command at once.
+    let _ = tokio::time::timeout(UNDO_TIMEOUT, wait::quietly(session, operation)).await;
     Err(failure)
 }
 

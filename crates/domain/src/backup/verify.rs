@@ -137,7 +137,10 @@ pub(super) fn record_restore(state: &mut State, at: Stamp, operation: &Operation
     // A step that fails is the last one that was tried.
     let mut tried = operation.steps.iter().filter(|step| step.attempt > 0);
     let last = tried.rfind(|step| step.goal != Goal::ProveAbsence);
-    let load_failed = failure.is_some() && last.is_some_and(|step| step.goal == Goal::LoadDatabase);
+    // These say nothing about the backup.
+    let is_outage = ["BACKUP_STORE", "CREDENTIAL", "NO_SPACE"].contains(&operation.reason.as_str());
+    let load_failed =
+        failure.is_some() && !is_outage && last.is_some_and(|step| step.goal == Goal::LoadDatabase);
     let tenant = former::current_id(state, tenant).clone();
     super::edit(state, &tenant, |catalog| {
         if let Some(known) = catalog

@@ -30,9 +30,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
 /// How far the registry's clock may be ahead of this host's.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
-/// Whether the database `$1` exists, and when the last replayed transaction ended.
-const RECOVERED: &str = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1), \
-    (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000000)::int8";
+const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)";
 
 /// A scratch server that holds the database. It is removed after this is dropped.
 pub(crate) struct Recovered {
@@ -166,6 +164,9 @@ impl Recovery<'_> {
             )));
         }
         let (run, base) = self.choose(&listing)?;
+        if self.target.is_none() {
+            self.check_complete(&listing, run).await?;
+        }
         let is_there = slot
             .complete
             .as_ref()
@@ -176,7 +177,7 @@ impl Recovery<'_> {
             slot.complete = is_shared.then(|| (repository, run.last, Instant::now()));
         }
         let mut session = connect(&scratch::server(self.host).options("ctl_agent", "postgres")).await?;
-        let (exists, last_commit): (bool, Option<i64>) = sqlx::query_as(RECOVERED)
+        let exists: bool = sqlx::query_scalar(EXISTS)
             .bind(self.database)
             .fetch_one(&mut session)
             .await?;
@@ -192,7 +193,7 @@ impl Recovery<'_> {
         Ok(self
             .target
             .map(Timestamp::as_microsecond)
-            .or(last_commit)
+            .or(slot.last_commit)
             .unwrap_or(base.usable_from))
     }
 
@@ -232,6 +233,24 @@ impl Recovery<'_> {
                 .is_none_or(|target| base.usable_from <= target.as_microsecond())
         });
         found.ok_or_else(|| wal_missing("no base backup from before that time is in the store with its WAL"))
+    }
+
+    /// PostgreSQL would take a gap for the end of the archive, and silently lose the commits after it.
+    async fn check_complete(&self, listing: &Listing, run: &Run) -> Result<(), Error> {
+        let Some(gap) = run.gap else {
+            return Ok(());
+        };
+        let last_commit = self.pgbackrest.last_commit(run, &listing.history).await?;
+        // Replay stops only at a commit that is later than its target.
+        let latest = last_commit.and_then(|micros| Timestamp::from_microsecond(micros - 1).ok());
+        let by_time = latest.map(|time| format!(", or give up what follows the gap with --time {time}"));
+        Err(Error::permanent(
+            "WAL_MISSING",
+            format!(
+                "WAL segment {gap} is not in the store, although later ones are; put it back, use --from-backups{}",
+                by_time.unwrap_or_default()
+            ),
+        ))
     }
 
     /// For a time, only the tenant's databases are restored. A lost group's tenants share one recovery of all.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use rustix::process::{Pid, Signal, kill_process};
+use sqlx::Connection;
 use tokio::process::{Child, ChildStdin};
 use tokio::time::Instant;
 use tracing::warn;
@@ -18,7 +19,7 @@ use crate::backup::dump::Server;
 use crate::executor::progress::Progress;
 use crate::guard;
 use crate::postgres::config::files::quote_setting;
-use crate::postgres::{Error, Instance};
+use crate::postgres::{Error, Instance, connect};
 
 const POLL: Duration = Duration::from_millis(100);
 const CLEAN_EVERY: Duration = Duration::from_secs(1);
@@ -27,6 +28,8 @@ const KEEP_FOR: Duration = Duration::from_secs(300);
 const LOG_TAIL_BYTES: u64 = 64 << 10;
 /// It only names the socket.
 const PORT: u16 = 1;
+
+const LAST_COMMIT: &str = "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000000)::int8";
 
 /// Stops the server when the agent's end of its standard input closes, also if the agent is killed.
 const WATCHED: &str = r#"exec 3<&0; (read -r _ <&3; kill -QUIT 0) & exec "$0" -D "$1" 3<&- </dev/null"#;
@@ -51,6 +54,8 @@ pub(super) struct Slot {
     /// False at first: an earlier agent may have left files.
     is_clean: bool,
     process: Option<(Child, Option<ChildStdin>)>,
+    /// When the last replayed transaction ended, in microseconds since the Unix epoch.
+    pub(super) last_commit: Option<i64>,
     /// The server holds every database of this repository up to this segment, and was last wanted then.
     pub(super) complete: Option<(String, Segment, Instant)>,
 }
@@ -166,9 +171,34 @@ impl Slot {
         target: Option<jiff::Timestamp>,
         progress: &Progress,
     ) -> Result<(), Failure> {
+        configure(host, timeline, target).map_err(Failure::Other)?;
+        self.start(host, progress).await?;
+        self.checkpoint_and_crash(host, progress)
+            .await
+            .map_err(Failure::Other)?;
+        self.start(host, progress).await
+    }
+
+    /// Replay ends by resetting unlogged relations from their init forks on disk. It has not flushed the fork of a sequence
+    /// that the WAL created, so that sequence is unreadable. Crash recovery after a checkpoint resets it again.
+    async fn checkpoint_and_crash(&mut self, host: &Instance, progress: &Progress) -> Result<(), Error> {
+        let mut session = connect(&server(host).options("ctl_agent", "postgres")).await?;
+        self.last_commit = sqlx::query_scalar(LAST_COMMIT).fetch_one(&mut session).await?;
+        sqlx::raw_sql("CHECKPOINT").execute(&mut session).await?;
+        session.close().await?;
+        progress.keep_alive();
+        if let Some((mut child, input)) = self.process.take() {
+            // The watcher then sends SIGQUIT.
+            drop(input);
+            child.wait().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the server accepts sessions.
+    async fn start(&mut self, host: &Instance, progress: &Progress) -> Result<(), Failure> {
         let log = folder(host).join("postgres.log");
-        let started = configure(host, timeline, target).and_then(|()| self.spawn(host, &log));
-        started.map_err(Failure::Other)?;
+        self.spawn(host, &log).map_err(Failure::Other)?;
         let (pid_file, mut log_bytes) = (data_dir(host).join("postmaster.pid"), 0);
         while self.is_running() {
             let status = fs::read_to_string(&pid_file).unwrap_or_default();

@@ -3,17 +3,18 @@
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use clap::Args;
 use reeve_domain::backup::wal_archive::passphrase_purpose;
 use reeve_storage::envelope::DerivationKey;
 use reeve_storage::store::Location;
+use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{Connection, PgConnection};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use zeroize::Zeroizing;
 
 use super::{extract, store};
@@ -308,15 +309,44 @@ impl Target {
         // PostgreSQL would take a store that is down for the end of the archive. Only exit code 1 means that.
         let fetch = "pgbackrest --config=\"$(pwd -P)/../pgbackrest.conf\" --stanza=reeve --pg1-path=\"$(pwd -P)\" \
             archive-get %f %p || exit $(($? == 1 ? 1 : 255))";
-        let log_path = self.folder.join("recovery.log");
+        let mut options = vec![
+            format!("--restore_command={fetch}"),
+            "--recovery_target_action=promote".to_owned(),
+        ];
+        options.extend(time.map(|time| format!("--recovery_target_time={time}")));
+        let server = self.start(bin_dir, &options, "recovery.log").await?;
+        let options = PgConnectOptions::new_without_pgpass()
+            .socket(&self.folder)
+            .port(5432);
+        let options = options
+            .username(SUPERUSER)
+            .database("postgres")
+            .ssl_mode(PgSslMode::Disable);
+        let mut connection = PgConnection::connect_with(&options).await.map_err(failed)?;
+        let restored = sqlx::query_as(RESTORED)
+            .fetch_one(&mut connection)
+            .await
+            .map_err(failed)?;
+        // An unlogged sequence that the WAL created is unreadable until crash recovery resets it from its flushed init fork.
+        sqlx::raw_sql("CHECKPOINT")
+            .execute(&mut connection)
+            .await
+            .map_err(failed)?;
+        connection.close().await.map_err(failed)?;
+        stop(server, Signal::QUIT).await?;
+        let server = self.start(bin_dir, &[], "restart.log").await?;
+        match stop(server, Signal::INT).await?.success() {
+            true => Ok(restored),
+            false => Err(failed("PostgreSQL did not shut down cleanly")),
+        }
+    }
+
+    /// Waits until PostgreSQL accepts sessions.
+    async fn start(&self, bin_dir: &Path, options: &[String], log_name: &str) -> Result<Child, Failure> {
+        let log_path = self.folder.join(log_name);
         let log = fs::File::create(&log_path).map_err(failed)?;
         let mut command = self.command(&bin_dir.join("postgres"));
-        command.arg("-D").arg(self.folder.join("data"));
-        command.args([
-            &format!("--restore_command={fetch}"),
-            "--recovery_target_action=promote",
-        ]);
-        command.args(time.map(|time| format!("--recovery_target_time={time}")));
+        command.arg("-D").arg(self.folder.join("data")).args(options);
         command.stdout(log.try_clone().map_err(failed)?).stderr(log);
         let mut server = command.spawn().map_err(failed)?;
         let pid_file = self.folder.join("data/postmaster.pid");
@@ -334,29 +364,7 @@ impl Target {
             }
             tokio::time::sleep(POLL).await;
         }
-        let options = PgConnectOptions::new_without_pgpass()
-            .socket(&self.folder)
-            .port(5432);
-        let options = options
-            .username(SUPERUSER)
-            .database("postgres")
-            .ssl_mode(PgSslMode::Disable);
-        let mut connection = PgConnection::connect_with(&options).await.map_err(failed)?;
-        let restored = sqlx::query_as(RESTORED)
-            .fetch_one(&mut connection)
-            .await
-            .map_err(failed)?;
-        connection.close().await.map_err(failed)?;
-        if let Some(pid) = server
-            .id()
-            .and_then(|id| rustix::process::Pid::from_raw(id.try_into().ok()?))
-        {
-            rustix::process::kill_process(pid, rustix::process::Signal::INT).map_err(failed)?;
-        }
-        match server.wait().await.map_err(failed)?.success() {
-            true => Ok(restored),
-            false => Err(failed("PostgreSQL did not shut down cleanly")),
-        }
+        Ok(server)
     }
 
     async fn pgbackrest(&self, args: &[String]) -> Result<String, Failure> {
@@ -403,6 +411,13 @@ impl Target {
         let (uid, gid) = self.owner.unzip();
         chown(path, uid, gid).map_err(failed)
     }
+}
+
+async fn stop(mut server: Child, signal: Signal) -> Result<ExitStatus, Failure> {
+    if let Some(pid) = server.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+        kill_process(pid, signal).map_err(failed)?;
+    }
+    server.wait().await.map_err(failed)
 }
 
 /// From `pgbackrest info`: PostgreSQL's major version, and the position at which the newest WAL segment begins.

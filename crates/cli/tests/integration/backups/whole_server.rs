@@ -21,6 +21,7 @@ const RELEASE: &str = concat!(
 const TARGET: &str = "eu-1";
 /// A load would give the table another file.
 const FILE: &str = "SELECT pg_relation_filepath('patient')";
+const TICKET: &str = "SELECT nextval('public.ticket')";
 const PATIENTS: &str = "SELECT count(*) FROM patient";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -32,6 +33,13 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
         app.onboard_movable(slug).await?;
     }
     app.open_window("hue").await?;
+    // After the base backup, so that replay creates it.
+    let database = app.admin.json("tenant get hue", 0)?["id"]
+        .as_str()
+        .context("no id")?
+        .to_owned();
+    let sequence = format!("SET ROLE {database}_ddl; CREATE UNLOGGED SEQUENCE ticket");
+    app.as_superuser(&database, &sequence).await?;
     let mut expected = Vec::new();
     for slug in ["hue", "vinh"] {
         expected.push((slug, app.digest(slug).await?, app.sql(slug, FILE).await?));
@@ -40,8 +48,10 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     app.sql("hue", "DELETE FROM patient WHERE id > 7").await?;
     app.expect("secret rotate vinh --leaked", 0, &[])?;
     app.expect("tenant delete gone --no-backup --confirm gone", 0, &[])?;
-    app.onboard_movable("late").await?;
     let switch = "SELECT pg_walfile_name(pg_switch_wal() - 1)";
+    let before_last = app.as_superuser("postgres", switch).await?;
+    app.wait_archived(&before_last).await?;
+    app.onboard_movable("late").await?;
     app.wait_archived(&app.as_superuser("postgres", switch).await?)
         .await?;
     fleet.lose_host(GROUP)?;
@@ -49,7 +59,17 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
 
     restores_without_a_registry(&app, &time).context("offline")?;
 
-    let recover = format!("group recover {GROUP} --to {TARGET} --confirm {GROUP} --time");
+    let recover = format!("group recover {GROUP} --to {TARGET} --confirm {GROUP}");
+    let wal = files_below(&fleet.backup_dir("vn").join("instances"))?;
+    let hidden = wal
+        .iter()
+        .find(|file| file.to_string_lossy().contains(&format!("/{before_last}-")));
+    let (hidden, aside) = (hidden.context("no such segment")?, fleet.dir().join("segment"));
+    fs::rename(hidden, &aside)?;
+    app.expect(&recover, 8, &["WAL_MISSING", &before_last, "--time 20"])?;
+    fs::rename(&aside, hidden)?;
+
+    let recover = format!("{recover} --time");
     app.expect(
         &format!("{recover} 2020-01-01T00:00:00Z"),
         2,
@@ -80,6 +100,7 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
         app.expect_sql(slug, FILE, &file).await?;
         app.admit(slug, 1).await?;
     }
+    ensure!(target.ask(&database, TICKET).await? == "1");
     let left = "SELECT count(*), (SELECT count(*) FROM pg_roles WHERE rolname ~ '^t_') FROM pg_database WHERE datname ~ '^t_'";
     let left = target.ask("postgres", left).await?;
     ensure!(left == "2|10", "databases and roles: {left}");
@@ -131,6 +152,7 @@ fn restores_without_a_registry(app: &Hospitals<'_>, time: &str) -> Result<()> {
             .json(&command(&key, &format!("{} {flags}", into(name))), 0)?;
         ensure!(restored["wal_missing"] == false && !out(name).join("pgbackrest.conf").exists());
         ensure!(ask(&restored, &hue, PATIENTS)? == patients, "{restored}");
+        ensure!(ask(&restored, &hue, TICKET)? == "1", "{restored}");
     }
     app.expect(&command(&key, &into("last")), 2, &["cannot be created"])?;
     ensure!(out("last/data/PG_VERSION").exists());

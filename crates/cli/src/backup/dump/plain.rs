@@ -12,7 +12,8 @@ use super::writer::{LARGE_OBJECTS_BLOCK, ROWS_BLOCK, Writer};
 use super::{Encoding, invalid, names};
 
 /// What only prepares psql's session, or what `pg_restore` does by itself.
-const SKIPPED: &str = "begin|commit|start transaction|reset|set session authorization|set role|set statement_timeout|\
+const SKIPPED: &str = "begin|commit|analyze|vacuum|\
+    start transaction|reset|set session authorization|set role|set statement_timeout|\
     set lock_timeout|set idle_in_transaction_session_timeout|set transaction_timeout|set check_function_bodies|\
     set xmloption|set client_min_messages|set row_security|set escape_string_warning|set default_table_access_method|\
     set session_replication_role|select pg_catalog . lo_unlink|select * from pg_catalog . pg_restore_relation_stats|\

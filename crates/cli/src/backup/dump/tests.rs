@@ -189,6 +189,17 @@ fn statements_without_comments_are_sorted_into_sections() {
 }
 
 #[test]
+fn maintenance_statements_are_left_out() {
+    let dump = "CREATE TABLE a (x text);\nANALYZE a;\nVACUUM FULL a;\n";
+    let archive = written(open(dump, None)).unwrap();
+    assert!(
+        contains(&archive, b"CREATE TABLE a")
+            && !contains(&archive, b"ANALYZE")
+            && !contains(&archive, b"VACUUM")
+    );
+}
+
+#[test]
 fn what_is_not_a_dump_of_one_database_is_refused_with_its_line() {
     let table = "CREATE TABLE a (x text);\n";
     for (rest, why) in [

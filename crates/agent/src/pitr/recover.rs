@@ -12,7 +12,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::continuity::{Base, Run};
+use super::continuity::{Base, Run, Segment};
 use super::copy::Sources;
 use super::listing::Listing;
 use super::pgbackrest::PgBackRest;
@@ -54,6 +54,8 @@ struct Recovery<'a> {
     /// `None`: the whole server, which is then not shared with other steps.
     database: Option<&'a str>,
     target: Option<Timestamp>,
+    /// The store has a copy, which is read next if this fails.
+    has_copy: bool,
     progress: &'a Progress,
 }
 
@@ -99,6 +101,7 @@ impl Pitr {
                     pgbackrest: PgBackRest::configure(host, repository, scratch::folder(host)).await?,
                     database,
                     target,
+                    has_copy: repository.copy.is_some(),
                     progress,
                 };
                 recovery.run(&mut slot, name_of(repository)).await
@@ -164,8 +167,10 @@ impl Recovery<'_> {
             )));
         }
         let (run, base) = self.choose(&listing)?;
-        if self.target.is_none() {
-            self.check_complete(&listing, run).await?;
+        // PostgreSQL would take a gap for the end of the archive, and silently lose the commits after it.
+        let gap = run.gap.filter(|_| self.target.is_none());
+        if let Some(gap) = gap.filter(|_| self.has_copy) {
+            return Err(cut_short(gap, None));
         }
         let is_there = slot
             .complete
@@ -175,6 +180,9 @@ impl Recovery<'_> {
         if !(is_there && is_shared && slot.is_running()) {
             self.restore_and_replay(slot, &listing, run, base).await?;
             slot.complete = is_shared.then(|| (repository, run.last, Instant::now()));
+        }
+        if let Some(gap) = gap {
+            return Err(cut_short(gap, slot.last_commit));
         }
         let mut session = connect(&scratch::server(self.host).options("ctl_agent", "postgres")).await?;
         let exists: bool = sqlx::query_scalar(EXISTS)
@@ -233,24 +241,6 @@ impl Recovery<'_> {
                 .is_none_or(|target| base.usable_from <= target.as_microsecond())
         });
         found.ok_or_else(|| wal_missing("no base backup from before that time is in the store with its WAL"))
-    }
-
-    /// PostgreSQL would take a gap for the end of the archive, and silently lose the commits after it.
-    async fn check_complete(&self, listing: &Listing, run: &Run) -> Result<(), Error> {
-        let Some(gap) = run.gap else {
-            return Ok(());
-        };
-        let last_commit = self.pgbackrest.last_commit(run, &listing.history).await?;
-        // Replay stops only at a commit that is later than its target.
-        let latest = last_commit.and_then(|micros| Timestamp::from_microsecond(micros - 1).ok());
-        let by_time = latest.map(|time| format!(", or give up what follows the gap with --time {time}"));
-        Err(Error::permanent(
-            "WAL_MISSING",
-            format!(
-                "WAL segment {gap} is not in the store, although later ones are; put it back, use --from-backups{}",
-                by_time.unwrap_or_default()
-            ),
-        ))
     }
 
     /// For a time, only the tenant's databases are restored. A lost group's tenants share one recovery of all.
@@ -327,6 +317,17 @@ impl Recovery<'_> {
             None => self.pgbackrest.copy_on_idle_host(&args, advance).await,
         }
     }
+}
+
+fn cut_short(gap: Segment, last_commit: Option<i64>) -> Error {
+    // Replay stops only at a commit that is later than its target.
+    let latest = last_commit.and_then(|micros| Timestamp::from_microsecond(micros - 1).ok());
+    let latest = latest.map_or("and an earlier time".to_owned(), |time| time.to_string());
+    let why = format!(
+        "WAL segment {gap} is not in the store, although later ones are; put it back, use --from-backups, \
+         or give up what follows it with --time {latest}"
+    );
+    Error::permanent("WAL_MISSING", why)
 }
 
 fn wal_missing(why: &str) -> Error {

@@ -120,6 +120,7 @@ fn report() -> RpcSpec {
             ("report.database_loaded.*", ANY),
             ("report.schema_changed.*", ANY),
             ("report.drift_checked.*", ANY),
+            ("report.server_replaced.*", ANY),
         ],
     }
 }

@@ -118,6 +118,7 @@ fn of_a_group() -> [RpcSpec; 4] {
             vec![
                 ("to_group", NEVER),
                 ("tenants", FieldKind::Many(2_000)),
+                ("tenants[]", NEVER),
                 ("time", FieldKind::Length(is_time)),
                 ("logical", ANY),
                 ("accept_differences", ANY),

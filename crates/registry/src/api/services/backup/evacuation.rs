@@ -48,8 +48,8 @@ pub(super) async fn recover(
     if wire.tenants.len() > CAPACITY_DEFAULT as usize {
         return Err(BadField::new("tenants", format!("must name at most {CAPACITY_DEFAULT}")).into());
     }
-    for text in &wire.tenants {
-        lookup::check_short_text("tenants", text)?;
+    for (index, text) in wire.tenants.iter().enumerate() {
+        lookup::check_short_text(&format!("tenants[{index}]"), text)?;
     }
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::decide(&state, &call.caller, call.action(), None)?;

@@ -175,7 +175,7 @@ fn a_person_brings_a_hospital_in_looks_at_it_and_takes_it_out() {
         .split_whitespace()
         .find(|word| word.starts_with("op_"))
         .unwrap();
-    assert!(dev.ok(&["op", "get", id]).contains("create_database"));
+    assert!(dev.ok(&["op", "get", id]).contains("create database"));
     dev.ok(&["op", "wait", id]);
     dev.ok(&["op", "watch", id]);
     assert!(

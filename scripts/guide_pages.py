@@ -90,6 +90,7 @@ TENANT_IN_USE = (
             "my-clinic.dump": "cho-ray.dump",
             "--channel clinic": "--channel app",
             "--dbname scratch": "--file scratch.sql",
+            "b_0123456789abcdef": "$(reeve backup ls cho-ray -o json | jq -r '.backups[-1].id')",
         },
         before={
             "--time 2026": "eventually can_restore_now",

@@ -10,7 +10,6 @@ import subprocess
 import sys
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -18,7 +17,6 @@ from guide_pages import FLEETS, HELPERS, Fleet, Page
 
 ROOT = Path(__file__).resolve().parent.parent
 TIMEOUT_S = 600
-FLEETS_AT_ONCE = 3
 END_OF_OUTPUT = "--- end of command ---"
 BLOCK = r"^ *```(?P<kind>console|sh)\n(?P<block>.*?)^ *```"
 TASK_TABLE = r"^\| Task \| Command \|\n(?P<table>(?:\|[^\n]*\n)+)"
@@ -143,10 +141,8 @@ def check_fleet(fleet: Fleet, programs: Path) -> None:
 def main() -> None:
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    with ThreadPoolExecutor(FLEETS_AT_ONCE) as pool:
-        checks = [pool.submit(check_fleet, fleet, Path(sys.argv[1]).resolve()) for fleet in FLEETS]
-    for check in checks:
-        check.result()
+    for fleet in FLEETS:
+        check_fleet(fleet, Path(sys.argv[1]).resolve())
 
 
 if __name__ == "__main__":

@@ -98,6 +98,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                 ("tenant.id", NEVER),
                 // Read when there is no id.
                 ("tenant.slug", FieldKind::Unread),
+                ("tenant.database_settings{}", FieldKind::Unread),
                 (
                     "tenant.display_name",
                     FieldKind::Text(|text| !text.is_empty() && is_line(text, 200)),

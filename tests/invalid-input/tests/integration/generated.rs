@@ -44,7 +44,10 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
             "{name}: {missing:?} is in no part of the table"
         );
         for spec in own {
-            spec.hold(&spec.own(&paths))?;
+            if let Err(error) = spec.hold(&spec.own(&paths)) {
+                tally.faults.push(error.to_string());
+                continue;
+            }
             let mut asking = RpcRunner {
                 channel: world.channel(spec.who)?,
                 method: &method,

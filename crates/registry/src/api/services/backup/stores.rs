@@ -28,7 +28,7 @@ pub(super) async fn get_check(
     policy::authorize_role(&state, &call.caller, call.action())?;
     let missing = || {
         error::refusal(&Refusal::StoreNotFound(format!(
-            "store {name} is not being tested"
+            "store {name} is not being tested; run `reeve backup store add` to test it"
         )))
     };
     let check = state.store_checks.get(&name).ok_or_else(missing)?;

@@ -161,12 +161,21 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
 }
 
 /// Whether a group is fenced and none of its agents reports. False if that cannot be read.
+///
+/// An agent may have stopped a moment ago, so this waits until one reports or all have been silent for long enough.
 pub(crate) async fn is_lost(session: &Session, group: &str) -> bool {
-    let is_silent =
-        |group: &v1::Group| silence(group).is_none_or(|time| time >= Duration::from_millis(AGENT_SILENT_MS));
-    get(session, group)
-        .await
-        .is_ok_and(|group| group.fenced && is_silent(&group))
+    let mut before = Duration::ZERO;
+    while let Ok(group) = get(session, group).await
+        && group.fenced
+    {
+        match silence(&group) {
+            Some(time) if time < before => break,
+            Some(time) if time < Duration::from_millis(AGENT_SILENT_MS) => before = time,
+            _ => return true,
+        }
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    }
+    false
 }
 
 /// Since a member last reported. `None` if none has reported to the registry's present leader.

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use reeve_local::until;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
+use super::fixture::{GROUP, Hospitals, files_below, small_fleet};
 
 const RELEASE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -106,11 +105,7 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     ensure!(left == "2|10", "databases and roles: {left}");
 
     let delete = "tenant delete late --no-backup --confirm late";
-    until("the lost agent's silence", TIMEOUT, async || {
-        app.expect(&format!("{delete} --dry-run"), 0, &["lost group"])
-            .map(Some)
-    })
-    .await?;
+    app.expect(&format!("{delete} --dry-run"), 0, &["lost group"])?;
     app.expect(delete, 0, &["gives up late"])?;
     app.onboard("eu", &["late"]).await?;
     app.expect("isolation scan --all", 0, &[])?;

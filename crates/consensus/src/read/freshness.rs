@@ -196,17 +196,17 @@ mod tests {
     }
 
     #[test]
-    fn a_word_is_as_old_as_the_clock_in_it() {
+    fn a_contact_is_as_old_as_the_clock_reading_that_it_echoes() {
         let freshness = Freshness::new();
         freshness.record_contact(1, 10, 0, 0);
         freshness.record_contact(1, 10, 0, freshness.start_ms - 1);
         freshness.record_contact(1, 10, 0, freshness.clock_ms() + 60_000);
         assert_eq!(freshness.staleness(10), None, "a clock that this node never had");
-        let started = Instant::now();
         let clock_ms = freshness.clock_ms();
         std::thread::sleep(Duration::from_millis(30));
         freshness.record_contact(1, 10, 50, clock_ms);
         let age = freshness.staleness(10).unwrap();
-        assert!(age >= started.elapsed() + Duration::from_millis(48), "{age:?}");
+        // The 30 ms of sleep and the 50 ms that the leader reported, less rounding.
+        assert!(age >= Duration::from_millis(78), "{age:?}");
     }
 }

@@ -142,6 +142,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         | Goal::RetireLogin
         | Goal::CloseDoors
         | Goal::FreezeWrites
+        | Goal::ConfirmFreeze
         | Goal::RetireDatabase
         | Goal::DropDatabase
         | Goal::DropRoles

@@ -158,6 +158,7 @@ pub async fn forward(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::RetireLogin => rotate::retire(context).await,
         Goal::CloseDoors => hba::close(context).await,
         Goal::FreezeWrites => relocate::freeze(context).await,
+        Goal::ConfirmFreeze => relocate::confirm_freeze(context).await,
         Goal::RetireDatabase => relocate::retire(context).await,
         Goal::AdoptDatabase => adopt::adopt(context).await,
         Goal::RestoreServer | Goal::ReplaceServer => Box::pin(backup::forward(context)).await,
@@ -195,7 +196,7 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::PrepareLogin => rotate::take_back(context).await,
         Goal::ChangeSchema => change_schema::undo(context).await,
         Goal::CheckDrift => drift::undo(context).await,
-        Goal::Migrate | Goal::Seed | Goal::Probe | Goal::Audit => {
+        Goal::Migrate | Goal::Seed | Goal::Probe | Goal::Audit | Goal::ConfirmFreeze => {
             Ok(Outcome::AlreadyTrue(Proof::of("nothing to undo")))
         }
         Goal::ProveAbsence => absence::prove(context).await,

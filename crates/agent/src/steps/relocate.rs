@@ -1,4 +1,5 @@
-//! The steps of a move that run on the group that the tenant leaves: `freeze_writes` and `retire_database`.
+//! The steps of a move that run on the group that the tenant leaves: `freeze_writes`, `confirm_freeze` and
+//! `retire_database`.
 
 use std::time::Duration;
 
@@ -28,6 +29,16 @@ const ADD_TRIGGERS: [&str; 3] = [
      FOR EACH STATEMENT EXECUTE FUNCTION pg_catalog.reeve_refuse_write()', one); END LOOP; END $$",
     "UPDATE pg_trigger SET tgisinternal = true WHERE tgfoid = 'pg_catalog.reeve_refuse_write'::regproc",
 ];
+/// Keeps the list of tables and materialized views in a comment, which standbys get too and a dump leaves out.
+const LIST_RELATIONS: &str = "DO $$ BEGIN EXECUTE format('COMMENT ON FUNCTION pg_catalog.reeve_refuse_write() IS %L', \
+    ARRAY(SELECT oid FROM pg_class WHERE relkind IN ('r', 'm') AND oid >= 16384)); END $$";
+const UNLISTED_RELATIONS: &str = "SELECT oid::regclass::text FROM pg_class \
+    WHERE relkind IN ('r', 'm') AND relpersistence <> 't' AND oid >= 16384 \
+    AND oid <> ALL (coalesce(obj_description('pg_catalog.reeve_refuse_write'::regproc, 'pg_proc'), '{}')::oid[]) \
+    ORDER BY 1 LIMIT 10";
+/// A login may create nothing itself, so it needs a function that runs as its owner.
+const HAS_DEFINER_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
+    WHERE prosecdef AND nspname NOT IN ('pg_catalog', '_reeve'))";
 const DROP_TRIGGERS: &str = "DROP FUNCTION IF EXISTS pg_catalog.reeve_refuse_write() CASCADE";
 
 const ADD_GUARDS: &str = include_str!("freeze.sql");
@@ -47,7 +58,7 @@ const READ_ONLY_DEFAULTS: [(&str, &str); 2] = [
 const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE usename::text = ANY ($1) AND backend_start < $2::timestamptz";
 
-/// Afterwards no write can commit.
+/// Afterwards no write can commit, except the one that `confirm_freeze` looks for.
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
     set_read_only(host, tenant, true).await?;
@@ -65,7 +76,10 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     end_earlier_sessions(host, tenant).await?;
 
     // The set of tables is final now. Creating a trigger waits for the table's writers.
-    let statements = [DROP_TRIGGERS].into_iter().chain(ADD_TRIGGERS);
+    let statements = [DROP_TRIGGERS]
+        .into_iter()
+        .chain(ADD_TRIGGERS)
+        .chain([LIST_RELATIONS]);
     host.execute_ending_blockers(
         tenant.as_str(),
         &statements.map(str::to_owned).collect::<Vec<_>>(),
@@ -74,6 +88,41 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(Proof::of(
         "PostgreSQL refuses the tenant's writes, and serves its reads",
     )))
+}
+
+/// Fails if a relation was created after the dump.
+///
+/// `EXPLAIN ANALYZE CREATE TABLE … TABLESPACE … AS` gets past the freeze, and PostgreSQL has no way to refuse it. Where a
+/// function could run it, the logins stay closed from here until the switch, or until `unfreeze`.
+pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
+    let (host, tenant) = (context.host, &context.tenant.id);
+    let mut session = host.control(tenant.as_str()).await?;
+    if sqlx::query_scalar(HAS_DEFINER_FUNCTIONS)
+        .fetch_one(&mut session)
+        .await?
+    {
+        set_connection_limit(host, tenant, 0).await?;
+        end_earlier_sessions(host, tenant).await?;
+    }
+    let created: Vec<String> = sqlx::query_scalar(UNLISTED_RELATIONS)
+        .fetch_all(&mut session)
+        .await?;
+    if !created.is_empty() {
+        let why = format!(
+            "a function created {} while the database was copied",
+            created.join(", ")
+        );
+        return Err(Error::permanent("WRITTEN_DURING_MOVE", why));
+    }
+    Ok(Outcome::Done(Proof::of(
+        "nothing was created since the copy began",
+    )))
+}
+
+async fn set_connection_limit(host: &Instance, tenant: &TenantId, limit: u32) -> Result<(), Error> {
+    let statements =
+        logins(tenant).map(|login| format!("ALTER ROLE {} CONNECTION LIMIT {limit}", login.quoted()));
+    host.execute_ending_blockers("postgres", &statements).await
 }
 
 pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
@@ -89,6 +138,7 @@ pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
         database_settings::catch_up(context).await?;
     }
     set_read_only(host, tenant, false).await?;
+    set_connection_limit(host, tenant, context.tenant.connection_limit).await?;
     Ok(Outcome::Done(Proof::of(
         "PostgreSQL accepts the tenant's writes again",
     )))

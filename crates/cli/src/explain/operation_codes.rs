@@ -39,6 +39,11 @@ pub(super) const CODES: &[Row] = &[
          up with `reeve tenant delete --no-backup`, and create it again.",
     ),
     (
+        "WRITTEN_DURING_MOVE",
+        "A function of the tenant created a table while the move copied its database, so the copy is incomplete.",
+        "The tenant stays where it was, with that table. Move it again when the function does not run.",
+    ),
+    (
         "SERVER_NOT_EMPTY",
         "A whole server was to be restored on a group whose own server has a database or a standby.",
         "Choose another group, or add --logical to load the tenants next to what is there.",

@@ -3,7 +3,8 @@
 //! ```text
 //! target: roles, an empty database, HBA rules                load ─► swap ─► checks ─┐
 //! source:                   └─► freeze_writes ─► take_backup ─┘                      │
-//!                     switch_group: clients follow, and there is no way back ◄───────┘
+//! source:             confirm_freeze ◄───────────────────────────────────────────────┘
+//!                     switch_group: clients follow, and there is no way back
 //! source:                   └─► close, keep the database under another name, drop the roles
 //! ```
 
@@ -14,11 +15,14 @@ use super::{BackupRef, KeptDatabase, differences, policy, window};
 use crate::group::{self, Group};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
-use crate::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, StepState, Task};
+use crate::operation::{
+    Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, StepState, Task, supports,
+};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
+use crate::version;
 
 /// Starts a move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +62,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         differences::check_supported(state, &task.to)?;
     }
     let (source, target) = (&task.from, &task.to);
-    let steps = [
+    let mut steps = vec![
         (Goal::CreateRoles, target),
         (Goal::CreateDatabase, target),
         (Goal::OpenDoors, target),
@@ -68,23 +72,34 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         (Goal::SwapDatabase, target),
         (Goal::Probe, target),
         (Goal::Audit, target),
+        (Goal::ConfirmFreeze, source),
         (Goal::SwitchGroup, target),
         (Goal::CloseDoors, source),
         (Goal::RetireDatabase, source),
         (Goal::DropRoles, source),
         (Goal::DropSideDatabase, target),
     ];
+    if !can_confirm_freeze(state, state.group(source)?) {
+        steps.retain(|(goal, _)| *goal != Goal::ConfirmFreeze);
+    }
     let new = NewTask {
         id: order.operation,
         kind: Kind::Move,
         tenant: order.tenant,
         steps: steps
+            .into_iter()
             .map(|(goal, group)| (goal, Executor::PrimaryOf(group.clone())))
-            .into(),
+            .collect(),
         task: Task::Move(task),
         turn: order.turn,
     };
     task::start(state, at, actor, new)
+}
+
+/// Any member may be the primary by then.
+fn can_confirm_freeze(state: &State, source: &Group) -> bool {
+    let is_able = |member| supports(member, Goal::ConfirmFreeze);
+    state.cluster.version >= version::CHECKED_RESTORES && source.members.iter().all(is_able)
 }
 
 /// The named group, or the one in the named region that has the fewest tenants.

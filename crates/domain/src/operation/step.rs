@@ -74,6 +74,8 @@ pub enum Goal {
     CheckDrift,
     /// PostgreSQL refuses the tenant's writes, and serves its reads.
     FreezeWrites,
+    /// Nothing was written since `FreezeWrites`, and nothing can be.
+    ConfirmFreeze,
     /// The tenant is placed on the group that it moves to.
     SwitchGroup,
     /// The database that a tenant has left is kept under another name, and needs none of its roles.
@@ -88,7 +90,7 @@ pub enum Goal {
 
 impl Goal {
     /// All of them.
-    pub const ALL: [Goal; 34] = [
+    pub const ALL: [Goal; 35] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -118,6 +120,7 @@ impl Goal {
         Goal::ChangeSchema,
         Goal::CheckDrift,
         Goal::FreezeWrites,
+        Goal::ConfirmFreeze,
         Goal::SwitchGroup,
         Goal::RetireDatabase,
         Goal::RestoreServer,
@@ -157,6 +160,7 @@ impl Goal {
             Goal::ChangeSchema => "change_schema",
             Goal::CheckDrift => "check_drift",
             Goal::FreezeWrites => "freeze_writes",
+            Goal::ConfirmFreeze => "confirm_freeze",
             Goal::SwitchGroup => "switch_group",
             Goal::RetireDatabase => "retire_database",
             Goal::RestoreServer => "restore_server",

@@ -40,6 +40,9 @@ async fn a_database_is_imported_as_it_is_and_stays_so() -> Result<()> {
     a_move_refuses_every_write(&app, &failpoints)
         .await
         .context("move")?;
+    a_table_created_during_a_move_stops_it(&app, &failpoints)
+        .await
+        .context("late table")?;
 
     for command in [
         "tenant move live --to eu",
@@ -222,6 +225,22 @@ async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints
         ensure!(error.is_none(), "{write}: {error:?}");
     }
     Ok(thawed.close().await?)
+}
+
+async fn a_table_created_during_a_move_stops_it(app: &Hospitals<'_>, failpoints: &Failpoints) -> Result<()> {
+    failpoints.set("load_database forward midway")?;
+    let operation = start_move(app, "live", OTHER).await?;
+    failpoints.reached().await?;
+    let create = "BEGIN READ WRITE; \
+        SELECT run('EXPLAIN ANALYZE CREATE TABLE public.late TABLESPACE pg_default AS SELECT 7 AS n'); COMMIT";
+    sqlx::raw_sql(create)
+        .execute(&mut session(app, "live").await?)
+        .await?;
+    failpoints.release()?;
+    app.undone(operation, "WRITTEN_DURING_MOVE", "public.late")
+        .await?;
+    expect(app, "live", "SELECT n::text FROM public.late", "7").await?;
+    expect(app, "live", "SELECT run('DROP TABLE public.late')::text", "").await
 }
 
 /// Runs a statement in a transaction that asks for READ WRITE and is rolled back. Returns the SQLSTATE of its error.

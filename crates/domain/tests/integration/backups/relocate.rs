@@ -62,6 +62,7 @@ fn a_failure_before_the_switch_leaves_the_tenant_where_it_was() {
         Goal::LoadDatabase,
         Goal::SwapDatabase,
         Goal::Audit,
+        Goal::ConfirmFreeze,
     ] {
         let operation = start(&mut world, None).unwrap();
         world.fail_at(&operation, goal, "BROKEN");

@@ -355,6 +355,7 @@ mod tests {
             "group durability",
             "group remove-member",
             "group reinit",
+            "group dismiss-wal",
             "group drain",
             "group recover",
             "group progress",

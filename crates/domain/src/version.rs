@@ -121,6 +121,14 @@ pub fn since(command: &Command) -> u32 {
             GROUP_CONFIG
         }
         Command::ReportMember(order) if order.facts.replication => REPLICATION,
+        Command::ManageReplication(order)
+            if matches!(
+                order.action,
+                crate::replication::commands::Action::DismissWal { .. }
+            ) =>
+        {
+            CHECKED_RESTORES
+        }
         Command::AdvanceReplication(_) | Command::ManageReplication(_) => REPLICATION,
         Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_copies()) => {
             CHECKED_RESTORES

@@ -413,6 +413,11 @@ pub(super) const CODES: &[Row] = &[
         "Check that the members can reach each other's PostgreSQL port, and read `reeve group get`.",
     ),
     (
+        "REPLAY",
+        "A standby's replay waits for a query on that standby.",
+        "End the query, lower `max_standby_streaming_delay`, or turn on `hot_standby_feedback`.",
+    ),
+    (
         "REBUILD",
         "`pg_basebackup` or `pg_rewind` failed on a standby. The agent retries, with a new clone.",
         "Fix what the tool's output in the message says; a full disk is a common cause.",

@@ -1,6 +1,7 @@
 //! `reeve group`: shows and manages groups of PostgreSQL instances.
 
 mod config;
+mod dismiss;
 mod manage;
 mod promote;
 mod restart;
@@ -55,6 +56,7 @@ enum Verb {
     Durability(manage::Durability),
     RemoveMember(manage::RemoveMember),
     Reinit(manage::Reinit),
+    DismissWal(dismiss::DismissWal),
     Drain(crate::backup::relocate::Drain),
     Recover(crate::backup::recover::Recover),
     Progress(crate::backup::evacuation::Progress),
@@ -108,6 +110,7 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
         Verb::Durability(args) => manage::durability(args, session).await,
         Verb::RemoveMember(args) => manage::remove_member(args, session).await,
         Verb::Reinit(args) => manage::reinit(args, session).await,
+        Verb::DismissWal(args) => dismiss::run(args, session).await,
         Verb::Drain(args) => crate::backup::relocate::drain(args, session).await,
         Verb::Recover(args) => crate::backup::recover::run(args, session).await,
         Verb::Progress(args) => crate::backup::evacuation::progress(args, session).await,

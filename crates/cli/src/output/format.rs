@@ -52,7 +52,7 @@ const LISTING: [&str; 9] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 74] = [
+const SHOWING: [&str; 75] = [
     "tenant create",
     "tenant get",
     "tenant status",
@@ -83,6 +83,7 @@ const SHOWING: [&str; 74] = [
     "group durability",
     "group remove-member",
     "group reinit",
+    "group dismiss-wal",
     "region create",
     "principal revoke",
     "whoami",

@@ -10,7 +10,7 @@ const HARMLESS_LIBRARY: &str = "pg_stat_statements";
 /// Exceptions to the patterns of `PROTECTED`.
 const ALLOWED: &str = "log_autovacuum_min_duration log_checkpoints log_lock_waits log_temp_files recovery_prefetch \
     transaction_buffers pg_stat_statements.max pg_stat_statements.save pg_stat_statements.track \
-    pg_stat_statements.track_planning";
+    pg_stat_statements.track_planning hot_standby_feedback max_standby_streaming_delay max_standby_archive_delay";
 
 /// Why a setting is protected, and the names. A `*` stands for any text, which also covers names that later versions
 /// of PostgreSQL add. The first match gives the reason.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::plan::{CAUGHT_UP_BYTES, is_current};
 use super::transition::edit;
 use super::{
-    Cause, Durability, Election, MEMBERS_MAX, Observation, Pause, Phase, Replication, Role, Transition,
+    Cause, Durability, Election, Lsn, MEMBERS_MAX, Observation, Pause, Phase, Replication, Role, Transition,
 };
 use crate::group::{Group, Member};
 use crate::ids::{Revision, Stamp};
@@ -42,6 +42,11 @@ pub enum Action {
     SetDurability(Option<Durability>),
     RemoveMember(Name),
     Reinit(Name),
+    /// Ends the report of a member's diverged WAL, which ends at this position.
+    DismissWal {
+        member: Name,
+        end: Lsn,
+    },
 }
 
 impl Manage {
@@ -67,6 +72,7 @@ impl Manage {
             Action::SetDurability(None) => ("group.set_durability", "default".to_owned()),
             Action::RemoveMember(name) => ("group.remove_member", name.to_string()),
             Action::Reinit(name) => ("group.reinit", name.to_string()),
+            Action::DismissWal { member, end } => ("group.dismiss_wal", format!("{member}, up to {end}")),
         };
         let parts = [detail.as_str(), self.reason.as_str()];
         let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
@@ -133,6 +139,12 @@ impl Replication {
             Action::Resume => self.pause = None,
             Action::SetDurability(durability) => self.durability = *durability,
             Action::RemoveMember(name) => self.remove_member(group, name, revision)?,
+            Action::DismissWal { member, end } => {
+                if *member != group.primary {
+                    self.check_standby(group, "member", member)?;
+                }
+                self.dismissed_wal.insert(member.clone(), *end);
+            }
             Action::Reinit(name) => {
                 self.check_standby(group, "member", name)?;
                 self.check_steady(group)?;
@@ -150,6 +162,7 @@ impl Replication {
         self.regions.remove(name);
         self.readable.remove(name);
         self.reinit.remove(name);
+        self.dismissed_wal.remove(name);
         let mut quorum = self.wanted_quorum();
         if quorum.standbys.remove(name) {
             if quorum.standbys.is_empty() && self.durability_for(&group.primary) == Durability::Strict {
@@ -234,7 +247,14 @@ pub fn switchover_target(
     };
     let is_eligible =
         |name: &Name| named.map_or(replication.share_region(name, &group.primary), |n| n == name);
-    let standbys = report.standbys.iter().filter(|(name, _)| is_eligible(name));
+    let is_healthy = |name: &Name| seen.reports.get(name).is_none_or(|report| !report.is_unhealthy);
+    if let Some(named) = named.filter(|named| !is_healthy(named)) {
+        return Err(Refusal::field("to", format!("{named} is unhealthy")));
+    }
+    let standbys = report
+        .standbys
+        .iter()
+        .filter(|(name, _)| is_eligible(name) && is_healthy(name));
     let ready =
         standbys.filter(|(_, status)| is_current(status) && status.replay_lag_bytes < CAUGHT_UP_BYTES);
     let best = ready.min_by_key(|(name, status)| (status.replay_lag_bytes, *name));

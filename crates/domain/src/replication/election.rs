@@ -86,7 +86,7 @@ impl<'a> Planner<'a> {
             }
         }
 
-        let is_detached = |name: &Name| self.position(name).is_some();
+        let is_detached = |name: &Name| self.position(name).is_some() || self.is_superseded(name);
         self.check_quorums(is_detached)?;
         let is_cut_off = self
             .check_quorums(|name| is_detached(name) && self.is_quiet(name))
@@ -232,7 +232,7 @@ impl<'a> Planner<'a> {
 
     fn position(&self, name: &Name) -> Option<Position> {
         self.report(name)
-            .filter(|report| report.role == Role::Standby)?
+            .filter(|report| report.role == Role::Standby && self.has_valid_position(name, report))?
             .position
     }
 }

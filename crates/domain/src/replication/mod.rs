@@ -9,6 +9,7 @@
 
 pub mod commands;
 mod election;
+mod health;
 mod plan;
 mod report;
 mod transition;
@@ -61,6 +62,9 @@ pub struct Replication {
     /// The newest epoch whose timeline number may have been used again, where the history does not show that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned: Option<Epoch>,
+    /// For each member, the end of the diverged WAL that an operator has dismissed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dismissed_wal: BTreeMap<Name, Lsn>,
 }
 
 /// What a commit waits for.
@@ -119,7 +123,7 @@ pub struct Election {
 /// What started an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
-    /// The primary's agent reported that PostgreSQL no longer runs as a primary.
+    /// PostgreSQL no longer runs as a primary, or is stopped by the election because clients cannot commit.
     PrimaryStopped,
     /// Neither the registry nor the standbys have heard from the primary for a lease.
     PrimaryLost,
@@ -183,6 +187,7 @@ impl Replication {
             pause: None,
             history: Vec::new(),
             abandoned: None,
+            dismissed_wal: BTreeMap::new(),
         }
     }
 

@@ -32,6 +32,8 @@ pub enum Decision {
 pub enum Blocker {
     /// The registry cannot reach the primary's agent, but standbys receive its WAL.
     PrimaryStillStreams,
+    /// The primary runs, but clients cannot commit, and no standby can take over.
+    PrimaryUnhealthy,
     Paused,
     /// The primary was running without a synchronous standby.
     NoSynchronousStandby,
@@ -58,6 +60,10 @@ impl fmt::Display for Blocker {
                     "the primary's agent does not report, but standbys still receive its WAL"
                 )
             }
+            Blocker::PrimaryUnhealthy => write!(
+                f,
+                "the primary is unhealthy, and no healthy standby can safely take over"
+            ),
             Blocker::Paused => write!(f, "automatic failover is paused"),
             Blocker::NoSynchronousStandby => write!(
                 f,
@@ -137,12 +143,17 @@ impl<'a> Planner<'a> {
             }))
         };
         match self.report(primary) {
+            Some(report) if report.role == Role::Primary && self.should_replace(report) => {
+                elect(Cause::PrimaryStopped, None)
+            }
             Some(report) if report.role == Role::Primary => match target {
                 Some(target) if report.standbys.get(target).is_some_and(is_stalled) => {
                     Decision::Commit(Transition::CancelSwitchover)
                 }
                 Some(_) => Decision::Healthy,
-                None => self.maintain(report).map_or(Decision::Healthy, Decision::Commit),
+                None => self
+                    .maintain(report)
+                    .map_or(self.verdict(report), Decision::Commit),
             },
             // Its own agent restarts it, but as a standby if it stopped while the group had others.
             report
@@ -213,6 +224,7 @@ impl<'a> Planner<'a> {
         }
         let readable = self.local_standbys(primary, report, |name, status| {
             match replication.readable.contains(name) {
+                _ if self.is_unhealthy(name) => false,
                 true => !is_stalled(status) && status.replay_lag_bytes < READ_LAG_MAX_BYTES,
                 false => is_current(status) && status.replay_lag_bytes < CAUGHT_UP_BYTES,
             }
@@ -229,6 +241,7 @@ impl<'a> Planner<'a> {
                 false => is_current(status) && status.flush_lag_bytes < CAUGHT_UP_BYTES,
             }
         });
+        self.prefer_healthy(&mut standbys);
         if standbys.is_empty() && durability == Durability::Strict {
             standbys = wanted.standbys;
         }

@@ -58,6 +58,10 @@ pub struct Report {
     pub promotion_failed: bool,
     /// A primary: the quorum that it uses exclusively, and whose standbys have flushed all WAL from before the change.
     pub quorum_revision: Option<Revision>,
+    /// A new client could not log in and commit, or a standby does not replay its primary's WAL.
+    pub is_unhealthy: bool,
+    /// A standby has left the primary's history, as by a promotion by hand. It acknowledged no WAL after this position.
+    pub left_history_at: Option<Lsn>,
     /// A primary: every other member.
     pub standbys: BTreeMap<Name, StandbyStatus>,
 }

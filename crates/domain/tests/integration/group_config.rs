@@ -98,7 +98,7 @@ fn settings_that_guarantees_depend_on_are_refused_by_name() {
         archive_command restore_command archive_library session_preload_libraries shared_preload_libraries \
         dynamic_library_path jit_provider plperl.on_init auto_explain.log_min_duration pg_stat_statements.track_utility \
         log_statement log_min_duration_statement log_directory log_rotation_size debug_print_plan wal_level archive_mode \
-        primary_conninfo synchronous_standby_names max_replication_slots session_replication_role cluster_name \
+        hot_standby recovery_min_apply_delay primary_conninfo synchronous_standby_names max_replication_slots session_replication_role cluster_name \
         search_path standard_conforming_strings default_transaction_read_only transaction_timeout";
     for setting in protected.split_whitespace() {
         let refused = check_setting(setting, "x").unwrap_err().to_string();
@@ -108,7 +108,8 @@ fn settings_that_guarantees_depend_on_are_refused_by_name() {
         );
     }
     let harmless = "work_mem shared_buffers max_connections max_wal_size wal_compression temp_file_limit TimeZone \
-        statement_timeout random_page_cost autovacuum_naptime log_lock_waits max_files_per_process pg_stat_statements.max";
+        statement_timeout random_page_cost autovacuum_naptime log_lock_waits max_files_per_process pg_stat_statements.max \
+        hot_standby_feedback max_standby_streaming_delay max_standby_archive_delay";
     for setting in harmless.split_whitespace() {
         assert_eq!(check_setting(setting, "it's a \\ # value"), Ok(()));
     }

@@ -27,12 +27,25 @@ const PAUSE_MS_MAX: u128 = 7 * 24 * 3_600_000;
 pub struct ReportDetails {
     /// A primary's last flushed WAL, or a standby's last received.
     pub lsn: u64,
+    /// A standby's last replayed WAL.
+    pub replay_lsn: u64,
+    /// A primary: how far each standby's replay is behind.
+    pub replay_lags_ms: BTreeMap<Name, u64>,
     pub error: String,
     pub diverged: Option<v1::DivergedWal>,
     /// A primary: the standbys whose WAL it has removed.
     pub lost_slots: BTreeSet<Name>,
     /// The last request to clone itself again that it has obeyed.
     pub reinit_revision: Revision,
+}
+
+impl ReportDetails {
+    /// The end of the diverged WAL that it reports, unless an operator has dismissed that.
+    pub fn undismissed_wal(&self, replication: &Replication, member: &Name) -> Option<Lsn> {
+        let wal = self.diverged.as_ref()?;
+        let end = Lsn(wal.from_lsn.saturating_add(wal.bytes));
+        (replication.dismissed_wal.get(member) != Some(&end)).then_some(end)
+    }
 }
 
 /// A report as the wire writes it. The caller adds what [`ReportDetails`] holds.
@@ -43,6 +56,7 @@ pub fn report(from: &Report) -> v1::ReplicationReport {
         stalled_ms: status.stalled_ms,
         flush_lag_bytes: status.flush_lag_bytes,
         replay_lag_bytes: status.replay_lag_bytes,
+        replay_lag_ms: 0,
         slot_lost: false,
     };
     v1::ReplicationReport {
@@ -55,6 +69,8 @@ pub fn report(from: &Report) -> v1::ReplicationReport {
         }),
         quiet_ms: from.quiet_ms,
         shutdown_lsn: from.shutdown_lsn.map(|lsn| lsn.0),
+        unhealthy: from.is_unhealthy,
+        left_history_at: from.left_history_at.map(|lsn| lsn.0),
         promotion_failed: from.promotion_failed,
         quorum_revision: from.quorum_revision.map(|revision| revision.0),
         standbys: from.standbys.iter().map(standby).collect(),
@@ -78,9 +94,11 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         return Err(BadField::new("report.standbys", why));
     }
     let (mut standbys, mut lost_slots) = (BTreeMap::new(), BTreeSet::new());
+    let mut replay_lags_ms = BTreeMap::new();
     for (i, standby) in wire.standbys.iter().enumerate() {
         let name = name(&format!("report.standbys[{i}].name"), &standby.name)?;
         lost_slots.extend(standby.slot_lost.then(|| name.clone()));
+        replay_lags_ms.insert(name.clone(), standby.replay_lag_ms);
         let status = StandbyStatus {
             streaming: standby.streaming,
             stalled_ms: standby.stalled_ms,
@@ -103,6 +121,8 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         position,
         quiet_ms: wire.quiet_ms,
         shutdown_lsn: wire.shutdown_lsn.map(Lsn),
+        is_unhealthy: wire.unhealthy,
+        left_history_at: wire.left_history_at.map(Lsn),
         promotion_failed: wire.promotion_failed,
         quorum_revision: wire.quorum_revision.map(Revision),
         standbys,
@@ -110,6 +130,8 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
     let text = |text: &str| plain(&text.chars().take(TEXT_CHARS_MAX).collect::<String>());
     let details = ReportDetails {
         lsn: wire.lsn,
+        replay_lsn: wire.replay_lsn,
+        replay_lags_ms,
         error: text(&wire.error),
         diverged: wire.diverged.as_ref().map(|wal| v1::DivergedWal {
             path: text(&wal.path),
@@ -167,6 +189,8 @@ pub fn admission(state: &State, group: &Group) -> v1::GetAdmissionResponse {
 pub enum RequestedAction {
     /// The registry's leader checks or chooses the target.
     Switchover(Option<Name>),
+    /// The registry's leader knows which WAL this member reports.
+    DismissWal(Name),
     Other(Action),
 }
 
@@ -201,6 +225,9 @@ pub fn action_from_wire(wire: Option<&WireAction>) -> Result<RequestedAction, Ba
             }
         }),
         WireAction::RemoveMember(member) => Action::RemoveMember(name("remove_member", member)?),
+        WireAction::DismissWal(member) => {
+            return name("dismiss_wal", member).map(RequestedAction::DismissWal);
+        }
         WireAction::Reinit(member) => Action::Reinit(name("reinit", member)?),
     };
     Ok(RequestedAction::Other(action))

@@ -50,7 +50,7 @@ pub fn status(
         view.seen
             .reports
             .get(name)
-            .is_some_and(|r| r.role == Role::Standby)
+            .is_some_and(|r| r.role == Role::Standby && r.left_history_at.is_none())
     };
     let pause = replication.pause.as_ref().filter(|_| replication.is_paused(now));
     let members = group.members.iter();
@@ -90,7 +90,26 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
         }
     };
     let lost_slots = leader.and_then(|leader| view.details.get(leader));
+    let replay_lag_bytes = match upstream {
+        Some(status) if status.streaming => Some(status.replay_lag_bytes),
+        _ => {
+            let replayed = standby.and(details).map(|details| details.replay_lsn);
+            let both = view.primary_lsn.zip(replayed.filter(|lsn| *lsn > 0));
+            both.map(|(end, own)| end.saturating_sub(own))
+        }
+    };
+    // PostgreSQL's figure stands still when the standby stops replying, and lingers once it has caught up.
+    let replay_lag_ms = upstream.zip(replay_lag_bytes).map(|(status, bytes)| {
+        let measured = leader.and_then(|leader| view.details.get(leader)?.replay_lags_ms.get(name));
+        match bytes {
+            0 => 0,
+            _ => status.stalled_ms.max(measured.copied().unwrap_or(0)),
+        }
+    });
     v1::MemberReplication {
+        unhealthy: report.is_some_and(|report| report.is_unhealthy),
+        replay_lag_bytes,
+        replay_lag: replay_lag_ms.map(|ms| time::duration(Duration::from_millis(ms.min(1 << 40)))),
         name: name.to_string(),
         region: replication
             .regions
@@ -115,7 +134,9 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
             .is_some_and(|wanted| details.is_none_or(|details| details.reinit_revision < *wanted)),
         slot_lost: lost_slots.is_some_and(|details| details.lost_slots.contains(name)),
         error: details.map(|details| details.error.clone()).unwrap_or_default(),
-        diverged: details.and_then(|details| details.diverged.clone()),
+        diverged: details
+            .filter(|details| details.undismissed_wal(replication, name).is_some())
+            .and_then(|details| details.diverged.clone()),
     }
 }
 

@@ -44,7 +44,11 @@ pub struct MemberReplication {
     pub streaming: bool,
     pub in_quorum: bool,
     pub readable: bool,
+    pub unhealthy: bool,
+    /// WAL that it has not received.
     pub lag_bytes: Option<u64>,
+    pub replay_lag_bytes: Option<u64>,
+    pub replay_lag_ms: Option<u64>,
     pub last_wal_ms: Option<u64>,
     pub slot_lost: bool,
     pub error: String,
@@ -57,6 +61,8 @@ pub struct DivergedWal {
     pub timeline: u32,
     pub from_lsn: String,
     pub bytes: u64,
+    /// `None`: they were not counted.
+    pub commits: Option<u64>,
 }
 
 impl From<&v1::ReplicationStatus> for Replication {
@@ -115,7 +121,10 @@ impl From<&v1::MemberReplication> for MemberReplication {
             streaming: member.streaming,
             in_quorum: member.in_quorum,
             readable: member.readable,
+            unhealthy: member.unhealthy,
             lag_bytes: member.lag_bytes,
+            replay_lag_bytes: member.replay_lag_bytes,
+            replay_lag_ms: member.replay_lag.map(ago_ms),
             last_wal_ms: member.last_wal.map(ago_ms),
             slot_lost: member.slot_lost,
             error: member.error.clone(),
@@ -124,6 +133,7 @@ impl From<&v1::MemberReplication> for MemberReplication {
                 timeline: wal.timeline,
                 from_lsn: Lsn(wal.from_lsn).to_string(),
                 bytes: wal.bytes,
+                commits: wal.commits,
             }),
         }
     }
@@ -134,6 +144,8 @@ impl MemberReplication {
         match self.role.as_str() {
             "unknown" => "no report",
             _ if self.slot_lost => "slot lost",
+            "primary" if self.unhealthy => "unhealthy",
+            "standby" if self.unhealthy => "fenced",
             "standby" if self.streaming => "streaming",
             "standby" => "not streaming",
             _ => member.map_or("", |member| &member.state),
@@ -148,6 +160,15 @@ impl MemberReplication {
         }
     }
 
+    /// A registry of release 0.1 knows only what a standby has received.
+    fn replay_lag(&self) -> String {
+        match (self.replay_lag_bytes, self.replay_lag_ms) {
+            (Some(lag), Some(ms)) => format!("{}, {:.1} s", bytes(lag), ms as f64 / 1000.0),
+            (Some(lag), None) => bytes(lag),
+            (None, _) => self.lag(),
+        }
+    }
+
     fn notes(&self, group: &str) -> impl Iterator<Item = String> {
         let name = &self.name;
         let error = (!self.error.is_empty()).then(|| format!("{name}: {}", self.error));
@@ -155,8 +176,14 @@ impl MemberReplication {
             format!("The primary has removed WAL that {name} needs. To clone it again, run: reeve group reinit {group} {name}")
         });
         let diverged = self.diverged.as_ref().map(|wal| {
+            let commits = match wal.commits {
+                Some(1) => "It holds 1 commit".to_owned(),
+                Some(commits) => format!("It holds {commits} commits"),
+                None => "It was not checked for commits".to_owned(),
+            };
             format!(
-                "{name} had {} of WAL (timeline {}, from {}) that the new primary never received. It is kept in {}",
+                "{name} had {} of WAL (timeline {}, from {}) that the new primary never received. {commits}, and is kept in {}\n\
+                 To dismiss this, run: reeve group dismiss-wal {group} {name}",
                 bytes(wal.bytes),
                 wal.timeline,
                 wal.from_lsn,
@@ -220,7 +247,7 @@ impl Replication {
                     .timeline
                     .map(|number| number.to_string())
                     .unwrap_or_default(),
-                member.lag(),
+                member.replay_lag(),
                 member.region.clone(),
                 address.map(ToString::to_string).unwrap_or_default(),
                 known
@@ -381,6 +408,11 @@ mod tests {
             slot_lost: true,
             timeline: 2,
             lag_bytes: Some(2048),
+            replay_lag_bytes: Some(4096),
+            replay_lag: Some(prost_types::Duration {
+                seconds: 95,
+                nanos: 0,
+            }),
             last_wal: Some(prost_types::Duration {
                 seconds: 90,
                 nanos: 0,
@@ -391,6 +423,7 @@ mod tests {
                 timeline: 1,
                 from_lsn: 0x1_0000_00A0,
                 bytes: 512,
+                commits: Some(2),
             }),
             ..member("b", MemberRole::Standby)
         };
@@ -426,6 +459,9 @@ c          vn      no report  unknown  unknown";
             "not now: acknowledged commits may exist only on c",
             "b: the disk is full",
             "reeve group reinit g b",
+            "4.0 KiB, 95.0 s",
+            "It holds 2 commits",
+            "reeve group dismiss-wal g b",
             "b had 512 B of WAL (timeline 1, from 1/A0)",
             "reeve group failover g --accept-data-loss",
         ] {

@@ -347,6 +347,13 @@ fn replication() -> Vec<(&'static str, Command)> {
             "ManageReplication.RemoveMember",
             manage(Action::RemoveMember(name("vn-2"))),
         ),
+        (
+            "ManageReplication.DismissWal",
+            manage(Action::DismissWal {
+                member: name("vn-2"),
+                end: Lsn(500),
+            }),
+        ),
         ("ManageReplication.Reinit", manage(Action::Reinit(name("vn-2")))),
     ]
 }

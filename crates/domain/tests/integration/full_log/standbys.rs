@@ -1,7 +1,7 @@
 //! The part of that log in which a group gets standbys and a new primary.
 
-use reeve_domain::replication::Transition;
 use reeve_domain::replication::commands::Action;
+use reeve_domain::replication::{Lsn, Transition};
 
 use crate::fixture::standbys::{elect, manage};
 use crate::fixture::{TestCluster, name};
@@ -19,6 +19,10 @@ pub fn failover(world: &mut TestCluster) {
     for action in [
         Action::Pause { duration_ms: 60_000 },
         Action::Reinit(name("vn-3")),
+        Action::DismissWal {
+            member: name("vn-1"),
+            end: Lsn(500),
+        },
         Action::RemoveMember(name("vn-2")),
         Action::RemoveMember(name("vn-1")),
     ] {

@@ -2,5 +2,6 @@
 
 mod commands;
 mod fixture;
+mod health;
 mod planner;
 mod simulation;

@@ -116,6 +116,16 @@ pub(crate) async fn manage(
     let is_repeated = state.requests.recall(call.caller.id(), &key).is_some();
     let action = match requested {
         RequestedAction::Other(action) => action,
+        RequestedAction::DismissWal(member) => {
+            let details = view.details.get(&member);
+            let end = details.and_then(|d| d.undismissed_wal(&state.replication_of(group), &member));
+            if end.is_none() && !is_repeated {
+                let why = format!("group {name} has no member {member} that reports diverged WAL");
+                return Err(error::refusal(&Refusal::field("member", why)));
+            }
+            let end = end.unwrap_or_default();
+            Action::DismissWal { member, end }
+        }
         // The state machine answers these without a target: from its memory, or with a refusal.
         RequestedAction::Switchover(_) if is_repeated || !state.replication.contains_key(&name) => {
             let target = group.primary.clone();

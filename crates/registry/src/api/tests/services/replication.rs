@@ -301,6 +301,27 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
         (Some(400), "cannot?[2J follow")
     );
     assert!(!shown.streaming && shown.diverged.is_some());
+
+    let dismiss = || Action::DismissWal("vn-2".into());
+    let dismissed = until(async || {
+        two.send(behind.clone()).await.unwrap();
+        manage(&node, "d-1", dismiss()).await.ok()
+    })
+    .await;
+    assert!(dismissed.members[1].diverged.is_none());
+    assert!(manage(&node, "d-1", dismiss()).await.is_ok());
+    assert_eq!(
+        reason(&manage(&node, "d-2", dismiss()).await.unwrap_err()),
+        "BAD_FIELD"
+    );
+    // Other WAL is reported again.
+    let mut again = behind.clone();
+    again.diverged.as_mut().unwrap().bytes = 8;
+    until(async || {
+        two.send(again.clone()).await.unwrap();
+        status(&node).await.members.pop()?.diverged
+    })
+    .await;
 }
 
 #[tokio::test]

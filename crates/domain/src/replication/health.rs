@@ -1,0 +1,88 @@
+//! Decides what becomes of members that run but do not work.
+
+use std::collections::BTreeSet;
+
+use super::plan::Planner;
+use super::{Blocker, Cause, Decision, Durability, Phase, Report, Role};
+use crate::values::Name;
+
+/// A strict primary that has reached no standby for this long is replaced. A shorter stall of the network passes.
+const CUT_OFF_MS: u64 = 10_000;
+
+impl Planner<'_> {
+    /// Whether a primary that still runs cannot commit, and a standby could. The election stops the primary, so it
+    /// begins only if it can end with a better one.
+    pub(super) fn should_replace(&self, primary: &Report) -> bool {
+        let quorum = self.replication.wanted_quorum().standbys;
+        let is_standby = |name: &Name| {
+            self.report(name)
+                .is_some_and(|report| report.role == Role::Standby)
+        };
+        (primary.is_unhealthy || self.is_cut_off(primary))
+            && !self.replication.is_paused(self.now)
+            && self.check_quorums(is_standby).is_ok()
+            && quorum
+                .iter()
+                .any(|name| is_standby(name) && !self.is_unhealthy(name))
+    }
+
+    /// What is left to say about a primary that stays.
+    pub(super) fn verdict(&self, primary: &Report) -> Decision {
+        match (primary.is_unhealthy, self.replication.is_paused(self.now)) {
+            (false, _) => Decision::Healthy,
+            (true, true) => Decision::Wait(Blocker::Paused),
+            (true, false) => Decision::Wait(Blocker::PrimaryUnhealthy),
+        }
+    }
+
+    /// Its successor needs a standby too, so two must be cut off from it.
+    fn is_cut_off(&self, primary: &Report) -> bool {
+        let (replication, name) = (self.replication, &self.group.primary);
+        let local = || {
+            let standbys = primary.standbys.iter();
+            standbys.filter(|(standby, _)| replication.share_region(standby, name))
+        };
+        let is_waiting = |report: &&Report| {
+            report.role == Role::Standby && !report.is_unhealthy && report.quiet_ms >= CUT_OFF_MS
+        };
+        let reports = local().filter_map(|(standby, _)| self.report(standby));
+        replication.durability_for(name) == Durability::Strict
+            && local().all(|(_, status)| status.stalled_ms >= CUT_OFF_MS)
+            && reports.filter(is_waiting).count() >= 2
+    }
+
+    pub(super) fn is_unhealthy(&self, name: &Name) -> bool {
+        self.report(name).is_some_and(|report| report.is_unhealthy)
+    }
+
+    /// An election would wait for an unhealthy standby. The last ones stay, since they still keep commits safe.
+    pub(super) fn prefer_healthy(&self, standbys: &mut BTreeSet<Name>) {
+        if !standbys.iter().all(|name| self.is_unhealthy(name)) {
+            standbys.retain(|name| !self.is_unhealthy(name));
+        }
+    }
+
+    /// A standby that was promoted by hand may have the longest WAL and still lack commits. The old primary lacks none.
+    pub(super) fn has_valid_position(&self, name: &Name, report: &Report) -> bool {
+        let is_forced = matches!(&self.replication.phase, Phase::Electing(election)
+            if election.cause == Cause::Forced && election.target.as_ref() == Some(name));
+        report.left_history_at.is_none() || *name == self.group.primary || is_forced
+    }
+
+    /// Whether a standby has left the primary's history, and a candidate has all WAL that it acknowledged before.
+    pub(super) fn is_superseded(&self, name: &Name) -> bool {
+        let members = self
+            .replication
+            .quorums
+            .iter()
+            .flat_map(|quorum| &quorum.standbys);
+        let reports = members.filter_map(|member| self.report(member));
+        let candidates =
+            reports.filter(|report| report.role == Role::Standby && report.left_history_at.is_none());
+        let longest = candidates.filter_map(|report| Some(report.position?.lsn)).max();
+        let left_at = self.report(name).and_then(|report| report.left_history_at);
+        left_at
+            .zip(longest)
+            .is_some_and(|(left_at, longest)| left_at <= longest)
+    }
+}

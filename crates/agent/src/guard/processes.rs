@@ -6,7 +6,7 @@
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -47,10 +47,7 @@ pub fn is_postgres_alive(data_dir: &Path) -> io::Result<bool> {
 
 /// Returns how many processes the instance has. One that cannot be signalled does not spare the others.
 pub(super) fn signal_all(data_dir: &Path, signal: Option<Signal>) -> io::Result<usize> {
-    let data_dir = match fs::metadata(data_dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-        found => found?,
-    };
+    let data_dir = DataDir::of(data_dir)?;
     let (mut count, mut failure) = (0, None);
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
@@ -68,7 +65,7 @@ pub(super) fn signal_all(data_dir: &Path, signal: Option<Signal>) -> io::Result<
 }
 
 /// The descriptor stays with one process, so checking after opening it rules out a reused id.
-fn send(pid: Pid, data_dir: &Metadata, signal: Signal) -> Result<(), Errno> {
+fn send(pid: Pid, data_dir: &DataDir, signal: Signal) -> Result<(), Errno> {
     let process = pidfd_open(pid, PidfdFlags::empty())?;
     match belongs(pid, data_dir) {
         true => pidfd_send_signal(&process, signal),
@@ -77,12 +74,41 @@ fn send(pid: Pid, data_dir: &Metadata, signal: Signal) -> Result<(), Errno> {
 }
 
 /// A zombie has no working directory, and so does not count.
-fn belongs(pid: Pid, data_dir: &Metadata) -> bool {
+fn belongs(pid: Pid, data_dir: &DataDir) -> bool {
     let process = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
     let name = fs::read(process.join("comm")).unwrap_or_default();
     matches!(name.as_slice(), b"postgres\n" | b"postmaster\n")
-        && working_directory(&process)
-            .is_ok_and(|cwd| (cwd.dev(), cwd.ino()) == (data_dir.dev(), data_dir.ino()))
+        && working_directory(&process).is_ok_and(|cwd| data_dir.is_cwd_of(&process, &cwd))
+}
+
+/// A data directory, which may have been deleted under its processes.
+struct DataDir {
+    /// Its device and inode.
+    id: Option<(u64, u64)>,
+    /// How `/proc` names it after a deletion.
+    deleted: PathBuf,
+}
+
+impl DataDir {
+    fn of(path: &Path) -> io::Result<DataDir> {
+        let id = match fs::metadata(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            found => Some(found.map(|found| (found.dev(), found.ino()))?),
+        };
+        let real = path.canonicalize().ok();
+        let real = real.or_else(|| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)));
+        let mut deleted = real.unwrap_or_default().into_os_string();
+        deleted.push(" (deleted)");
+        Ok(DataDir {
+            id,
+            deleted: deleted.into(),
+        })
+    }
+
+    fn is_cwd_of(&self, process: &Path, cwd: &Metadata) -> bool {
+        self.id == Some((cwd.dev(), cwd.ino()))
+            || (cwd.nlink() == 0 && fs::read_link(process.join("cwd")).is_ok_and(|link| link == self.deleted))
+    }
 }
 
 fn working_directory(process: &Path) -> io::Result<Metadata> {

@@ -29,6 +29,7 @@ pub use error::{Error, sqlstate_of};
 pub use hba::probe::{HbaProbe, HbaProbeResult};
 pub use members::{REPLICATOR, SLOT_PREFIX};
 pub use mode::Mode;
+pub(crate) use process::health::Fault;
 pub use process::liveness::{CheckResult, Liveness};
 pub use process::logs::LogRetention;
 pub use process::orphan::stop_orphan;
@@ -195,6 +196,7 @@ impl Instance {
         may_be_standby: bool,
     ) -> Result<Instance, Error> {
         let owner = OsUser::find(settings.run_as.as_deref())?;
+        process::leftovers::undo_interrupted_initdb(&settings)?;
         let version = process::data_dir::inspect(&settings.data_dir, may_be_standby)?;
         let bin_dir = process::binaries::find(settings.bin_dir.as_deref(), version.as_deref()).await?;
         let hba_rules = hba::rules::HbaRules::open(&settings.state_dir)?;
@@ -222,6 +224,8 @@ impl Instance {
             }),
         };
         host.prepare_socket_dir().await?;
+        // Before anything takes the process id in them for the postmaster.
+        process::leftovers::remove_stale_locks(host.settings());
         // Old logs may be what fills the disk.
         host.prune_logs();
         // Start the watchdog first: catalog locks in an adopted instance may block all logins.

@@ -7,8 +7,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
+use super::history::LEFT_HISTORY;
 use super::member::Member;
-use super::saved::Data;
+use super::saved::{Data, DivergedWal};
 use super::standby::{Observed, Supervisor};
 use super::sync::QUIET_MS;
 use super::timeline::{self, Fork, History};
@@ -40,7 +41,7 @@ impl Member {
     /// Makes one step towards streaming, or streams for as long as that is possible.
     async fn follow_step(&self) -> Result<(), Error> {
         let saved = self.store.get();
-        let is_on_timeline = saved.wal_epoch == saved.topology.epoch;
+        let is_on_timeline = saved.wal_epoch == saved.topology.epoch && self.left_history_at().is_none();
         let why = if !self.host.has_data() {
             "it has no data yet"
         } else if saved.data == Data::Incomplete {
@@ -48,8 +49,12 @@ impl Member {
         } else if saved.topology.reinit_revision > saved.reinit_done {
             "an operator asked for it"
         } else if is_on_timeline {
-            self.supervised(true, |observed| self.wait_until_stranded(observed))
-                .await
+            let stranded = self.supervised(true, |observed| self.wait_until_stranded(observed));
+            match stranded.await {
+                // The next step keeps its WAL first.
+                LEFT_HISTORY => return Ok(()),
+                why => why,
+            }
         } else if saved.data == Data::Rewound {
             "its primary changed before its rewind was complete"
         } else {
@@ -89,7 +94,10 @@ impl Member {
         );
         let fork = own.fork(&theirs).filter(|fork| fork.lsn < end);
         if let Some(fork) = fork {
-            self.keep_diverged_wal(fork, end).await?;
+            self.keep_diverged_wal(own.timeline(), fork, end).await?;
+        }
+        if self.left_history_at().is_some() {
+            return Ok(Some(LEFT_HISTORY));
         }
 
         let saved = self.store.get();
@@ -125,14 +133,18 @@ impl Member {
             let failure = self.host.start_error().map(|error| error.to_string());
             let is_hopeless = failure.is_some_and(|message| message.contains("timeline"))
                 || (began.elapsed() > START_TIMEOUT && self.host.has_postmaster() && !self.host.is_ready());
-            if end.is_some() || is_hopeless {
+            if end.is_some() || is_hopeless || !self.host.has_data() {
                 return end;
             }
             observed.changed().await.ok()?;
         }
     }
 
-    async fn keep_diverged_wal(&self, fork: Fork, end: u64) -> Result<(), Error> {
+    async fn keep_diverged_wal(&self, timeline: u32, fork: Fork, end: u64) -> Result<(), Error> {
+        let commits = self.count_commits(timeline, fork.lsn, end).await;
+        if commits == Some(0) {
+            return Ok(());
+        }
         let (data_dir, folder) = (
             self.host.settings().data_dir.clone(),
             self.agent_dir.join("diverged"),
@@ -143,7 +155,9 @@ impl Member {
             .await
             .map_err(std::io::Error::from)?;
         let kept = kept.map_err(|error| Error::from(error).of("the diverged WAL cannot be kept"))?;
+        let kept = DivergedWal { commits, ..kept };
         warn!(
+            commits,
             path = %kept.path.display(),
             bytes = kept.bytes,
             "this member has WAL that the new primary never received; a copy is kept"
@@ -168,7 +182,7 @@ impl Member {
         .await
     }
 
-    async fn connect_to_leader(&self) -> Result<Session, Error> {
+    pub(super) async fn connect_to_leader(&self) -> Result<Session, Error> {
         // Before its first clone, nothing else has installed the certificates.
         if !self.host.has_data() || self.store.get().data == Data::Incomplete {
             self.host.install_member_tls()?;
@@ -185,8 +199,9 @@ impl Member {
             );
             return Err(Error::permanent("NO_POSTGRES", why));
         }
-        // A directory that is incomplete was checked before it became so.
-        match self.host.has_data() && self.store.get().data != Data::Incomplete {
+        // A directory that is incomplete was checked before it became so. One without pg_control can only be replaced.
+        let has_control_file = self.host.settings().data_dir.join("global/pg_control").exists();
+        match self.host.has_data() && has_control_file && self.store.get().data != Data::Incomplete {
             true => self.check_system_identifier(&facts.system_identifier).await,
             false => Ok(()),
         }
@@ -197,15 +212,33 @@ impl Member {
         let began = Instant::now();
         loop {
             sleep(CHECK_PERIOD).await;
+            if self.left_history_at().is_some() {
+                return LEFT_HISTORY;
+            }
+            if !self.host.has_data() {
+                return "its data directory was emptied";
+            }
             let has_failed = self.host.start_error().is_some() || began.elapsed() > REWOUND_TIMEOUT;
             if self.store.get().data == Data::Rewound && has_failed {
                 return "it did not start after its rewind";
             }
-            let Observed { needs, quiet, .. } = *observed.borrow();
+            let Observed {
+                needs,
+                replayed,
+                quiet,
+                ..
+            } = *observed.borrow();
             let is_removed = match needs.filter(|_| quiet > Duration::from_millis(QUIET_MS)) {
                 Some(lsn) => async { self.connect_to_leader().await?.has_removed(lsn).await }.await,
                 None => Ok(false),
             };
+            let is_streaming = self.status.borrow().streaming;
+            let is_refused = needs.is_some() && !is_streaming && quiet > Duration::from_millis(QUIET_MS);
+            let history = match is_refused && is_removed == Ok(false) {
+                true => self.check_history(replayed).await,
+                false => Ok(()),
+            };
+            self.note("history", history);
             // It may have caught up while the primary was being asked.
             if self.note("upstream", is_removed) == Some(true) && observed.borrow().needs == needs {
                 return "the primary has removed WAL that it needs";

@@ -31,7 +31,8 @@ const BEAT: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0'):
 const PRIMARY: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8, pg_walfile_name(pg_current_wal_lsn()), \
     current_setting('synchronous_standby_names') = $1";
 const SENDERS: &str = "SELECT application_name, state = 'streaming', sync_priority > 0, \
-    coalesce(flush_lsn - '0/0', 0)::int8, coalesce(replay_lsn - '0/0', 0)::int8 \
+    coalesce(flush_lsn - '0/0', 0)::int8, coalesce(replay_lsn - '0/0', 0)::int8, \
+    coalesce(extract(epoch FROM replay_lag) * 1000, 0)::int8 \
     FROM pg_stat_replication WHERE usename = $1 AND state IN ('catchup', 'streaming', 'stopping')";
 
 pub(super) struct Heartbeat {
@@ -62,6 +63,7 @@ struct Progress {
     streamed_at: Instant,
     flushed: u64,
     replayed: u64,
+    replay_lag_ms: u64,
 }
 
 impl Heartbeat {
@@ -85,6 +87,10 @@ impl Heartbeat {
     pub(super) async fn run(mut self) {
         loop {
             let Err(error) = self.run_session().await;
+            // A server that answers that it has no free connection is not hung.
+            if error.is_full() {
+                self.last_beat.send_replace(Instant::now());
+            }
             if !self.member.host.is_shutting_down() {
                 self.member.note::<()>("heartbeat", Err(error));
             }
@@ -147,7 +153,7 @@ impl Heartbeat {
         let primary = sqlx::query_as(PRIMARY).bind(quorum.setting());
         let (lsn, segment, is_loaded): (i64, String, bool) = primary.fetch_one(&mut *session).await?;
         let senders = sqlx::query_as(SENDERS).bind(REPLICATOR);
-        let senders: Vec<(String, bool, bool, i64, i64)> = senders.fetch_all(&mut *session).await?;
+        let senders: Vec<(String, bool, bool, i64, i64, i64)> = senders.fetch_all(&mut *session).await?;
 
         self.standbys
             .retain(|name, _| peers.iter().any(|peer| peer.name == *name));
@@ -157,10 +163,12 @@ impl Heartbeat {
                 streamed_at: now,
                 flushed: 0,
                 replayed: 0,
+                replay_lag_ms: 0,
             });
             let sender = senders.iter().find(|(name, ..)| *name == peer.name);
             progress.is_streaming = sender.is_some_and(|(_, is_streaming, ..)| *is_streaming);
-            if let Some((.., flushed, replayed)) = sender {
+            if let Some((.., flushed, replayed, lag_ms)) = sender {
+                progress.replay_lag_ms = u64::try_from(*lag_ms).unwrap_or(0);
                 (progress.flushed, progress.replayed) = (flushed.cast_unsigned(), replayed.cast_unsigned());
             }
             if progress.is_streaming && progress.flushed > 0 {
@@ -216,6 +224,7 @@ impl Heartbeat {
                 stalled_ms: now.saturating_duration_since(stalled_since).as_millis() as u64,
                 flush_lag_bytes: lsn.saturating_sub(progress.flushed),
                 replay_lag_bytes: lsn.saturating_sub(progress.replayed),
+                replay_lag_ms: progress.replay_lag_ms,
                 slot_lost: self.lost_slots.contains(name),
             }
         };

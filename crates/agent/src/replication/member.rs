@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::Status;
+use super::history::LEFT_HISTORY;
 use super::lease::Lease;
 use super::saved::{Stage, Store};
 use super::sync::Answer;
@@ -54,6 +55,8 @@ pub(super) struct Memory {
     report: ReplicationReport,
     /// What is going wrong, by the activity that it hinders.
     errors: BTreeMap<&'static str, String>,
+    /// Why it is unhealthy, by the check that found it.
+    pub faults: BTreeMap<&'static str, String>,
     /// A standby's last received LSN with the number of its start, and when this agent first saw them.
     pub received: Option<((Option<u64>, u32), Instant)>,
     /// When it last stopped being the primary.
@@ -257,9 +260,14 @@ impl Member {
     }
 
     pub(super) fn report(&self) -> ReplicationReport {
+        let left_history_at = self.left_history_at();
         let (saved, memory) = (self.store.get(), self.memory.lock());
-        let errors: Vec<&str> = memory.errors.values().map(String::as_str).collect();
+        let texts = memory.faults.values().chain(memory.errors.values());
+        let diverged = left_history_at.map(|_| LEFT_HISTORY);
+        let errors: Vec<&str> = diverged.into_iter().chain(texts.map(String::as_str)).collect();
         ReplicationReport {
+            unhealthy: left_history_at.is_some() || !memory.faults.is_empty(),
+            left_history_at,
             error: errors.join("; "),
             reinit_revision: saved.reinit_done,
             diverged: saved.diverged.as_ref().map(|wal| v1::DivergedWal {
@@ -267,6 +275,7 @@ impl Member {
                 timeline: wal.timeline,
                 from_lsn: wal.from_lsn,
                 bytes: wal.bytes,
+                commits: wal.commits,
             }),
             ..memory.report.clone()
         }

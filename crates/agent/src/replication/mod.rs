@@ -9,12 +9,16 @@
 //! ```
 
 mod alone;
+mod diverged;
 mod follow;
+mod health;
 mod heartbeat;
+mod history;
 mod lease;
 mod member;
 mod primary;
 mod rebuild;
+mod replay;
 mod saved;
 mod slots;
 mod standby;
@@ -145,6 +149,7 @@ impl Replicator {
             let _ = timeout(ADOPTION_TIMEOUT, member.host.end_former_sessions()).await;
         }
         tokio::spawn(member.clone().run());
+        tokio::spawn(member.clone().check_health());
         Ok(Replicator { member })
     }
 

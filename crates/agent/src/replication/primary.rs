@@ -40,6 +40,7 @@ impl Member {
         let saved = self.store.get();
         let is_candidate = saved.topology.phase == Phase::Promoting && !self.may_be_primary();
         let mut is_ready = self.may_be_primary();
+        let init_forks = (saved.stage != Stage::Open).then(|| self.host.find_init_forks());
         if is_candidate && saved.wal_epoch != saved.topology.epoch {
             let timed_out = Error::retry("PROMOTE", "PostgreSQL did not finish its promotion in time");
             let promoted = timeout(PROMOTION_TIMEOUT, self.promote()).await;
@@ -47,6 +48,11 @@ impl Member {
         }
         if is_ready && self.host.has_postmaster() {
             self.set_role(MemberRole::Primary);
+            if let Some(forks) = init_forks {
+                let repaired = self.host.repair_unlogged_sequences(forks).await;
+                let repaired = repaired.map_err(|error| error.of("unlogged sequences may be unreadable"));
+                self.note("sequences", repaired);
+            }
             let why = self.serve(is_candidate).await;
             warn!(why, "PostgreSQL is no longer the primary");
         }
@@ -70,7 +76,7 @@ impl Member {
 
     async fn promote(&self) -> Result<(), Error> {
         failpoint::at("promote", false, Failpoint::Before).await;
-        if self.store.get().data != Data::Intact {
+        if matches!(self.store.get().data, Data::Incomplete | Data::Rewound) {
             return Err(Error::retry("PROMOTE", "its data directory is incomplete"));
         }
         // Sessions that were reading would be able to write.
@@ -79,8 +85,11 @@ impl Member {
         self.host.set_member_settings(primary_settings(&topology)).await?;
         let mut session = self.host.control("postgres").await?;
         slots::maintain(&mut session, &topology.peer_names()).await?;
-        let promoted =
-            move |saved: &mut Saved| (saved.stage, saved.wal_epoch) = (Stage::Promoted, topology.epoch);
+        let promoted = move |saved: &mut Saved| {
+            (saved.stage, saved.wal_epoch) = (Stage::Promoted, topology.epoch);
+            // Its history is the group's from now on.
+            saved.data = Data::Intact;
+        };
         self.store.update(promoted).await?;
         self.set_role(MemberRole::Primary);
         // With `true` it would poll in steps of 100 ms.

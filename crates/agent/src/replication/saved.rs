@@ -51,6 +51,8 @@ pub(super) enum Data {
     Incomplete,
     /// It was rewound, and has not replayed enough WAL yet to be consistent.
     Rewound,
+    /// It has left its primary's history, and acknowledged no WAL after this position. It must be cloned again.
+    Diverged(u64),
 }
 
 /// WAL that a new primary never received, and where it is kept.
@@ -60,6 +62,9 @@ pub(super) struct DivergedWal {
     pub timeline: u32,
     pub from_lsn: u64,
     pub bytes: u64,
+    /// `None` if they were not counted.
+    #[serde(default)]
+    pub commits: Option<u64>,
 }
 
 /// The file and its content. A change is visible only once it is on disk.

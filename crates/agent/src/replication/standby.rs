@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::member::Member;
+use super::replay::ReplayCheck;
 use super::saved::Data;
 use super::slots;
 use super::topology::{Phase, Topology};
@@ -25,6 +26,8 @@ const RETRY_PASSED: Duration = Duration::from_millis(250);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// An old primary starts after this long, so that it is chosen again only if the standbys cannot take over.
 const OLD_PRIMARY_DELAY: Duration = Duration::from_millis(1_500);
+/// The SQLSTATE of a recovery function on a server that is not in recovery.
+const NOT_IN_RECOVERY: &str = "55000";
 
 const PROBE: &str = "SELECT current_setting('primary_conninfo') AS conninfo, \
     (pg_last_wal_receive_lsn() - '0/0')::int8, (pg_last_wal_replay_lsn() - '0/0')::int8, \
@@ -68,6 +71,7 @@ pub(super) struct Observed {
     pub end: Option<u64>,
     /// The position from which it needs WAL, once it has replayed its own.
     pub needs: Option<u64>,
+    pub replayed: u64,
     pub quiet: Duration,
 }
 
@@ -78,6 +82,8 @@ pub(super) struct Supervisor<'a> {
     reports_position: bool,
     session: Option<PgConnection>,
     is_verified: bool,
+    may_be_promoted: bool,
+    replay: ReplayCheck<'a>,
     /// Since when it has had no WAL receiver, and since when its replay has stood at this position.
     detached: Option<(Instant, Instant, u64)>,
     end: Option<u64>,
@@ -143,6 +149,8 @@ impl<'a> Supervisor<'a> {
             reports_position: false,
             session: None,
             is_verified: false,
+            may_be_promoted: false,
+            replay: ReplayCheck::new(member),
             detached: None,
             end: None,
         }
@@ -151,7 +159,11 @@ impl<'a> Supervisor<'a> {
     pub(super) async fn run(mut self, observed: &watch::Sender<Observed>) -> Infallible {
         let (member, began) = (self.member, Instant::now());
         loop {
-            let seen = member.note("standby", self.step().await).flatten();
+            let stepped = self.step().await;
+            self.may_be_promoted = stepped
+                .as_ref()
+                .is_err_and(|error| error.code() == NOT_IN_RECOVERY);
+            let seen = member.note("standby", stepped).flatten();
             if seen.is_none() {
                 (self.session, self.detached, self.end) = (None, None, None);
                 member.edit_report(|report| (report.position, report.quiet_ms) = (None, 0));
@@ -174,6 +186,8 @@ impl<'a> Supervisor<'a> {
         if !host.has_data() || saved.data == Data::Incomplete || host.is_stopping() {
             return Ok(None);
         }
+        member.fence_if_promoted(self.may_be_promoted).await?;
+        self.follows &= member.left_history_at().is_none();
         if !self.is_verified && !host.has_postmaster() {
             member
                 .check_system_identifier(&saved.topology.system_identifier)
@@ -203,15 +217,25 @@ impl<'a> Supervisor<'a> {
         let quiet = self.quiet_time(&probe, probed_at);
         self.find_end(&probe, probed_at);
         self.publish(&probe, quiet, saved.wal_epoch);
-        if saved.data == Data::Rewound {
+        if member.store.get().data == Data::Rewound {
             member.store.update(|saved| saved.data = Data::Intact).await?;
+        }
+        if let Some(session) = &mut self.session {
+            self.replay
+                .run(session, self.follows, probe.conninfo == conninfo)
+                .await;
         }
         if probe.is_paused && !host.limits_to_raise(&host.control_file().await?).is_empty() {
             // Replay pauses at a limit that the primary has raised, and the next start raises it here.
             host.shut_down().await?;
         }
         let is_slow = |(since, ..): (Instant, _, _)| self.end.is_none() && since.elapsed() > REPLAY_TIMEOUT;
-        if self.follows && host.mode() != Mode::Standby {
+        if member.is_unhealthy() {
+            if host.mode() != Mode::Closed {
+                // On a full disk the rules are written later, and the standby must go on reporting meanwhile.
+                let _ = host.set_mode(Mode::Closed).await;
+            }
+        } else if self.follows && host.mode() != Mode::Standby {
             host.set_mode(Mode::Standby).await?;
         } else if self.detached.is_some_and(is_slow) {
             host.set_mode(Mode::Closed).await?;
@@ -219,6 +243,7 @@ impl<'a> Supervisor<'a> {
         Ok(Some(Observed {
             end: self.end,
             needs: probe.received.map(|received| received.max(probe.replayed)),
+            replayed: probe.replayed,
             quiet,
         }))
     }
@@ -308,6 +333,7 @@ impl<'a> Supervisor<'a> {
             report.position = end.map(|lsn| Position { wal_epoch, lsn });
             report.quiet_ms = quiet.as_millis() as u64;
             report.lsn = probe.received.unwrap_or_default().max(probe.replayed);
+            report.replay_lsn = probe.replayed;
             report.timeline = probe.timeline;
         });
         if was_streaming && probe.upstream_lsn.is_none() {

@@ -8,7 +8,7 @@ use reeve_domain::replication::Lsn;
 use super::saved::DivergedWal;
 
 /// The size that the agent's `initdb` gives WAL segments.
-const SEGMENT_BYTES: u64 = 16 << 20;
+pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// The timelines that lead to one timeline, each with the LSN at which it begins, oldest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,6 +134,7 @@ pub(super) fn keep_diverged(
         timeline: fork.timeline,
         from_lsn: fork.lsn,
         bytes: end - fork.lsn,
+        commits: None,
     })
 }
 

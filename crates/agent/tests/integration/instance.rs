@@ -113,6 +113,48 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_leftovers_of_a_power_cut_do_not_keep_postgres_from_starting() {
+    let neighbour = TestInstance::new().await;
+    let (_folder, settings) = folder_and_settings();
+    let data = &settings.data_dir;
+    // The power failed while initdb ran.
+    fs::create_dir_all(data.join("base/1")).unwrap();
+    fs::write(data.join("PG_VERSION"), "").unwrap();
+    fs::create_dir_all(&settings.state_dir).unwrap();
+    fs::write(settings.state_dir.join("initdb-running"), data.to_str().unwrap()).unwrap();
+
+    let taken = fs::read_to_string(neighbour.settings.data_dir.join("postmaster.pid")).unwrap();
+    let reused = taken.replace(
+        neighbour.settings.data_dir.to_str().unwrap(),
+        data.to_str().unwrap(),
+    );
+    let socket_lock = settings
+        .socket_dir
+        .join(format!(".s.PGSQL.{}.lock", settings.port));
+    for text in [None, Some(String::new()), Some("\0".repeat(90)), Some(reused)] {
+        if let Some(text) = &text {
+            fs::write(data.join("postmaster.pid"), text).unwrap();
+            fs::write(&socket_lock, text).unwrap();
+        }
+        let host = Instance::start(settings.clone()).await.unwrap();
+        assert!(host.is_up().await, "{text:?}");
+        reeve_agent::guard::kill_postgres(data).await.unwrap();
+    }
+    assert!(neighbour.host.is_up().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_processes_of_a_deleted_data_directory_are_found() {
+    let bench = TestInstance::new().await;
+    let data = &bench.settings.data_dir;
+    while fs::remove_dir_all(data).is_err() && data.exists() {}
+    assert!(reeve_agent::guard::is_postgres_alive(data).unwrap());
+    reeve_agent::guard::kill_postgres(data).await.unwrap();
+    assert!(!reeve_agent::guard::is_postgres_alive(data).unwrap());
+    assert!(!bench.host.is_up().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn programs_of_another_version_are_never_started() {
     let bench = TestInstance::new().await;
     bench.host.stop().await.unwrap();

@@ -3,6 +3,8 @@
 pub(super) mod binaries;
 mod control_file;
 pub(super) mod data_dir;
+pub(super) mod health;
+pub(super) mod leftovers;
 pub(super) mod liveness;
 pub(super) mod logs;
 pub(super) mod orphan;
@@ -10,3 +12,4 @@ pub(super) mod os_user;
 pub(super) mod postmaster;
 mod replace;
 mod standby;
+mod unlogged;

@@ -11,6 +11,7 @@ use tokio::process::Command;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::leftovers;
 use crate::backoff::Backoff;
 use crate::postgres::identifiers::Ident;
 use crate::postgres::{Error, Instance};
@@ -102,6 +103,7 @@ impl Instance {
     pub(crate) async fn initdb(&self) -> Result<(), Error> {
         let data = &self.inner.settings.data_dir;
         self.inner.owner.folder(data, 0o700)?;
+        leftovers::begin_initdb(&self.inner.settings)?;
         let made = self
             .command("initdb")
             .arg("-D")
@@ -114,7 +116,9 @@ impl Instance {
             ])
             .args(["--auth-local=peer", "--auth-host=scram-sha-256"])
             .output()
-            .await?;
+            .await;
+        leftovers::end_initdb(&self.inner.settings)?;
+        let made = made?;
         if !made.status.success() {
             let why = String::from_utf8_lossy(&made.stderr);
             return Err(Error::permanent(
@@ -138,6 +142,7 @@ impl Instance {
     /// Returns the new postmaster's pid.
     fn spawn(&self, options: &[String]) -> std::io::Result<u32> {
         let data = &self.inner.settings.data_dir;
+        leftovers::remove_stale_locks(&self.inner.settings);
         let log = self.open_startup_log()?;
         let mut command = self.command("postgres");
         command.arg("-D").arg(data).args(options);
@@ -322,7 +327,10 @@ impl Instance {
                 // The logging collector writes the postmaster's last lines a moment after it has exited.
                 tokio::time::sleep(POLL_INTERVAL).await;
                 let reason = self.start_failure(pid);
-                self.take_back_settings().await;
+                // A full disk is not the fault of a setting.
+                if self.check_space().is_ok() {
+                    self.take_back_settings().await;
+                }
                 let mut restarts = self.inner.restarts.lock();
                 let retry_in = restarts.backoff.note(Instant::now());
                 warn!(status, reason, ?retry_in, "PostgreSQL failed to start");

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use reeve_local::{Agent, Fleet, free_ports, http, until};
+use reeve_local::{Agent, Fleet, free_ports, until};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection, PgConnection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -40,14 +40,14 @@ async fn haproxy_sends_writes_to_the_primary_and_reads_to_a_current_standby() ->
         wait_status(new, method, "/replica?lag=soon", 400).await?;
     }
 
-    // A standby that has stopped replaying falls behind.
+    // A standby that has stopped replaying is taken out of reads.
     new.postgres()
         .ask("postgres", "SELECT pg_wal_replay_pause()")
         .await?;
     let write = "SELECT pg_logical_emit_message(true, 'test', repeat('x', 100000))";
     old.postgres().ask("postgres", write).await?;
     wait_status(new, "GET", "/replica?lag=64kB", 503).await?;
-    http::get(&new.http()?, "/replica").await?;
+    wait_status(new, "GET", "/replica", 503).await?;
     new.postgres()
         .ask("postgres", "SELECT pg_wal_replay_resume()")
         .await?;

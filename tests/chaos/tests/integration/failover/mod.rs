@@ -5,6 +5,7 @@ mod elections;
 mod fencing;
 mod fixture;
 mod haproxy;
+mod health;
 mod injected_bugs;
 mod leader_change;
 mod membership;

@@ -33,6 +33,12 @@ async fn a_diverged_primary_rejoins_and_its_wal_is_kept_and_reported() -> Result
         kept.bytes > 0 && contains(Path::new(&kept.path), DIVERGED)?,
         "the row is not in {kept:?}"
     );
+    ensure!(kept.commits.is_some_and(|commits| commits > 0), "{kept:?}");
+    std::fs::remove_dir_all(&kept.path)?;
+    let forgotten = group.wait_member(old.name(), "to end its report", |member| {
+        member.diverged.is_none()
+    });
+    forgotten.await?;
     group.finish().await
 }
 

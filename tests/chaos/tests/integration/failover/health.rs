@@ -1,0 +1,296 @@
+//! Members whose PostgreSQL runs but does not work.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use reeve_chaos::faults::disk::full::SmallDisk;
+use reeve_chaos::invariants::acked_rows_survive;
+use reeve_client::v1::MemberReplication;
+use reeve_client::v1::manage_replication_request::Action;
+use reeve_local::{Agent, until};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::fixture::{GROUP, LoadedGroup, TIMEOUT, builder};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    promoted_standby_is_cloned(&group)
+        .await
+        .context("promoted by hand")?;
+    held_replay_blocks_no_failover(&group)
+        .await
+        .context("replay held up")?;
+    hung_postmaster_is_replaced(&group)
+        .await
+        .context("postmaster hung")?;
+    group.finish().await
+}
+
+async fn promoted_standby_is_cloned(group: &LoadedGroup) -> Result<()> {
+    let standby = group.recover().await?.standbys.remove(0);
+    let marker = standby.postgres().data_dir().join("from-before-the-promotion");
+    fs::write(&marker, "")?;
+    standby
+        .postgres()
+        .ask("postgres", "SELECT pg_promote(false)")
+        .await?;
+    until("a new clone", TIMEOUT, async || {
+        Ok((!marker.exists()).then_some(()))
+    })
+    .await?;
+    group.recover().await?;
+    ensure!(fs::read_to_string(standby.log())?.contains("promoted or started by hand"));
+    let healed = group.wait_member(standby.name(), "to serve reads", |member| member.readable);
+    let healed = healed.await?;
+    ensure!(
+        healed.diverged.is_none(),
+        "WAL without a commit is reported: {healed:?}"
+    );
+    Ok(())
+}
+
+async fn held_replay_blocks_no_failover(group: &LoadedGroup) -> Result<()> {
+    let primary = group.recover().await?;
+    let (paused, delayed) = (&primary.standbys[0], &primary.standbys[1]);
+    paused
+        .postgres()
+        .ask("postgres", "SELECT pg_wal_replay_pause()")
+        .await?;
+    wait_fenced(group, paused, "replay is paused").await?;
+    let is_behind = |member: &MemberReplication| {
+        member.replay_lag_bytes > Some(0) && member.replay_lag.is_some_and(|lag| lag.seconds >= 1)
+    };
+    let left = group.wait_member(paused.name(), "to lag outside the quorum", |m| {
+        is_behind(m) && !m.in_quorum
+    });
+    left.await?;
+
+    for statement in [
+        "ALTER SYSTEM SET recovery_min_apply_delay = '1h'",
+        "SELECT pg_reload_conf()",
+    ] {
+        delayed.postgres().ask("postgres", statement).await?;
+    }
+    wait_fenced(group, delayed, "recovery_min_apply_delay").await?;
+    group.fleet.lose_host(primary.name())?;
+    group.wait_failover(&primary).await.map(drop)
+}
+
+/// Its sessions and standbys go on. The successor has replayed an unlogged sequence after its last restartpoint.
+async fn hung_postmaster_is_replaced(group: &LoadedGroup) -> Result<()> {
+    let primary = group.recover().await?;
+    let postgres = primary.agent.postgres();
+    postgres
+        .ask("postgres", "CREATE UNLOGGED SEQUENCE tickets START 7")
+        .await?;
+    suspend(postgres.pid().context("no postmaster")?)?;
+    let successor = group.wait_failover(&primary).await?;
+    ensure!(!primary.is_running(), "the hung postmaster was not killed");
+    let next = group
+        .fleet
+        .postgres(&successor)?
+        .ask("postgres", "SELECT nextval('tickets')")
+        .await?;
+    ensure!(next == "7", "the sequence gave {next}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_that_cannot_commit_is_replaced_and_one_without_free_connections_is_not() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    exhausted_connections_are_no_fault(&group)
+        .await
+        .context("no free connection")?;
+
+    let primary = group.recover().await?;
+    group.fleet.cut_from_peers(primary.name())?;
+    ensure!(group.wait_failover(&primary).await.context("cut off")? != primary.name());
+
+    let primary = group.recover().await?;
+    let disk = ReadOnly::mount(primary.agent.postgres().data_dir().join("pg_wal"))?;
+    ensure!(group.wait_failover(&primary).await.context("read-only disk")? != primary.name());
+    drop(disk);
+
+    let primary = group.recover().await?;
+    let postgres = primary.agent.postgres();
+    let oid = format!("SELECT oid FROM pg_database WHERE datname = '{}'", group.database);
+    let folder = postgres
+        .data_dir()
+        .join("base")
+        .join(postgres.ask("postgres", &oid).await?);
+    fs::remove_file(folder.join("pg_filenode.map"))?;
+    ensure!(group.wait_failover(&primary).await.context("deleted file")? != primary.name());
+    group.manage(Action::Reinit(primary.name().to_owned())).await?;
+    let cloning = group.wait_member(primary.name(), "to be cloned", |member| !member.reinit_pending);
+    cloning.await?;
+
+    let primary = group.recover().await?;
+    let data_dir = primary.agent.postgres().data_dir();
+    until("the deletion", TIMEOUT, async || {
+        Ok(Some(fs::remove_dir_all(data_dir)?))
+    })
+    .await?;
+    ensure!(group.wait_failover(&primary).await.context("deleted directory")? != primary.name());
+    group.finish().await
+}
+
+/// Takes every connection, including those that are reserved for the agent, for longer than a fault may last.
+async fn exhausted_connections_are_no_fault(group: &LoadedGroup) -> Result<()> {
+    let scenario = group.attempt(async |primary| {
+        let postgres = primary.agent.postgres();
+        let hold = "CREATE EXTENSION IF NOT EXISTS dblink; DO $$ BEGIN FOR round IN 1..25 LOOP \
+            BEGIN LOOP PERFORM dblink_connect(random()::text, format('host=%s port=%s user=ctl_agent dbname=postgres', \
+            current_setting('unix_socket_directories'), current_setting('port'))); END LOOP; \
+            EXCEPTION WHEN sqlclient_unable_to_establish_sqlconnection THEN PERFORM pg_sleep(1); END; END LOOP; END $$";
+        let is_full = until("a refusal", TIMEOUT, async || {
+            let refusal = postgres.ask("postgres", "SELECT 1").await.err();
+            Ok(refusal.filter(|error| error.to_string().contains("too many clients")))
+        });
+        tokio::try_join!(postgres.ask("postgres", hold), is_full)?;
+        group.keeps_writing(primary).await
+    });
+    let primary = scenario.await?;
+    let log = fs::read_to_string(primary.agent.log())?;
+    ensure!(!log.contains("this member is unhealthy"), "{log}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    let standbys = group.recover().await?.standbys;
+    let (hung, stuck) = (standbys[0].postgres(), standbys[1].postgres());
+    let before = [hung.pid(), stuck.pid()];
+    let startup = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
+    suspend(stuck.ask("postgres", startup).await?.parse()?)?;
+    suspend(hung.pid().context("no postmaster")?)?;
+    until("both to restart", TIMEOUT, async || {
+        Ok((hung.pid() != before[0] && stuck.pid() != before[1]).then_some(()))
+    })
+    .await?;
+
+    let standby = group.recover().await?.standbys.remove(0);
+    let postgres = standby.postgres();
+    for statement in [
+        "ALTER SYSTEM SET primary_conninfo = ''",
+        "SELECT pg_reload_conf()",
+    ] {
+        postgres.ask("postgres", statement).await?;
+    }
+    until("the setting to be reset", TIMEOUT, async || {
+        let settings = fs::read_to_string(postgres.data_dir().join("postgresql.auto.conf"))?;
+        Ok((!settings.contains("primary_conninfo")).then_some(()))
+    })
+    .await?;
+
+    // A promotion that the agent misses, and whose only trace is the timeline.
+    group.recover().await?;
+    let marker = postgres.data_dir().join("from-before-the-promotion");
+    fs::write(&marker, "")?;
+    standby.kill9_and_keep_down()?;
+    postgres.ask("postgres", "SELECT pg_promote()").await?;
+    postgres
+        .ask(
+            "postgres",
+            "SET synchronous_commit = local; CREATE TABLE by_hand ()",
+        )
+        .await?;
+    postgres
+        .ask("postgres", "COPY (SELECT) TO PROGRAM 'touch standby.signal'")
+        .await?;
+    postgres.kill9()?;
+    group.fleet.restore_host(standby.name())?;
+    until("a new clone", TIMEOUT, async || {
+        Ok((!marker.exists()).then_some(()))
+    })
+    .await?;
+    let has_commit =
+        |member: &MemberReplication| member.diverged.as_ref().is_some_and(|wal| wal.commits == Some(1));
+    group
+        .wait_member(standby.name(), "to report its commit", has_commit)
+        .await?;
+    group.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_disk_loses_nothing_and_a_single_server_comes_back_once_there_is_room() -> Result<()> {
+    let group = LoadedGroup::start(builder().members(1)).await?;
+    let member = group.fleet.members(GROUP).remove(0);
+    let postgres = member.postgres();
+    group.fleet.lose_host(member.name())?;
+    let disk = SmallDisk::at(member.dir(), 400)?;
+    group.fleet.restore_host(member.name())?;
+    for restarts_agent in [false, true] {
+        group.wait_write().await?;
+        disk.fill(0)?;
+        // It first uses up the segments that it has recycled.
+        until("PostgreSQL to run out of space", TIMEOUT, async || {
+            let next_segment = "SELECT pg_logical_emit_message(false, 'test', ''), pg_switch_wal()";
+            Ok(postgres.ask("postgres", next_segment).await.err())
+        })
+        .await?;
+        if restarts_agent {
+            group.fleet.lose_host(member.name())?;
+            group.fleet.restore_host(member.name())?;
+        }
+        // Lets starts fail for a while.
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        disk.clear()?;
+        group
+            .wait_write()
+            .await
+            .with_context(|| format!("agent restarted: {restarts_agent}"))?;
+        let acked = group.writers.acked();
+        acked_rows_survive::verify(
+            &acked,
+            &acked_rows_survive::observe(postgres, &group.database).await?,
+        )?;
+    }
+    // The fleet can remove its folder only after this.
+    group.fleet.lose_host(member.name())?;
+    drop(disk);
+    group.shutdown().await
+}
+
+async fn wait_fenced(group: &LoadedGroup, standby: &Agent, why: &str) -> Result<()> {
+    let is_fenced =
+        |member: &MemberReplication| member.unhealthy && !member.readable && member.error.contains(why);
+    group.wait_member(standby.name(), why, is_fenced).await?;
+    until("its tenants to be refused", TIMEOUT, async || {
+        let rules = fs::read_to_string(standby.postgres().data_dir().join("pg_hba.conf"))?;
+        Ok((!rules.contains(&group.database)).then_some(()))
+    })
+    .await
+}
+
+fn suspend(pid: i32) -> Result<()> {
+    Ok(kill_process(
+        Pid::from_raw(pid).context("no process")?,
+        Signal::STOP,
+    )?)
+}
+
+/// A folder that is mounted read-only over itself. Files that are already open stay writable.
+struct ReadOnly(PathBuf);
+
+impl ReadOnly {
+    fn mount(folder: PathBuf) -> Result<ReadOnly> {
+        let twice: [&Path; 2] = [&folder, &folder];
+        let mounted = Command::new("mount")
+            .args(["--bind", "-o", "ro"])
+            .args(twice)
+            .status()?;
+        ensure!(mounted.success(), "mounting needs root");
+        Ok(ReadOnly(folder))
+    }
+}
+
+impl Drop for ReadOnly {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}

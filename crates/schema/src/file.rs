@@ -3,7 +3,7 @@
 use memchr::{memchr, memchr_iter, memmem};
 use sha2::{Digest, Sha256};
 
-use crate::Error;
+use crate::{Error, notes};
 
 const BOM: &[u8] = b"\xEF\xBB\xBF";
 
@@ -11,7 +11,7 @@ const BOM: &[u8] = b"\xEF\xBB\xBF";
 pub struct File {
     /// Relative to the folder, with `/`.
     pub path: String,
-    /// As on disk. The settings of a Flyway `.sql.conf` file are appended as comment lines.
+    /// As on disk. What its tool keeps elsewhere, such as a Flyway `.sql.conf` file, is appended as comment lines.
     pub bytes: Vec<u8>,
 }
 
@@ -38,11 +38,22 @@ impl File {
         if is(b"", &self.bytes) {
             return true;
         }
-        let body = without_bom(&self.bytes);
-        [b"\n".as_slice(), b"\r\n"].into_iter().any(|ending| {
-            let body = with_line_ending(body, ending);
-            is(b"", &body) || is(BOM, &body)
-        })
+        // Release 0.1 read a Drizzle folder as numbered files, and recorded their checksums without notes.
+        let without_notes = notes::get(self, notes::WHEN).map(|_| self.as_written());
+        [self.bytes.as_slice()]
+            .into_iter()
+            .chain(without_notes)
+            .any(|bytes| {
+                [b"\n".as_slice(), b"\r\n"].into_iter().any(|ending| {
+                    let body = with_line_ending(without_bom(bytes), ending);
+                    is(b"", &body) || is(BOM, &body)
+                })
+            })
+    }
+
+    /// The bytes as they were on disk.
+    pub fn as_written(&self) -> &[u8] {
+        notes::detach(self).1
     }
 
     /// Whether the file starts as pg_dump starts its output.

@@ -34,8 +34,10 @@ impl Name {
             "U" => Prefix::Undo,
             "B" => Prefix::Baseline,
             "R" => Prefix::Repeatable,
+            _ if Name::lacks_prefix(name) => Prefix::Versioned,
             _ => return None,
         };
+        let rest = if Name::lacks_prefix(name) { name } else { rest };
         let (version, description) = rest.split_once("__").unwrap_or((rest, ""));
         let fits = match prefix {
             Prefix::Repeatable => version.is_empty(),
@@ -46,6 +48,11 @@ impl Name {
             version: version.replace('_', "."),
             description: description.replace('_', " "),
         })
+    }
+
+    /// Whether it is written for an empty `sqlMigrationPrefix`, like `20240611__add_orders`.
+    pub(crate) fn lacks_prefix(name: &str) -> bool {
+        name.starts_with(|c: char| c.is_ascii_digit()) && name.contains("__")
     }
 
     pub(crate) fn order(&self) -> Version {
@@ -120,7 +127,7 @@ impl Settings {
 
 /// CRC-32 of the lines without their endings, as a signed number.
 pub(crate) fn checksum(file: &File) -> i32 {
-    let bytes = without_bom(Settings::detach(file).1);
+    let bytes = without_bom(crate::notes::detach(file).1);
     let mut crc = Crc::new();
     let mut from = 0;
     for at in memchr2_iter(b'\r', b'\n', bytes) {

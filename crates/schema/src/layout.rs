@@ -13,6 +13,9 @@ pub enum Layout {
     GolangMigrate,
     Dbmate,
     Goose,
+    Drizzle,
+    Diesel,
+    Supabase,
     /// Numbered files of no known tool.
     Numbered,
     /// One SQL file, as pg_dump writes it.
@@ -22,13 +25,16 @@ pub enum Layout {
 }
 
 impl Layout {
-    pub const ALL: [Layout; 9] = [
+    pub const ALL: [Layout; 12] = [
         Layout::Prisma,
         Layout::Flyway,
         Layout::Sqlx,
         Layout::GolangMigrate,
         Layout::Dbmate,
         Layout::Goose,
+        Layout::Drizzle,
+        Layout::Diesel,
+        Layout::Supabase,
         Layout::Numbered,
         Layout::Dump,
         Layout::Manifest,
@@ -42,6 +48,9 @@ impl Layout {
             Layout::GolangMigrate => "golang-migrate",
             Layout::Dbmate => "dbmate",
             Layout::Goose => "goose",
+            Layout::Drizzle => "drizzle",
+            Layout::Diesel => "diesel",
+            Layout::Supabase => "supabase",
             Layout::Numbered => "numbered",
             Layout::Dump => "pg_dump",
             Layout::Manifest => "versions.toml",
@@ -50,16 +59,30 @@ impl Layout {
 
     /// Whether the tool, with its default settings, applies a new migration that sorts before an applied one.
     pub fn allows_out_of_order(self) -> bool {
-        matches!(self, Layout::Prisma | Layout::Sqlx | Layout::Dbmate)
+        matches!(
+            self,
+            Layout::Prisma | Layout::Sqlx | Layout::Dbmate | Layout::Diesel
+        )
     }
 
-    /// The table in schema `public` in which the tool records applied migrations.
+    /// The schema that holds the history table by default.
+    pub fn history_schema(self) -> &'static str {
+        match self {
+            Layout::Drizzle => "drizzle",
+            Layout::Supabase => "supabase_migrations",
+            _ => "public",
+        }
+    }
+
+    /// The default name of the table in which the tool records applied migrations.
     pub fn history_table(self) -> Option<&'static str> {
         match self {
             Layout::Prisma => Some("_prisma_migrations"),
             Layout::Flyway => Some("flyway_schema_history"),
             Layout::Sqlx => Some("_sqlx_migrations"),
-            Layout::GolangMigrate | Layout::Dbmate => Some("schema_migrations"),
+            Layout::GolangMigrate | Layout::Dbmate | Layout::Supabase => Some("schema_migrations"),
+            Layout::Drizzle => Some("__drizzle_migrations"),
+            Layout::Diesel => Some("__diesel_schema_migrations"),
             Layout::Goose => Some("goose_db_version"),
             Layout::Numbered | Layout::Dump | Layout::Manifest => None,
         }

@@ -3,6 +3,7 @@
 //! [`Folder::read`] finds and checks the files of a folder. [`Migration::parse`] makes the same per-file checks on
 //! files that were stored elsewhere. Nothing here connects to a database.
 
+pub mod callbacks;
 pub mod chunks;
 mod error;
 mod file;
@@ -11,7 +12,10 @@ mod folder;
 pub mod history;
 mod layout;
 mod migration;
+mod notes;
+mod placeholders;
 mod sections;
+mod setup;
 mod sql;
 mod version_number;
 
@@ -20,6 +24,7 @@ pub use file::File;
 pub use folder::{Folder, Options};
 pub use layout::Layout;
 pub use migration::{Kind, Migration};
+pub use setup::Setup;
 pub use sql::{Action, Extension, Harm, Interruption, Script, Statement, Unit, Warning, lexer, lint, split};
 
 /// The most that one folder may hold, with its down scripts and seeds.

@@ -1,10 +1,11 @@
 //! One migration: its files and the statements to run.
 
+use crate::callbacks::{self, Phase};
 use crate::flyway::{self, Settings};
 use crate::limits::FILE_BYTES_MAX;
 use crate::sections::{Markers, Section, UpDownSections};
 use crate::version_number::Version;
-use crate::{Error, File, Layout, Script, sql};
+use crate::{Error, File, Layout, Script, notes, placeholders, sql};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -37,9 +38,11 @@ impl Migration {
         down_file: Option<File>,
     ) -> Result<Migration, Error> {
         let rules = rules(layout, kind);
+        let phase = callbacks::phase(&name).filter(|_| rules == Layout::Flyway && kind == Kind::Repeatable);
         let has_version = match rules {
-            Layout::Flyway => flyway::Name::parse(&name).is_some(),
-            Layout::Sqlx | Layout::GolangMigrate | Layout::Dbmate | Layout::Goose => {
+            Layout::Flyway => phase.is_some() || flyway::Name::parse(&name).is_some(),
+            Layout::Drizzle | Layout::Diesel => true,
+            Layout::Sqlx | Layout::GolangMigrate | Layout::Dbmate | Layout::Goose | Layout::Supabase => {
                 Version::of(rules, &name).is_some()
             }
             Layout::Prisma | Layout::Numbered | Layout::Dump | Layout::Manifest => true,
@@ -53,6 +56,13 @@ impl Migration {
         let halves = halves(rules, &file)?;
         let has_down = down_file.is_some() || !halves.down.is_empty();
         let up = script(rules, &file, &halves.up)?;
+        if matches!(phase, Some(Phase::BeforeEach | Phase::AfterEach)) && !up.in_transaction {
+            return Err(Error::new(
+                &file.path,
+                "this callback runs inside each migration's transaction, and it cannot run in one",
+                "move its statements to beforeMigrate.sql or afterMigrate.sql",
+            ));
+        }
         Ok(Migration {
             kind,
             name,
@@ -94,6 +104,7 @@ fn halves(layout: Layout, file: &File) -> Result<UpDownSections<'_>, Error> {
         // Without this, a file that came from such a tool would run its down section too.
         Layout::Numbered | Layout::Manifest | Layout::Dump => Markers::find(file.text()?),
         Layout::Prisma | Layout::Flyway | Layout::Sqlx | Layout::GolangMigrate => None,
+        Layout::Drizzle | Layout::Diesel | Layout::Supabase => None,
     };
     match markers {
         Some(markers) => markers.split(&file.path, file.text()?),
@@ -112,29 +123,24 @@ fn whole(layout: Layout, file: &File) -> Result<Section<'_>, Error> {
             text.starts_with("-- no-transaction")
         }
         Layout::Prisma | Layout::GolangMigrate | Layout::Dbmate | Layout::Goose => false,
+        Layout::Diesel => notes::get(file, notes::RUN_IN_TRANSACTION) == Some("false"),
+        Layout::Drizzle | Layout::Supabase => false,
     };
-    Ok(Section::whole(text, no_transaction))
+    let mut section = Section::whole(text, no_transaction);
+    if layout == Layout::Drizzle {
+        section.pieces = sql::between_breakpoints(text);
+    }
+    section.skips_supabase_roles = layout == Layout::Supabase;
+    Ok(section)
 }
 
 fn script(layout: Layout, file: &File, sections: &[Section<'_>]) -> Result<Script, Error> {
-    if layout == Layout::Flyway && !Settings::detach(file).0.no_placeholders {
-        refuse_placeholders(file)?;
-    }
-    sql::parse(&file.path, sections)
-}
-
-/// Flyway replaces placeholders everywhere, in strings too. One in a comment changes nothing, so it may stay.
-fn refuse_placeholders(file: &File) -> Result<(), Error> {
-    let text = file.text()?;
-    let mut is_comment = sql::comment_test(text);
-    match flyway::placeholders(text).find(|(at, _)| !is_comment(*at)) {
-        None => Ok(()),
-        Some((at, placeholder)) => Err(Error::at(
-            &file.path,
-            1 + crate::file::newlines(&text.as_bytes()[..at]),
-            format!("the Flyway placeholder {placeholder} has no value here"),
-            "replace it with its value, or if it is plain text put placeholderReplacement=false in the file's .sql.conf",
-        )),
+    match (layout, sections) {
+        (Layout::Flyway, [whole]) => {
+            let text = placeholders::replace(file)?;
+            sql::parse(&file.path, &[Section::whole(&text, whole.no_transaction)])
+        }
+        _ => sql::parse(&file.path, sections),
     }
 }
 
@@ -156,6 +162,7 @@ pub(crate) fn misnamed(layout: Layout, path: &str) -> Error {
     let example = match layout {
         Layout::Prisma => "20240611120000_name/migration.sql",
         Layout::Flyway => "V1.2__name.sql or R__name.sql",
+        Layout::Supabase => "20240611120000_name.sql",
         Layout::GolangMigrate => "000001_name.up.sql",
         _ => "001_name.sql",
     };

@@ -21,6 +21,8 @@ pub(crate) struct Section<'a> {
     pub(crate) no_transaction: bool,
     /// The first line on which goose would substitute an environment variable.
     pub(crate) substitution: Option<u32>,
+    /// Statements that only give privileges or ownership to Supabase's own roles are left out.
+    pub(crate) skips_supabase_roles: bool,
 }
 
 impl Section<'_> {
@@ -28,7 +30,7 @@ impl Section<'_> {
         Section {
             pieces: vec![Piece { text, line: 1 }],
             no_transaction,
-            substitution: None,
+            ..Section::default()
         }
     }
 }

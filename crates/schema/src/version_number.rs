@@ -19,7 +19,7 @@ impl Version {
     pub(crate) fn of(layout: Layout, name: &str) -> Option<Version> {
         let digits = leading_digits(name);
         let fits = match layout {
-            Layout::Sqlx | Layout::GolangMigrate => number_and_title(name).is_some(),
+            Layout::Sqlx | Layout::GolangMigrate | Layout::Supabase => number_and_title(name).is_some(),
             Layout::Goose => number_and_title(name).is_some_and(|(number, _)| number > 0),
             _ => !digits.is_empty(),
         };
@@ -36,6 +36,11 @@ impl Version {
 pub(crate) fn number_and_title(name: &str) -> Option<(i64, &str)> {
     let (number, title) = name.split_once('_').filter(|(number, _)| is_number(number))?;
     Some((number.parse().ok()?, title))
+}
+
+/// `20240611120000` for Diesel's folder `2024-06-11-120000_add_orders`.
+pub(crate) fn diesel_version(name: &str) -> String {
+    name.split('_').next().unwrap_or_default().replace('-', "")
 }
 
 pub(crate) fn leading_digits(name: &str) -> &str {

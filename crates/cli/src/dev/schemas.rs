@@ -91,6 +91,7 @@ pub(crate) fn read(args: &[SchemaArg], first: &FolderArgs) -> Result<Vec<UserSch
     let mut options = Options {
         layout: first.layout,
         seed: first.seed.clone(),
+        ..Options::default()
     };
     let mut schemas: Vec<UserSchema> = Vec::new();
     for SchemaArg { channel, dir } in args {

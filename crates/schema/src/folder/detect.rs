@@ -1,10 +1,11 @@
 //! Works out a folder's layout from its names and, where those do not decide, from its content.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
 
 use super::listing::{Entry, check_limits};
-use super::{MANIFEST, PRISMA_LOCK};
+use super::{MANIFEST, PRISMA_LOCK, Plan, diesel, drizzle, tools};
 use crate::sections::Markers;
 use crate::version_number::{leading_digits, number_and_title, without_suffix};
 use crate::{Error, Layout, flyway};
@@ -29,16 +30,22 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
         .copied()
         .filter(|entry| !leading_digits(entry.name()).is_empty())
         .collect();
-    let mut flyway_files = entries
-        .iter()
-        .filter(|entry| entry.stem().and_then(flyway::Name::parse).is_some());
+    let is_flyway = |stem: &str| !flyway::Name::lacks_prefix(stem) && flyway::Name::parse(stem).is_some();
+    let mut flyway_files = entries.iter().filter(|entry| entry.stem().is_some_and(is_flyway));
+    let diesel_files = entries.iter().filter(|entry| diesel::is_up(entry)).count();
 
     if has(MANIFEST) {
         Ok(Layout::Manifest)
+    } else if has(drizzle::JOURNAL) {
+        Ok(Layout::Drizzle)
     } else if has(PRISMA_LOCK) || entries.iter().any(is_prisma) {
         Ok(Layout::Prisma)
+    } else if diesel_files > numbered.len() + flyway_files.clone().count() {
+        Ok(Layout::Diesel)
     } else if flyway_files.any(|entry| numbered.is_empty() || !entry.is_nested()) {
         Ok(Layout::Flyway)
+    } else if !numbered.is_empty() && is_supabase(root) {
+        Ok(Layout::Supabase)
     } else if !numbered.is_empty() {
         check_limits(root, numbered.iter().copied())?;
         numbered_layout(root, &numbered, warnings)
@@ -47,6 +54,39 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
     } else {
         Ok(Layout::Dump)
     }
+}
+
+/// Refuses a guess by which most of the folder's scripts would not run.
+pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result<(), Error> {
+    // These list their files, or refuse one that they cannot place.
+    if matches!(plan.layout, Layout::Manifest | Layout::Drizzle | Layout::Flyway) {
+        return Ok(());
+    }
+    let used: HashSet<&str> = plan.entries().map(|entry| entry.path.as_str()).collect();
+    // One SQL file among programs is not a dump: the migrations are code.
+    let is_script =
+        |entry: &&Entry| entry.stem().is_some() || (plan.layout == Layout::Dump && tools::is_code(entry));
+    let scripts = entries.iter().filter(is_script);
+    let left_out: Vec<&Entry> = scripts
+        .filter(|entry| !used.contains(entry.path.as_str()))
+        .collect();
+    if left_out.len() <= used.len() {
+        return Ok(());
+    }
+    let (layout, count, first) = (plan.layout, left_out.len(), &left_out[0].path);
+    Err(Error::new(
+        &root.display().to_string(),
+        format!(
+            "read as {layout}, {count} of its {} scripts would not run, such as {first}",
+            count + used.len()
+        ),
+        format!("name the folder that holds the migrations, or pass --layout {layout}"),
+    ))
+}
+
+fn is_supabase(root: &Path) -> bool {
+    root.canonicalize()
+        .is_ok_and(|real| real.ends_with("supabase/migrations"))
 }
 
 fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) -> Result<Layout, Error> {
@@ -75,6 +115,9 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
             "-- Add up migration script here",
         ];
         has_sqlx_comment |= comments.iter().any(|comment| text.starts_with(comment));
+    }
+    if stems.iter().all(|stem| flyway::Name::lacks_prefix(stem)) {
+        warnings.push("if these are Flyway's files without a prefix, use --layout flyway".to_owned());
     }
     if has_other_markers || !stems.iter().all(|stem| number_and_title(stem).is_some()) {
         return Ok(Layout::Numbered);

@@ -1,18 +1,20 @@
 //! Reads a migration folder: lists it, chooses its files by its layout, checks the limits, then parses each file.
 
 mod detect;
+mod diesel;
+mod drizzle;
 mod listing;
 mod manifest;
 mod tools;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use self::listing::{Entry, check_limits, list, unreadable};
 use crate::error::Problems;
 use crate::flyway::Settings;
 use crate::version_number::{natural_key, without_suffix};
-use crate::{Error, File, Kind, Layout, Migration};
+use crate::{Error, File, Kind, Layout, Migration, notes, placeholders};
 
 const MANIFEST: &str = "versions.toml";
 const PRISMA_LOCK: &str = "migration_lock.toml";
@@ -37,6 +39,12 @@ pub struct Options {
     pub layout: Option<Layout>,
     /// An SQL file, or a folder of them.
     pub seed: Option<PathBuf>,
+    /// Further Flyway folders, whose files are merged with the first one's.
+    pub locations: Vec<PathBuf>,
+    /// The names and values of Flyway's placeholders. Of two with one name, the later counts.
+    pub placeholders: Vec<(String, String)>,
+    /// `${...}` in a Flyway file is plain text.
+    pub no_placeholders: bool,
 }
 
 impl Folder {
@@ -57,15 +65,29 @@ impl Folder {
             ));
         }
         let mut plan = if path.is_dir() {
-            Plan::of_folder(path, options.layout, real_seed.as_deref())?
+            Plan::of_folder(path, options, real_seed.as_deref())?
         } else {
             Plan::of_file(path, options.layout)?
         };
+        if let Some(location) = options
+            .locations
+            .first()
+            .filter(|_| plan.layout != Layout::Flyway)
+        {
+            return Err(Error::new(
+                &location.display().to_string(),
+                format!(
+                    "only Flyway has several locations, and the layout is {}",
+                    plan.layout
+                ),
+                "leave out --location, or pass --layout flyway",
+            ));
+        }
         if let Some(seed) = &options.seed {
             plan.add_seeds(seed)?;
         }
         check_limits(path, plan.entries())?;
-        plan.read()
+        plan.read(options)
     }
 }
 
@@ -73,8 +95,8 @@ impl Folder {
 struct Plan {
     layout: Layout,
     files: Vec<Planned>,
-    /// Each `.sql.conf` file, by the path of its script.
-    flyway_settings: HashMap<String, Entry>,
+    /// Each `.sql.conf` file, by the path of its script and the folder that holds both.
+    flyway_settings: HashMap<(String, Option<PathBuf>), Entry>,
     manifest_channel: Option<String>,
     warnings: Vec<String>,
 }
@@ -86,6 +108,8 @@ struct Planned {
     down: Option<Entry>,
     /// What versions.toml says the checksum is.
     sha256: Option<String>,
+    /// Stored with both scripts.
+    note: Option<(&'static str, String)>,
 }
 
 impl Planned {
@@ -96,6 +120,7 @@ impl Planned {
             up,
             down: None,
             sha256: None,
+            note: None,
         }
     }
 
@@ -136,8 +161,19 @@ impl Plan {
         Ok(plan)
     }
 
-    fn of_folder(root: &Path, chosen: Option<Layout>, seed: Option<&Path>) -> Result<Plan, Error> {
-        let entries = list(root, seed)?;
+    fn of_folder(root: &Path, options: &Options, seed: Option<&Path>) -> Result<Plan, Error> {
+        let chosen = options.layout;
+        let mut entries = list(root, seed)?;
+        for location in &options.locations {
+            // One location may lie inside another.
+            let real = |entry: &Entry| entry.location.canonicalize().ok();
+            let known: HashSet<_> = entries.iter().map(real).collect();
+            entries.extend(
+                list(location, seed)?
+                    .into_iter()
+                    .filter(|entry| !known.contains(&real(entry))),
+            );
+        }
         let mut warnings = Vec::new();
         let layout = chosen.map_or_else(|| detect::detect(root, &entries, &mut warnings), Ok)?;
         let mut plan = Plan::new(layout, warnings);
@@ -145,10 +181,15 @@ impl Plan {
             Layout::Manifest => manifest::plan(root, &entries, &mut plan),
             Layout::Prisma => tools::prisma(&entries, &mut plan),
             Layout::Flyway => tools::flyway(&entries, &mut plan),
+            Layout::Drizzle => drizzle::plan(&entries, &mut plan),
+            Layout::Diesel => diesel::plan(&entries, &mut plan),
             Layout::Dump => tools::dump(&entries, &mut plan),
-            Layout::Sqlx | Layout::GolangMigrate | Layout::Dbmate | Layout::Goose | Layout::Numbered => {
-                tools::numbered(&entries, &mut plan)
-            }
+            Layout::Sqlx
+            | Layout::GolangMigrate
+            | Layout::Dbmate
+            | Layout::Goose
+            | Layout::Supabase
+            | Layout::Numbered => tools::numbered(&entries, &mut plan),
         }?;
         if layout == Layout::Manifest && chosen.is_none() {
             manifest::recognise_prisma(&entries, &mut plan)?;
@@ -174,6 +215,21 @@ impl Plan {
                 "the folder has no versioned migration",
                 advice,
             ));
+        }
+        if chosen.is_none() {
+            detect::check_guess(root, &entries, &plan)?;
+        }
+        if layout == Layout::Supabase {
+            let skipped =
+                "privileges and ownership for Supabase's own roles, such as anon and postgres, are skipped";
+            plan.warnings.insert(0, skipped.to_owned());
+        }
+        if layout != Layout::Drizzle && entries.iter().any(|entry| entry.path == drizzle::JOURNAL) {
+            let unread = format!(
+                "{} is not read in the {layout} layout, so files that it does not list run too",
+                drizzle::JOURNAL
+            );
+            plan.warnings.insert(0, unread);
         }
         Ok(plan)
     }
@@ -233,7 +289,7 @@ impl Plan {
             .flat_map(|file| [&file.up].into_iter().chain(&file.down))
     }
 
-    fn read(mut self) -> Result<Folder, Error> {
+    fn read(mut self, options: &Options) -> Result<Folder, Error> {
         let mut problems = Problems::default();
         let (mut versions, mut repeatables, mut seeds) = (Vec::new(), Vec::new(), Vec::new());
         for planned in &self.files {
@@ -242,7 +298,7 @@ impl Plan {
                 Kind::Repeatable => &mut repeatables,
                 Kind::Seed => &mut seeds,
             };
-            list.extend(problems.keep(self.migration(planned)));
+            list.extend(problems.keep(self.migration(planned, options)));
         }
         problems.finish()?;
         if self.warnings.len() > WARNINGS_MAX {
@@ -280,8 +336,9 @@ impl Plan {
         })
     }
 
-    fn migration(&self, planned: &Planned) -> Result<Migration, Error> {
-        let file = self.file(&planned.up)?;
+    fn migration(&self, planned: &Planned, options: &Options) -> Result<Migration, Error> {
+        let read = |entry: &Entry| self.file(entry, planned, options);
+        let file = read(&planned.up)?;
         if planned
             .sha256
             .as_ref()
@@ -289,15 +346,32 @@ impl Plan {
         {
             return Err(manifest::changed(&file.path, planned.kind));
         }
-        let down = planned.down.as_ref().map(|down| self.file(down)).transpose()?;
+        let down = planned.down.as_ref().map(read).transpose()?;
         Migration::parse(self.layout, planned.kind, planned.name.clone(), file, down)
     }
 
-    fn file(&self, entry: &Entry) -> Result<File, Error> {
+    fn file(&self, entry: &Entry, planned: &Planned, options: &Options) -> Result<File, Error> {
         let mut file = entry.read()?;
-        if let Some(conf) = self.flyway_settings.get(&entry.path) {
-            Settings::parse(&conf.read()?)?.attach(&mut file);
+        if let Some((key, value)) = &planned.note {
+            // A note's line breaks would hide a file whose own lines end in CR alone.
+            if entry.location == planned.up.location {
+                file.text()?;
+            }
+            notes::attach(&mut file, key, value);
         }
+        if self.layout != Layout::Flyway || planned.kind == Kind::Seed {
+            return Ok(file);
+        }
+        let key = (entry.path.clone(), entry.location.parent().map(Path::to_owned));
+        let mut settings = match self.flyway_settings.get(&key) {
+            Some(conf) => Settings::parse(&conf.read()?)?,
+            None => Settings::default(),
+        };
+        settings.no_placeholders |= options.no_placeholders && placeholders::are_in(&file);
+        if !settings.no_placeholders {
+            placeholders::attach(&mut file, &options.placeholders);
+        }
+        settings.attach(&mut file);
         Ok(file)
     }
 }

@@ -1,9 +1,11 @@
 //! Chooses and orders a folder's files by the rules of its tool.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use super::listing::Entry;
 use super::{PRISMA_LOCK, Plan, Planned};
+use crate::callbacks::{self, Phase};
 use crate::error::Problems;
 use crate::flyway::{self, Prefix};
 use crate::migration::misnamed;
@@ -15,22 +17,12 @@ const CODE_EXTENSIONS: &[&str] = &[
     "php", "ps1", "py", "rb", "rs", "scala", "sh", "ts",
 ];
 
-/// The Flyway callbacks that run during a successful `flyway migrate`.
-const MIGRATE_CALLBACKS: &[&str] = &[
-    "afterConnect",
-    "afterEachMigrate",
+/// Flyway runs these callbacks during a successful `flyway migrate`, and Reeve cannot.
+const REFUSED_CALLBACKS: &[&str] = &[
     "afterEachMigrateStatement",
-    "afterMigrate",
-    "afterMigrateApplied",
-    "afterValidate",
-    "afterVersioned",
     "beforeConnect",
     "beforeCreateSchema",
-    "beforeEachMigrate",
     "beforeEachMigrateStatement",
-    "beforeMigrate",
-    "beforeRepeatables",
-    "beforeValidate",
     "createSchema",
 ];
 
@@ -119,11 +111,15 @@ pub(super) fn flyway(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let mut problems = Problems::default();
     let (mut versions, mut baselines, mut repeatables) =
         (Scripts::default(), Scripts::default(), Scripts::default());
+    let mut hooks = Scripts::default();
+    let has_prefix = |stem: &str| stem.starts_with('V') && flyway::Name::parse(stem).is_some();
+    let needs_prefix = entries.iter().filter_map(Entry::stem).any(has_prefix);
     for entry in entries {
         let stem = entry.name().rsplit_once('.').map_or("", |(stem, _)| stem);
         let event = stem.split("__").next().unwrap_or_default();
-        let name = flyway::Name::parse(stem);
-        if is_code(entry) && (name.is_some() || MIGRATE_CALLBACKS.contains(&event)) {
+        let name = flyway::Name::parse(stem).filter(|_| !needs_prefix || !flyway::Name::lacks_prefix(stem));
+        let callback = callbacks::order(stem);
+        if is_code(entry) && (name.is_some() || callback.is_some() || REFUSED_CALLBACKS.contains(&event)) {
             problems.add(code_step(entry));
         }
         if entry.stem().is_none() {
@@ -136,10 +132,11 @@ pub(super) fn flyway(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
                 Prefix::Baseline => baselines.add_up(name.order(), stem, entry, &mut problems),
                 Prefix::Repeatable => repeatables.add_up(name.description, stem, entry, &mut problems),
             },
-            None if MIGRATE_CALLBACKS.contains(&event) => problems.add(Error::new(
+            None if callback.is_some() => hooks.add_up((callback, stem), stem, entry, &mut problems),
+            None if REFUSED_CALLBACKS.contains(&event) => problems.add(Error::new(
                 &entry.path,
-                "Flyway callbacks are not run",
-                "make it a repeatable migration (R__name.sql), pass it as --seed, or move it out of the folder",
+                "Reeve does not run this Flyway callback",
+                "move its statements to beforeMigrate.sql or afterEachMigrate.sql, or move it out of the folder",
             )),
             None if OTHER_CALLBACKS.contains(&event) => plan.ignore(entry, "a successful migration does not run this callback"),
             None => problems.add(misnamed(Layout::Flyway, &entry.path)),
@@ -159,24 +156,30 @@ pub(super) fn flyway(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
         versions.ups.insert(version, (name, entry));
     }
     plan.files = versions.pair(Kind::Version, &mut problems);
+    let hooks = hooks.pair(Kind::Repeatable, &mut problems).into_iter();
+    let (last, first): (Vec<_>, Vec<_>) =
+        hooks.partition(|hook| callbacks::phase(&hook.name) == Some(Phase::End));
+    plan.files.extend(first);
     plan.files
         .extend(repeatables.pair(Kind::Repeatable, &mut problems));
+    plan.files.extend(last);
     for entry in entries {
         if let Some(script) = entry
             .path
             .strip_suffix(".conf")
             .filter(|script| without_suffix(script, ".sql").is_some())
         {
-            plan.flyway_settings.insert(script.to_owned(), entry.clone());
+            let key = (script.to_owned(), entry.location.parent().map(Path::to_owned));
+            plan.flyway_settings.insert(key, entry.clone());
         }
     }
     problems.finish()
 }
 
-/// sqlx, golang-migrate, dbmate, goose and plain files: one flat folder of names that start with a number.
+/// sqlx, golang-migrate, dbmate, goose, Supabase and plain files: one flat folder of names that start with a number.
 pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let layout = plan.layout;
-    let has_down_files = !matches!(layout, Layout::Dbmate | Layout::Goose);
+    let has_down_files = !matches!(layout, Layout::Dbmate | Layout::Goose | Layout::Supabase);
     let mut problems = Problems::default();
     let mut scripts = Scripts::default();
     for entry in entries {
@@ -191,6 +194,13 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
         };
         if entry.is_nested() {
             plan.ignore(entry, "this layout has no subfolders");
+            continue;
+        }
+        if layout == Layout::Supabase && Version::of(layout, stem).is_none() {
+            plan.ignore(
+                entry,
+                "Supabase runs only files named like 20240611120000_name.sql",
+            );
             continue;
         }
         let half = |direction: &str| {
@@ -218,7 +228,7 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
         }
     }
     plan.files = scripts.pair(Kind::Version, &mut problems);
-    if layout == Layout::Dbmate {
+    if matches!(layout, Layout::Dbmate | Layout::Supabase) {
         plan.files.sort_by(|a, b| a.up.path.cmp(&b.up.path));
     }
     problems.finish()
@@ -283,7 +293,7 @@ fn code_step(entry: &Entry) -> Error {
 }
 
 /// Up and down scripts by their version.
-struct Scripts<'a, K> {
+pub(super) struct Scripts<'a, K> {
     ups: BTreeMap<K, (&'a str, &'a Entry)>,
     downs: BTreeMap<K, &'a Entry>,
 }
@@ -298,19 +308,19 @@ impl<K> Default for Scripts<'_, K> {
 }
 
 impl<'a, K: Ord> Scripts<'a, K> {
-    fn add_up(&mut self, version: K, name: &'a str, entry: &'a Entry, problems: &mut Problems) {
+    pub(super) fn add_up(&mut self, version: K, name: &'a str, entry: &'a Entry, problems: &mut Problems) {
         if let Some((_, other)) = self.ups.insert(version, (name, entry)) {
             problems.add(duplicate(entry, other));
         }
     }
 
-    fn add_down(&mut self, version: K, entry: &'a Entry, problems: &mut Problems) {
+    pub(super) fn add_down(&mut self, version: K, entry: &'a Entry, problems: &mut Problems) {
         if let Some(other) = self.downs.insert(version, entry) {
             problems.add(duplicate(entry, other));
         }
     }
 
-    fn pair(mut self, kind: Kind, problems: &mut Problems) -> Vec<Planned> {
+    pub(super) fn pair(mut self, kind: Kind, problems: &mut Problems) -> Vec<Planned> {
         let pairs = self.ups.into_iter().map(|(version, (name, up))| Planned {
             down: self.downs.remove(&version).cloned(),
             ..Planned::new(kind, name.to_owned(), up.clone())

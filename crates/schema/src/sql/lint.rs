@@ -5,13 +5,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use squawk_linter::{Linter, Rule};
-use squawk_syntax::SourceFile;
+use squawk_linter::Rule;
 
 use super::keywords::KeywordMatcher;
 use super::lexer::{Class, Lexer, Token};
 use super::units::qualified_name;
-use super::{Script, Statement};
+use super::{Script, Statement, squawk};
 use crate::File;
 
 /// Statements that hold bulk data are longer, and no rule is about them.
@@ -24,6 +23,8 @@ pub enum Harm {
     RewritesTable,
     LocksTable,
     BreaksClients,
+    /// The statement is too long or too deeply nested to tell.
+    NotChecked,
 }
 
 /// One harmful statement. It displays as `FILE:LINE: what it does; what to do instead (rule)`.
@@ -132,17 +133,20 @@ const SQUAWK_RULES: [(Rule, Harm, &str); 18] = [
     ),
 ];
 
+const NOT_CHECKED: (&str, Harm, &str) = (
+    "not-checked",
+    Harm::NotChecked,
+    "not checked for locks and lost data, because it is too long or too deeply nested; review it yourself",
+);
+
 /// Checks one script of a file. Tables that the script itself creates are empty, and get no warning.
 pub fn lint(file: &File, script: &Script) -> Vec<Warning> {
     let source = file.text().unwrap_or_default();
     let lines: Vec<&str> = source.lines().collect();
     let mut created = BTreeSet::new();
     let mut checked = Vec::new();
-    for statement in script
-        .statements
-        .iter()
-        .filter(|one| one.sql.len() <= STATEMENT_BYTES_MAX)
-    {
+    let is_read = |one: &&Statement| one.sql.len() <= STATEMENT_BYTES_MAX || squawk::has_rules_for(one);
+    for statement in script.statements.iter().filter(is_read) {
         let tokens = outer_tokens(statement);
         let words = KeywordMatcher(&tokens);
         if let Some(table) = created_table(words) {
@@ -152,15 +156,19 @@ pub fn lint(file: &File, script: &Script) -> Vec<Warning> {
         }
     }
     let statements: Vec<&Statement> = checked.iter().map(|(statement, _)| *statement).collect();
-    let violations = squawk(&statements, script.in_transaction);
+    let rules = SQUAWK_RULES.map(|(rule, ..)| rule);
+    let findings = squawk::check(&statements, &rules, script.in_transaction);
 
     let mut warnings = Vec::new();
     for (index, (statement, own)) in checked.into_iter().enumerate() {
         let found = SQUAWK_RULES
             .iter()
-            .filter(|(rule, ..)| violations.contains(&(index, rule.to_string())));
+            .filter(|(rule, ..)| findings.violations.contains(&(index, rule.to_string())));
         let found = found.map(|(rule, harm, message)| (rule.to_string(), *harm, *message));
-        let own = own.map(|(rule, harm, message)| (rule.to_owned(), harm, message));
+        let unchecked = findings.unchecked.contains(&index).then_some(NOT_CHECKED);
+        let own = own
+            .or(unchecked)
+            .map(|(rule, harm, message)| (rule.to_owned(), harm, message));
         let mut harms = BTreeSet::new();
         for (rule, harm, message) in own.into_iter().chain(found) {
             if harms.insert(harm) && !is_ignored(&lines, statement, &rule) {
@@ -175,32 +183,6 @@ pub fn lint(file: &File, script: &Script) -> Vec<Warning> {
         }
     }
     warnings
-}
-
-/// The index of the statement and the name of the rule, for each violation.
-fn squawk(statements: &[&Statement], in_transaction: bool) -> BTreeSet<(usize, String)> {
-    let (mut text, mut starts) = (String::new(), Vec::new());
-    for statement in statements {
-        starts.push(text.len());
-        // The rules are about definitions and transaction control, and rows would take long to parse.
-        if !statement
-            .sql
-            .get(..6)
-            .is_some_and(|verb| verb.eq_ignore_ascii_case("insert"))
-        {
-            text.push_str(&statement.sql);
-        }
-        text.push_str("\n;\n");
-    }
-    let mut linter = Linter::from(SQUAWK_RULES.map(|(rule, ..)| rule));
-    linter.settings.assume_in_transaction = in_transaction;
-    let violations = linter.lint(&SourceFile::parse(&text), &text);
-    let located = violations.iter().map(|violation| {
-        let offset = usize::from(violation.text_range.start());
-        let index = starts.partition_point(|start| *start <= offset).saturating_sub(1);
-        (index, violation.code.to_string())
-    });
-    located.collect()
 }
 
 fn own_rule(words: KeywordMatcher<'_>) -> Option<(&'static str, Harm, &'static str)> {
@@ -288,7 +270,7 @@ fn table_key(words: KeywordMatcher<'_>) -> String {
 }
 
 /// The tokens outside parentheses, except for the options of VACUUM.
-fn outer_tokens(statement: &Statement) -> Vec<Token<'_>> {
+pub(super) fn outer_tokens(statement: &Statement) -> Vec<Token<'_>> {
     let (mut tokens, mut depth): (Vec<Token<'_>>, usize) = (Vec::new(), 0);
     for token in Lexer::new(&statement.sql).filter(|token| token.class != Class::Comment) {
         if depth == 0 || tokens[0].is("vacuum") {
@@ -323,6 +305,7 @@ impl Harm {
             Harm::RewritesTable => "rewrites_table",
             Harm::LocksTable => "locks_table",
             Harm::BreaksClients => "breaks_clients",
+            Harm::NotChecked => "not_checked",
         }
     }
 }

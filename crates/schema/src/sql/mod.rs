@@ -1,10 +1,12 @@
 //! Turns SQL text into the statements that the agent sends one by one.
 
+mod drops;
 mod keywords;
 pub mod lexer;
 mod lint;
 mod refusals;
 mod split;
+mod squawk;
 mod transactions;
 mod units;
 
@@ -38,6 +40,8 @@ pub struct Statement {
     /// As written, without the comments before it and the semicolon.
     pub sql: String,
     pub action: Action,
+    /// The file that it is from, if it is a callback's statement in another file's script.
+    pub callback: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +72,7 @@ impl Statement {
             line,
             sql: sql.to_owned(),
             action: Action::Execute,
+            callback: None,
         }
     }
 }
@@ -127,6 +132,9 @@ fn parse_section(path: &str, section: &Section<'_>) -> Result<Script, Error> {
         let mut splitter = Splitter::new(path, *piece);
         splitter.lexer.standard_strings = standard_strings;
         while let Some(raw) = problems.keep(splitter.next_statement()).flatten() {
+            if section.skips_supabase_roles && refusals::is_for_supabase_role(raw.words()) {
+                continue;
+            }
             problems.keep(refusals::check(path, &raw));
             problems.keep(transactions.observe(path, &raw, statements.is_empty()));
             let words = raw.words();
@@ -148,9 +156,8 @@ fn parse_section(path: &str, section: &Section<'_>) -> Result<Script, Error> {
             standard_strings = sets_standard_strings(words).unwrap_or(standard_strings);
             splitter.lexer.standard_strings = standard_strings;
             statements.push(Statement {
-                line: raw.line,
-                sql: raw.sql.to_owned(),
                 action,
+                ..Statement::execute(raw.line, raw.sql)
             });
         }
     }
@@ -207,6 +214,27 @@ fn sets_standard_strings(words: KeywordMatcher<'_>) -> Option<bool> {
         value.as_str(),
         "off" | "false" | "f" | "no" | "n" | "0"
     ))
+}
+
+/// Cuts a file at Drizzle's breakpoint comments, which end a statement even without a semicolon.
+pub(crate) fn between_breakpoints(text: &str) -> Vec<Piece<'_>> {
+    const BREAKPOINT: &str = "--> statement-breakpoint";
+    let (mut pieces, mut from, mut line) = (Vec::new(), 0, 1);
+    let mut lexer = Lexer::new(text);
+    while let Some(token) = lexer.next() {
+        if token.class == Class::Comment && token.text.starts_with(BREAKPOINT) {
+            let piece = &text[from..token.start];
+            pieces.push(Piece { text: piece, line });
+            line += newlines(piece.as_bytes());
+            from = token.start + BREAKPOINT.len();
+            lexer.position = from;
+        }
+    }
+    pieces.push(Piece {
+        text: &text[from..],
+        line,
+    });
+    pieces
 }
 
 /// The line of the first thing in a piece that is not a comment.

@@ -119,6 +119,25 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>) -> Result<(), Erro
     Ok(())
 }
 
+/// Whether the statement only gives privileges or ownership to a role of Supabase's platform, or takes them away.
+pub(super) fn is_for_supabase_role(words: KeywordMatcher<'_>) -> bool {
+    const ROLES: [&str; 6] = [
+        "postgres",
+        "anon",
+        "authenticated",
+        "authenticator",
+        "service_role",
+        "dashboard_user",
+    ];
+    let is_privilege = words.after_any(&["grant", "revoke"]).is_some() && words.has(&["on"]);
+    let is_default = words.starts(&["alter", "default", "privileges"]);
+    // ALTER TABLE may list other actions with it.
+    let is_owner = words.starts(&["alter"]) && words.has(&["owner", "to"]) && !words.has(&[","]);
+    (is_privilege || is_default || is_owner)
+        && foreign_role(words)
+            .is_some_and(|(_, role)| ROLES.contains(&role.as_str()) || role.starts_with("supabase_"))
+}
+
 /// PostgreSQL reads `FROM stdout` as `FROM stdin`.
 pub(super) fn is_copy_in(words: KeywordMatcher<'_>) -> bool {
     words

@@ -77,6 +77,17 @@ impl Statement {
         calls_set_config || words.after_any(&["set", "reset"]).is_some()
     }
 
+    pub(crate) fn sets_transaction(&self) -> bool {
+        KeywordMatcher(&self.leading_words()).starts(&["set", "transaction"])
+    }
+
+    /// The name in a plain `CREATE SCHEMA name`.
+    pub(crate) fn created_schema(&self) -> Option<String> {
+        let tokens = self.leading_words();
+        let (name, rest) = KeywordMatcher(&tokens).after(&["create", "schema"])?.value()?;
+        rest.0.is_empty().then_some(name)
+    }
+
     /// Whether it creates, alters or drops an object.
     pub fn is_definition(&self) -> bool {
         let tokens = self.leading_words();

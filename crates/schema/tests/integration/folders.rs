@@ -116,7 +116,7 @@ fn a_guess_uses_the_project_is_reported_and_can_be_overridden() {
             &path,
             &Options {
                 layout: Some(Layout::Sqlx),
-                seed: None,
+                ..Options::default()
             },
         )
         .unwrap();
@@ -180,8 +180,8 @@ fn unclear_folders_are_refused_by_file_name() {
             "2_fill.go: this migration is a program",
         ),
         (
-            &["V1__a.sql", "afterMigrate__a.sql"],
-            "afterMigrate__a.sql: Flyway callbacks are not run",
+            &["V1__a.sql", "createSchema__a.sql"],
+            "createSchema__a.sql: Reeve does not run this Flyway callback",
         ),
         (&["V1__a.sql", "V1__a.sql.conf"], "V1__a.sql.conf:1: the setting"),
     ] {
@@ -285,8 +285,8 @@ fn seeds_are_in_natural_order_and_are_not_migrations() {
         Folder::read(
             root.path(),
             &Options {
-                layout: None,
                 seed: Some(root.path().join(seed)),
+                ..Options::default()
             },
         )
     };
@@ -304,8 +304,8 @@ fn seeds_are_in_natural_order_and_are_not_migrations() {
         Folder::read(
             root.path(),
             &Options {
-                layout: None,
                 seed: Some(root.path().join(seed)),
+                ..Options::default()
             },
         )
     };

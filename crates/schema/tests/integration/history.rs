@@ -71,10 +71,10 @@ fn each_tool_gets_its_own_values_and_checksum() {
     ] {
         let migration =
             Migration::parse(layout, kind, name.to_owned(), file("sub/it's.sql", text), None).unwrap();
-        let record = history::record(layout, &migration, TOOK).unwrap();
+        let record = history::record(&layout.into(), &migration, TOOK).unwrap();
         assert!(record.contains(expected), "{record}");
         let table = format!("public.{} ", layout.history_table().unwrap());
-        assert!(record.contains(&table) && history::create_table(layout).unwrap().contains(&table));
+        assert!(record.contains(&table) && history::create_table(&layout.into()).unwrap().contains(&table));
     }
 }
 
@@ -86,7 +86,7 @@ fn flyway_settings_do_not_change_its_checksum() {
     ])
     .unwrap();
     assert!(
-        history::record(Layout::Flyway, &folder.versions[0], TOOK)
+        history::record(&Layout::Flyway.into(), &folder.versions[0], TOOK)
             .unwrap()
             .contains("-873187034")
     );
@@ -96,7 +96,7 @@ fn flyway_settings_do_not_change_its_checksum() {
 fn seeds_and_plain_files_are_not_recorded() {
     for (layout, kind) in [(Layout::Prisma, Kind::Seed), (Layout::Numbered, Kind::Version)] {
         let migration = Migration::parse(layout, kind, "1".to_owned(), file("1.sql", ""), None).unwrap();
-        assert_eq!(history::record(layout, &migration, TOOK), None);
+        assert_eq!(history::record(&layout.into(), &migration, TOOK), None);
     }
-    assert_eq!(history::create_table(Layout::Dump), None);
+    assert_eq!(history::create_table(&Layout::Dump.into()), None);
 }

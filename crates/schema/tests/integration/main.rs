@@ -3,9 +3,11 @@
 mod folders;
 mod history;
 mod lint;
+mod properties;
 mod refusals;
 mod statements;
 mod storage;
+mod tools;
 mod units;
 
 use std::fs;

@@ -1,0 +1,85 @@
+//! Flyway's SQL callbacks, such as `afterMigrate.sql`. They are stored with the repeatable files, and told apart by name.
+
+use crate::{Layout, Migration, Statement};
+
+/// When a callback runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// Once, before the first version of a migration.
+    Start,
+    /// In the transaction of each version and repeatable file.
+    BeforeEach,
+    AfterEach,
+    /// Between the versions and the repeatable files.
+    AfterVersions,
+    End,
+}
+
+/// In the order in which Flyway raises them.
+const EVENTS: [(&str, Phase); 10] = [
+    ("afterConnect", Phase::Start),
+    ("beforeValidate", Phase::Start),
+    ("afterValidate", Phase::Start),
+    ("beforeMigrate", Phase::Start),
+    ("beforeEachMigrate", Phase::BeforeEach),
+    ("afterEachMigrate", Phase::AfterEach),
+    ("afterVersioned", Phase::AfterVersions),
+    ("beforeRepeatables", Phase::AfterVersions),
+    ("afterMigrateApplied", Phase::End),
+    ("afterMigrate", Phase::End),
+];
+
+/// The phase of a name such as `afterMigrate__grants`. `None` if it is not a callback that Reeve runs.
+pub fn phase(name: &str) -> Option<Phase> {
+    order(name).map(|(phase, _)| phase)
+}
+
+pub(crate) fn order(name: &str) -> Option<(Phase, usize)> {
+    let event = name.split("__").next()?;
+    let at = EVENTS.iter().position(|(known, _)| *known == event)?;
+    Some((EVENTS[at].1, at))
+}
+
+/// Joins the callbacks for each file to those files, and returns the callbacks of [`Phase::Start`]. Those of the last two
+/// phases stay among the repeatable files, in their order.
+pub fn arrange(
+    layout: Layout,
+    versions: &mut [Migration],
+    repeatables: &mut Vec<Migration>,
+) -> Vec<Migration> {
+    if layout != Layout::Flyway {
+        return Vec::new();
+    }
+    let mut take = |wanted: Phase| -> Vec<Migration> {
+        let all = std::mem::take(&mut *repeatables).into_iter();
+        let (taken, rest): (Vec<_>, Vec<_>) = all.partition(|one| phase(&one.name) == Some(wanted));
+        *repeatables = rest;
+        taken
+    };
+    let (start, before, after) = (
+        take(Phase::Start),
+        take(Phase::BeforeEach),
+        take(Phase::AfterEach),
+    );
+    // Flyway keeps one session, and Reeve resets it after each file.
+    let settings = statements(&start).filter(Statement::is_setting);
+    let before: Vec<Statement> = settings.chain(statements(&before)).collect();
+    let files = repeatables.iter_mut().filter(|one| phase(&one.name).is_none());
+    for file in versions.iter_mut().chain(files) {
+        let own = std::mem::take(&mut file.up.statements);
+        // SET TRANSACTION has to come first.
+        let (modes, rest) = own.split_at(usize::from(own.first().is_some_and(Statement::sets_transaction)));
+        file.up.statements = [modes, before.as_slice(), rest].concat();
+        file.up.statements.extend(statements(&after));
+    }
+    start
+}
+
+fn statements(callbacks: &[Migration]) -> impl Iterator<Item = Statement> {
+    callbacks.iter().flat_map(|callback| {
+        callback.up.statements.iter().map(move |statement| Statement {
+            callback: Some(callback.file.path.clone()),
+            ..statement.clone()
+        })
+    })
+}

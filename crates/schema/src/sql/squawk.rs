@@ -1,0 +1,107 @@
+//! Runs Squawk on input of bounded size. Its parser recurses for each operator and parenthesis, without a limit.
+
+use std::collections::BTreeSet;
+use std::thread;
+
+use squawk_linter::{Linter, Rule};
+use squawk_syntax::SourceFile;
+
+use super::Statement;
+use super::lexer::{Class, Lexer};
+
+/// Parsed at once. The parser cannot be deeper than it has tokens, even where broken statements run into each other.
+const TOKENS_MAX: usize = 8_000;
+const NESTING_MAX: usize = 100;
+/// 32 KiB for each token. Only the part that is used takes memory.
+const STACK_BYTES: usize = TOKENS_MAX * (32 << 10);
+/// The rules are about definitions and transaction control.
+const VERBS: [&str; 9] = [
+    "alter", "create", "drop", "reindex", "begin", "start", "commit", "end", "rollback",
+];
+
+/// Statements are named by their index.
+#[derive(Default)]
+pub(super) struct Findings {
+    /// With the name of the rule.
+    pub(super) violations: BTreeSet<(usize, String)>,
+    pub(super) unchecked: BTreeSet<usize>,
+}
+
+pub(super) fn has_rules_for(statement: &Statement) -> bool {
+    let verb = Lexer::new(&statement.sql).next();
+    verb.is_some_and(|verb| VERBS.iter().any(|known| verb.is(known)))
+}
+
+pub(super) fn check(statements: &[&Statement], rules: &[Rule], in_transaction: bool) -> Findings {
+    let mut findings = Findings::default();
+    let (mut batches, mut remaining) = (Vec::<Vec<(usize, &str)>>::new(), 0);
+    for (index, statement) in statements
+        .iter()
+        .enumerate()
+        .filter(|(_, one)| has_rules_for(one))
+    {
+        let Some(tokens) = size(&statement.sql) else {
+            findings.unchecked.insert(index);
+            continue;
+        };
+        let item = (index, statement.sql.as_str());
+        match batches.last_mut().filter(|_| tokens <= remaining) {
+            Some(batch) => batch.push(item),
+            None => {
+                batches.push(vec![item]);
+                remaining = TOKENS_MAX;
+            }
+        }
+        remaining -= tokens;
+    }
+    for batch in &batches {
+        let found = thread::scope(|scope| {
+            let parser = thread::Builder::new().stack_size(STACK_BYTES);
+            let running = parser.spawn_scoped(scope, || violations(batch, rules, in_transaction));
+            running.ok()?.join().ok()
+        });
+        match found {
+            Some(found) => findings.violations.extend(found),
+            None => findings.unchecked.extend(batch.iter().map(|(index, _)| *index)),
+        }
+    }
+    findings
+}
+
+/// At least as many tokens as Squawk sees. `None` above the limits.
+fn size(sql: &str) -> Option<usize> {
+    let (mut tokens, mut depth) = (1, 0usize);
+    for token in Lexer::new(sql) {
+        tokens += match token.class {
+            Class::Number | Class::Symbol | Class::Unterminated => token.text.len(),
+            _ => 1,
+        };
+        match token.text {
+            "(" | "[" => depth += 1,
+            ")" | "]" => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        if tokens > TOKENS_MAX || depth > NESTING_MAX {
+            return None;
+        }
+    }
+    Some(tokens)
+}
+
+fn violations(batch: &[(usize, &str)], rules: &[Rule], in_transaction: bool) -> Vec<(usize, String)> {
+    let (mut text, mut starts) = (String::new(), Vec::new());
+    for (_, sql) in batch {
+        starts.push(text.len());
+        text.push_str(sql);
+        text.push_str("\n;\n");
+    }
+    let mut linter = Linter::from(rules.to_vec());
+    linter.settings.assume_in_transaction = in_transaction;
+    let violations = linter.lint(&SourceFile::parse(&text), &text);
+    let located = violations.iter().map(|violation| {
+        let offset = usize::from(violation.text_range.start());
+        let at = starts.partition_point(|start| *start <= offset).saturating_sub(1);
+        (batch[at].0, violation.code.to_string())
+    });
+    located.collect()
+}

@@ -107,7 +107,7 @@ pub fn since(command: &Command) -> u32 {
             CHECKED_RESTORES
         }
         Command::Witness(witness) if witness.validity.is_some() => CERTIFICATE_EXPIRY,
-        Command::PushSchema(order) if order.large_objects => CHECKED_RESTORES,
+        Command::PushSchema(order) if order.large_objects || !order.settings.is_empty() => CHECKED_RESTORES,
         Command::CreateTenant(order) if !order.database_settings.is_empty() => CHECKED_RESTORES,
         Command::Backup(crate::backup::Command::Import(order))
             if !order.create.database_settings.is_empty() =>

@@ -78,6 +78,11 @@ fn wanted_spec(state: &State, tenant: &Tenant, wanted: Option<&DesiredChange>) -
 /// What an agent must know of a tenant.
 pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
     let pushed = state.schemas.get(&tenant.schema.channel);
+    let mut database_settings = super::tenant::database_settings(state, &tenant.id);
+    // An imported database keeps the search_path that its application was written for.
+    if let Some(path) = pushed.and_then(|channel| channel.settings.search_path_value()) {
+        database_settings.entry("search_path".to_owned()).or_insert(path);
+    }
     v1::TenantSpec {
         tenant_id: tenant.id.to_string(),
         connection_limit: tenant.connections_max,
@@ -88,7 +93,7 @@ pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
         credential_version: tenant.credential.version,
         schema_revision: pushed.map_or(0, |channel| channel.revision.0),
         locale: state.locales.get(&tenant.id).cloned().unwrap_or_default(),
-        database_settings: super::tenant::database_settings(state, &tenant.id),
+        database_settings,
         large_objects: pushed.is_some_and(|channel| channel.large_objects),
     }
 }

@@ -9,6 +9,7 @@ use reeve_domain::backup::verify::Load;
 use reeve_domain::backup::{
     Backup, Catalog, Failure, Kind, Policy, Status, Store, deleted, policy, schedule,
 };
+use reeve_domain::migration::versions;
 use reeve_domain::{BackupId, Stamp, State, TenantId};
 
 use crate::convert::{BadField, time, wal_archive};
@@ -127,11 +128,19 @@ pub fn point_from_wire(wire: Option<&v1::RestoreSource>) -> Result<Point, BadFie
 /// A tenant's backups, newest first.
 pub fn backups(state: &State, tenant: &TenantId, now: Stamp) -> Vec<v1::Backup> {
     let reviewed = retention::review(state, tenant, now).into_iter().rev();
-    let convert = |(one, kept_as)| Some(backup(state.backups.get(tenant)?, one, kept_as));
+    let convert = |(one, kept_as)| Some(backup(state, tenant, state.backups.get(tenant)?, one, kept_as));
     reviewed.filter_map(convert).collect()
 }
 
-fn backup(catalog: &Catalog, from: &Backup, kept_as: Option<KeptAs>) -> v1::Backup {
+fn backup(
+    state: &State,
+    tenant: &TenantId,
+    catalog: &Catalog,
+    from: &Backup,
+    kept_as: Option<KeptAs>,
+) -> v1::Backup {
+    let channel = state.tenants.get(tenant).map(|tenant| &tenant.schema.channel);
+    let version_name = channel.map_or("", |channel| versions::name(state, channel, from.schema_version));
     let (drilled, load_failed) = match catalog.last_load(from) {
         Some(Load::Drilled(at)) => (Some(at), None),
         Some(Load::Failed(at)) => (None, Some(at)),
@@ -160,6 +169,7 @@ fn backup(catalog: &Catalog, from: &Backup, kept_as: Option<KeptAs>) -> v1::Back
         database_bytes: from.database_bytes,
         rows: from.rows,
         schema_version: from.schema_version,
+        schema_version_name: version_name.to_owned(),
         kept_as: kept_as.map_or("", KeptAs::as_str).to_owned(),
         drill_time: drilled.map(time::timestamp),
         load_failure_time: load_failed.map(time::timestamp),
@@ -196,7 +206,7 @@ pub fn summary(state: &State, id: &TenantId, now: Stamp) -> v1::BackupSummary {
             .backups
             .iter()
             .fold(0, |sum, b| b.size_bytes.saturating_add(sum)),
-        latest: latest.map(|(one, kept_as)| backup(catalog, one, kept_as)),
+        latest: latest.map(|(one, kept_as)| backup(state, id, catalog, one, kept_as)),
         next_time: tenant
             .and_then(|t| schedule::next_backup(state, t))
             .map(time::timestamp),

@@ -36,6 +36,10 @@ pub(super) fn change_schema(state: &State, operation: &Operation, task: &Migrate
         lock_timeout: Some(time::duration(Duration::from_millis(task.locks.timeout_ms))),
         retry_for: Some(time::duration(Duration::from_millis(task.locks.retry_for_ms))),
         half_applied_action: action.into(),
+        continues: state
+            .tenants
+            .get(&operation.tenant)
+            .is_some_and(|tenant| tenant.schema.applied != task.from),
     }
 }
 
@@ -199,6 +203,8 @@ pub fn rollout(state: &State, from: &Rollout) -> v1::Rollout {
         from_version: from.from,
         to_version: from.to,
         to_version_name: versions::name(state, &from.channel, from.to).to_owned(),
+        from_version_name: versions::name(state, &from.channel, from.from).to_owned(),
+        down_versions: from.down_versions(state),
         rolling_back: from.is_rolling_back,
         detail: from.detail.clone(),
         waves: waves.collect(),

@@ -1,6 +1,7 @@
 //! Converts schema channels and pushes between the wire and the domain.
 
 use reeve_domain::State;
+use reeve_domain::schema::settings::{self, Settings};
 use reeve_domain::schema::{Channel, ChunkHash, File, Migration, Push};
 use reeve_domain::values::Name;
 
@@ -27,6 +28,8 @@ pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
         push_time: Some(time::timestamp(from.pushed_at)),
         pushed_by: from.pushed_by.clone(),
         large_objects: from.large_objects,
+        search_path: from.settings.search_path.clone(),
+        history_table: from.settings.history_table.clone(),
     }
 }
 
@@ -88,6 +91,7 @@ pub fn push_from_wire(wire: &v1::PushSchemaRequest) -> Result<Push, BadField> {
         allow_out_of_order: wire.allow_out_of_order,
         replace: wire.replace,
         large_objects: wire.large_objects,
+        settings: settings_from_wire(wire)?,
     })
 }
 
@@ -101,6 +105,23 @@ pub fn chunk_hashes_from_wire(field: &str, wire: &[Vec<u8>]) -> Result<Vec<Chunk
         hash.map_err(|_| BadField::new(format!("{field}[{index}]"), "must be a SHA-256 of 32 bytes"))
     };
     wire.iter().enumerate().map(read).collect()
+}
+
+fn settings_from_wire(wire: &v1::PushSchemaRequest) -> Result<Settings, BadField> {
+    if wire.search_path.len() > settings::SCHEMAS_MAX {
+        let why = format!("may have at most {} schemas", settings::SCHEMAS_MAX);
+        return Err(BadField::new("search_path", why));
+    }
+    for (index, name) in wire.search_path.iter().enumerate() {
+        settings::check_schema(name).map_err(|why| BadField::new(format!("search_path[{index}]"), why))?;
+    }
+    if !wire.history_table.is_empty() {
+        settings::check_table(&wire.history_table).map_err(|why| BadField::new("history_table", why))?;
+    }
+    Ok(Settings {
+        search_path: wire.search_path.clone(),
+        history_table: wire.history_table.clone(),
+    })
 }
 
 fn migration(from: &Migration) -> v1::SchemaMigration {

@@ -23,6 +23,8 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
         AccessMode::ReadOnly => v1::tenant::AccessMode::ReadOnly,
         AccessMode::Fenced => v1::tenant::AccessMode::Fenced,
     };
+    let version_name =
+        |version| reeve_domain::migration::versions::name(state, &from.schema.channel, version).to_owned();
     v1::Tenant {
         id: from.id.to_string(),
         slug: from.slug.to_string(),
@@ -48,6 +50,8 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
             applied_version: from.schema.applied,
             applied_checksum: from.schema.checksum.clone(),
         }),
+        applied_version_name: version_name(from.schema.applied),
+        target_version_name: version_name(from.schema.target),
         allowlist_cidrs: from.allowlist.iter().map(ToString::to_string).collect(),
         limits: Some(v1::Limits {
             connections: from.connections_max,

@@ -121,16 +121,16 @@ async fn prepare_for_use(
     let tenant = &context.tenant.id;
     if let Some(Source::Backup(_)) = order.source {
         // A restore does not depend on the channel's files. Without them, the tool's history table stays writable.
-        let layout = channel(context)
+        let setup = channel(context)
             .await
-            .map_or(Layout::Numbered, |channel| channel.layout);
-        return privileges::grant(session, tenant, layout).await;
+            .map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
+        return privileges::grant(session, tenant, &setup).await;
     }
     // A table that is missing may be the migration history, and is the better reason.
     differences.check(order.accept_differences)?;
     let channel = channel(context).await?;
     baseline::record(session, &channel, order.schema_version).await?;
-    privileges::grant(session, tenant, channel.layout).await?;
+    privileges::grant(session, tenant, &channel.setup).await?;
     match privileges::check_policies(session, tenant.as_str()).await {
         Err(error) if error.is_permanent() && order.accept_differences => {
             differences.add("a table", format!("cannot be read: {error}"));

@@ -43,7 +43,7 @@ pub(crate) async fn record(
 
 async fn from_history(session: &mut PgConnection, channel: &Channel) -> Result<usize, Error> {
     let none = || unknown("the dump has no migration history");
-    let query = history::latest(channel.layout).ok_or_else(none)?;
+    let query = history::latest(&channel.setup).ok_or_else(none)?;
     let rows = match sqlx::raw_sql(tenants_own(query))
         .fetch_all(session)
         .await

@@ -20,7 +20,10 @@ pub(super) fn describe(error: sqlx::Error, file: &File, statement: Option<&State
     let refusal = error.as_database_error();
     let refusal = refusal.and_then(|refusal| refusal.try_downcast_ref::<PgDatabaseError>());
     let location = match statement {
-        Some(statement) => format!("{}:{}", file.path, line(statement, refusal)),
+        Some(statement) => {
+            let path = statement.callback.as_ref().unwrap_or(&file.path);
+            format!("{path}:{}", line(statement, refusal))
+        }
         None => file.path.clone(),
     };
     let message = refusal

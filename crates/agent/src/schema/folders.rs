@@ -28,11 +28,14 @@ pub fn read(path: &Path, channel: &str) -> Result<Channel, Error> {
     }
     Ok(Channel {
         layout: folder.layout,
+        setup: folder.layout.into(),
+        start_callbacks: Vec::new(),
         versions: folder.versions,
         repeatables: folder.repeatables,
         seeds: folder.seeds,
         expected: Default::default(),
-    })
+    }
+    .prepared())
 }
 
 /// Checks the folders now, and then periodically while there is a receiver.

@@ -1,6 +1,6 @@
 //! The table `_reeve.schema_migrations`, in which a tenant's database records the files applied to it.
 
-use reeve_schema::{Kind, Migration};
+use reeve_schema::{Kind, Migration, callbacks};
 use sqlx::{PgConnection, Row};
 
 use crate::postgres::Error;
@@ -61,7 +61,8 @@ impl Ledger {
         Ok(applied)
     }
 
-    /// Whether a seed or repeatable file still has to run. Only a repeatable file runs again after a change.
+    /// Whether a seed or repeatable file still has to run. Only a repeatable file runs again after a change, and a
+    /// callback always does.
     pub(crate) fn is_pending(&self, migration: &Migration) -> Result<bool, Error> {
         let runs = || {
             self.of(kind_name(migration.kind))
@@ -69,6 +70,7 @@ impl Ledger {
         };
         let is_same = |run: &Entry| migration.file.matches(&run.checksum);
         match migration.kind {
+            Kind::Repeatable if callbacks::phase(&migration.name).is_some() => Ok(true),
             Kind::Repeatable => Ok(!runs().last().is_some_and(is_same)),
             _ if runs().any(is_same) => Ok(false),
             _ if runs().next().is_some() => Err(changed(migration)),

@@ -294,7 +294,7 @@ impl LiveRunner<'_> {
         took: Duration,
         has_checkpoint: bool,
     ) -> Result<(), Error> {
-        let (layout, migration) = (self.runner.layout, change.migration);
+        let (setup, migration) = (self.runner.setup.clone(), change.migration);
         let whole_file = |error| change.describe(error, None);
         // Deferred triggers run with the file's settings; the records are written without them.
         let reset = format!(
@@ -305,17 +305,17 @@ impl LiveRunner<'_> {
         self.runner.execute(reset).await.map_err(whole_file)?;
         let (history_row, ledger_row) = match change.down {
             None => (
-                history::record(layout, migration, took),
+                history::record(&setup, migration, took),
                 ledger::record_applied(migration),
             ),
             Some((_, previous)) => (
-                history::remove(layout, migration, previous),
+                history::remove(&setup, migration, previous),
                 ledger::remove(change.version),
             ),
         };
         let mut sql = Vec::new();
         if history_row.is_some() {
-            sql.extend(history::create_table(layout));
+            sql.extend(history::create_table(&setup));
         }
         sql.extend(history_row);
         sql.push(ledger_row);
@@ -325,7 +325,7 @@ impl LiveRunner<'_> {
             }
             sql.push(checkpoint::DELETE.to_owned());
         }
-        sql.push(privileges::grant_statements(self.tenant, layout));
+        sql.push(privileges::grant_statements(self.tenant, &setup));
         self.runner.execute(sql.join(";\n")).await.map_err(whole_file)?;
         if change.is_last {
             let checked = privileges::check_policies(self.runner.session, self.tenant.as_str()).await;

@@ -22,15 +22,38 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use reeve_schema::{Layout, Migration};
+use reeve_schema::{Layout, Migration, Setup, callbacks};
 
 /// The parsed files of a channel. Version N is `versions[N - 1]`.
 #[derive(Debug)]
 pub struct Channel {
     pub layout: Layout,
+    pub setup: Setup,
+    /// Flyway's callbacks that run before the first version of a migration.
+    pub start_callbacks: Vec<Migration>,
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
     /// The objects that each version builds, as far as a drift check has needed them.
     pub(crate) expected: Mutex<BTreeMap<u32, Arc<objects::Expected>>>,
+}
+
+impl Channel {
+    /// The team's name for a version, or its number if the channel has no such version.
+    pub(crate) fn label(&self, version: u32) -> String {
+        let found = (version as usize)
+            .checked_sub(1)
+            .and_then(|index| self.versions.get(index));
+        found.map_or(version.to_string(), |found| found.name.clone())
+    }
+
+    /// Makes the files ready to run: sorts out the callbacks, and allows for the schemas that the agent creates.
+    fn prepared(mut self) -> Channel {
+        self.start_callbacks = callbacks::arrange(self.layout, &mut self.versions, &mut self.repeatables);
+        let files = self.versions.iter_mut().chain(&mut self.repeatables);
+        for file in files.chain(&mut self.start_callbacks).chain(&mut self.seeds) {
+            self.setup.allow_existing_schemas(file);
+        }
+        self
+    }
 }

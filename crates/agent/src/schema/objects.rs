@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::TenantId;
-use reeve_schema::Layout;
+use reeve_schema::Setup;
 
 use crate::postgres::{Error, Instance};
 
@@ -34,9 +34,9 @@ struct Object {
 
 impl Objects {
     /// Reads a tenant's database. The query calls none of the tenant's code.
-    pub(crate) async fn read(host: &Instance, tenant: &TenantId, layout: Layout) -> Result<Objects, Error> {
+    pub(crate) async fn read(host: &Instance, tenant: &TenantId, setup: &Setup) -> Result<Objects, Error> {
         let mut session = host.control(tenant.as_str()).await?;
-        let history = layout.history_table().map(|table| format!("public.{table}"));
+        let history = setup.history_table();
         let rows: Vec<(String, String, String)> = sqlx::query_as(OBJECTS)
             .bind(history)
             .fetch_all(&mut session)

@@ -1,7 +1,7 @@
 //! Lets the tenant's logins use everything that the migrations made, and verifies that they can.
 
 use reeve_domain::TenantId;
-use reeve_schema::Layout;
+use reeve_schema::Setup;
 use sqlx::{PgConnection, Row};
 
 use crate::postgres::identifiers::{Ident, literal, tenants_own};
@@ -20,19 +20,15 @@ const WITHOUT_POLICY: &str = "
     ORDER BY 1";
 
 /// Grants what the default privileges did not cover, in a session of the migration role.
-pub(crate) async fn grant(
-    session: &mut PgConnection,
-    tenant: &TenantId,
-    layout: Layout,
-) -> Result<(), Error> {
-    let sql = format!("BEGIN; {}; COMMIT", grant_statements(tenant, layout));
+pub(crate) async fn grant(session: &mut PgConnection, tenant: &TenantId, setup: &Setup) -> Result<(), Error> {
+    let sql = format!("BEGIN; {}; COMMIT", grant_statements(tenant, setup));
     let granted = sqlx::raw_sql(tenants_own(sql)).execute(session).await;
     granted.map_err(|error| Error::from(error).of("granting privileges to the tenant's login"))?;
     Ok(())
 }
 
 /// The same as SQL, for a transaction that is open.
-pub(super) fn grant_statements(tenant: &TenantId, layout: Layout) -> String {
+pub(super) fn grant_statements(tenant: &TenantId, setup: &Setup) -> String {
     let group = Ident::of(tenant);
     format!(
         "SET LOCAL search_path = pg_catalog, pg_temp;
@@ -47,8 +43,8 @@ pub(super) fn grant_statements(tenant: &TenantId, layout: Layout) -> String {
             END LOOP;
         END $reeve$;
         {MATERIALIZED_VIEWS}",
-        history = history_table(layout),
-        missing = missing(&group, layout),
+        history = history_table(setup),
+        missing = missing(&group, setup),
         group = group.quoted(),
     )
 }
@@ -58,12 +54,12 @@ pub(crate) async fn verify(
     host: &Instance,
     tenant: &TenantId,
     login: &Ident,
-    layout: Layout,
+    setup: &Setup,
 ) -> Result<(), Error> {
     let mut session = host.control(tenant.as_str()).await?;
     let sql = format!(
         "SELECT privilege || ' on ' || target FROM ({}) AS m ORDER BY 1",
-        missing(login, layout)
+        missing(login, setup)
     );
     let lacking: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql))
         .fetch_all(&mut session)
@@ -95,16 +91,16 @@ pub(crate) async fn check_policies(session: &mut PgConnection, role: &str) -> Re
     Ok(())
 }
 
-fn missing(role: &Ident, layout: Layout) -> String {
+fn missing(role: &Ident, setup: &Setup) -> String {
     MISSING
         .replace("$role", &literal(role.as_str()))
-        .replace("$history", &history_table(layout))
+        .replace("$history", &history_table(setup))
 }
 
 /// An expression of type regclass; null if there is no such table.
-fn history_table(layout: Layout) -> String {
-    match layout.history_table() {
-        Some(table) => format!("to_regclass({})", literal(&format!("public.{table}"))),
+fn history_table(setup: &Setup) -> String {
+    match setup.history_table() {
+        Some(table) => format!("to_regclass({})", literal(&table)),
         None => "NULL::regclass".to_owned(),
     }
 }

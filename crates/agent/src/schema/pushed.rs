@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
 use reeve_proto::v1::{GetSchemaChunksRequest, GetSchemaRequest, SchemaChannel, SchemaFile, SchemaMigration};
-use reeve_schema::{File, Kind, Layout, Migration, chunks};
+use reeve_schema::{File, Kind, Layout, Migration, Setup, chunks};
 
 use super::Channel;
 use crate::postgres::Error;
@@ -130,11 +130,14 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
     };
     Ok(Channel {
         layout,
+        setup: Setup::new(layout, listing.search_path.clone(), &listing.history_table),
+        start_callbacks: Vec::new(),
         versions: parse_all(Kind::Version, &listing.versions)?,
         repeatables: parse_all(Kind::Repeatable, &listing.repeatables)?,
         seeds: parse_all(Kind::Seed, &listing.seeds)?,
         expected: Mutex::default(),
-    })
+    }
+    .prepared())
 }
 
 fn unpack(listed: &SchemaFile, chunks: &Chunks) -> Result<File, Error> {

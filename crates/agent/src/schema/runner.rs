@@ -7,7 +7,7 @@
 use std::time::Instant;
 
 use reeve_domain::TenantId;
-use reeve_schema::{Action, Layout, Migration, Statement, history};
+use reeve_schema::{Action, Migration, Setup, Statement, history};
 use sqlx::PgConnection;
 
 use super::extensions::Created;
@@ -25,9 +25,9 @@ const COPY_MESSAGE_BYTES: usize = 1 << 20;
 /// Applies files in a session of the migration role.
 pub(crate) struct Runner<'a> {
     pub(crate) session: &'a mut PgConnection,
-    pub(super) layout: Layout,
+    pub(super) setup: Setup,
     pub(crate) created: Created,
-    /// Switches to the role that owns the tenant's objects.
+    /// Switches to the role that owns the tenant's objects, and to the channel's `search_path`.
     pub(super) set_role: String,
     /// Whether nothing of the current file has been committed.
     in_transaction: bool,
@@ -37,22 +37,33 @@ impl<'a> Runner<'a> {
     pub(crate) fn new(
         session: &'a mut PgConnection,
         tenant: &TenantId,
-        layout: Layout,
+        setup: &Setup,
         created: Created,
     ) -> Runner<'a> {
+        let mut set_role = format!("SET ROLE {}", Ident::role(tenant, RoleSuffix::Ddl).quoted());
+        set_role.extend(setup.set_search_path().map(|sql| format!("; {sql}")));
         Runner {
             session,
-            layout,
+            setup: setup.clone(),
             created,
-            set_role: format!("SET ROLE {}", Ident::role(tenant, RoleSuffix::Ddl).quoted()),
+            set_role,
             in_transaction: false,
         }
     }
 
     /// Creates the migration tool's history table, which the first file may already refer to.
     pub(crate) async fn create_history_table(&mut self) -> Result<(), Error> {
-        if let Some(sql) = history::create_table(self.layout) {
+        self.create_schemas().await?;
+        if let Some(sql) = history::create_table(&self.setup) {
             self.execute(sql).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates the schemas of the channel's `search_path`.
+    pub(crate) async fn create_schemas(&mut self) -> Result<(), Error> {
+        if let Some(sql) = self.setup.create_schemas() {
+            self.execute(format!("{}; {sql}", self.set_role)).await?;
         }
         Ok(())
     }
@@ -62,10 +73,11 @@ impl<'a> Runner<'a> {
         let began = Instant::now();
         let whole_file = |error| failure::describe(error, &migration.file, None);
         self.in_transaction = migration.up.in_transaction;
-        let start = match self.in_transaction {
+        let mut start = match self.in_transaction {
             true => "BEGIN".to_owned(),
             false => ledger::record_start(migration),
         };
+        start.extend(self.setup.set_search_path().map(|sql| format!("; {sql}")));
         self.execute(start).await.map_err(whole_file)?;
 
         let statements = &migration.up.statements;
@@ -90,9 +102,9 @@ impl<'a> Runner<'a> {
         ));
         self.execute(finish.join("; ")).await.map_err(whole_file)?;
         let mut record = Vec::new();
-        if let Some(row) = history::record(self.layout, migration, began.elapsed()) {
+        if let Some(row) = history::record(&self.setup, migration, began.elapsed()) {
             // The file may have dropped the table.
-            record.extend(history::create_table(self.layout));
+            record.extend(history::create_table(&self.setup));
             record.push(row);
         }
         record.extend([ledger::record_applied(migration), "COMMIT".to_owned()]);

@@ -65,7 +65,7 @@ async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
             runner: Runner::new(
                 &mut session,
                 tenant,
-                channel.layout,
+                &channel.setup,
                 extensions::Created::default(),
             ),
             tenant,
@@ -124,8 +124,15 @@ impl Migrator<'_> {
             return Ok(false);
         }
         if version > target && !self.order.down {
-            let why = format!("the database has version {version}, which is later than {target}");
+            let why = format!(
+                "the database has version {}, which is later than {}",
+                self.channel.label(version),
+                self.channel.label(target)
+            );
             return Err(Error::permanent("SCHEMA_DRIFT", why));
+        }
+        if checkpoint.is_none() && !self.order.down {
+            self.start().await?;
         }
         let repeatables = self.channel.repeatables.iter().filter(|_| !self.order.down);
         let pending: Vec<&Migration> = repeatables
@@ -155,6 +162,27 @@ impl Migrator<'_> {
         )?;
         self.apply(&change, checkpoint).await?;
         Ok(change.is_last && pending.is_empty())
+    }
+
+    /// Creates the channel's schemas, and runs the callbacks that come before a migration's first version.
+    async fn start(&mut self) -> Result<(), Error> {
+        self.live.runner.create_schemas().await?;
+        let channel = self.channel;
+        if self.order.continues {
+            return Ok(());
+        }
+        for migration in &channel.start_callbacks {
+            self.prepare_extensions(&[migration]).await?;
+            let change = Change {
+                migration,
+                version: 0,
+                down: None,
+                is_last: false,
+            };
+            self.live.apply(&change).await?;
+            self.lines.push(format!("ran {}", migration.name));
+        }
+        Ok(())
     }
 
     /// Cleans up after an earlier attempt and carries out the operator's decision. Returns what is left of that attempt.
@@ -209,10 +237,8 @@ impl Migrator<'_> {
             0 => String::new(),
             count => format!(", after {count} lock timeouts"),
         };
-        self.lines.push(format!(
-            "{verb} version {}, {}{retries}",
-            change.version, change.migration.name
-        ));
+        self.lines
+            .push(format!("{verb} version {}{retries}", change.migration.name));
         Ok(())
     }
 
@@ -287,11 +313,12 @@ impl Migrator<'_> {
             ..Proof::default()
         };
         let has_acted = !proof.lines.is_empty();
+        let label = self.channel.label(version);
         match &half_applied {
             Some(left) => proof
                 .lines
-                .push(format!("at version {version}; {} is half-applied", left.path)),
-            None if !has_acted => proof.lines.push(format!("at version {version}")),
+                .push(format!("at version {label}; {} is half-applied", left.path)),
+            None if !has_acted => proof.lines.push(format!("at version {label}")),
             None => {}
         }
         let applied = self.channel.versions.get(..version as usize);

@@ -48,9 +48,19 @@ pub(crate) async fn apply(context: &Context<'_>, database: &str) -> Result<(), E
     Ok(())
 }
 
-/// Allows large objects in the tenant's database, if its channel does and the database does not.
+/// Gives the tenant's database the `search_path` and the large objects that its channel has got since it was created.
 pub(super) async fn catch_up(context: &Context<'_>) -> Result<(), Error> {
     let tenant = context.tenant;
+    if let Some(path) = tenant.database_settings.get("search_path") {
+        let query = "SELECT EXISTS (SELECT FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
+            WHERE d.datname = $1 AND s.setrole = 0 AND 'search_path=' || $2 = ANY (s.setconfig))";
+        let is_set = sqlx::query_scalar::<_, bool>(query)
+            .bind(tenant.id.as_str())
+            .bind(path);
+        if !is_set.fetch_one(context.host).await? {
+            return apply(context, tenant.id.as_str()).await;
+        }
+    }
     if !tenant.large_objects {
         return Ok(());
     }

@@ -34,7 +34,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     };
     let (channel, version) = (channel(context).await?, order.version);
     let expected = expected(context, &channel, version).await?;
-    let found = Objects::read(context.host, &context.tenant.id, channel.layout).await?;
+    let found = Objects::read(context.host, &context.tenant.id, &channel.setup).await?;
     let mut ignored = expected.of_seeds.clone();
     if order.skip_repeatables {
         ignored.extend(expected.of_repeatables.iter().cloned());
@@ -49,7 +49,8 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
             difference_count,
         })),
         ..Proof::of(format!(
-            "{difference_count} objects differ from version {version}"
+            "{difference_count} objects differ from version {}",
+            channel.label(version)
         ))
     }))
 }
@@ -115,18 +116,18 @@ async fn apply(
     let files = versions.iter().chain(&channel.repeatables).chain(seeds);
     let mut runner = runner(shadow, session, channel, files.collect()).await?;
     runner.create_history_table().await?;
-    for version in versions {
+    for version in channel.start_callbacks.iter().chain(versions) {
         runner.apply(version).await?;
         shadow.progress.keep_alive();
     }
-    let mut objects = Objects::read(shadow.host, &shadow.tenant.id, channel.layout).await?;
+    let mut objects = Objects::read(shadow.host, &shadow.tenant.id, &channel.setup).await?;
     let mut changed = [BTreeSet::new(), BTreeSet::new()];
     for (files, changed) in [channel.repeatables.as_slice(), seeds]
         .into_iter()
         .zip(&mut changed)
     {
         apply_unversioned(&mut runner, &ledger, files, false).await?;
-        let after = Objects::read(shadow.host, &shadow.tenant.id, channel.layout).await?;
+        let after = Objects::read(shadow.host, &shadow.tenant.id, &channel.setup).await?;
         *changed = after.unequal(&objects);
         objects = after;
     }

@@ -59,7 +59,8 @@ pub(super) async fn migrate(context: &Context<'_>) -> StepResult {
         };
     };
     let mut proof = Proof::of(format!(
-        "schema: version {target} of {name}, {} files applied now",
+        "schema: version {} of {name}, {} files applied now",
+        channel.label(target as u32),
         progress.applied
     ));
     proof.schema = Some((target as u32, checksum(&channel.versions[..target])));
@@ -77,7 +78,7 @@ pub(super) async fn seed(context: &Context<'_>) -> StepResult {
         progress = migration_role::close(host, &tenant.id, session, result).await?;
     }
     let login = Ident::role(&tenant.id, tenant.active_slot.ending());
-    privileges::verify(host, &tenant.id, &login, channel.layout).await?;
+    privileges::verify(host, &tenant.id, &login, &channel.setup).await?;
     let proof = Proof::of(format!(
         "seed: {} files, {} applied now",
         channel.seeds.len(),
@@ -103,13 +104,13 @@ async fn apply_versions(
     let files = pending.iter().chain(&channel.repeatables).chain(&channel.seeds);
     let mut runner = runner(context, session, channel, files.collect()).await?;
     runner.create_history_table().await?;
-    for version in pending {
+    for version in channel.start_callbacks.iter().chain(pending) {
         runner.apply(version).await?;
     }
     let is_newest = target == channel.versions.len();
     let mut progress = apply_unversioned(&mut runner, &ledger, &channel.repeatables, is_newest).await?;
     progress.applied += pending.len();
-    privileges::grant(session, &context.tenant.id, channel.layout).await?;
+    privileges::grant(session, &context.tenant.id, &channel.setup).await?;
     Ok(Some(progress))
 }
 
@@ -126,7 +127,7 @@ async fn apply_seeds(
     let is_newest = ledger.version(&channel.versions)? >= channel.versions.len();
     let mut runner = runner(context, session, channel, channel.seeds.iter().collect()).await?;
     let progress = apply_unversioned(&mut runner, &ledger, &channel.seeds, is_newest).await?;
-    privileges::grant(session, &context.tenant.id, channel.layout).await?;
+    privileges::grant(session, &context.tenant.id, &channel.setup).await?;
     Ok(progress)
 }
 
@@ -162,8 +163,9 @@ pub(super) async fn runner<'a>(
     files: Vec<&Migration>,
 ) -> Result<Runner<'a>, Error> {
     let tenant = &context.tenant.id;
+    let files: Vec<&Migration> = channel.start_callbacks.iter().chain(files).collect();
     let created = extensions::prepare(context.host, tenant, &context.allowed.extensions, &files).await?;
-    Ok(Runner::new(session, tenant, channel.layout, created))
+    Ok(Runner::new(session, tenant, &channel.setup, created))
 }
 
 /// The pushed channel, or else the agent's folder.

@@ -236,6 +236,8 @@ pub struct Backup {
     database_bytes: u64,
     rows: u64,
     schema_version: u32,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    schema_version_name: String,
     /// Empty: it is about to expire.
     kept_as: String,
 }
@@ -256,6 +258,7 @@ impl From<v1::Backup> for Backup {
             database_bytes: backup.database_bytes,
             rows: backup.rows,
             schema_version: backup.schema_version,
+            schema_version_name: backup.schema_version_name,
             kept_as: backup.kept_as,
         }
     }
@@ -289,7 +292,10 @@ impl Show for Backup {
             ("size", bytes(self.size_bytes)),
             ("database size", bytes(self.database_bytes)),
             ("rows", self.rows.to_string()),
-            ("schema version", self.schema_version.to_string()),
+            (
+                "schema version",
+                crate::schema::label(&self.schema_version_name, self.schema_version),
+            ),
             ("kept as", self.kept_as.clone()),
         ])
     }
@@ -522,7 +528,7 @@ impl Show for Backups {
                 backup.checked(),
                 bytes(backup.size_bytes),
                 backup.rows.to_string(),
-                backup.schema_version.to_string(),
+                crate::schema::label(&backup.schema_version_name, backup.schema_version),
                 backup.kept_as.clone(),
                 backup.store.clone(),
                 backup.verify_time.clone(),

@@ -9,6 +9,7 @@ use reeve_client::v1;
 use reeve_client::v1::manage_rollout_request::Action;
 
 use crate::args::dry_run::DryRunArgs;
+use crate::args::question;
 use crate::failure::Failure;
 use crate::output::Freshness;
 use crate::schema;
@@ -68,11 +69,14 @@ enum Verb {
     Abort(Target),
     /// Return a rollout's tenants to their previous versions, using the down scripts
     #[command(
-        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nDown scripts may drop data. New tenants then get the earlier version, until the next push or rollout."
+        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nIt lists the down scripts and what they drop, and on a terminal asks first. New tenants then get the earlier version, until the next push or rollout."
     )]
     Rollback {
         #[command(flatten)]
         target: Target,
+        /// Do not ask on a terminal
+        #[arg(long)]
+        yes: bool,
         /// Show its progress until it ends or pauses
         #[arg(long)]
         wait: bool,
@@ -114,10 +118,54 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
             manage(session, target, request, "resumed", wait).await
         }
         Verb::Abort(target) => manage(session, target, only(Action::Abort), "aborted", false).await,
-        Verb::Rollback { target, wait } => {
+        Verb::Rollback {
+            mut target,
+            yes,
+            wait,
+        } => {
+            let asks = !yes && !target.trial.dry_run && question::can_ask();
+            match confirm_rollback(session, &target, asks).await {
+                // A channel's name could mean a later rollout by the time the question is answered.
+                Ok(id) if asks => target.rollout = id,
+                Err(failure) if asks => return Err(failure),
+                // The request itself is refused in the same way, unless it repeats one that succeeded.
+                _ => {}
+            }
             manage(session, target, only(Action::Rollback), "rolled back", wait).await
         }
     }
+}
+
+/// Lists the down scripts that a rollback would run, asks, and returns the rollout's id.
+async fn confirm_rollback(session: &Session, target: &Target, asks: bool) -> Result<String, Failure> {
+    const STAYS: &str = "the rollout was not rolled back";
+    let request = v1::ManageRolloutRequest {
+        request_id: session.request_id(),
+        rollout: target.rollout.clone(),
+        action: Action::Rollback.into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let response = session
+        .api()?
+        .migrations()
+        .manage_rollout(session.ask(request))
+        .await;
+    let response = response.map_err(|status| schema::refused(status, STAYS))?;
+    let planned = response.into_inner().rollout.unwrap_or_default();
+    let versions = schema::Versions::of(session, &planned.channel).await?;
+    let mut numbers = planned.down_versions;
+    // An older registry names neither versions nor down scripts.
+    if planned.from_version_name.is_empty() && numbers.is_empty() {
+        numbers = (planned.from_version + 1..=planned.to_version).rev().collect();
+    }
+    let scripts = schema::way_back::down_scripts(session, &versions, numbers).await;
+    let heading = format!(
+        "The tenants of {} go back to the versions they had before {}",
+        planned.channel, planned.id
+    );
+    schema::way_back::confirm(session, &heading, &scripts, asks, STAYS)?;
+    Ok(planned.id)
 }
 
 async fn manage(

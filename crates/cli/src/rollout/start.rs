@@ -15,12 +15,12 @@ use crate::session::{Session, duration};
 /// Migrate a channel's tenants: first a canary, then waves
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to 12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nPinned tenants are skipped, and tenants that are ahead of the version are not changed."
+    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to V12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nPinned tenants are skipped, and tenants that are ahead of the version are not changed."
 )]
 pub struct Start {
     /// The channel's name
     channel: String,
-    /// A version's number or name; by default the newest
+    /// A version's name such as V3, or its number; by default the newest
     #[arg(id = "target", long = "to", value_name = "VERSION")]
     version: Option<String>,
     /// Only tenants in these regions
@@ -65,10 +65,15 @@ pub async fn run(args: Start, session: &Session) -> Result<(), Failure> {
         _ => None,
     };
     let named = args.canary.iter().filter(|_| canary_count.is_none());
+    let versions = match args.version {
+        Some(_) => schema::Versions::of(session, &args.channel).await?,
+        None => schema::Versions::default(),
+    };
+    let (_, version) = versions.for_request(session, args.version, true)?;
     let request = v1::StartRolloutRequest {
         request_id: session.request_id(),
         channel: args.channel,
-        version: args.version.unwrap_or_default(),
+        version,
         regions: args.regions,
         labels: args.label.into_iter().collect(),
         canary_tenants: named.map(|tenant| tenant.to_ascii_lowercase()).collect(),

@@ -6,6 +6,7 @@ use serde::Serialize;
 use crate::output::{
     Freshness, Page, Show, col, cut, lines, pairs, plain, table, time, to_the_second, wide, wrap,
 };
+use crate::schema::label;
 
 #[derive(Debug, Serialize)]
 pub struct Rollout {
@@ -14,6 +15,7 @@ pub struct Rollout {
     state: String,
     rolling_back: bool,
     from_version: u32,
+    from_version_name: String,
     to_version: u32,
     to_version_name: String,
     detail: String,
@@ -49,6 +51,7 @@ struct Tenant {
     id: String,
     slug: String,
     version: u32,
+    version_name: String,
     /// "failed" or "running".
     state: &'static str,
     operation: String,
@@ -70,6 +73,7 @@ impl From<v1::Rollout> for Rollout {
             id: tenant.tenant_id,
             slug: tenant.slug,
             version: tenant.version,
+            version_name: tenant.version_name,
             state: if tenant.failed { "failed" } else { "running" },
             operation: tenant.operation_id,
             code: tenant.code,
@@ -89,6 +93,7 @@ impl From<v1::Rollout> for Rollout {
             channel: wire.channel,
             rolling_back: wire.rolling_back,
             from_version: wire.from_version,
+            from_version_name: wire.from_version_name,
             to_version: wire.to_version,
             to_version_name: wire.to_version_name,
             detail: wire.detail,
@@ -147,11 +152,13 @@ impl Rollout {
     }
 
     fn versions(&self) -> String {
+        let from = label(&self.from_version_name, self.from_version);
+        let to = label(&self.to_version_name, self.to_version);
         match self.rolling_back {
-            true if self.from_version == self.to_version => format!("back from {}", self.to_version),
-            true => format!("{} back to {}", self.to_version, self.from_version),
-            false if self.from_version == self.to_version => self.to_version.to_string(),
-            false => format!("{} to {}", self.from_version, self.to_version),
+            true if self.from_version == self.to_version => format!("back from {to}"),
+            true => format!("{to} back to {from}"),
+            false if self.from_version == self.to_version => to,
+            false => format!("{from} to {to}"),
         }
     }
 }
@@ -166,7 +173,6 @@ impl Show for Rollout {
             ("rollout", self.id.clone()),
             ("channel", self.channel.clone()),
             ("version", self.versions()),
-            ("migration", self.to_version_name.clone()),
             ("state", self.state()),
             ("detail", self.detail.clone()),
             ("tenants", self.counts()),
@@ -194,7 +200,7 @@ impl Show for Rollout {
                 wrap("DETAIL"),
             ];
             let row = |one: &Tenant| {
-                let (version, state) = (one.version.to_string(), one.state.to_owned());
+                let (version, state) = (label(&one.version_name, one.version), one.state.to_owned());
                 vec![
                     one.slug.clone(),
                     version,

@@ -8,7 +8,7 @@ use reeve_client::v1::get_schema_status_request::Listed;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::status;
+use super::{Versions, status};
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, col, table, time, wrap};
 use crate::session::Session;
@@ -42,6 +42,7 @@ pub async fn run(args: Drift, session: &Session) -> Result<(), Failure> {
     }
     let status = status::list(session, request, Listed::Drifted).await?;
     let view = View {
+        names: Versions::of(session, &args.channel).await?,
         channel: args.channel,
         tenant_count: status.versions.iter().map(|version| version.tenant_count).sum(),
         checked: status.drift_checked_count,
@@ -102,6 +103,8 @@ async fn check(session: &Session, of: &v1::GetSchemaStatusRequest) -> Result<(),
 
 #[derive(Debug, Serialize)]
 struct View {
+    #[serde(skip)]
+    names: Versions,
     channel: String,
     tenant_count: u32,
     checked: u32,
@@ -144,7 +147,7 @@ impl Show for View {
             let more = (more > 0).then(|| format!("and {more} more"));
             let error = (!tenant.error.is_empty()).then(|| format!("not checked: {}", tenant.error));
             let lines = tenant.differences.iter().cloned().chain(more).chain(error);
-            lines.map(|line| vec![tenant.slug.clone(), tenant.version.to_string(), line])
+            lines.map(|line| vec![tenant.slug.clone(), self.names.label(tenant.version), line])
         });
         let summary = format!(
             "{} of {} tenants checked, {} drifted",

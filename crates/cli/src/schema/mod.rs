@@ -4,9 +4,12 @@ mod drift;
 mod push;
 mod show;
 mod status;
+mod tool_args;
 mod upload;
+mod versions;
 mod views;
 mod warnings;
+pub(crate) mod way_back;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
@@ -15,9 +18,9 @@ use crate::failure::Failure;
 use crate::output::Freshness;
 use crate::session::Session;
 pub(crate) use push::{layout_parser, read};
-pub(crate) use show::version_number;
 pub(crate) use status::of_tenant;
 pub(crate) use upload::{PushOptions, push_folder};
+pub(crate) use versions::{Versions, label, version_number};
 use views::{Channels, Summary};
 
 #[derive(Debug, Args)]

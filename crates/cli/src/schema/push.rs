@@ -7,6 +7,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use reeve_client::v1::ErrorReason;
 use reeve_schema::{Folder, Layout, Options};
 
+use super::tool_args::ToolArgs;
 use super::views::PushResult;
 use super::{PushOptions, push_folder};
 use crate::args::dry_run::DryRunArgs;
@@ -16,7 +17,7 @@ use crate::session::Session;
 /// Store a migration folder in the registry, or add its new versions
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve schema push shop prisma/migrations\n  reeve schema push shop db/migrations --seed db/seed.sql\n  reeve schema push shop db/migrations --dry-run\n  reeve schema push legacy schema.sql\n\nNew tenants of the channel get the pushed versions. Existing tenants get them from `reeve rollout start`."
+    after_help = "Examples:\n  reeve schema push shop prisma/migrations\n  reeve schema push shop db/migrations --seed db/seed.sql\n  reeve schema push shop db/migrations --dry-run\n  reeve schema push stock db/migration --default-schema stock --placeholder currency=VND\n  reeve schema push legacy schema.sql\n\nNew tenants of the channel get the pushed versions. Existing tenants get them from `reeve rollout start`."
 )]
 pub struct Push {
     /// The channel's name: a-z, 0-9 and '-'
@@ -40,6 +41,8 @@ pub struct Push {
     #[arg(long)]
     large_objects: bool,
     #[command(flatten)]
+    tool: ToolArgs,
+    #[command(flatten)]
     trial: DryRunArgs,
 }
 
@@ -58,13 +61,18 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
             _ => failure,
         }
     };
+    let before = match super::get(session, channel).await {
+        Err(failure) if failure.reason == Some(ErrorReason::SchemaNotFound) => Default::default(),
+        result => result.map_err(not_pushed)?,
+    };
     let inherited = match args.layout {
         Some(_) => None,
-        None => channel_layout(session, channel).await.map_err(not_pushed)?,
+        None => channel_layout(&before.layout).map_err(not_pushed)?,
     };
     let options = Options {
         layout: args.layout.or(inherited),
         seed: args.seed.clone(),
+        ..args.tool.options(&before)
     };
     let folder = read(&args.dir, &options).map_err(|failure| match inherited {
         Some(layout) => Failure {
@@ -82,12 +90,15 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         ));
     }
 
+    let (search_path, history_table) = args.tool.settings(folder.layout, &before)?;
     let options = PushOptions {
         request_id: Some(session.request_id()),
         timeout: session.flags().timeout,
         replace: args.replace,
         remove_seeds: args.remove_seeds,
         large_objects: args.large_objects,
+        search_path,
+        history_table,
         dry_run: args.trial.dry_run,
     };
     let pushed = push_folder(session.api()?, channel, &folder, &options).await;
@@ -118,12 +129,10 @@ pub(crate) fn read(dir: &Path, options: &Options) -> Result<Folder, Failure> {
 }
 
 /// `None` if the channel has not been pushed.
-async fn channel_layout(session: &Session, channel: &str) -> Result<Option<Layout>, Failure> {
-    let layout = match super::get(session, channel).await {
-        Ok(schema) => schema.layout,
-        Err(failure) if failure.reason == Some(ErrorReason::SchemaNotFound) => return Ok(None),
-        Err(failure) => return Err(failure),
-    };
+fn channel_layout(layout: &str) -> Result<Option<Layout>, Failure> {
+    if layout.is_empty() {
+        return Ok(None);
+    }
     let unknown = |_| {
         Failure::error(
             format!("this program does not know the channel's layout, {layout}"),

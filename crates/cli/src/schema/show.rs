@@ -4,6 +4,7 @@ use clap::Args;
 use reeve_client::v1;
 use reeve_schema::{File, chunks};
 
+use super::Versions;
 use super::views::{Channel, Entry, Source};
 use crate::failure::{Exit, Failure};
 use crate::output::format::OutputFormat;
@@ -12,12 +13,12 @@ use crate::session::Session;
 /// Show a pushed channel's versions, or the SQL of one
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve schema show shop\n  reeve schema show shop 3\n  reeve schema show shop 20240611_add_orders"
+    after_help = "Examples:\n  reeve schema show shop\n  reeve schema show shop V3\n  reeve schema show shop 20240611_add_orders"
 )]
 pub struct Show {
     /// The channel's name
     channel: String,
-    /// A version's number or name, or the name of a repeatable migration or seed
+    /// A version's name such as V3, or its number, or the name of a repeatable migration or seed
     #[arg(id = "migration", value_name = "VERSION")]
     version: Option<String>,
 }
@@ -27,10 +28,14 @@ pub async fn run(args: Show, session: &Session) -> Result<(), Failure> {
     let Some(wanted) = &args.version else {
         return session.print(&Channel::from(&schema));
     };
-    let number: Option<u32> = wanted.parse().ok();
+    let versions = Versions(schema.clone());
+    let found = versions.find(wanted).ok();
+    let number = found
+        .map(|found| versions.settle(session, wanted, found, true))
+        .transpose()?;
     let by_number = Entry::all(&schema).find(|(entry, _)| number.is_some() && entry.number == number);
     let found = by_number.or_else(|| Entry::all(&schema).find(|(entry, _)| entry.name == *wanted));
-    let (entry, migration) = found.ok_or_else(|| no_version(Exit::NotFound, &args.channel, wanted))?;
+    let (entry, migration) = found.ok_or_else(|| no_version(&args.channel, wanted))?;
     let sql = download(session, migration.file.as_ref())
         .await?
         .unwrap_or_default();
@@ -45,32 +50,24 @@ pub async fn run(args: Show, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// Resolves a version that is given by its number, or by its name in a pushed channel.
-pub(crate) async fn version_number(session: &Session, channel: &str, version: &str) -> Result<u32, Failure> {
-    if let Ok(number) = version.parse() {
-        return Ok(number);
-    }
-    let usage = |failure: Failure| match failure.exit {
-        Exit::NotFound => {
-            let what = format!("--schema-version {version} is not a version of channel {channel}");
-            Failure::usage(what, failure.what)
-                .fix("give the version's number; `reeve schema ls` shows the newest")
-        }
-        _ => failure,
-    };
-    let schema = super::get(session, channel).await.map_err(usage)?;
-    let index = schema.versions.iter().position(|one| one.name == version);
-    index
-        .map(|index| index as u32 + 1)
-        .ok_or_else(|| no_version(Exit::Usage, channel, version))
-}
-
-fn no_version(exit: Exit, channel: &str, version: &str) -> Failure {
-    Failure::new(exit, format!("channel {channel} has no version {version}"), "")
-        .fix(format!("`reeve schema show {channel}` lists them"))
+fn no_version(channel: &str, version: &str) -> Failure {
+    Failure::new(
+        Exit::NotFound,
+        format!("channel {channel} has no version {version}"),
+        "",
+    )
+    .fix(format!("`reeve schema show {channel}` lists them"))
 }
 
 async fn download(session: &Session, file: Option<&v1::SchemaFile>) -> Result<Option<String>, Failure> {
+    let file = download_file(session, file).await?;
+    Ok(file.map(|file| String::from_utf8_lossy(&file.bytes).into_owned()))
+}
+
+pub(super) async fn download_file(
+    session: &Session,
+    file: Option<&v1::SchemaFile>,
+) -> Result<Option<File>, Failure> {
     let Some(file) = file else {
         return Ok(None);
     };
@@ -99,5 +96,5 @@ async fn download(session: &Session, file: Option<&v1::SchemaFile>) -> Result<Op
     if !content.matches(&file.checksum) {
         return Err(damaged("it does not match its checksum".to_owned()));
     }
-    Ok(Some(String::from_utf8_lossy(&content.bytes).into_owned()))
+    Ok(Some(content))
 }

@@ -5,6 +5,7 @@ use reeve_client::v1;
 use reeve_client::v1::get_schema_status_request::Listed;
 use serde::Serialize;
 
+use super::Versions;
 use crate::failure::Failure;
 use crate::output::{Freshness, Page, Show, col, cut, pairs, table, time};
 use crate::session::Session;
@@ -39,6 +40,7 @@ pub async fn run(args: Status, session: &Session) -> Result<(), Failure> {
         false => page(session, request, Listed::Behind, NAMED_MAX).await?,
     };
     session.print(&View {
+        names: Versions::of(session, &args.channel).await?,
         channel: args.channel,
         newest_version: status.newest_version,
         current_version: status.current_version,
@@ -109,6 +111,8 @@ pub(crate) async fn of_tenant(
 
 #[derive(Debug, Serialize)]
 struct View {
+    #[serde(skip)]
+    names: Versions,
     channel: String,
     newest_version: u32,
     current_version: u32,
@@ -212,8 +216,8 @@ impl Show for View {
         };
         let mut page = pairs([
             ("channel", self.channel.clone()),
-            ("newest", self.newest_version.to_string()),
-            ("current", self.current_version.to_string()),
+            ("newest", self.names.label(self.newest_version)),
+            ("current", self.names.label(self.current_version)),
             ("rollout", self.rollout.clone()),
             ("drifted", unless_zero(self.drifted)),
         ])
@@ -225,12 +229,12 @@ impl Show for View {
             } else {
                 ""
             };
-            page = page.and(table(head, self.tenants.iter().map(Tenant::row)).over(more));
+            page = page.and(table(head, self.tenants.iter().map(|one| one.row(&self.names))).over(more));
         }
         if let [tenant] = self.tenants.as_slice()
             && !tenant.restore_points.is_empty()
         {
-            let row = |point: &RestorePoint| vec![point.before_version.to_string(), point.time.clone()];
+            let row = |point: &RestorePoint| vec![self.names.label(point.before_version), point.time.clone()];
             page = page.and(table(
                 [col("BEFORE VERSION"), col("TIME")],
                 tenant.restore_points.iter().map(row),
@@ -241,7 +245,7 @@ impl Show for View {
 }
 
 impl Tenant {
-    fn row(&self) -> Vec<String> {
+    fn row(&self, names: &Versions) -> Vec<String> {
         let state = match (&self.half_applied_file, self.behind, self.pinned) {
             (Some(file), ..) => format!("half-applied: {file}"),
             (None, true, _) => "behind".to_owned(),
@@ -251,8 +255,8 @@ impl Tenant {
         };
         vec![
             self.slug.clone(),
-            self.version.to_string(),
-            self.wanted_version.to_string(),
+            names.label(self.version),
+            names.label(self.wanted_version),
             state,
         ]
     }

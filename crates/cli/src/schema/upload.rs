@@ -26,6 +26,8 @@ pub(crate) struct PushOptions {
     pub replace: bool,
     pub remove_seeds: bool,
     pub large_objects: bool,
+    pub search_path: Vec<String>,
+    pub history_table: String,
     pub dry_run: bool,
 }
 
@@ -59,6 +61,8 @@ pub(crate) async fn push_folder(
         allow_out_of_order: folder.layout.allows_out_of_order(),
         replace: options.replace,
         large_objects: options.large_objects,
+        search_path: options.search_path.clone(),
+        history_table: options.history_table.clone(),
         validate_only: true,
     };
     let plan = api

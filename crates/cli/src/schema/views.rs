@@ -184,7 +184,7 @@ impl Show for PushResult {
 /// One migration of a channel.
 #[derive(Debug, Serialize)]
 pub struct Entry {
-    /// "version", "repeatable" or "seed".
+    /// "version", "repeatable", "callback" or "seed".
     kind: &'static str,
     /// Only versions have one.
     pub number: Option<u32>,
@@ -201,7 +201,14 @@ impl Entry {
         let versions = (1..)
             .zip(&schema.versions)
             .map(|(number, one)| ("version", Some(number), one));
-        let repeatables = schema.repeatables.iter().map(|one| ("repeatable", None, one));
+        let repeatables =
+            schema
+                .repeatables
+                .iter()
+                .map(|one| match reeve_schema::callbacks::phase(&one.name) {
+                    Some(_) => ("callback", None, one),
+                    None => ("repeatable", None, one),
+                });
         let seeds = schema.seeds.iter().map(|one| ("seed", None, one));
         versions
             .chain(repeatables)
@@ -233,6 +240,11 @@ pub struct Channel {
     migrations: Vec<Entry>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     large_objects: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    search_path: Vec<String>,
+    /// Left out if it is the tool's default.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    history_table: String,
 }
 
 impl From<&v1::SchemaChannel> for Channel {
@@ -244,6 +256,8 @@ impl From<&v1::SchemaChannel> for Channel {
             push_time: time(wire.push_time),
             pushed_by: wire.pushed_by.clone(),
             large_objects: wire.large_objects,
+            search_path: wire.search_path.clone(),
+            history_table: wire.history_table.clone(),
             migrations: Entry::all(wire).map(|(entry, _)| entry).collect(),
         }
     }
@@ -278,6 +292,8 @@ impl Show for Channel {
         pairs([
             ("channel", self.name.clone()),
             ("layout", self.layout.clone()),
+            ("search path", self.search_path.join(", ")),
+            ("history table", self.history_table.clone()),
             (
                 "large objects",
                 if self.large_objects { "allowed" } else { "" }.to_owned(),

@@ -42,7 +42,7 @@ pub struct Create {
     /// Schema channel: the set of migrations to apply
     #[arg(long, visible_alias = "schema", default_value = DEFAULT_CHANNEL, value_name = "NAME")]
     pub channel: String,
-    /// Schema version, by number or by its name in a pushed channel; the newest by default
+    /// Schema version: its name in a pushed channel, such as V3, or its number; the newest by default
     #[arg(long, value_name = "VERSION")]
     schema_version: Option<String>,
     /// ICU locale by which its database sorts text, such as vi-VN; by code point by default. Cannot be changed later
@@ -85,7 +85,7 @@ impl Create {
     pub async fn version(&self, session: &Session) -> Result<Option<u32>, Failure> {
         match &self.schema_version {
             Some(version) => Ok(Some(
-                crate::schema::version_number(session, &self.channel, version).await?,
+                crate::schema::version_number(session, &self.channel, version, true).await?,
             )),
             None => Ok(None),
         }

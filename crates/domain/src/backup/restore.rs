@@ -235,6 +235,7 @@ pub(super) fn import(state: &mut State, at: Stamp, actor: &str, order: Import) -
     let channel = &order.create.channel;
     let newest = state.schemas.get(channel).map(|pushed| pushed.versions.len());
     if let Some((version, newest)) = order.schema_version.zip(newest).filter(|(v, n)| *v as usize > *n) {
+        let newest = crate::migration::names::label(state, channel, newest as u32);
         let why = format!("channel {channel} has no version {version}; its newest is {newest}");
         return Err(Refusal::field("import.schema_version", why));
     }

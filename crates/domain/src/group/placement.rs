@@ -18,6 +18,7 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
     if let Some(newest) = pushed.map(|pushed| pushed.versions.len())
         && target as usize > newest
     {
+        let newest = crate::migration::names::label(state, channel, newest as u32);
         let why = format!(
             "channel {channel} has no version {target}, its newest is {newest}; `reeve schema show {channel}` lists them"
         );
@@ -28,7 +29,9 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
     let lacks_locale = |group: &Group| {
         order.locale.is_some() && !group.primary_member().is_some_and(|m| m.facts.icu_locales)
     };
-    let has_settings = !order.database_settings.is_empty() || schema::allows_large_objects(state, channel);
+    let has_settings = !order.database_settings.is_empty()
+        || schema::allows_large_objects(state, channel)
+        || schema::settings::are_set(state, channel);
     let lacks_settings = |group: &Group| has_settings.then(|| database_settings::obstacle(group))?;
     let fit = of_region(state, region).filter(|group| obstacle(state, group, class).is_none());
     let member_elsewhere = |group: &Group| {
@@ -84,7 +87,8 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
         return Err(format!("group {name} {obstacle}"));
     }
     let has_settings = state.database_settings.contains_key(&tenant.id)
-        || schema::allows_large_objects(state, &tenant.schema.channel);
+        || schema::allows_large_objects(state, &tenant.schema.channel)
+        || schema::settings::are_set(state, &tenant.schema.channel);
     if let Some(why) = database_settings::obstacle(group).filter(|_| has_settings) {
         return Err(why);
     }

@@ -258,16 +258,17 @@ fn schema(state: &State, tenant: &Tenant) -> Condition {
     } else {
         ""
     };
-    let at = format!("{} at {}{pinned}", schema.channel, schema.applied);
+    let label = |version| crate::migration::names::label(state, &schema.channel, version);
+    let at = format!("{} at {}{pinned}", schema.channel, label(schema.applied));
     let drift = state.migrations.drift(&tenant.id).filter(|last| last.has_drift());
     let (grade, problem) = if let Some(half) = state.migrations.half_applied(&tenant.id) {
         (Grade::Bad, migrate::half_applied_advice(tenant, half))
     } else if schema.target != 0 && schema.target != schema.applied {
-        (Grade::Warning, format!("the target is {wanted}"))
+        (Grade::Warning, format!("the target is {}", label(wanted)))
     } else if !migrate::is_in_use(tenant) {
         return condition("schema", Grade::Good, at);
     } else if schema.applied < wanted {
-        (Grade::Warning, format!("behind: the target is {wanted}"))
+        (Grade::Warning, format!("behind: the target is {}", label(wanted)))
     } else if versions::is_behind(state, tenant) {
         (
             Grade::Warning,

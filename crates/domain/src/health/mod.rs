@@ -157,7 +157,9 @@ pub fn delta(
                 match schema_version.filter(|found| *found != tenant.schema.applied && !is_migrating) {
                     None => (None, String::new()),
                     Some(found) => {
-                        let applied = tenant.schema.applied;
+                        let label =
+                            |version| crate::migration::names::label(state, &tenant.schema.channel, version);
+                        let (found, applied) = (label(found), label(tenant.schema.applied));
                         let why = format!("version {found} is in the database, {applied} in the registry");
                         (Some(Cause::Schema), why)
                     }

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{HalfApplied, clip, rollout, versions};
+use super::{HalfApplied, clip, names, rollout, versions};
 use crate::health::Cause;
 use crate::ids::{OperationId, RolloutId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, StepResult, Task, Workflow};
@@ -107,7 +107,7 @@ pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request)
         ("", Some(_), _) => applied,
         // Only an explicit version runs down scripts.
         ("", None, _) => versions::wanted(state, tenant).max(applied),
-        (text, ..) => versions::parse(name, channel, text)?,
+        (text, ..) => names::resolve(state, name, channel, text)?,
     };
     let migrate = Migrate {
         repair: order.repair,
@@ -179,6 +179,8 @@ impl Workflow for Migrate {
         }
         let (name, slug, applied) = (&tenant.schema.channel, &tenant.slug, tenant.schema.applied);
         versions::parse(name, versions::pushed(state, name)?, &self.target.to_string())?;
+        crate::schema::settings::check_agents(state, tenant)?;
+        let label = |version| names::label(state, name, version);
         let refuse = |state: String, next: String| {
             let tenant = slug.to_string();
             Err(Refusal::WrongState { tenant, state, next })
@@ -193,7 +195,7 @@ impl Workflow for Migrate {
             (None, Some(_)) => {
                 let next =
                     format!("no file is half-applied; run `reeve tenant migrate {slug}` without that flag");
-                return refuse(format!("at version {applied}"), next);
+                return refuse(format!("at version {}", label(applied)), next);
             }
             _ => {}
         }
@@ -201,16 +203,16 @@ impl Workflow for Migrate {
         if pinned != 0 && self.target != pinned && self.target != applied {
             let next = format!(
                 "run `reeve tenant unpin {slug}` first, or pin it at version {}",
-                self.target
+                label(self.target)
             );
-            return refuse(format!("pinned at version {pinned}"), next);
+            return refuse(format!("pinned at version {}", label(pinned)), next);
         }
         if self.target < applied && !self.is_down() {
             let next = format!(
                 "it has passed version {} while this migration was queued",
-                self.target
+                label(self.target)
             );
-            return refuse(format!("at version {applied}"), next);
+            return refuse(format!("at version {}", label(applied)), next);
         }
         versions::check_way_back(state, tenant, self.target)
     }
@@ -319,7 +321,7 @@ pub(super) fn pin(state: &mut State, at: Stamp, order: &Pin) -> Result<Change, R
     let version = match order.version.as_str() {
         _ if order.unpin => 0,
         "" => tenant.schema.applied,
-        text => versions::parse(name, versions::pushed(state, name)?, text)?,
+        text => names::resolve(state, name, versions::pushed(state, name)?, text)?,
     };
     if version == 0 && !order.unpin {
         return Err(Refusal::field(

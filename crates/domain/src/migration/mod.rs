@@ -4,6 +4,7 @@
 
 pub mod drift;
 pub mod migrate;
+pub mod names;
 pub mod rollout;
 pub mod versions;
 

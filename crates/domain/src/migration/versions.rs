@@ -1,6 +1,6 @@
 //! Which version a tenant should have, and whether it can get there.
 
-use super::rollout;
+use super::{names, rollout};
 use crate::refusal::Refusal;
 use crate::schema::{self, Channel};
 use crate::state::State;
@@ -127,11 +127,14 @@ pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Res
              `reeve restore {slug} --time {} --confirm {slug}`",
             before.rfc3339()
         ),
-        None => format!("restore a backup that has version {target}, if `reeve backup ls {slug}` shows one"),
+        None => format!(
+            "restore a backup that has version {}, if `reeve backup ls {slug}` shows one",
+            names::label(state, name, target)
+        ),
     };
     Err(Refusal::WrongState {
         tenant: slug.to_string(),
-        state: format!("at version {}", tenant.schema.applied),
+        state: format!("at version {}", names::label(state, name, tenant.schema.applied)),
         next: format!(
             "version {number}, {}, has no down script. Add one and push again, or {restore}",
             version.name

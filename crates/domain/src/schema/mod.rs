@@ -4,6 +4,7 @@
 
 mod chunk;
 mod push;
+pub mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +46,8 @@ pub struct Channel {
     /// Its tenants may have large objects. This is never turned off, because their backups could not be loaded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub large_objects: bool,
+    #[serde(default, skip_serializing_if = "settings::Settings::is_empty")]
+    pub settings: settings::Settings,
 }
 
 /// A version, a repeatable migration or a seed.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::settings::Settings;
 use super::{Channel, ChunkHash, File, Migration, RESOURCE_PREFIX, chunk};
 use crate::ids::Stamp;
 use crate::migration::migrate::Migrate;
@@ -41,6 +42,8 @@ pub struct Push {
     /// Allows large objects from now on. False keeps what the channel has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub large_objects: bool,
+    #[serde(default, skip_serializing_if = "Settings::is_empty")]
+    pub settings: Settings,
 }
 
 impl Push {
@@ -127,6 +130,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         current: None,
         repeatables_changed: None,
         large_objects: false,
+        settings: Settings::default(),
     };
     let before = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
     let incoming = by_name(&order.versions);
@@ -176,6 +180,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
             .filter(|_| pushed.added == 0 && pushed.replaced == 0),
         repeatables_changed: before.repeatables_changed,
         large_objects: before.large_objects || order.large_objects,
+        settings: before.settings.merge(state, &order.channel, &order.settings)?,
     };
     check_size(&after)?;
     pushed.repeatables_changed = after.repeatables != before.repeatables;

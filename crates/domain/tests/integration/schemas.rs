@@ -289,7 +289,7 @@ fn a_tenant_is_placed_where_its_schema_can_be_applied() {
     let cases = [
         (OLD, EMPTY, "ehr", 3, Ok("vn-2")),
         (OLD, OLD, "ehr", 0, Err("upgrade agent vn-1")),
-        (EMPTY, EMPTY, "ehr", 4, Err("has no version 4, its newest is 3")),
+        (EMPTY, EMPTY, "ehr", 4, Err("has no version 4, its newest is e")),
         (EMPTY, LAB_2, "lab", 0, Ok("vn-2")),
         (LAB_2, LAB_5, "lab", 3, Ok("vn-2")),
         (

@@ -29,7 +29,7 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
             who: Caller::Admin,
             base: json!({
                 "requestId": "bad-1", "channel": "shop", "layout": "numbered", "validateOnly": true,
-                "versions": list, "repeatables": list, "seeds": list,
+                "versions": list, "repeatables": list, "seeds": list, "searchPath": ["app"],
             }),
             ends: BaselineOutcome::Done,
             fields: all([
@@ -44,6 +44,16 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
                     ("allow_out_of_order", ANY),
                     ("replace", ANY),
                     ("large_objects", ANY),
+                    ("search_path.*", FieldKind::Text(is_schema)),
+                    (
+                        "history_table",
+                        FieldKind::Text(|text| {
+                            let names = text.split_once('.');
+                            text.is_empty()
+                                || names
+                                    .is_some_and(|(schema, name)| is_schema(schema) && is_identifier(name))
+                        }),
+                    ),
                     ("validate_only", ANY),
                 ],
                 migrations("versions"),
@@ -102,4 +112,12 @@ fn migrations(list: &'static str) -> Fields {
         (path("has_down"), ANY),
     ];
     all([own, file("file"), file("down_file")])
+}
+
+fn is_identifier(text: &str) -> bool {
+    (1..=63).contains(&text.len()) && text.chars().all(|c| c.is_alphanumeric() || "_-".contains(c))
+}
+
+fn is_schema(text: &str) -> bool {
+    is_identifier(text) && !text.starts_with("pg_") && !["_reeve", "information_schema"].contains(&text)
 }

@@ -122,6 +122,8 @@ fn lifecycle() -> Vec<RpcSpec> {
                 ("tenant.mod_revision", FieldKind::Unread),
                 ("tenant.legal_hold", FieldKind::Unread),
                 ("tenant.locale", FieldKind::Unread),
+                ("tenant.applied_version_name", FieldKind::Unread),
+                ("tenant.target_version_name", FieldKind::Unread),
                 ("tenant.fenced_because.*", FieldKind::Unread),
                 ("tenant.not_ready.*", FieldKind::Unread),
                 ("update_mask", FieldKind::Part(Some("update_mask"))),

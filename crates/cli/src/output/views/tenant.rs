@@ -33,6 +33,11 @@ pub struct Tenant {
     pub schema_applied: u32,
     /// 0: the newest.
     pub schema_target: u32,
+    /// The names of those two versions, if the channel is pushed.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub schema_applied_name: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub schema_target_name: String,
     pub allowlist_cidrs: Vec<String>,
     pub connections: u32,
     pub labels: BTreeMap<String, String>,
@@ -82,6 +87,8 @@ impl From<v1::Tenant> for Tenant {
             schema_channel: schema.channel,
             schema_applied: schema.applied_version,
             schema_target: schema.target_version,
+            schema_applied_name: tenant.applied_version_name,
+            schema_target_name: tenant.target_version_name,
             allowlist_cidrs: tenant.allowlist_cidrs,
             connections: tenant.limits.unwrap_or_default().connections,
             labels: tenant.labels.into_iter().collect(),
@@ -99,11 +106,18 @@ impl From<v1::Tenant> for Tenant {
 }
 
 impl Tenant {
+    fn version(&self) -> String {
+        crate::schema::label(&self.schema_applied_name, self.schema_applied)
+    }
+
     fn schema(&self) -> String {
-        let at = format!("{} at {}", self.schema_channel, self.schema_applied);
+        let at = format!("{} at {}", self.schema_channel, self.version());
         match self.schema_target {
             0 => at,
-            pinned => format!("{at} (pinned at {pinned})"),
+            pinned => format!(
+                "{at} (pinned at {})",
+                crate::schema::label(&self.schema_target_name, pinned)
+            ),
         }
     }
 
@@ -184,7 +198,7 @@ impl Show for Tenants {
                 tenant.state.clone(),
                 tenant.home_region.clone(),
                 tenant.group.clone(),
-                tenant.schema_applied.to_string(),
+                tenant.version(),
                 tenant.domains(),
                 tenant.display_name.clone(),
                 tenant.class.clone(),

@@ -193,7 +193,7 @@ async fn create_request(
         claims: entry.claims.iter().map(convert::claim).collect(),
         schema: Some(v1::SchemaPolicy {
             channel: channel.clone(),
-            target_version: schema::version_number(session, channel, version).await?,
+            target_version: schema::version_number(session, channel, version, false).await?,
             ..Default::default()
         }),
         allowlist_cidrs: entry.allowlist.iter().flatten().cloned().collect(),
@@ -244,7 +244,7 @@ async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tena
     let schema = tenant.schema.clone().unwrap_or_default();
     let with_home = |others: &BTreeSet<String>| joined(others.iter().chain([&regions.home]));
     let version = match &entry.schema_version {
-        Some(version) => Some(schema::version_number(session, &schema.channel, version).await?),
+        Some(version) => Some(schema::version_number(session, &schema.channel, version, false).await?),
         None => None,
     };
     let version = version.filter(|version| *version != schema.applied_version);

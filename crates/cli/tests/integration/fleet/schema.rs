@@ -69,9 +69,9 @@ async fn a_folder_is_pushed_extended_and_shown() -> Result<()> {
     let create = "tenant create cho-ray --region vn --dry-run --channel";
     expect(
         &admin,
-        &format!("{create} shop --schema-version 4"),
+        &format!("{create} shop --schema-version 9"),
         2,
-        "its newest is 3",
+        "its newest is V4__items",
     )?;
     expect(
         &admin,

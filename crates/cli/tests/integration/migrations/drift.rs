@@ -45,7 +45,11 @@ pub async fn names_the_objects(fleet: &Fleet) -> Result<()> {
         found["drifted"] == 1 && found["tenants"][0]["differences"] == expected,
         "{found}"
     );
-    app.expect("schema drift drift --last", 10, &["migrated 2 missing index"])?;
+    app.expect(
+        "schema drift drift --last",
+        10,
+        &["migrated 2_objects missing index"],
+    )?;
     let has_alert = |alerts: &Value| alerts.to_string().contains("SchemaDrift");
     app.eventually("alert ls", has_alert).await?;
 

@@ -26,15 +26,21 @@ pub async fn goes_forward_and_back(fleet: &Fleet) -> Result<()> {
     let warning = "warning: 20240301000000_no_note/migration.sql:1: drops a column";
     app.push_expecting(&files, 0, &[warning, "reeve rollout start app"])?;
     app.eventually("tenant status hue", |status| {
-        status.to_string().contains("behind: the target is 3")
+        status
+            .to_string()
+            .contains("behind: the target is 20240301000000_no_note")
     })
     .await?;
-    app.expect("schema status app", 0, &["hue 1 3 behind"])?;
+    app.expect(
+        "schema status app",
+        0,
+        &["hue 20240101000000_init 20240301000000_no_note behind"],
+    )?;
 
     app.expect(
         "tenant migrate hue --dry-run",
         0,
-        &["from version 1 to 3", "no_note/migration.sql"],
+        &["from version 20240101000000_init to", "no_note/migration.sql"],
     )?;
     app.expect("tenant migrate hue --to 9", 2, &["has no version 9"])?;
     app.expect_versions("hue=1")?;
@@ -49,7 +55,7 @@ pub async fn goes_forward_and_back(fleet: &Fleet) -> Result<()> {
     app.expect_sql("hue", "SELECT to_regclass('visit')", "").await?;
     app.expect_sql("hue", history, "1").await?;
 
-    app.expect("tenant pin hue 2", 0, &["pinned at 2"])?;
+    app.expect("tenant pin hue 2", 0, &["pinned at 20240201000000_visits"])?;
     app.expect("tenant migrate hue --to 3", 4, &["reeve tenant unpin hue"])?;
     app.expect("tenant migrate hue", 0, &[])?;
     app.expect(
@@ -103,7 +109,7 @@ pub async fn waits_for_a_long_transaction(fleet: &Fleet) -> Result<()> {
     let gave_up = [
         "2_phone.sql:1",
         "the oldest transaction is process",
-        "is at version 1",
+        "is at version 1_init",
     ];
     app.expect(
         "tenant migrate vinh --lock-timeout 50ms --retry-for 1s",

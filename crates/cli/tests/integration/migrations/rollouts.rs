@@ -33,7 +33,7 @@ async fn failed_canary(app: &Channel<'_>) -> Result<()> {
     )?;
     let failed = [
         "the canary failed",
-        "b-vn 1 failed",
+        "b-vn 1_init failed",
         "2_phone.sql:1",
         "\"patinet\" does not exist",
     ];
@@ -47,7 +47,8 @@ async fn failed_canary(app: &Channel<'_>) -> Result<()> {
     app.expect("rollout resume shop --wait", 0, &["4 of 4 done"])?;
     app.expect_sql("d-eu", "SELECT count(phone) FROM patient", "0")
         .await?;
-    app.expect("rollout ls", 0, &["shop 1 to 2 done"]).map(drop)
+    app.expect("rollout ls", 0, &["shop 1_init to 2_phone done"])
+        .map(drop)
 }
 
 async fn rollback(app: &Channel<'_>) -> Result<()> {

@@ -59,6 +59,22 @@ impl Rollout {
         of_channel.filter_map(|tenant| Some((&**tenant, self.wave_of(tenant), self.stage(state, tenant)?)))
     }
 
+    /// The versions whose down scripts a rollback still has to run in at least one tenant, newest first.
+    pub fn down_versions(&self, state: &State) -> Vec<u32> {
+        if !self.is_rolling_back || !self.is_open() {
+            return Vec::new();
+        }
+        let remaining = self
+            .tenants(state)
+            .filter(|(.., stage)| matches!(stage, Stage::Waiting | Stage::Running | Stage::Failed));
+        let versions = remaining.flat_map(|(tenant, ..)| self.goal(&tenant.id) + 1..=tenant.schema.applied);
+        versions
+            .collect::<std::collections::BTreeSet<u32>>()
+            .into_iter()
+            .rev()
+            .collect()
+    }
+
     pub fn count(&self, state: &State) -> Totals {
         let mut totals = Totals {
             waves: vec![Counts::default(); self.waves.len()],

@@ -189,7 +189,7 @@ fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
     }
     match order.version.as_str() {
         "" => Ok(channel.versions.len() as u32),
-        text => versions::parse(&order.channel, channel, text),
+        text => crate::migration::names::resolve(state, &order.channel, channel, text),
     }
 }
 

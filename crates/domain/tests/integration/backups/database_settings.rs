@@ -4,6 +4,7 @@ use reeve_domain::backup::restore::{CloneTenant, Import, Point};
 use reeve_domain::backup::{self, deleted, relocate};
 use reeve_domain::group::ReportMember;
 use reeve_domain::operation::Status;
+use reeve_domain::schema::settings::{Settings, check_schema, check_table};
 use reeve_domain::schema::{Push, allows_large_objects};
 use reeve_domain::tenant::Create;
 use reeve_domain::tenant::database_settings::{CAPABILITY, SettingError, check};
@@ -36,6 +37,16 @@ fn with_large_objects() -> Push {
     }
 }
 
+fn with_channel_settings(search_path: &[&str], history_table: &str) -> Push {
+    Push {
+        settings: Settings {
+            search_path: search_path.iter().map(ToString::to_string).collect(),
+            history_table: history_table.to_owned(),
+        },
+        ..push_of("a")
+    }
+}
+
 /// By the names of their golden files.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let world = cluster();
@@ -48,6 +59,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         (
             "PushSchema.large_objects",
             Command::PushSchema(with_large_objects()),
+        ),
+        (
+            "PushSchema.settings",
+            Command::PushSchema(with_channel_settings(&["app"], "app.history")),
         ),
     ]
 }
@@ -146,4 +161,57 @@ fn a_channel_keeps_allowing_large_objects_and_needs_a_new_agent_for_that() {
     );
     upgrade(&mut world, "vn-1");
     world.say(create).outcome.unwrap();
+}
+
+#[test]
+fn a_channel_keeps_its_settings_and_needs_a_new_agent_for_them() {
+    let mut world = TestCluster::with_regions(&["vn"]);
+    world.report_folders("vn-1", &[]);
+    world
+        .push("a", with_channel_settings(&["app"], "app.first"))
+        .unwrap();
+    assert!(
+        world
+            .push("a", with_channel_settings(&[], "app.history"))
+            .unwrap()
+            .changed
+    );
+    assert!(!world.push("a", push_of("a")).unwrap().changed);
+
+    let create = Command::CreateTenant(world.order(1, "hue", "vn", None));
+    assert_refused(
+        world.say(create.clone()).outcome,
+        "too old for a database with settings",
+    );
+    upgrade(&mut world, "vn-1");
+    world.say(create).outcome.unwrap();
+
+    let moved = world
+        .push("a", with_channel_settings(&[], "app.other"))
+        .unwrap_err();
+    assert!(
+        moved.to_string().contains("because tenant hue uses the channel"),
+        "{moved}"
+    );
+    world
+        .push(
+            "a",
+            with_channel_settings(&["My-App", "2a", "public"], "app.history"),
+        )
+        .unwrap();
+    let settings = &world.state.schemas[&name("ehr")].settings;
+    assert_eq!(settings.search_path_value().unwrap(), r#""My-App", "2a", public"#);
+    assert_eq!(settings.history_table, "app.history");
+}
+
+#[test]
+fn a_channel_cannot_use_system_schemas_or_odd_names() {
+    for bad in ["", "$user", "a,b", "a\"b", "pg_temp", "_reeve", &"a".repeat(64)] {
+        assert!(
+            check_schema(bad).is_err() && check_table(&format!("{bad}.t")).is_err(),
+            "{bad}"
+        );
+    }
+    assert!(check_table("t").is_err() && check_table("a.b.c").is_err());
+    assert_eq!(check_table("Kho_hàng.schema_version"), Ok(()));
 }

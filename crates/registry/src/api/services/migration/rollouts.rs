@@ -245,7 +245,7 @@ async fn detailed(
             failed: true,
             code: failure.code.clone(),
             detail: format!("{}{}", failure.detail, advice.unwrap_or_default()),
-            ..named(tenant)
+            ..named(state, tenant)
         })
     });
     shown.tenants = failed.chain(running).take(TENANTS_SHOWN_MAX).collect();
@@ -255,7 +255,7 @@ async fn detailed(
 fn running_tenant(state: &State, liveness: &AgentLiveness, tenant: &Tenant) -> v1::RolloutTenant {
     use reeve_domain::plan::operations::{OperationDecision, decide_next};
     let Some(operation) = state.holder(&tenant.id) else {
-        return named(tenant);
+        return named(state, tenant);
     };
     let detail = match decide_next(state, operation, liveness, controllers::now(state)) {
         Some(OperationDecision::Wait(reason)) => format!("waiting for {reason}"),
@@ -267,15 +267,21 @@ fn running_tenant(state: &State, liveness: &AgentLiveness, tenant: &Tenant) -> v
     v1::RolloutTenant {
         operation_id: operation.id.to_string(),
         detail,
-        ..named(tenant)
+        ..named(state, tenant)
     }
 }
 
-fn named(tenant: &Tenant) -> v1::RolloutTenant {
+fn named(state: &State, tenant: &Tenant) -> v1::RolloutTenant {
     v1::RolloutTenant {
         tenant_id: tenant.id.to_string(),
         slug: tenant.slug.to_string(),
         version: tenant.schema.applied,
+        version_name: reeve_domain::migration::versions::name(
+            state,
+            &tenant.schema.channel,
+            tenant.schema.applied,
+        )
+        .to_owned(),
         ..Default::default()
     }
 }

@@ -1,0 +1,133 @@
+//! The flags of `reeve schema push` that stand for a migration tool's own configuration.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use reeve_client::v1;
+use reeve_schema::{Layout, Options, Setup};
+
+use crate::failure::Failure;
+
+#[derive(Debug, Args)]
+pub(super) struct ToolArgs {
+    /// The schemas in which migrations and applications look for names; missing ones are created. The channel keeps it
+    #[arg(long, value_delimiter = ',', value_parser = sql_name, value_name = "SCHEMAS")]
+    search_path: Vec<String>,
+    /// The tool's default schema: it comes first in the search_path, and holds the history table. The channel keeps it
+    #[arg(long, value_name = "SCHEMA")]
+    default_schema: Option<String>,
+    /// The tool's history table, if it is not the default one. The channel keeps it
+    #[arg(long, value_name = "[SCHEMA.]NAME")]
+    history_table: Option<String>,
+    /// Flyway: a further folder of migrations; may be repeated
+    #[arg(long, value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
+    location: Vec<PathBuf>,
+    /// Flyway: the value of a placeholder, which is stored in the registry as plain text; may be repeated
+    #[arg(long, value_parser = placeholder, value_name = "NAME=VALUE")]
+    placeholder: Vec<(String, String)>,
+    /// Flyway: the files have no placeholders, and what looks like one is plain text
+    #[arg(long, conflicts_with = "placeholder")]
+    no_placeholders: bool,
+}
+
+/// As in `SET search_path`: lower case, unless it is in double quotes.
+fn sql_name(text: &str) -> Result<String, &'static str> {
+    let text = text.trim();
+    let quoted = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    match quoted.map_or(text.to_ascii_lowercase(), str::to_owned) {
+        name if name == "$user" => Err("a tenant's roles have names of their own; name the schema itself"),
+        name => Ok(name),
+    }
+}
+
+fn placeholder(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text.split_once('=').filter(|_| !text.contains(['\n', '\r']));
+    let (name, value) = pair.ok_or("write a placeholder as NAME=VALUE, on one line")?;
+    Ok((name.trim().to_owned(), value.to_owned()))
+}
+
+impl ToolArgs {
+    /// How to read the folder for this channel, which is empty before its first push.
+    pub(super) fn options(&self, channel: &v1::SchemaChannel) -> Options {
+        let (schema, table) = self.history(Layout::Flyway, channel).unwrap_or_default();
+        let first = self
+            .default_schema
+            .iter()
+            .chain(&self.search_path)
+            .chain(&channel.search_path)
+            .next();
+        let built_in = [
+            (
+                "flyway:defaultSchema".to_owned(),
+                first.cloned().unwrap_or(schema),
+            ),
+            ("flyway:table".to_owned(), table),
+        ];
+        Options {
+            locations: self.location.clone(),
+            placeholders: built_in.into_iter().chain(self.placeholder.clone()).collect(),
+            no_placeholders: self.no_placeholders,
+            ..Options::default()
+        }
+    }
+
+    /// The `search_path` and the history table for the request. Each is empty if the channel's stays.
+    pub(super) fn settings(
+        &self,
+        layout: Layout,
+        channel: &v1::SchemaChannel,
+    ) -> Result<(Vec<String>, String), Failure> {
+        if layout != Layout::Flyway && (self.no_placeholders || !self.placeholder.is_empty()) {
+            let failure = Failure::usage(
+                format!("only Flyway has placeholders, and the layout is {layout}"),
+                "",
+            );
+            return Err(failure.fix("leave out the flag, or pass --layout flyway"));
+        }
+        let history = self.history(layout, channel);
+        if history.is_none() && self.history_table.is_some() {
+            let failure = Failure::usage(format!("the {layout} layout has no history table"), "");
+            return Err(failure.fix("leave out --history-table, or name the tool with --layout"));
+        }
+        let current = Setup::new(layout, Vec::new(), &channel.history_table);
+        let moved = history
+            .filter(|(schema, name)| current.history_names() != Some((schema.as_str(), name.as_str())));
+
+        let mut path = self.search_path.clone();
+        if path.is_empty() && layout == Layout::Supabase && channel.search_path.is_empty() {
+            path = vec!["public".to_owned(), "extensions".to_owned()];
+        }
+        if let Some(first) = &self.default_schema {
+            if path.is_empty() {
+                path = channel.search_path.clone();
+            }
+            if path.is_empty() {
+                path.push("public".to_owned());
+            }
+            path.retain(|name| name != first);
+            path.insert(0, first.clone());
+        }
+        Ok((
+            path,
+            moved
+                .map(|(schema, name)| format!("{schema}.{name}"))
+                .unwrap_or_default(),
+        ))
+    }
+
+    /// The history table's schema and name after the push.
+    fn history(&self, layout: Layout, channel: &v1::SchemaChannel) -> Option<(String, String)> {
+        let current = Setup::new(layout, Vec::new(), &channel.history_table);
+        let (schema, name) = current.history_names()?;
+        // Drizzle and Supabase have a schema of their own for it.
+        let default_schema = self
+            .default_schema
+            .as_deref()
+            .filter(|_| layout.history_schema() == "public");
+        let given = self.history_table.as_deref();
+        let (schema, name) = given
+            .and_then(|table| table.split_once('.'))
+            .unwrap_or((default_schema.unwrap_or(schema), given.unwrap_or(name)));
+        Some((schema.to_owned(), name.to_owned()))
+    }
+}

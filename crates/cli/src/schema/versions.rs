@@ -1,0 +1,150 @@
+//! Reads and prints versions by the names that the team uses.
+
+use reeve_client::v1;
+use reeve_domain::migration::names::{self, Found};
+
+use crate::args::question;
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+
+/// The name of a version, or its number if it has none.
+pub(crate) fn label(name: &str, number: u32) -> String {
+    if name.is_empty() {
+        number.to_string()
+    } else {
+        name.to_owned()
+    }
+}
+
+/// A pushed channel's versions. There are none for a channel that is a folder on agents.
+#[derive(Debug, Default)]
+pub(crate) struct Versions(pub v1::SchemaChannel);
+
+impl Versions {
+    /// Also none if the caller may not read the channel's files; the registry then looks names up itself.
+    pub(crate) async fn of(session: &Session, channel: &str) -> Result<Versions, Failure> {
+        match super::get(session, channel).await {
+            Ok(schema) => Ok(Versions(schema)),
+            Err(failure) if matches!(failure.exit, Exit::Unavailable | Exit::TimedOut) => Err(failure),
+            Err(_) => Ok(Versions::default()),
+        }
+    }
+
+    pub(crate) fn get(&self, number: u32) -> Option<&v1::SchemaMigration> {
+        self.0.versions.get((number as usize).checked_sub(1)?)
+    }
+
+    /// Empty if it has none.
+    pub(crate) fn name(&self, number: u32) -> String {
+        self.get(number)
+            .map(|version| version.name.clone())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn label(&self, number: u32) -> String {
+        label(&self.name(number), number)
+    }
+
+    pub(crate) fn find(&self, text: &str) -> Result<Found, String> {
+        let versions = self.0.versions.iter();
+        let versions: Vec<names::Version<'_>> = versions.map(|one| (one.name.as_str(), path(one))).collect();
+        names::find(&self.0.name, &versions, text)
+    }
+
+    /// Says which file a bare number is. If it could mean another and `may_ask`, a person at a terminal chooses.
+    pub(crate) fn settle(
+        &self,
+        session: &Session,
+        text: &str,
+        found: Found,
+        may_ask: bool,
+    ) -> Result<u32, Failure> {
+        if !found.is_by_place {
+            return Ok(found.number);
+        }
+        let file = |number: u32| self.get(number).map_or("the empty database", path);
+        let (text, meant) = (text.trim(), file(found.number));
+        let Some(other) = found.other else {
+            if found.number > 0 {
+                session.say(&format!("note: version {text} is {meant}"));
+            }
+            return Ok(found.number);
+        };
+        if !may_ask || !question::can_ask() {
+            session.complain(&format!(
+                "warning: version {text} is {meant}, by its place in the channel; for {}, write {}",
+                file(other),
+                self.name(other)
+            ));
+            return Ok(found.number);
+        }
+        let choices = format!(
+            "{text} could mean two versions:\n  a) {meant}, by its place in the channel\n  b) {}, by its name\nWhich one? [a/b]",
+            file(other)
+        );
+        match question::ask(&choices).as_str() {
+            "a" => Ok(found.number),
+            "b" => Ok(other),
+            _ => Err(Failure::usage("nothing was changed", "no version was chosen")
+                .fix(format!("give its name, such as {}", self.name(other)))),
+        }
+    }
+
+    /// The version's number if the channel has it, and the text for a request. A cluster of any version reads that text
+    /// in the same way: it is the whole name, unless the name looks like a number.
+    pub(crate) fn for_request(
+        &self,
+        session: &Session,
+        text: Option<String>,
+        may_ask: bool,
+    ) -> Result<(Option<u32>, String), Failure> {
+        let Some(text) = text.filter(|text| !text.trim().is_empty()) else {
+            return Ok((None, String::new()));
+        };
+        let found = match self.find(&text) {
+            _ if self.0.versions.is_empty() => return Ok((None, text)),
+            Ok(found) => found,
+            // An older registry would read it as a place in the list.
+            Err(why) if looks_like_number(&text) && text.trim().starts_with(['v', 'V']) => {
+                return Err(Failure::usage("nothing was changed", why));
+            }
+            Err(_) => return Ok((None, text)),
+        };
+        let number = self.settle(session, &text, found, may_ask)?;
+        let name = Some(self.name(number)).filter(|name| !looks_like_number(name) && name.trim() == name);
+        Ok((Some(number), label(&name.unwrap_or_default(), number)))
+    }
+}
+
+fn looks_like_number(text: &str) -> bool {
+    text.trim().trim_start_matches(['v', 'V']).parse::<u32>().is_ok()
+}
+
+fn path(version: &v1::SchemaMigration) -> &str {
+    version.file.as_ref().map_or("", |file| &file.path)
+}
+
+/// The number of a `--schema-version`, or of the same column in a file of tenants.
+pub(crate) async fn version_number(
+    session: &Session,
+    channel: &str,
+    text: &str,
+    may_ask: bool,
+) -> Result<u32, Failure> {
+    // For a new tenant this means the newest version.
+    if text == "0" {
+        return Ok(0);
+    }
+    let versions = Versions::of(session, channel).await?;
+    match (versions.find(text), text.parse()) {
+        (Ok(found), _) if !versions.0.versions.is_empty() => versions.settle(session, text, found, may_ask),
+        // The registry checks a number.
+        (_, Ok(number)) => Ok(number),
+        (Err(why), _) if !versions.0.versions.is_empty() => Err(Failure::usage(why, "")),
+        _ => {
+            let what = format!("--schema-version {text} is not a version of channel {channel}");
+            let failure = Failure::usage(what, "only a pushed channel that you may read has version names");
+            Err(failure.fix("give the version's number; `reeve schema ls` shows the newest"))
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Before going back to an earlier version: lists the down scripts with what they drop, and asks.
+
+use reeve_client::v1;
+use reeve_schema::{Kind, Layout, Migration};
+use serde::Serialize;
+
+use super::Versions;
+use super::show::download_file;
+use crate::args::question;
+use crate::failure::Failure;
+use crate::session::Session;
+
+/// One version's down script.
+#[derive(Debug, Serialize)]
+pub(crate) struct DownScript {
+    pub version: u32,
+    pub path: String,
+    /// Such as "table visit". What could not be read starts with "not checked".
+    pub drops: Vec<String>,
+}
+
+/// Reads the down scripts of these versions from the registry.
+pub(crate) async fn down_scripts(
+    session: &Session,
+    versions: &Versions,
+    numbers: Vec<u32>,
+) -> Vec<DownScript> {
+    let mut scripts = Vec::new();
+    for version in numbers {
+        let listed = versions.get(version).cloned().unwrap_or_default();
+        let file = listed.down_file.as_ref().or(listed.file.as_ref());
+        let drops = drops(session, &versions.0.layout, &listed).await;
+        scripts.push(DownScript {
+            version,
+            path: file.map_or(format!("version {version}"), |file| file.path.clone()),
+            drops: drops.unwrap_or_else(|why| vec![format!("not checked: {why}")]),
+        });
+    }
+    scripts
+}
+
+async fn drops(session: &Session, layout: &str, listed: &v1::SchemaMigration) -> Result<Vec<String>, String> {
+    let file = download_file(session, listed.file.as_ref())
+        .await
+        .map_err(|failure| failure.what)?;
+    let file = file.ok_or("the channel's files cannot be read")?;
+    let down_file = download_file(session, listed.down_file.as_ref())
+        .await
+        .map_err(|failure| failure.what)?;
+    let parse = || -> Result<Vec<String>, reeve_schema::Error> {
+        let layout: Layout = layout.parse()?;
+        let migration = Migration::parse(layout, Kind::Version, listed.name.clone(), file, down_file)?;
+        Ok(migration
+            .down(layout)?
+            .map(|script| script.drops())
+            .unwrap_or_default())
+    };
+    parse().map_err(|error| error.to_string())
+}
+
+/// Prints the scripts. If `may_ask`, a person at a terminal has to agree; `stays` says what did not happen otherwise.
+pub(crate) fn confirm(
+    session: &Session,
+    heading: &str,
+    scripts: &[DownScript],
+    may_ask: bool,
+    stays: &str,
+) -> Result<(), Failure> {
+    let mut text = match scripts {
+        [] => format!("{heading}. No down script has to run."),
+        _ => format!("{heading}. Down scripts, in order:"),
+    };
+    for script in scripts {
+        text.push_str(&format!("\n  {}", script.path));
+        for object in &script.drops {
+            let verb = if object.starts_with("not checked") {
+                ""
+            } else {
+                "drops "
+            };
+            text.push_str(&format!("\n    {verb}{}", object.replace(char::is_control, " ")));
+        }
+    }
+    if !may_ask || !question::can_ask() {
+        session.say(&text);
+        return Ok(());
+    }
+    match question::ask(&format!("{text}\nGo back? [y/N]")).as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::usage(stays, "you did not answer yes")),
+    }
+}
